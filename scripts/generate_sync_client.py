@@ -1,7 +1,7 @@
 """Generates the blocking client (client/qkms_client/sync) from the asyncio one (client/qkms_client/aio).
 
-Both have the same calls; only how they wait differs, which `runner.py` of either holds. `--check` exits 1 when a
-committed file differs from what would be generated, naming the files.
+Both have the same calls; only how they wait differs, which `runner.py`, `stream.py` and `flights.py` hold.
+`--check` exits 1 when a committed file differs from what would be generated, naming the files.
 """
 
 import re

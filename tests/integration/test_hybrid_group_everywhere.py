@@ -10,7 +10,7 @@ import pytest
 from qkms import tls
 from qkms.addresses import split_address
 from qkms.pki.development import Identity
-from qkms.tls.adapter import handshake_over
+from qkms.tls.blocking import handshake_over
 from qkms_client import AsyncClient, Client, Profile
 from qkms_dev.cluster.network import HOST, Loopback
 from qkms_dev.cluster.ports import free_ports

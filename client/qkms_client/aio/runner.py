@@ -21,7 +21,7 @@ from qkms_client.errors import ClientClosed
 from qkms_client.profile import Profile
 from qkms_client.transport.channel_options import options
 from qkms_client.transport.client_state import ClientState
-from qkms_client.transport.connections import Connections, error_of_call
+from qkms_client.transport.connections import Connections
 from qkms_client.transport.crypto_channels import PROBE_S, is_connection_error
 from qkms_client.transport.flow import (
     HEAD_START_S,
@@ -38,7 +38,7 @@ from qkms_client.transport.flow import (
     Step,
 )
 from qkms_client.transport.following import TICK_S
-from qkms_client.transport.status import NotSent
+from qkms_client.transport.status import NotSent, error_of_call
 
 T = TypeVar("T")
 A = TypeVar("A")

@@ -20,7 +20,7 @@ from qkms.v1 import key_pb2 as pb
 from qkms_client.codec import decode, mapping
 from qkms_client.errors import AnswerNotUnderstood, QkmsError, RevisionNotReached, RootNotReady, TooStale
 from qkms_client.transport.call import Rules, explain_earlier_history, log_in, unless_emptied
-from qkms_client.transport.flow import Event, Flow, OpenStream, Pause, Receive
+from qkms_client.transport.flow import Event, Flow, Forked, OpenStream, Pause, Receive
 from qkms_client.transport.login_attempt import Identity
 from qkms_client.transport.methods import method_of
 from qkms_client.transport.retry import Verdict, verdict
@@ -69,7 +69,9 @@ class WatchState:
             assert self._endpoint is not None
             event = yield Receive(MAX_SILENCE_S)
             response = event.response
-            if event.error is not None:
+            if isinstance(event.error, Forked):
+                self._endpoint = None
+            elif event.error is not None:
                 self._failed(event, unless_emptied(event.error, self._rules.token.revision))
             elif not isinstance(response, pb.WatchKeysResponse):
                 self._failed(event, AnswerNotUnderstood("the response to a watch has the wrong message type"))

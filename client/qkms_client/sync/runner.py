@@ -20,7 +20,7 @@ from qkms_client.sync.flights import Flights
 from qkms_client.sync.stream import Stream
 from qkms_client.transport.background import clean_up, start
 from qkms_client.transport.client_state import ClientState
-from qkms_client.transport.connections import Connections, error_of_call
+from qkms_client.transport.connections import Connections
 from qkms_client.transport.crypto_channels import PROBE_S, is_connection_error
 from qkms_client.transport.flow import (
     HEAD_START_S,
@@ -39,7 +39,7 @@ from qkms_client.transport.flow import (
 from qkms_client.transport.following import TICK_S
 from qkms_client.transport.forking import CALLS
 from qkms_client.transport.greenlets import call_unary, open_channel
-from qkms_client.transport.status import NotSent
+from qkms_client.transport.status import NotSent, error_of_call
 
 T = TypeVar("T")
 A = TypeVar("A")
@@ -154,11 +154,14 @@ class Runner(ClientState):
 
     def _run(self, flow: Flow[T], stream: Stream | None = None) -> T:
         event: Event | None = None
+        step: Step | None = None
         self._adapt()
         while True:
             try:
                 # Flows share the router and the token; between two steps they do no IO.
                 with self._lock:
+                    if stream is not None and isinstance(step, Receive):
+                        stream.advance()
                     try:
                         step = next(flow) if event is None else flow.send(event)
                     finally:

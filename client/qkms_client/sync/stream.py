@@ -9,9 +9,9 @@ import grpc
 
 from qkms_client.errors import ClientClosed, DeadlineExceeded, Unavailable
 from qkms_client.transport.background import clean_up, start
-from qkms_client.transport.connections import error_of_call
 from qkms_client.transport.flow import Event, Forked, OpenStream
 from qkms_client.transport.greenlets import call_stream
+from qkms_client.transport.status import error_of_call
 
 
 class Stream:
@@ -41,7 +41,7 @@ class Stream:
         self._call, self._pid, self.endpoint = call_stream(method, step.request), os.getpid(), step.endpoint
 
     def receive(self, timeout: float | None) -> Event:
-        """The next message, or why there is none."""
+        """The next message, or why there is none; the same again until `advance`."""
         if self._cancelled:
             raise ClientClosed("the watch is closed")
         if self._pid != os.getpid():
@@ -52,11 +52,14 @@ class Stream:
         except TimeoutError:
             self._end()
             return Event(time.monotonic(), error=DeadlineExceeded("the node fell silent"))
-        if self._reading is reading:  # otherwise another thread has taken it, and reads on
-            self._reading = None
         if event.error is not None and not self.is_open:
             raise ClientClosed("the watch is closed")
         return event
+
+    def advance(self) -> None:
+        """Records that the result of `receive` has reached its flow, which no interruption can undo."""
+        if (reading := self._reading) is not None and reading.done():
+            self._reading = None
 
     def cancel(self) -> None:
         """Ends the stream permanently; a receive in progress returns."""

@@ -2,11 +2,9 @@
 
 import time
 from collections.abc import Iterable
-from typing import Any, Generic
+from typing import Generic
 
-from qkms_client.errors import QkmsError
 from qkms_client.transport.crypto_channels import Channel, CryptoChannels
-from qkms_client.transport.status import error_of
 
 
 class Connections(Generic[Channel]):
@@ -57,8 +55,3 @@ class Connections(Generic[Channel]):
         channels = [*self.main.values(), *(channel for _, channel in self._retired)]
         self.main, self._retired = {}, []
         return channels + self.crypto.remove(self.crypto.endpoints)
-
-
-def error_of_call(call: Any) -> QkmsError:
-    """The error of a failed call. What gRPC raises is a grpc.Call too; its type does not say so."""
-    return error_of(call.code(), call.details(), call.trailing_metadata() or ())

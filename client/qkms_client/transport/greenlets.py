@@ -7,6 +7,7 @@ can be killed. Killing one that is inside a blocking call would free the queue o
 
 import os
 import sys
+import threading
 import time
 from collections.abc import Callable
 from typing import Any
@@ -45,9 +46,11 @@ def call_unary(method: Any, request: object, timeout: float) -> tuple[Any, grpc.
         if not cooperate():
             ended: tuple[Any, grpc.Call] = method.with_call(request, timeout=timeout)
             return ended
-        future = method.future(request, timeout=timeout)
+        future, done = method.future(request, timeout=timeout), threading.Event()
         _calls.add(future)
         try:
+            future.add_done_callback(lambda _: done.set())
+            done.wait()  # `result` polls, which takes all CPU time with a thousand callers
             return future.result(), future
         except grpc.FutureCancelledError:
             raise future from None  # also the grpc.RpcError of its call

@@ -20,7 +20,7 @@ from h2.exceptions import H2Error
 
 from qkms import tls
 from qkms.addresses import split_address
-from qkms.tls.adapter import handshake_over, receive_over
+from qkms.tls.blocking import handshake_over, receive_over
 from qkms.tls.node_identity import NotANode, connect, require_node
 from qkms.v1 import enrol_pb2 as pb
 from qkms_client.errors import Unavailable

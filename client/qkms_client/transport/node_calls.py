@@ -2,16 +2,15 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
 
 import grpc
 
 from qkms.tls.node_identity import node_certificate
 from qkms.v1 import enrol_pb2_grpc
 from qkms_client.profile import Profile
-from qkms_client.transport.channel_options import options
 from qkms_client.transport.forking import CALLS
-from qkms_client.transport.status import error_of
+from qkms_client.transport.greenlets import open_channel
+from qkms_client.transport.status import error_of_call
 
 
 @contextmanager
@@ -22,9 +21,8 @@ def open_enrol_service(profile: Profile, address: str) -> Iterator[enrol_pb2_grp
         address, ca, profile.certificate, profile.private_key, profile.attempt_timeout_s, profile.proxy
     )
     credentials = grpc.ssl_channel_credentials(seen.encode(), private_key, certificate)
-    with CALLS, grpc.secure_channel(address, credentials, options(profile.proxy)) as channel:
+    with open_channel(address, credentials, profile.proxy) as channel, CALLS:
         try:
             yield enrol_pb2_grpc.EnrolServiceStub(channel)
         except grpc.RpcError as error:
-            failed: Any = error  # also a grpc.Call, which its type does not show
-            raise error_of(failed.code(), failed.details(), failed.trailing_metadata() or ()) from None
+            raise error_of_call(error) from None

@@ -6,6 +6,7 @@ connection or from gRPC itself.
 """
 
 from collections.abc import Iterable
+from typing import Any
 
 import grpc
 from google.protobuf.message import DecodeError
@@ -79,6 +80,11 @@ def error_of(code: grpc.StatusCode, details: str | None, metadata: Iterable[tupl
             return NotSent(text)
         return Unavailable(f"the connection failed: {text}")
     return QkmsError(text, reason=code.name)
+
+
+def error_of_call(call: Any) -> QkmsError:
+    """The error of a failed call. What gRPC raises is a grpc.Call too; its type does not say so."""
+    return error_of(call.code(), call.details(), call.trailing_metadata() or ())
 
 
 def error_of_status(status: status_pb2.Status) -> QkmsError:

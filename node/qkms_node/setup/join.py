@@ -37,7 +37,7 @@ from qkms.fs.redaction import redact
 from qkms.fs.text import to_utf8
 from qkms.redacted import Redacted
 from qkms.tls import Session, unverified_context
-from qkms.tls.adapter import handshake_over
+from qkms.tls.blocking import handshake_over
 from qkms.tls.node_identity import DIRECT
 from qkms.v1 import enrol_pb2 as pb
 from qkms.v1 import enrol_pb2_grpc

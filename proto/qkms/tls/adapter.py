@@ -1,17 +1,13 @@
-"""Runs the sessions of `qkms.tls` under libraries that expect an `ssl.SSLContext`, and on blocking sockets.
+"""Runs the sessions of `qkms.tls` under libraries that expect an `ssl.SSLContext`.
 
 asyncio, uvloop, aiohttp and httpx's async client use only `wrap_bio` of a context.
 """
 
-import socket
 import ssl
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any, Self
 
-from qkms.tls import Context, Session, TlsError
-
-_READ_BYTES = 65536
+from qkms.tls import Context, Session
 
 
 class AdaptedContext(ssl.SSLContext):
@@ -125,26 +121,3 @@ class AdaptedSession:
         if self._incoming.eof:
             return ssl.SSLEOFError(ssl.SSL_ERROR_EOF, "the peer closed the connection")
         return ssl.SSLWantReadError(ssl.SSL_ERROR_WANT_READ, "more bytes are needed")
-
-
-def handshake_over(sock: socket.socket, session: Session) -> bytes:
-    """Completes a handshake on a blocking socket; returns plaintext that came with it. Raises OSError."""
-    plaintext = session.receive(b"")
-    while not session.established:
-        sock.sendall(session.drain())
-        plaintext = receive_over(sock, session)
-    sock.sendall(session.drain())
-    return plaintext
-
-
-def receive_over(sock: socket.socket, session: Session) -> bytes:
-    """Reads once from a blocking socket and returns the plaintext, which may be none. Raises OSError."""
-    data = sock.recv(_READ_BYTES)
-    if not data:
-        raise ConnectionResetError("the peer closed the connection")
-    try:
-        return session.receive(data)
-    except TlsError:
-        with suppress(OSError):
-            sock.sendall(session.drain())
-        raise

@@ -18,7 +18,7 @@ from qkms.addresses import split_address
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.pem import PemSource, PemText, read_pem
 from qkms.pki.leaf import list_uris
-from qkms.tls.adapter import handshake_over, receive_over
+from qkms.tls.blocking import handshake_over, receive_over
 
 DIRECT = (("grpc.enable_http_proxy", 0),)
 """Options of gRPC channels between nodes: they ignore proxies that are set in the environment."""

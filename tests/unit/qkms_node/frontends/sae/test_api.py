@@ -21,7 +21,7 @@ from key_sizes import check_key_size
 from local_node import LocalNode, local_node
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms.tls import Session
-from qkms.tls.adapter import handshake_over
+from qkms.tls.blocking import handshake_over
 from qkms.v1 import audit_pb2, audit_pb2_grpc
 from qkms_chaos.workload.encryptors import Encryptor, KeyDelivery
 from qkms_dev.cluster.ports import free_ports

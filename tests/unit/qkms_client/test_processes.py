@@ -1,0 +1,155 @@
+"""The SDK under gevent, in servers with worker processes, and with clients that are never closed.
+
+The servers run the code of docs/develop/processes.md.
+"""
+
+import re
+import socket
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+
+import httpx
+import pytest
+from tests.unit.qkms_client.conftest import write_profile
+
+from qkms_client.testing import MemoryServer
+from qkms_dev.cluster.waits import patient
+
+ROOT = Path(__file__).parents[3]
+PAGE = (ROOT / "docs/develop/processes.md").read_text()
+ASGI, WSGI, POLL = re.findall(r"^```python\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
+
+POLLING = f"""
+from gevent import monkey
+monkey.patch_all()
+{POLL}
+import subprocess
+from qkms_client import Client
+
+kms = Client.from_profile()
+name = kms.create_key("polled").name
+with kms.watch_keys(name) as watch:
+    print(poll(watch, 0.05))
+    kms._rules.failed = None  # a fork is no failure of the node
+    subprocess.run(["true"], check=True)
+    kms.rotate_key(name)
+    print(poll(watch, 600).name)
+"""
+
+FORK_IN_FLIGHT = """
+import os, signal, threading
+from qkms_client import Client
+from qkms_client.flows import crypto as flows
+from qkms_client.transport.flow import Callback
+from dataclasses import replace
+
+begun, end, lease = threading.Event(), threading.Event(), flows.lease
+
+def slow(*args):
+    flows.lease = lease
+    yield Callback(begun.set)
+    yield Callback(end.wait)
+    return (yield from lease(*args))
+
+flows.lease = slow
+cards = Client(replace(Client.from_profile().profile, timeout_s=3600)).leased_key("cards")
+threading.Thread(target=cards.encrypt, args=(b"x",)).start()
+begun.wait()
+if not (child := os.fork()):
+    signal.alarm(120)
+    os._exit(cards.encrypt(b"x").version)
+print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+end.set()
+"""
+
+
+@pytest.fixture(scope="module")
+def kms():
+    with MemoryServer(timeout_s=patient(15)) as server, server.client("shop") as client:
+        client.create_key("cards", allow_leases=True)
+        yield client
+
+
+@pytest.fixture
+def profile(kms, tmp_path, monkeypatch):
+    path = write_profile(kms.profile, tmp_path / "profile.toml")
+    monkeypatch.setenv("QKMS_PROFILE", str(path))
+    return str(path)
+
+
+def run(*arguments):
+    """The lines that a Python program prints. It must exit by itself, without a traceback."""
+    done = subprocess.run([sys.executable, *arguments], capture_output=True, text=True, timeout=patient(120))
+    assert (done.returncode, re.findall("Traceback|Warning", done.stderr)) == (0, []), done.stderr
+    return done.stdout.splitlines()
+
+
+@pytest.mark.parametrize("patch", ["early", "late", "init_gevent"])
+def test_calls_yield_to_other_greenlets_and_can_be_interrupted(profile, patch):
+    assert run(ROOT / "tests/support/gevent_program.py", profile, patch)[-1] == "end"
+
+
+def test_a_watch_under_gevent_survives_a_timeout_and_a_subprocess(profile):
+    empty, name = run("-c", POLLING)
+    assert (empty, name.startswith("keys/polled")) == ("None", True)
+
+
+def test_a_child_does_not_wait_for_a_lease_that_its_parent_is_fetching(profile):
+    assert run("-W", "ignore::DeprecationWarning", "-c", FORK_IN_FLIGHT) == ["1"]
+
+
+@pytest.mark.parametrize("count", [12, pytest.param(500, marks=pytest.mark.slow)])
+def test_dropped_clients_leak_nothing(profile, count):
+    found = run(ROOT / "tests/support/dropping_program.py", profile, str(count))
+    assert found == ["parent ok", "child ok", "tasks 0", "asyncio ok", "loops ok"]
+
+
+@contextmanager
+def serving(folder, code, *options):
+    """Yields the URL of gunicorn with two workers, and then checks that it stops by itself."""
+    (folder / "service.py").write_text(code)
+    log = folder / "log"
+    with socket.create_server(("127.0.0.1", 0)) as listener, log.open("w") as output:
+        command = [sys.executable, "-m", "gunicorn", f"--bind=fd://{listener.fileno()}", "--workers=2", *options]
+        server = subprocess.Popen(
+            [*command, "--no-control-socket", "--timeout=600", "--graceful-timeout=600", "service:app"],
+            cwd=folder,
+            pass_fds=[listener.fileno()],
+            stderr=output,
+        )
+        try:
+            yield f"http://127.0.0.1:{listener.getsockname()[1]}"
+        finally:
+            server.terminate()
+            server.wait(patient(60))
+    assert not re.search("Traceback|ERROR|SIG(?!TERM)", log.read_text()), log.read_text()
+
+
+def assert_encrypts(kms, url):
+    tenants = [f"tenant-{number % 12}" for number in range(24)]
+    with httpx.Client(timeout=patient(60), trust_env=False) as http, ThreadPoolExecutor(8) as pool:
+        responses = pool.map(lambda tenant: http.post(f"{url}/{tenant}", content=b"4111"), tenants)
+        for tenant, response in zip(tenants, responses, strict=True):
+            ciphertext = response.raise_for_status().content
+            assert kms.decrypt("cards", ciphertext, context={"tenant": tenant}).plaintext == b"4111"
+
+
+@pytest.mark.parametrize("preload", [(), ("--preload",)], ids=["plain", "preload"])
+@pytest.mark.parametrize("worker", ["sync", "gthread", "gevent"])
+def test_the_wsgi_example_runs_in_gunicorn(kms, profile, tmp_path, worker, preload):
+    # Each worker also reads a watch, which must neither freeze it nor keep it from stopping.
+    (tmp_path / "gunicorn.conf.py").write_text(
+        "def post_worker_init(_):\n"
+        "    import service, threading\n"
+        "    threading.Thread(target=list, args=(service.kms.watch_keys(),), daemon=True).start()\n"
+    )
+    with serving(tmp_path, WSGI, f"--worker-class={worker}", *preload) as url:
+        assert_encrypts(kms, url)
+
+
+def test_the_asgi_example_runs_in_forked_workers(kms, profile, tmp_path):
+    with serving(tmp_path, ASGI, "--worker-class=uvicorn.workers.UvicornWorker", "--preload") as url:
+        assert_encrypts(kms, url)
