@@ -19,9 +19,9 @@ from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
 from cryptography.hazmat.primitives.asymmetric.utils import Prehashed
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
+from qkms.crypto.limits import MAX_DATA_BYTES
 from qkms_client import batch
 from qkms_client import errors as e
-from qkms_client.codec.validation import MAX_DATA_BYTES
 from qkms_client.formats.jwk import load_public_key
 from qkms_client.sync.client import Client
 from qkms_client.types import Key, PublicKey, VersionState
