@@ -7,7 +7,6 @@ first fetches it over a separate connection, and then makes gRPC trust only that
 import re
 import socket
 import ssl
-from datetime import UTC, datetime
 from http.client import HTTPConnection, HTTPException
 from urllib.parse import urlsplit
 
@@ -18,6 +17,7 @@ from qkms.addresses import split_address
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.pem import PemSource, PemText, read_pem
 from qkms.pki.leaf import list_uris
+from qkms.pki.refusals import explain_refusal
 from qkms.tls.blocking import handshake_over, receive_over
 
 DIRECT = (("grpc.enable_http_proxy", 0),)
@@ -85,14 +85,10 @@ def _is_accepted(sock: socket.socket, session: tls.Session) -> bool:
 
 
 def _explain_refusal(certificate: PemSource) -> str:
-    """The likely reason, from the certificate itself."""
     try:
-        end = x509.load_pem_x509_certificate(read_pem(certificate)).not_valid_after_utc
-    except (OSError, *UNREADABLE):
+        return explain_refusal(read_pem(certificate))
+    except OSError:
         return "it cannot be read"
-    if end < datetime.now(UTC):
-        return f"it expired on {end:%Y-%m-%d %H:%M} UTC"
-    return "check that the cluster's CA issued it"
 
 
 def require_node(address: str, presented: bytes, trust_domain: str = "") -> None:

@@ -13,6 +13,8 @@ import grpc.aio
 import httpx
 import pytest
 from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
+from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from eventually import eventually
 from foreign_ca import DOMAIN, HOUR, WORKLOAD, ForeignCa
@@ -237,3 +239,38 @@ async def test_sdk_follows_the_files_and_leaves_renewal_to_their_issuer(site, ca
         assert "SPIRE or cert-manager, must replace it" in caplog.messages[0]
     with pytest.raises(errors.ProfileInvalid, match="cannot be renewed here"):
         renew(profile)
+
+
+@pytest.mark.parametrize(
+    ("generate", "kind"),
+    [(ed25519.Ed25519PrivateKey.generate, "Ed25519"), (lambda: ec.generate_private_key(ec.SECP521R1()), "P-521")],
+    ids=["ed25519", "p521"],
+)
+async def test_key_works_wherever_tls_permits(site, generate, kind):
+    svid, ca = site.ca.issue(WORKLOAD, key=generate()), ForeignCa("unusual", key=generate())
+    site.trust(site.ca.pem + ca.pem)
+    for listener in LISTENERS:
+        assert (await site.call(svid, listener) == "ok") is (listener != "rpc"), listener
+        assert await site.call(ca.issue(WORKLOAD), listener) == "ok"
+    await expect_refusal(site, svid, f"{kind}, which the TLS library of gRPC cannot verify")
+
+
+async def test_sdk_tells_why_a_certificate_is_refused(site):
+    servers, unusual = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), ed448.Ed448PrivateKey.generate()
+    site.trust(site.ca.pem + ForeignCa("unusual", key=unusual).pem)
+    for svid, reason in (
+        (site.ca.issue(WORKLOAD, key=unusual), "its key is Ed448"),
+        (site.ca.issue(WORKLOAD, key=ec.generate_private_key(ec.SECP256K1())), "on the curve secp256k1"),
+        (site.ca.issue(WORKLOAD, key=rsa.generate_private_key(65537, 1024)), "use RSA keys of 2048 bits"),  # noqa: S505
+        (site.ca.issue(WORKLOAD, extensions=[servers]), "lacks client authentication"),
+        (site.ca.issue(WORKLOAD, begin=HOUR / 2), "check the clocks"),
+        (ForeignCa("unusual", key=unusual).issue(WORKLOAD), "its CA has an Ed448 key"),
+        (ForeignCa().issue(WORKLOAD), "or a CA in the node's tls.trust_domains"),
+    ):
+        await expect_refusal(site, svid, reason)
+
+
+async def expect_refusal(site, svid, reason):
+    async with AsyncClient(site.profile(svid, timeout_s=patient(1))) as client:
+        with pytest.raises(errors.Unavailable, match=reason):
+            await client.get_key("cards")
