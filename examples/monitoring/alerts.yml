@@ -52,6 +52,14 @@ groups:
           summary: "{{ $labels.job }}: the root has no QKD, although the policy is {{ $labels.policy }}"
           runbook: "qkms status; docs/qkd/policy.md#a-root-below-the-policy"
 
+      - alert: QkmsRotationOverdue
+        expr: max by (job) (qkms_rotations_overdue) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the automatic rotation of {{ $value }} keys does not advance"
+          runbook: "qkms keys list; docs/develop/keys.md#when-a-rotation-is-overdue"
+
       - alert: QkmsRootOld
         # 15 days more than root.rotation_period_ms, which is 30 days by default.
         expr: time() - max by (job) (qkms_root_activated_timestamp_seconds) > 45 * 86400

@@ -96,6 +96,9 @@ async def change_keys(send):
     bundle = decode_backup(make_backup()).SerializeToString()
     await send("ImportKey", key_id="moved", wrapped_bundle=wrap(method, public, bundle, "keys/moved"))
 
+    await send("CreateKey", key_id="tokens", algorithm="ED25519", lead_time={"seconds": 86_400})
+    await send("BeginRotation", name="keys/tokens")
+
     await send("CreateKey", key_id="empty", algorithm="AES_256_GCM", skip_initial_version=True)
     await send("DeleteKey", name="keys/empty")
 

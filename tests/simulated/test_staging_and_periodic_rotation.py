@@ -15,6 +15,7 @@ from single_attempts import call_node
 
 STALENESS = timedelta(seconds=3)
 PERIOD = timedelta(seconds=5)
+LEAD = timedelta(seconds=2)
 
 
 @simulated(policy="pqc_only")
@@ -94,3 +95,33 @@ async def test_periodic_rotation_creates_one_version_per_period_although_the_lea
         versions = await kms.list_versions(key)
         assert [version.state for version in versions] == [VersionState.DEACTIVATED] * 4 + [VersionState.ACTIVE]
         assert all(later.activate_time - earlier.activate_time >= PERIOD for earlier, later in pairwise(versions))
+
+
+@pytest.mark.parametrize("step", ["StageVersion", "ValidateVersion", "ActivateVersion"])
+@simulated(policy="pqc_only")
+async def test_a_lead_time_is_kept_although_the_leader_is_killed_at_a_step(sim, step):
+    kms, keys, leader = sim.operator, [f"key-{number}" for number in range(3)], sim.leader
+    for key in keys:
+        await kms.create_key(key, algorithm="ED25519", rotation_period=PERIOD, lead_time=LEAD)
+
+    def kill_at_step(command, outcome, _state):
+        if type(command).__name__ == step and outcome.version and outcome.version.version == 3:
+            sim.truth.listeners.remove(kill_at_step)
+            sim.runtime.loop.call_soon(leader.kill)
+
+    sim.truth.listeners.append(kill_at_step)
+    with leader.keep_down():
+        await asyncio.sleep(3 * PERIOD.seconds)
+        assert leader.node is None
+    await asyncio.sleep(1.9 * PERIOD.seconds)
+    for key in keys:
+        await kms.update_key(key, rotation_period=timedelta(0))
+    await wait_for_rest(sim)
+
+    for key in keys:
+        *used, withdrawn = await kms.list_versions(key)
+        assert [version.state for version in used] == [VersionState.DEACTIVATED] * 4 + [VersionState.ACTIVE]
+        assert (withdrawn.state, withdrawn.activate_time) == (VersionState.DESTROYED, None)
+        for earlier, later in pairwise(used):
+            assert later.activate_time - earlier.activate_time >= PERIOD
+            assert later.activate_time - later.staging.validate_time >= LEAD

@@ -44,6 +44,7 @@ HEALTHY: dict[str, float] = {
     f"qkms_backup_interval_seconds{{{AT}}}": 6 * 3600,
     f"qkms_backup_fails{{{AT}}}": 0,
     f"qkms_clock_wrong{{{AT}}}": 0,
+    f"qkms_rotations_overdue{{{AT}}}": 0,
     f"qkms_witness{{{AT}}}": 0,
     f'qkms_link_alarm{{{LINK}, alarm="store_low", severity="warning"}}': 3,
 }
@@ -51,6 +52,7 @@ FAULTS: dict[str, tuple[str, float]] = {
     "QkmsNoLeader": (f"qkms_raft_leader_known{{{AT}}}", 0),
     "QkmsWritesRefused": (f'qkms_health{{{AT}, check="write"}}', 0),
     "QkmsRootBelowPolicy": (f'qkms_root_below_policy{{{AT}, policy="require_qkd"}}', 1),
+    "QkmsRotationOverdue": (f"qkms_rotations_overdue{{{AT}}}", 2),
     "QkmsRootOld": (f"qkms_root_activated_timestamp_seconds{{{AT}}}", -50 * DAY_S),
     "QkmsNodeDown": (f"up{{{AT}}}", 0),
     "QkmsNodeSealed": (f'qkms_sealed{{{AT}, mode="keyfile"}}', 1),

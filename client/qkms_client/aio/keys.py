@@ -42,6 +42,7 @@ class AsyncKeyCalls(AsyncRunner):
         required_context: Iterable[str] = (),
         allow_leases: bool = False,
         allow_older_versions: bool = False,
+        lead_time: timedelta | None = None,
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> Key:
@@ -53,7 +54,8 @@ class AsyncKeyCalls(AsyncRunner):
         `skip_initial_version`: the first version is staged or imported. `required_context`: names that a context
         must have to encrypt, rewrap, generate a data key or derive from the primary version. `allow_leases`:
         services may hold the key for a while (`leased_key`). `allow_older_versions`: `sign` and `mac` may use a
-        superseded version that the call names.
+        superseded version that the call names. `lead_time`: for keys that sign, how long the next version is in
+        `get_jwks` before it becomes primary; see `begin_rotation`.
 
         `prefer_qkd`: the cluster rotates the key when the root has QKD again, if the primary version was
         created without. `required_grade`: refuses versions of a lower grade. `refuse_relays`: refuses
@@ -78,6 +80,7 @@ class AsyncKeyCalls(AsyncRunner):
             "required_context": required_context,
             "allow_leases": allow_leases,
             "allow_older_versions": allow_older_versions,
+            "lead_time": lead_time,
         }
         identifier = new_request_id(request_id)
         return await self._run(flows.create_key(self._rules, key_id, identifier, algorithm, settings, timeout))
@@ -101,13 +104,14 @@ class AsyncKeyCalls(AsyncRunner):
         required_context: Iterable[str] | None = None,
         allow_leases: bool | None = None,
         allow_older_versions: bool | None = None,
+        lead_time: timedelta | None = None,
         creator: str | None = None,
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> Key:
         """Changes the given settings. `labels` and `required_context` are replaced as a whole; a `rotation_period`
-        of 0 ends rotation, and a `max_qber` of 0 allows any. `creator` hands the key to another principal, and
-        also needs the permission `policies.update`.
+        of 0 ends rotation, a `lead_time` of 0 removes it, and a `max_qber` of 0 allows any. `creator` hands the
+        key to another principal, and also needs the permission `policies.update`.
 
         With the `etag` of a Key, changes it only if nobody has since. Raises EtagMismatch, GradeTooLow,
         RelaysRefused, QberTooHigh, MinVersionTooHigh, InvalidField, and ValueError if nothing is given.
@@ -127,6 +131,7 @@ class AsyncKeyCalls(AsyncRunner):
             "required_context": required_context,
             "allow_leases": allow_leases,
             "allow_older_versions": allow_older_versions,
+            "lead_time": lead_time,
             "creator": creator,
         }
         identifier = new_request_id(request_id)
@@ -181,6 +186,7 @@ class AsyncKeyCalls(AsyncRunner):
         key: str | Key,
         *,
         expected_primary_version: int | None = None,
+        immediately: bool = False,
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> Rotation:
@@ -190,9 +196,33 @@ class AsyncKeyCalls(AsyncRunner):
         there is one more version even if others rotate too. With it, a conflict is raised. Raises KeyNotFound,
         VersionConflict, RotationPending, GradeTooLow, RelaysRefused, QberTooHigh, OutcomeUnknown. After
         OutcomeUnknown, retry the call with the request_id and expected_primary_version in its metadata.
+
+        While a key with a `lead_time` can sign, raises ActivationTooEarly unless its next version has been
+        published for that long: use `begin_rotation`, or `immediately` in an emergency.
         """
+        identifier = new_request_id(request_id)
         return await self._run(
-            flows.rotate_key(self._rules, key, new_request_id(request_id), expected_primary_version, timeout)
+            flows.rotate_key(
+                self._rules, key, identifier, expected_primary_version, timeout, immediately=immediately
+            )
+        )
+
+    async def begin_rotation(
+        self,
+        key: str | Key,
+        *,
+        expected_primary_version: int | None = None,
+        request_id: str | UUID | None = None,
+        timeout: float | None = None,
+    ) -> Key:
+        """Has the cluster publish the next version of a key with a `lead_time`, and activate it after that time.
+
+        Returns at once; `next_rotation_time` estimates the activation. `abort_version` cancels the rotation.
+        Raises IllegalTransition without a lead time, VersionConflict, RotationPending, UpgradeRequired.
+        """
+        identifier = new_request_id(request_id)
+        return await self._run(
+            flows.begin_rotation(self._rules, key, identifier, expected_primary_version, timeout)
         )
 
     async def disable_version(
@@ -229,7 +259,7 @@ class AsyncKeyCalls(AsyncRunner):
         timeout: float | None = None,
     ) -> KeyVersion:
         """Schedules the destruction of a version after `grace`. None: the cluster's default; 0: at once, and
-        final.
+        final. Data under it is then lost, backups too: see `inspect_file` and `rewrap_file`.
 
         Raises VersionIsPrimary, IllegalTransition.
         """

@@ -129,8 +129,9 @@ class AsyncSigningCalls(AsyncRunner):
     ) -> signing.Jwks:
         """Returns a JWK Set (RFC 7517) to publish, with the public keys of all versions that may verify.
 
-        Each JWK has the `kid` of its PublicKey. Raises KeyNotFound, AlgorithmUnsuitable, and ValueError for an
-        algorithm that has no JWK.
+        It includes the next version of a key that signs, once that is validated. Each JWK has the `kid` of its
+        PublicKey. Needs `crypto.public_key`, and at older nodes `keys.get`. Raises KeyNotFound,
+        AlgorithmUnsuitable, and ValueError for an algorithm that has no JWK.
         """
         several = [keys] if isinstance(keys, str | Key) else keys
         return await self._run(signing.get_jwks(self._rules, several, consistency, timeout))

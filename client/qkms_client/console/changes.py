@@ -52,9 +52,19 @@ def of_key(client: AsyncClient, key: Key) -> list[Change]:
             "Disable", "Nobody can use the key until it is enabled again.", partial(client.disable_key, key), True
         ),
     ]
+    if key.lead_time:
+        text = (
+            f"A new version replaces version {primary} now. Verifiers that do not know it reject its signatures."
+        )
+        now = partial(client.rotate_key, key, expected_primary_version=primary, immediately=True)
+        found[0] = Change("Rotate immediately", text, now, True)
+        text = f"The next version is published now, and signs after the lead time of {key.lead_time}."
+        found.insert(
+            0, Change("Rotate", text, partial(client.begin_rotation, key, expected_primary_version=primary))
+        )
     if not key.staged_version:
         text = "A new version is created. It protects nothing before it is validated and activated."
-        found.insert(1, Change("Stage", text, partial(client.stage_version, key)))
+        found.insert(-1, Change("Stage", text, partial(client.stage_version, key)))
     return found
 
 

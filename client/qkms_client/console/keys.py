@@ -49,6 +49,7 @@ def _show_key(monitor: Monitor, key: Key, reload: Callable[[], object]) -> None:
         f"rotated every {key.rotation_period}".removesuffix(", 0:00:00")
         if key.rotation_period
         else "rotated only on request",
+        *([f"lead time {key.lead_time}"] if key.lead_time else []),
         *(["older versions may be used"] if key.allow_older_versions else []),
         *(["exportable"] if key.exportable else []),
         *(["protected from deletion"] if key.deletion_protection else []),

@@ -10,7 +10,7 @@ from qkms.v1 import key_pb2 as pb
 from qkms_client.codec import decode
 from qkms_client.codec.mapping import fill
 from qkms_client.consistency import Consistency
-from qkms_client.errors import AnswerNotUnderstood, OutcomeUnknown, VersionConflict
+from qkms_client.errors import AnswerNotUnderstood, OutcomeUnknown, QkmsError, UpgradeRequired, VersionConflict
 from qkms_client.transport.call import Rules, call
 from qkms_client.transport.flow import Flow, Pause
 from qkms_client.types import Activation, Algorithm, Key, KeyState, KeyVersion, Rotation, VersionState
@@ -37,6 +37,7 @@ def create_key(
     ignored = {
         "required_context": set(request.required_context) - set(response.key.required_context),
         "allow_older_versions": request.allow_older_versions and not response.key.allow_older_versions,
+        "lead_time": request.lead_time.ByteSize() and not response.key.HasField("lead_time"),
     }
     if lost := " and ".join(name for name, is_lost in ignored.items() if is_lost):
         raise AnswerNotUnderstood(
@@ -142,6 +143,8 @@ def rotate_key(
     request_id: str,
     expected_primary_version: int | None,
     timeout: float | None,
+    *,
+    immediately: bool = False,
 ) -> Flow[Rotation]:
     """RotateKey. Without an expected version, reads it first, and again after a conflict.
 
@@ -155,7 +158,9 @@ def rotate_key(
         if expected is None:
             known = yield from get_key(rules, key, None, budget - (now - start))
             expected = known.primary_version
-        request = pb.RotateKeyRequest(request_id=request_id, name=key_name(key), expected_primary_version=expected)
+        request = pb.RotateKeyRequest(
+            request_id=request_id, name=key_name(key), expected_primary_version=expected, immediately=immediately
+        )
         now = (yield Pause(0)).time
         try:
             response = yield from call(rules, request, pb.RotateKeyResponse, timeout=budget - (now - start))
@@ -179,6 +184,21 @@ def rotate_key(
         )
 
 
+def begin_rotation(
+    rules: Rules, key: str | Key, request_id: str, expected_primary_version: int | None, timeout: float | None
+) -> Flow[Key]:
+    """BeginRotation."""
+    request = pb.BeginRotationRequest(
+        request_id=request_id, name=key_name(key), expected_primary_version=expected_primary_version or 0
+    )
+    try:
+        return (yield from change_key(rules, request, pb.BeginRotationResponse, timeout))
+    except QkmsError as error:
+        if error.reason != "UNIMPLEMENTED":
+            raise
+        raise UpgradeRequired(f"{error.endpoint} runs a release without lead times") from error
+
+
 def activate_version(
     rules: Rules,
     key: str | Key | KeyVersion,
@@ -186,6 +206,8 @@ def activate_version(
     expected_primary_version: int | None,
     request_id: str,
     timeout: float | None,
+    *,
+    immediately: bool = False,
 ) -> Flow[Activation]:
     """ActivateVersion. Without an expected version, reads it first."""
     name = version_name(key, version)
@@ -193,7 +215,9 @@ def activate_version(
     if expected is None:
         known = yield from get_key(rules, name.partition("/versions/")[0], None, timeout)
         expected = known.primary_version
-    request = pb.ActivateVersionRequest(request_id=request_id, name=name, expected_primary_version=expected)
+    request = pb.ActivateVersionRequest(
+        request_id=request_id, name=name, expected_primary_version=expected, immediately=immediately
+    )
     try:
         response = yield from call(rules, request, pb.ActivateVersionResponse, timeout=timeout)
     except OutcomeUnknown as error:

@@ -1,6 +1,7 @@
 """Signatures, MACs, public keys, JWK Sets and key encapsulation."""
 
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 
 from qkms.v1 import crypto_pb2 as pb
@@ -229,7 +230,10 @@ def decapsulate(
 
 
 VERIFYING = (VersionState.ACTIVE, VersionState.DEACTIVATED)
-_NOT_USED = (e.KeyDisabled, e.VersionDisabled, e.VersionCompromised, e.VersionDestroyed, e.VersionTooOld)
+_NOT_USED = (
+    *(e.KeyDisabled, e.NoPrimaryVersion, e.VersionStaged, e.VersionDisabled),
+    *(e.VersionCompromised, e.VersionDestroyed, e.VersionTooOld),
+)
 
 Jwks = dict[str, list[dict[str, str]]]
 
@@ -237,19 +241,37 @@ Jwks = dict[str, list[dict[str, str]]]
 def get_jwks(
     rules: Rules, keys: Iterable[str | Key], consistency: Consistency | None, timeout: float | None
 ) -> Flow[Jwks]:
-    """ListVersions and GetPublicKey, within one deadline. Omits versions that cannot be used."""
+    """GetPublicKey for each published version, within one deadline. Omits versions that cannot be used."""
     start = now = (yield Pause(0)).time
     budget = rules.timeout if timeout is None else timeout
     found = []
     for key in keys:
-        versions = yield from list_versions(rules, key, consistency, budget - (now - start), VERIFYING)
+        published = yield from _list_published(rules, key, consistency, budget - (now - start))
         now = (yield Pause(0)).time
-        asked = [get_public_key(rules, key, one.version, consistency, budget - (now - start)) for one in versions]
+        numbers = filter(None, (*published.versions, published.next_version))
+        asked = [get_public_key(rules, key, number, consistency, budget - (now - start)) for number in numbers]
         for public in (yield from batch.run(asked)):
             if isinstance(public, _NOT_USED):
                 continue
             if isinstance(public, e.QkmsError):
                 raise public
-            found.append(public.jwk())
+            # RSA_2048 and its kind also encrypt, but their next version could not decrypt yet.
+            found.append(public.jwk() | ({"use": "sig"} if public.version == published.next_version else {}))
         now = (yield Pause(0)).time
     return {"keys": found}
+
+
+def _list_published(
+    rules: Rules, key: str | Key, consistency: Consistency | None, timeout: float
+) -> Flow[pb.PublishedVersions]:
+    """An older node responds with its primary version, or with why it cannot; ListVersions serves there."""
+    start, request = (yield Pause(0)).time, pb.GetPublicKeyRequest(name=key_name(key), list_published=True)
+    with suppress(*_NOT_USED):
+        response = yield from call(
+            rules, request, pb.GetPublicKeyResponse, consistency=consistency, timeout=timeout
+        )
+        if response.HasField("published"):
+            return response.published
+    left = timeout - ((yield Pause(0)).time - start)
+    versions = yield from list_versions(rules, key, consistency, left, VERIFYING)
+    return pb.PublishedVersions(versions=[one.version for one in versions])

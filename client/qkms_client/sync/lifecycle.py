@@ -83,17 +83,21 @@ class LifecycleCalls(Runner):
         version: int | None = None,
         *,
         expected_primary_version: int | None = None,
+        immediately: bool = False,
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> Activation:
         """Makes a validated version the primary one. Earlier versions can still decrypt.
 
         Without `expected_primary_version`, the client reads it first. Raises VersionConflict, VersionNotValidated,
-        and ActivationTooEarly until the key's max_staleness has passed since the staging.
+        and ActivationTooEarly until the key's max_staleness has passed since the staging, and its lead_time since
+        the validation. `immediately` waits for neither, for emergencies.
         """
         identifier = new_request_id(request_id)
         return self._run(
-            flows.activate_version(self._rules, key, version, expected_primary_version, identifier, timeout)
+            flows.activate_version(
+                self._rules, key, version, expected_primary_version, identifier, timeout, immediately=immediately
+            )
         )
 
     def abort_version(

@@ -52,6 +52,7 @@ class Key:
     allow_leases: bool = False
     creator: str = ""
     allow_older_versions: bool = False
+    lead_time: timedelta | None = None
 
     @property
     def key_id(self) -> str:

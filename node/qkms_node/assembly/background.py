@@ -23,6 +23,7 @@ from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.keys.rotation import Rotator
 from qkms_node.service.keys.version_factory import VersionFactory
 from qkms_node.service.keys.versions import Versions
+from qkms_node.service.keys.voters import Voters
 from qkms_node.service.logins.certificates import LoginCertificates
 from qkms_node.service.logins.issuer_keys import IssuerKeys
 from qkms_node.service.logins.verification import Logins
@@ -50,7 +51,7 @@ from qkms_node.service.root_epochs.voter import Voter
 from qkms_node.service.sites.attachment import Attachment
 from qkms_node.telemetry.backups import BackupState, BackupView
 from qkms_node.telemetry.issuers import IssuerState
-from qkms_node.telemetry.state import CacheState, RootPolicyState
+from qkms_node.telemetry.state import CacheState, RootPolicyState, RotationState
 
 
 class Background:
@@ -98,7 +99,9 @@ class Background:
         base.metrics.collect_from(CacheState(self.versions.cache_use))
         self._factory = VersionFactory(store, roots, base.work)
         self.materials = Materials(store, roots, self._factory, proposer, freshness)
-        self._rotator = Rotator(replica, store, self.materials, proposer, monotonic_ms)
+        voters = Voters(config.node.id, replica, store)
+        self._rotator = Rotator(replica, store, self.materials, proposer, voters, monotonic_ms, now_ms)
+        base.metrics.collect_from(RotationState(lambda: self._rotator.overdue))
         self.anchorer = Anchorer(config, store, roots, proposer, freshness, base.calls, base.spool)
         self.backup = Backup(config, base.guard, store, roots, proposer, freshness, now_ms)
         self._schedule: BackupSchedule | None = None

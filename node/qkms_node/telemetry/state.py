@@ -81,6 +81,18 @@ class CapacityState(Collector):
         yield limit
 
 
+class RotationState(Collector):
+    """Collects the number of keys whose automatic rotation does not advance."""
+
+    def __init__(self, count_overdue: Callable[[], int]) -> None:
+        self._count_overdue = count_overdue
+
+    def collect(self) -> Iterator[Metric]:
+        """Yields the metrics of one scrape."""
+        what = "Enabled keys whose rotation has waited for over 10 minutes; 0 except on the leader."
+        yield gauge("qkms_rotations_overdue", what, self._count_overdue())
+
+
 class RootPolicyState(Collector):
     """Collects whether the active root epoch meets the root policy in effect."""
 

@@ -1350,10 +1350,13 @@ class GetPublicKeyRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     CONSISTENCY_FIELD_NUMBER: _builtins.int
+    LIST_PUBLISHED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """keys/{key_id}"""
     version: _builtins.int
     """0 means the primary version; the response says which one it is."""
+    list_published: _builtins.bool
+    """Returns only `published`; by default LINEARIZABLE. Older nodes ignore this field."""
     @_builtins.property
     def consistency(self) -> _common_pb2.Consistency: ...
     def __init__(
@@ -1362,14 +1365,43 @@ class GetPublicKeyRequest(_message.Message):
         name: _builtins.str = ...,
         version: _builtins.int = ...,
         consistency: _common_pb2.Consistency | None = ...,
+        list_published: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency", "name", b"name", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency", "list_published", b"list_published", "name", b"name", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___GetPublicKeyRequest: _TypeAlias = GetPublicKeyRequest  # noqa: Y015
+
+@_typing.final
+class PublishedVersions(_message.Message):
+    """The versions whose public keys others should know. None while the key is disabled."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VERSIONS_FIELD_NUMBER: _builtins.int
+    NEXT_VERSION_FIELD_NUMBER: _builtins.int
+    next_version: _builtins.int
+    """The validated next version of a key that signs; 0 if there is none."""
+    @_builtins.property
+    def versions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Those that may verify or decrypt, in ascending order."""
+
+    def __init__(
+        self,
+        *,
+        versions: _abc.Iterable[_builtins.int] | None = ...,
+        next_version: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["next_version", b"next_version", "versions", b"versions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PublishedVersions: _TypeAlias = PublishedVersions  # noqa: Y015
 
 @_typing.final
 class GetPublicKeyResponse(_message.Message):
@@ -1381,6 +1413,7 @@ class GetPublicKeyResponse(_message.Message):
     ALGORITHM_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     GRADE_FIELD_NUMBER: _builtins.int
+    PUBLISHED_FIELD_NUMBER: _builtins.int
     public_key: _builtins.bytes
     format: Global___PublicKeyFormat.ValueType
     algorithm: _key_pb2.KeyAlgorithm.ValueType
@@ -1389,6 +1422,8 @@ class GetPublicKeyResponse(_message.Message):
     grade: _common_pb2.Grade.ValueType
     @_builtins.property
     def header(self) -> _common_pb2.ResponseHeader: ...
+    @_builtins.property
+    def published(self) -> Global___PublishedVersions: ...
     def __init__(
         self,
         *,
@@ -1398,10 +1433,11 @@ class GetPublicKeyResponse(_message.Message):
         algorithm: _key_pb2.KeyAlgorithm.ValueType = ...,
         version: _builtins.int = ...,
         grade: _common_pb2.Grade.ValueType = ...,
+        published: Global___PublishedVersions | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "published", b"published"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["algorithm", b"algorithm", "format", b"format", "grade", b"grade", "header", b"header", "public_key", b"public_key", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["algorithm", b"algorithm", "format", b"format", "grade", b"grade", "header", b"header", "public_key", b"public_key", "published", b"published", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -253,7 +253,8 @@ class CryptoServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def GetPublicKey(self, request, context):
-        """Returns the public key of a version, to verify, encrypt or encapsulate elsewhere.
+        """Returns the public key of a version, to verify, encrypt or encapsulate elsewhere. Of a key that
+        signs, also that of the staged version once it is validated.
 
         Action: `crypto.public_key`.
         Idempotency: read.

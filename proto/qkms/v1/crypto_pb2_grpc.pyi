@@ -146,7 +146,8 @@ class CryptoServiceStub:
       ROOT_NOT_READY.
     """
     GetPublicKey: _grpc.UnaryUnaryMultiCallable[_crypto_pb2.GetPublicKeyRequest, _crypto_pb2.GetPublicKeyResponse]
-    """Returns the public key of a version, to verify, encrypt or encapsulate elsewhere.
+    """Returns the public key of a version, to verify, encrypt or encapsulate elsewhere. Of a key that
+    signs, also that of the staged version once it is validated.
 
     Action: `crypto.public_key`.
     Idempotency: read.
@@ -297,7 +298,8 @@ class CryptoServiceAsyncStub(CryptoServiceStub):
       ROOT_NOT_READY.
     """
     GetPublicKey: _aio.UnaryUnaryMultiCallable[_crypto_pb2.GetPublicKeyRequest, _crypto_pb2.GetPublicKeyResponse]  # type: ignore[assignment]
-    """Returns the public key of a version, to verify, encrypt or encapsulate elsewhere.
+    """Returns the public key of a version, to verify, encrypt or encapsulate elsewhere. Of a key that
+    signs, also that of the staged version once it is validated.
 
     Action: `crypto.public_key`.
     Idempotency: read.
@@ -511,7 +513,8 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _crypto_pb2.GetPublicKeyRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_crypto_pb2.GetPublicKeyResponse, _abc.Awaitable[_crypto_pb2.GetPublicKeyResponse]]:
-        """Returns the public key of a version, to verify, encrypt or encapsulate elsewhere.
+        """Returns the public key of a version, to verify, encrypt or encapsulate elsewhere. Of a key that
+        signs, also that of the staged version once it is validated.
 
         Action: `crypto.public_key`.
         Idempotency: read.

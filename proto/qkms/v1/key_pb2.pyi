@@ -276,7 +276,7 @@ class _KeyEventTypeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_KeyEvent
     KEY_ROTATED: _KeyEventType.ValueType  # 2
     """A new primary version was activated."""
     VERSION_STATE_CHANGED: _KeyEventType.ValueType  # 3
-    """A version changed state."""
+    """A version changed state, or was staged or validated."""
     ROOT_ACTIVATED: _KeyEventType.ValueType  # 4
     """A root epoch was activated (`name` is rootEpochs/{n})."""
     KEY_UPDATED: _KeyEventType.ValueType  # 5
@@ -316,7 +316,7 @@ KEY_CREATED: KeyEventType.ValueType  # 1
 KEY_ROTATED: KeyEventType.ValueType  # 2
 """A new primary version was activated."""
 VERSION_STATE_CHANGED: KeyEventType.ValueType  # 3
-"""A version changed state."""
+"""A version changed state, or was staged or validated."""
 ROOT_ACTIVATED: KeyEventType.ValueType  # 4
 """A root epoch was activated (`name` is rootEpochs/{n})."""
 KEY_UPDATED: KeyEventType.ValueType  # 5
@@ -401,6 +401,7 @@ class Key(_message.Message):
     ALLOW_LEASES_FIELD_NUMBER: _builtins.int
     CREATOR_FIELD_NUMBER: _builtins.int
     ALLOW_OLDER_VERSIONS_FIELD_NUMBER: _builtins.int
+    LEAD_TIME_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """keys/{key_id}"""
     algorithm: Global___KeyAlgorithm.ValueType
@@ -456,13 +457,21 @@ class Key(_message.Message):
         """Absent if the key is not rotated automatically."""
 
     @_builtins.property
-    def next_rotation_time(self) -> _timestamp_pb2.Timestamp: ...
+    def next_rotation_time(self) -> _timestamp_pb2.Timestamp:
+        """When the cluster will make the next version primary; an estimate until that version is validated."""
+
     @_builtins.property
     def delete_time(self) -> _timestamp_pb2.Timestamp: ...
     @_builtins.property
     def required_context(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Names of the pairs that a context must contain to encrypt, rewrap, generate a data key, or derive from the
         primary version. Only for AES_256_GCM.
+        """
+
+    @_builtins.property
+    def lead_time(self) -> _duration_pb2.Duration:
+        """How long a validated version is published (GetPublicKey) before it may become primary; absent for none.
+        1 second to 1 year, and shorter than the rotation period. Only for algorithms that sign.
         """
 
     def __init__(
@@ -495,10 +504,11 @@ class Key(_message.Message):
         allow_leases: _builtins.bool = ...,
         creator: _builtins.str = ...,
         allow_older_versions: _builtins.bool = ...,
+        lead_time: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "delete_time", b"delete_time", "max_staleness", b"max_staleness", "next_rotation_time", b"next_rotation_time", "rotation_period", b"rotation_period"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "delete_time", b"delete_time", "lead_time", b"lead_time", "max_staleness", b"max_staleness", "next_rotation_time", b"next_rotation_time", "rotation_period", b"rotation_period"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["algorithm", b"algorithm", "allow_compromised_decrypt", b"allow_compromised_decrypt", "allow_leases", b"allow_leases", "allow_older_versions", b"allow_older_versions", "create_time", b"create_time", "creator", b"creator", "delete_time", b"delete_time", "deletion_protection", b"deletion_protection", "etag", b"etag", "exportable", b"exportable", "labels", b"labels", "max_qber", b"max_qber", "max_staleness", b"max_staleness", "min_decrypt_version", b"min_decrypt_version", "min_encrypt_version", b"min_encrypt_version", "name", b"name", "next_rotation_time", b"next_rotation_time", "prefer_qkd", b"prefer_qkd", "primary_version", b"primary_version", "refuse_relays", b"refuse_relays", "required_context", b"required_context", "required_grade", b"required_grade", "revision", b"revision", "rotation_period", b"rotation_period", "staged_version", b"staged_version", "state", b"state", "version_count", b"version_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["algorithm", b"algorithm", "allow_compromised_decrypt", b"allow_compromised_decrypt", "allow_leases", b"allow_leases", "allow_older_versions", b"allow_older_versions", "create_time", b"create_time", "creator", b"creator", "delete_time", b"delete_time", "deletion_protection", b"deletion_protection", "etag", b"etag", "exportable", b"exportable", "labels", b"labels", "lead_time", b"lead_time", "max_qber", b"max_qber", "max_staleness", b"max_staleness", "min_decrypt_version", b"min_decrypt_version", "min_encrypt_version", b"min_encrypt_version", "name", b"name", "next_rotation_time", b"next_rotation_time", "prefer_qkd", b"prefer_qkd", "primary_version", b"primary_version", "refuse_relays", b"refuse_relays", "required_context", b"required_context", "required_grade", b"required_grade", "revision", b"revision", "rotation_period", b"rotation_period", "staged_version", b"staged_version", "state", b"state", "version_count", b"version_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -563,7 +573,7 @@ class Staging(_message.Message):
     def stage_time(self) -> _timestamp_pb2.Timestamp: ...
     @_builtins.property
     def activate_after_time(self) -> _timestamp_pb2.Timestamp:
-        """Activation is refused before this time."""
+        """Activation is refused before this time. The validation adds the key's lead time."""
 
     @_builtins.property
     def voters(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -718,6 +728,7 @@ class CreateKeyRequest(_message.Message):
     REQUIRED_CONTEXT_FIELD_NUMBER: _builtins.int
     ALLOW_LEASES_FIELD_NUMBER: _builtins.int
     ALLOW_OLDER_VERSIONS_FIELD_NUMBER: _builtins.int
+    LEAD_TIME_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     key_id: _builtins.str
     """The key's name is then keys/{key_id}."""
@@ -760,6 +771,10 @@ class CreateKeyRequest(_message.Message):
     def required_context(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """As in Key. Nodes of 0.1.0-preview ignore this field, so compare the key in the response."""
 
+    @_builtins.property
+    def lead_time(self) -> _duration_pb2.Duration:
+        """As `allow_older_versions`."""
+
     def __init__(
         self,
         *,
@@ -780,10 +795,11 @@ class CreateKeyRequest(_message.Message):
         required_context: _abc.Iterable[_builtins.str] | None = ...,
         allow_leases: _builtins.bool = ...,
         allow_older_versions: _builtins.bool = ...,
+        lead_time: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["max_staleness", b"max_staleness", "rotation_period", b"rotation_period"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["lead_time", b"lead_time", "max_staleness", b"max_staleness", "rotation_period", b"rotation_period"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["algorithm", b"algorithm", "allow_compromised_decrypt", b"allow_compromised_decrypt", "allow_leases", b"allow_leases", "allow_older_versions", b"allow_older_versions", "deletion_protection", b"deletion_protection", "exportable", b"exportable", "key_id", b"key_id", "labels", b"labels", "max_qber", b"max_qber", "max_staleness", b"max_staleness", "prefer_qkd", b"prefer_qkd", "refuse_relays", b"refuse_relays", "request_id", b"request_id", "required_context", b"required_context", "required_grade", b"required_grade", "rotation_period", b"rotation_period", "skip_initial_version", b"skip_initial_version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["algorithm", b"algorithm", "allow_compromised_decrypt", b"allow_compromised_decrypt", "allow_leases", b"allow_leases", "allow_older_versions", b"allow_older_versions", "deletion_protection", b"deletion_protection", "exportable", b"exportable", "key_id", b"key_id", "labels", b"labels", "lead_time", b"lead_time", "max_qber", b"max_qber", "max_staleness", b"max_staleness", "prefer_qkd", b"prefer_qkd", "refuse_relays", b"refuse_relays", "request_id", b"request_id", "required_context", b"required_context", "required_grade", b"required_grade", "rotation_period", b"rotation_period", "skip_initial_version", b"skip_initial_version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1047,6 +1063,7 @@ class RotateKeyRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     NAME_FIELD_NUMBER: _builtins.int
     EXPECTED_PRIMARY_VERSION_FIELD_NUMBER: _builtins.int
+    IMMEDIATELY_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     name: _builtins.str
     """keys/{key_id}"""
@@ -1054,16 +1071,19 @@ class RotateKeyRequest(_message.Message):
     """The current primary version, as known to the caller. If it differs, returns ABORTED /
     VERSION_CONFLICT with metadata {expected, actual}, and changes nothing.
     """
+    immediately: _builtins.bool
+    """Ignores the key's lead time, for emergencies."""
     def __init__(
         self,
         *,
         request_id: _builtins.str = ...,
         name: _builtins.str = ...,
         expected_primary_version: _builtins.int = ...,
+        immediately: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["expected_primary_version", b"expected_primary_version", "name", b"name", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expected_primary_version", b"expected_primary_version", "immediately", b"immediately", "name", b"name", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1099,6 +1119,60 @@ class RotateKeyResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RotateKeyResponse: _TypeAlias = RotateKeyResponse  # noqa: Y015
+
+@_typing.final
+class BeginRotationRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    EXPECTED_PRIMARY_VERSION_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.str
+    name: _builtins.str
+    """keys/{key_id}"""
+    expected_primary_version: _builtins.int
+    """As in RotateKeyRequest, but 0 matches any version."""
+    def __init__(
+        self,
+        *,
+        request_id: _builtins.str = ...,
+        name: _builtins.str = ...,
+        expected_primary_version: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expected_primary_version", b"expected_primary_version", "name", b"name", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BeginRotationRequest: _TypeAlias = BeginRotationRequest  # noqa: Y015
+
+@_typing.final
+class BeginRotationResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    REPLAYED_FIELD_NUMBER: _builtins.int
+    replayed: _builtins.bool
+    @_builtins.property
+    def header(self) -> _common_pb2.ResponseHeader: ...
+    @_builtins.property
+    def key(self) -> Global___Key: ...
+    def __init__(
+        self,
+        *,
+        header: _common_pb2.ResponseHeader | None = ...,
+        key: Global___Key | None = ...,
+        replayed: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "key", b"key"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "key", b"key", "replayed", b"replayed"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BeginRotationResponse: _TypeAlias = BeginRotationResponse  # noqa: Y015
 
 @_typing.final
 class DisableVersionRequest(_message.Message):
@@ -1323,7 +1397,7 @@ class UpdateKeyRequest(_message.Message):
         """Any of labels, required_grade, max_staleness, rotation_period (absent for none),
         min_decrypt_version, min_encrypt_version, deletion_protection, allow_compromised_decrypt,
         prefer_qkd, refuse_relays, max_qber (0 for no limit), required_context, allow_leases,
-        allow_older_versions, creator (which also needs `policies.update`).
+        allow_older_versions, lead_time (absent for none), creator (which also needs `policies.update`).
         """
 
     def __init__(
@@ -1631,6 +1705,7 @@ class ActivateVersionRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     NAME_FIELD_NUMBER: _builtins.int
     EXPECTED_PRIMARY_VERSION_FIELD_NUMBER: _builtins.int
+    IMMEDIATELY_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     name: _builtins.str
     """keys/{key_id}/versions/{n}"""
@@ -1638,16 +1713,19 @@ class ActivateVersionRequest(_message.Message):
     """The current primary version, as known to the caller; 0 if the key has none yet.
     If it differs, returns ABORTED / VERSION_CONFLICT with {expected, actual}.
     """
+    immediately: _builtins.bool
+    """Waits neither for the key's lead time nor for its max_staleness, for emergencies."""
     def __init__(
         self,
         *,
         request_id: _builtins.str = ...,
         name: _builtins.str = ...,
         expected_primary_version: _builtins.int | None = ...,
+        immediately: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_expected_primary_version", b"_expected_primary_version", "expected_primary_version", b"expected_primary_version"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected_primary_version", b"_expected_primary_version", "expected_primary_version", b"expected_primary_version", "name", b"name", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected_primary_version", b"_expected_primary_version", "expected_primary_version", b"expected_primary_version", "immediately", b"immediately", "name", b"name", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__expected_primary_version: _TypeAlias = _typing.Literal["expected_primary_version"]  # noqa: Y015
     _WhichOneofArgType__expected_primary_version: _TypeAlias = _typing.Literal["_expected_primary_version", b"_expected_primary_version"]  # noqa: Y015

@@ -79,6 +79,11 @@ class KeyServiceStub:
                 request_serializer=qkms_dot_v1_dot_key__pb2.RotateKeyRequest.SerializeToString,
                 response_deserializer=qkms_dot_v1_dot_key__pb2.RotateKeyResponse.FromString,
                 _registered_method=True)
+        self.BeginRotation = channel.unary_unary(
+                '/qkms.v1.KeyService/BeginRotation',
+                request_serializer=qkms_dot_v1_dot_key__pb2.BeginRotationRequest.SerializeToString,
+                response_deserializer=qkms_dot_v1_dot_key__pb2.BeginRotationResponse.FromString,
+                _registered_method=True)
         self.StageVersion = channel.unary_unary(
                 '/qkms.v1.KeyService/StageVersion',
                 request_serializer=qkms_dot_v1_dot_key__pb2.StageVersionRequest.SerializeToString,
@@ -260,12 +265,28 @@ class KeyServiceServicer:
     def RotateKey(self, request, context):
         """Creates, validates and activates a new primary version in one step. The old
         primary version becomes DEACTIVATED: it can still decrypt, but no longer encrypt.
+        If the cluster has staged the next version, that one becomes primary. While the primary
+        version of a key with a lead time is ACTIVE, returns ACTIVATION_TOO_EARLY unless the next
+        version has been published for that long: use BeginRotation, or set `immediately`.
 
         Action: `keys.rotate`.
         Idempotency: `request_id` with `expected_primary_version`.
         Consistency: a committed write.
         Errors: KEY_NOT_FOUND, VERSION_CONFLICT, KEY_DISABLED, ROTATION_PENDING, GRADE_TOO_LOW, RELAYS_REFUSED,
-        QBER_TOO_HIGH, QUOTA_EXCEEDED, ROOT_NOT_READY.
+        QBER_TOO_HIGH, QUOTA_EXCEEDED, ROOT_NOT_READY, ACTIVATION_TOO_EARLY.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def BeginRotation(self, request, context):
+        """Has the cluster rotate a key that has a lead time: it stages and validates the next version, and
+        activates it after the lead time. Returns at once. Changes nothing while such a request is pending.
+
+        Action: `keys.rotate`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, VERSION_CONFLICT, KEY_DISABLED, ROTATION_PENDING, ILLEGAL_TRANSITION.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -304,7 +325,8 @@ class KeyServiceServicer:
     def ActivateVersion(self, request, context):
         """Makes a validated version primary, with one compare-and-swap; the old primary
         version becomes DEACTIVATED. Until the key's max_staleness has passed since the
-        staging, returns FAILED_PRECONDITION / ACTIVATION_TOO_EARLY with {wait_ms}.
+        staging, and its lead time since the validation, returns FAILED_PRECONDITION /
+        ACTIVATION_TOO_EARLY with {wait_ms}.
 
         Action: `keys.activate`.
         Idempotency: `request_id` with `expected_primary_version`; if the version is already primary, the response has
@@ -520,6 +542,11 @@ def add_KeyServiceServicer_to_server(servicer, server):
                     servicer.RotateKey,
                     request_deserializer=qkms_dot_v1_dot_key__pb2.RotateKeyRequest.FromString,
                     response_serializer=qkms_dot_v1_dot_key__pb2.RotateKeyResponse.SerializeToString,
+            ),
+            'BeginRotation': grpc.unary_unary_rpc_method_handler(
+                    servicer.BeginRotation,
+                    request_deserializer=qkms_dot_v1_dot_key__pb2.BeginRotationRequest.FromString,
+                    response_serializer=qkms_dot_v1_dot_key__pb2.BeginRotationResponse.SerializeToString,
             ),
             'StageVersion': grpc.unary_unary_rpc_method_handler(
                     servicer.StageVersion,
@@ -840,6 +867,33 @@ class KeyService:
             '/qkms.v1.KeyService/RotateKey',
             qkms_dot_v1_dot_key__pb2.RotateKeyRequest.SerializeToString,
             qkms_dot_v1_dot_key__pb2.RotateKeyResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def BeginRotation(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/qkms.v1.KeyService/BeginRotation',
+            qkms_dot_v1_dot_key__pb2.BeginRotationRequest.SerializeToString,
+            qkms_dot_v1_dot_key__pb2.BeginRotationResponse.FromString,
             options,
             channel_credentials,
             insecure,

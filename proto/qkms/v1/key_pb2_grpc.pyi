@@ -109,12 +109,24 @@ class KeyServiceStub:
     RotateKey: _grpc.UnaryUnaryMultiCallable[_key_pb2.RotateKeyRequest, _key_pb2.RotateKeyResponse]
     """Creates, validates and activates a new primary version in one step. The old
     primary version becomes DEACTIVATED: it can still decrypt, but no longer encrypt.
+    If the cluster has staged the next version, that one becomes primary. While the primary
+    version of a key with a lead time is ACTIVE, returns ACTIVATION_TOO_EARLY unless the next
+    version has been published for that long: use BeginRotation, or set `immediately`.
 
     Action: `keys.rotate`.
     Idempotency: `request_id` with `expected_primary_version`.
     Consistency: a committed write.
     Errors: KEY_NOT_FOUND, VERSION_CONFLICT, KEY_DISABLED, ROTATION_PENDING, GRADE_TOO_LOW, RELAYS_REFUSED,
-      QBER_TOO_HIGH, QUOTA_EXCEEDED, ROOT_NOT_READY.
+      QBER_TOO_HIGH, QUOTA_EXCEEDED, ROOT_NOT_READY, ACTIVATION_TOO_EARLY.
+    """
+    BeginRotation: _grpc.UnaryUnaryMultiCallable[_key_pb2.BeginRotationRequest, _key_pb2.BeginRotationResponse]
+    """Has the cluster rotate a key that has a lead time: it stages and validates the next version, and
+    activates it after the lead time. Returns at once. Changes nothing while such a request is pending.
+
+    Action: `keys.rotate`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, VERSION_CONFLICT, KEY_DISABLED, ROTATION_PENDING, ILLEGAL_TRANSITION.
     """
     StageVersion: _grpc.UnaryUnaryMultiCallable[_key_pb2.StageVersionRequest, _key_pb2.StageVersionResponse]
     """Creates a new version that is not used until it is activated. Each voter of the
@@ -141,7 +153,8 @@ class KeyServiceStub:
     ActivateVersion: _grpc.UnaryUnaryMultiCallable[_key_pb2.ActivateVersionRequest, _key_pb2.ActivateVersionResponse]
     """Makes a validated version primary, with one compare-and-swap; the old primary
     version becomes DEACTIVATED. Until the key's max_staleness has passed since the
-    staging, returns FAILED_PRECONDITION / ACTIVATION_TOO_EARLY with {wait_ms}.
+    staging, and its lead time since the validation, returns FAILED_PRECONDITION /
+    ACTIVATION_TOO_EARLY with {wait_ms}.
 
     Action: `keys.activate`.
     Idempotency: `request_id` with `expected_primary_version`; if the version is already primary, the response has
@@ -331,12 +344,24 @@ class KeyServiceAsyncStub(KeyServiceStub):
     RotateKey: _aio.UnaryUnaryMultiCallable[_key_pb2.RotateKeyRequest, _key_pb2.RotateKeyResponse]  # type: ignore[assignment]
     """Creates, validates and activates a new primary version in one step. The old
     primary version becomes DEACTIVATED: it can still decrypt, but no longer encrypt.
+    If the cluster has staged the next version, that one becomes primary. While the primary
+    version of a key with a lead time is ACTIVE, returns ACTIVATION_TOO_EARLY unless the next
+    version has been published for that long: use BeginRotation, or set `immediately`.
 
     Action: `keys.rotate`.
     Idempotency: `request_id` with `expected_primary_version`.
     Consistency: a committed write.
     Errors: KEY_NOT_FOUND, VERSION_CONFLICT, KEY_DISABLED, ROTATION_PENDING, GRADE_TOO_LOW, RELAYS_REFUSED,
-      QBER_TOO_HIGH, QUOTA_EXCEEDED, ROOT_NOT_READY.
+      QBER_TOO_HIGH, QUOTA_EXCEEDED, ROOT_NOT_READY, ACTIVATION_TOO_EARLY.
+    """
+    BeginRotation: _aio.UnaryUnaryMultiCallable[_key_pb2.BeginRotationRequest, _key_pb2.BeginRotationResponse]  # type: ignore[assignment]
+    """Has the cluster rotate a key that has a lead time: it stages and validates the next version, and
+    activates it after the lead time. Returns at once. Changes nothing while such a request is pending.
+
+    Action: `keys.rotate`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, VERSION_CONFLICT, KEY_DISABLED, ROTATION_PENDING, ILLEGAL_TRANSITION.
     """
     StageVersion: _aio.UnaryUnaryMultiCallable[_key_pb2.StageVersionRequest, _key_pb2.StageVersionResponse]  # type: ignore[assignment]
     """Creates a new version that is not used until it is activated. Each voter of the
@@ -363,7 +388,8 @@ class KeyServiceAsyncStub(KeyServiceStub):
     ActivateVersion: _aio.UnaryUnaryMultiCallable[_key_pb2.ActivateVersionRequest, _key_pb2.ActivateVersionResponse]  # type: ignore[assignment]
     """Makes a validated version primary, with one compare-and-swap; the old primary
     version becomes DEACTIVATED. Until the key's max_staleness has passed since the
-    staging, returns FAILED_PRECONDITION / ACTIVATION_TOO_EARLY with {wait_ms}.
+    staging, and its lead time since the validation, returns FAILED_PRECONDITION /
+    ACTIVATION_TOO_EARLY with {wait_ms}.
 
     Action: `keys.activate`.
     Idempotency: `request_id` with `expected_primary_version`; if the version is already primary, the response has
@@ -604,12 +630,30 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_key_pb2.RotateKeyResponse, _abc.Awaitable[_key_pb2.RotateKeyResponse]]:
         """Creates, validates and activates a new primary version in one step. The old
         primary version becomes DEACTIVATED: it can still decrypt, but no longer encrypt.
+        If the cluster has staged the next version, that one becomes primary. While the primary
+        version of a key with a lead time is ACTIVE, returns ACTIVATION_TOO_EARLY unless the next
+        version has been published for that long: use BeginRotation, or set `immediately`.
 
         Action: `keys.rotate`.
         Idempotency: `request_id` with `expected_primary_version`.
         Consistency: a committed write.
         Errors: KEY_NOT_FOUND, VERSION_CONFLICT, KEY_DISABLED, ROTATION_PENDING, GRADE_TOO_LOW, RELAYS_REFUSED,
-          QBER_TOO_HIGH, QUOTA_EXCEEDED, ROOT_NOT_READY.
+          QBER_TOO_HIGH, QUOTA_EXCEEDED, ROOT_NOT_READY, ACTIVATION_TOO_EARLY.
+        """
+
+    @_abc_1.abstractmethod
+    def BeginRotation(
+        self,
+        request: _key_pb2.BeginRotationRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_key_pb2.BeginRotationResponse, _abc.Awaitable[_key_pb2.BeginRotationResponse]]:
+        """Has the cluster rotate a key that has a lead time: it stages and validates the next version, and
+        activates it after the lead time. Returns at once. Changes nothing while such a request is pending.
+
+        Action: `keys.rotate`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, VERSION_CONFLICT, KEY_DISABLED, ROTATION_PENDING, ILLEGAL_TRANSITION.
         """
 
     @_abc_1.abstractmethod
@@ -654,7 +698,8 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_key_pb2.ActivateVersionResponse, _abc.Awaitable[_key_pb2.ActivateVersionResponse]]:
         """Makes a validated version primary, with one compare-and-swap; the old primary
         version becomes DEACTIVATED. Until the key's max_staleness has passed since the
-        staging, returns FAILED_PRECONDITION / ACTIVATION_TOO_EARLY with {wait_ms}.
+        staging, and its lead time since the validation, returns FAILED_PRECONDITION /
+        ACTIVATION_TOO_EARLY with {wait_ms}.
 
         Action: `keys.activate`.
         Idempotency: `request_id` with `expected_primary_version`; if the version is already primary, the response has

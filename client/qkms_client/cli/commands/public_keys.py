@@ -70,12 +70,13 @@ def public_key(
 def jwks(settings: Settings, keys: tuple[str, ...], target: str, consistency: Consistency | None) -> None:
     """Export public keys as a JSON Web Key Set to publish.
 
-    The set has every version that may still verify, with a kid such as tokens/3 for version 3 of the key
-    tokens. Publish it again after each rotation, which adds a version.
+    The set has every version that may still verify, and the next one once it is validated, with a kid such as
+    tokens/3 for version 3 of the key tokens. Publish it more often than the key's --lead-time, so that verifiers
+    know a version before it signs.
 
     \b
     Example:
-      qkms keys create tokens --algorithm ECDSA_P256_SHA256
+      qkms keys create tokens --algorithm ECDSA_P256_SHA256 --lead-time 15m
       qkms jwks tokens --out jwks.json
     """
     with Outputs() as outputs, settings.client() as client:

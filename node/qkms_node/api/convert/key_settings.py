@@ -17,6 +17,7 @@ from qkms_node.ledger.commands import CreateKey, KeyChanges, Request
 from qkms_qkd.admission import MAX_QBER
 
 MAX_STALENESS_MS = 3_600_000
+MAX_LEAD_TIME_MS = 366 * 24 * 3600 * 1000
 MAX_PERIOD_MS = 3_653 * 24 * 3600 * 1000
 
 
@@ -26,7 +27,10 @@ def new_key(identity: Request, request: pb.CreateKeyRequest, limits: LimitsSecti
     _check_period("rotation_period", given["rotation_period_ms"], limits)
     if not request.HasField("max_staleness"):
         given["max_staleness_ms"] = limits.default_max_staleness_ms
-    given |= {name: given[name] or UNSET for name in ("required_context", "allow_leases", "allow_older_versions")}
+    given |= {
+        name: given[name] or UNSET
+        for name in ("required_context", "allow_leases", "allow_older_versions", "lead_time_ms")
+    }
     return CreateKey(
         request=identity,
         key_id=fields.key_id("key_id", request.key_id),
@@ -100,6 +104,13 @@ def _rotation_period(field: str, message: pb.CreateKeyRequest | pb.Key) -> int:
     return fields.milliseconds(field, message.rotation_period, 1, MAX_PERIOD_MS)
 
 
+def _lead_time(field: str, message: pb.CreateKeyRequest | pb.Key) -> int:
+    """In milliseconds; 0 for none."""
+    if not message.lead_time.ByteSize():
+        return 0
+    return fields.milliseconds(field, message.lead_time, 1_000, MAX_LEAD_TIME_MS)
+
+
 def _check_period(field: str, period_ms: int, limits: LimitsSection) -> None:
     """Checked here, not where the ledger applies the command: there all nodes must decide alike."""
     minimum = limits.min_rotation_period_ms
@@ -114,6 +125,7 @@ _VALIDATORS: dict[str, Callable[[str, Any], object]] = {
     "required_grade": lambda field, message: _required_grade(field, message.required_grade),
     "max_staleness": lambda field, m: fields.milliseconds(field, m.max_staleness, 0, MAX_STALENESS_MS),
     "rotation_period": _rotation_period,
+    "lead_time": _lead_time,
     "max_qber": lambda field, message: _max_qber(field, message.max_qber),
     "required_context": lambda field, message: _required_context(field, message.required_context),
     "creator": lambda field, message: access_fields.principal(field, message.creator),
@@ -123,6 +135,7 @@ _VALIDATORS: dict[str, Callable[[str, Any], object]] = {
 _LEDGER_NAMES = {
     "max_staleness": "max_staleness_ms",
     "rotation_period": "rotation_period_ms",
+    "lead_time": "lead_time_ms",
     "min_decrypt_version": "min_decrypt",
     "min_encrypt_version": "min_encrypt",
 }

@@ -43,6 +43,7 @@ key = MessageOf(
     required_context=lambda record: record.required_context or (),
     allow_leases=lambda record: bool(record.allow_leases),
     allow_older_versions=lambda record: bool(record.allow_older_versions),
+    lead_time=lambda record: _duration(record.lead_time_ms) if record.lead_time_ms else None,
     creator=lambda record: record.creator or "",
     state=_key_state,
     etag=lambda record: f'"{record.revision}"',

@@ -14,7 +14,7 @@ from qkms_node.service.crypto.kem import Encapsulation
 from qkms_node.service.crypto.leasing import Leasing, record_uses
 from qkms_node.service.crypto.macs import Macs
 from qkms_node.service.crypto.signing import Signing
-from qkms_node.service.ledger.freshness import STALE_OK, Consistency
+from qkms_node.service.ledger.freshness import LINEARIZABLE, STALE_OK, Consistency
 
 _HASHES = {
     pb.SIGNATURE_HASH_UNSPECIFIED: "",
@@ -233,6 +233,12 @@ class CryptoHandlers(Handlers):
 
     @read("crypto.public_key")
     def GetPublicKey(self, caller: Caller, request: pb.GetPublicKeyRequest) -> pb.GetPublicKeyResponse:
+        if request.list_published:
+            versions, next_version, effective = self._signing.list_published(
+                caller.principal, fields.key_name("name", request.name), _wanted(request) or LINEARIZABLE
+            )
+            published = pb.PublishedVersions(versions=versions, next_version=next_version)
+            return pb.GetPublicKeyResponse(header=self._headers.make(effective), published=published)
         algorithm, version, effective = self._signing.public_key(
             caller.principal, fields.key_name("name", request.name), request.version, _wanted(request)
         )

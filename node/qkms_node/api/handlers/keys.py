@@ -120,7 +120,10 @@ class KeyHandlers(Handlers):
         if not request.expected_primary_version:
             raise InvalidField("expected_primary_version", "is required; set the current primary version")
         outcome = await self._keys.rotate(
-            mutation_request(caller.principal, request), key_id, request.expected_primary_version
+            mutation_request(caller.principal, request),
+            key_id,
+            request.expected_primary_version,
+            immediately=request.immediately,
         )
         assert outcome.key is not None
         return pb.RotateKeyResponse(
@@ -128,6 +131,16 @@ class KeyHandlers(Handlers):
             key=messages.key(outcome.key),
             version=convert_version(self._keys, key_id, outcome),
             replayed=outcome.replayed,
+        )
+
+    @write("keys.rotate")
+    async def BeginRotation(self, caller: Caller, request: pb.BeginRotationRequest) -> pb.BeginRotationResponse:
+        key_id = fields.key_name("name", request.name)
+        identity = mutation_request(caller.principal, request)
+        outcome = await self._keys.begin_rotation(identity, key_id, request.expected_primary_version)
+        assert outcome.key is not None
+        return pb.BeginRotationResponse(
+            header=self._headers.make(), key=messages.key(outcome.key), replayed=outcome.replayed
         )
 
     @write("keys.disable", urgent=True)
@@ -210,4 +223,4 @@ class KeyHandlers(Handlers):
 def convert_version(keys: Keys, key_id: str, outcome: Outcome) -> pb.KeyVersion:
     """Converts the version that a mutation returned, with its provenance."""
     assert outcome.version is not None
-    return messages.version(key_id, *keys.with_provenance(outcome.version))
+    return messages.version(key_id, *keys.with_provenance(key_id, outcome.version))

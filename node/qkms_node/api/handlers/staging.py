@@ -51,7 +51,11 @@ class StagingHandlers(Handlers):
         if not request.HasField("expected_primary_version"):
             raise InvalidField("expected_primary_version", "is required; set the current primary version, or 0")
         outcome = await self._staging.activate(
-            mutation_request(caller.principal, request), key_id, number, request.expected_primary_version
+            mutation_request(caller.principal, request),
+            key_id,
+            number,
+            request.expected_primary_version,
+            immediately=request.immediately,
         )
         assert outcome.key is not None
         return pb.ActivateVersionResponse(

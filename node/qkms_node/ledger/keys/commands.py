@@ -49,6 +49,7 @@ class CreateKey(Mutation, frozen=True, tag="create_key"):
     kmip: KmipRecord | msgspec.UnsetType = msgspec.UNSET
     names_checked: int | msgspec.UnsetType = msgspec.UNSET
     allow_older_versions: bool | msgspec.UnsetType = msgspec.UNSET
+    lead_time_ms: int | msgspec.UnsetType = msgspec.UNSET
 
 
 class KeyChanges(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -69,6 +70,7 @@ class KeyChanges(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
     allow_leases: bool | None = None
     creator: str | None = None
     allow_older_versions: bool | None = None
+    lead_time_ms: int | None = None
 
 
 class UpdateKey(Mutation, frozen=True, tag="update_key"):
@@ -103,7 +105,7 @@ class RotateKey(Mutation, frozen=True, tag="rotate_key"):
 
     The leader sets `due_ms` for a periodic rotation: the command applies only to the rotation due at that time.
     It sets `for_qkd` to rotate a key that prefers QKD: the command applies only if the primary version was made
-    without QKD and the new one is made with it.
+    without QKD and the new one is made with it. `immediately`: ignores the key's lead time.
     """
 
     key_id: str
@@ -111,6 +113,14 @@ class RotateKey(Mutation, frozen=True, tag="rotate_key"):
     new: NewVersion
     due_ms: int = 0
     for_qkd: bool = False
+    immediately: bool | msgspec.UnsetType = msgspec.UNSET
+
+
+class BeginRotation(Mutation, frozen=True, tag="begin_rotation"):
+    """Asks the leader to rotate a key after its lead time; `expected_primary` 0 matches any version."""
+
+    key_id: str
+    expected_primary: int = 0
 
 
 class DeactivateVersion(Mutation, frozen=True, tag="deactivate_version"):
@@ -158,11 +168,15 @@ class CompromiseVersion(Mutation, frozen=True, tag="compromise_version"):
 
 
 class StageVersion(Mutation, frozen=True, tag="stage_version"):
-    """Adds a version that waits for activation. `voters`: the nodes whose confirmations count."""
+    """Adds a version that waits for activation. `voters`: the nodes whose confirmations count.
+
+    `automatic`: a step of the leader in a rotation with a lead time; it applies only if that step is due.
+    """
 
     key_id: str
     new: NewVersion
     voters: tuple[str, ...]
+    automatic: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class OpenImport(Mutation, frozen=True, tag="open_import"):
@@ -244,19 +258,30 @@ class ValidateVersion(Mutation, frozen=True, tag="validate_version"):
 
 
 class ActivateVersion(Mutation, frozen=True, tag="activate_version"):
-    """Makes a validated version primary, if `expected_primary` is still the primary version."""
+    """Makes a validated version primary, if `expected_primary` is still the primary version.
+
+    `immediately`: does not wait. `automatic`: as in StageVersion. `as_rotation`: in place of RotateKey; it applies
+    only if the cluster has staged the version, and that is still so.
+    """
 
     key_id: str
     version: int
     expected_primary: int
+    immediately: bool | msgspec.UnsetType = msgspec.UNSET
+    automatic: bool | msgspec.UnsetType = msgspec.UNSET
+    as_rotation: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class AbortVersion(Mutation, frozen=True, tag="abort_version"):
-    """Aborts a staged version: its material is erased and its number is never reused."""
+    """Aborts a staged version: its material is erased and its number is never reused.
+
+    Cancels what BeginRotation has asked for, unless the leader aborts the version (`automatic`).
+    """
 
     key_id: str
     version: int
     reason: str
+    automatic: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class ConfirmVersion(Command, frozen=True, tag="confirm_version"):

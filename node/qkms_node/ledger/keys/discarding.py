@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from qkms_node.ledger.access.ownership import check_creator
 from qkms_node.ledger.commands import DiscardKey, Outcome, PurgeKey, RecoverKey
+from qkms_node.ledger.keys.lead_time import restart_lead_time
 from qkms_node.ledger.keys.numbers import iterate_numbers
 from qkms_node.ledger.keys.records import KeyRecord, VersionState
 from qkms_node.ledger.keys.rules import drop_pending, resume_rotation
@@ -62,7 +63,7 @@ def discard(state: State, key: KeyRecord, grace_ms: int) -> KeyRecord:
     state.emit(EventType.KEY_DELETED, f"keys/{key.key_id}")
     drop_pending(state, key)
     purge_ms = state.time_ms + grace_ms
-    kept = replace(key, delete_ms=delete_ms, purge_ms=purge_ms, next_rotation_ms=0)
+    kept = replace(key, delete_ms=delete_ms, purge_ms=purge_ms, next_rotation_ms=0, step_ms=UNSET)
     kept = _rename(state, kept, discarded_id(key.key_id, delete_ms))
     state.schedule(purge_ms, PURGE, kept.key_id)
     return kept
@@ -86,6 +87,7 @@ def recover(state: State, kept: KeyRecord) -> KeyRecord:
     """Gives a discarded key its name back, which must be free. Its settings and versions are as they were."""
     cancel(state, kept.purge_ms or 0, PURGE, kept.key_id)
     key = _rename(state, replace(kept, delete_ms=0, purge_ms=UNSET), original_id(kept.key_id))
+    restart_lead_time(state, key, state.time_ms)
     key = state.keys[key.key_id] = resume_rotation(state, key)
     state.emit(EventType.KEY_CREATED, f"keys/{key.key_id}", key.primary)
     return key

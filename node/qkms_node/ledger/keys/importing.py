@@ -25,6 +25,7 @@ from qkms_node.ledger.keys.conditions import (
     usable_root,
 )
 from qkms_node.ledger.keys.discarding import discard, require_discardable
+from qkms_node.ledger.keys.lead_time import get_lead_ms
 from qkms_node.ledger.keys.numbers import list_run_starts, next_number
 from qkms_node.ledger.keys.records import KeyRecord, StagingRecord, TransitRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.rules import create_key, make_primary
@@ -43,6 +44,12 @@ def import_key(state: State, command: ImportKey) -> Outcome:
             return Outcome(state.revision, note="already imported", key=key, version=primary)
         require_enabled(key)
         require_none_staged(key)
+        if get_lead_ms(state, key):
+            raise Refusal(
+                "ACTIVATION_TOO_EARLY",
+                f"keys/{key.key_id} has a lead time, and this import would sign at once; stage the version with "
+                "`qkms keys import`, or remove the lead time",
+            )
     if command.numbered_here and missing[0].version != (expected := next_number(state, command.key_id)):
         raise Refusal(PROPOSAL_STALE, f"the next version of keys/{command.key_id} is {expected}")
     if missing[-1].version > (limit := find_highest_importable(state)):

@@ -110,7 +110,10 @@ class KeyRecord(Record, frozen=True):
     `purge_ms`: when a key that was discarded at `delete_ms` is erased (`discarding`).
     `run_starts`: the numbers of imported versions that follow a gap (see `numbers`).
     The fields after `kmip` need cluster version 10. `allow_older_versions`: superseded versions sign and compute
-    MACs if a call names them, except the `revoked` ones, which DeactivateVersion has ended.
+    MACs if a call names them, except the `revoked` ones, which DeactivateVersion has ended. The rest belongs to
+    `lead_time`. `requested_ms`: when BeginRotation asked for the next rotation. `staged_automatically`: the
+    cluster has staged the version `staged`, and will activate it. `step_ms`: the time of the rotation's next step,
+    if that is not `next_rotation_ms`.
     """
 
     key_id: str
@@ -146,6 +149,10 @@ class KeyRecord(Record, frozen=True):
     kmip: KmipRecord | msgspec.UnsetType = msgspec.UNSET
     allow_older_versions: bool | msgspec.UnsetType = msgspec.UNSET
     revoked: tuple[int, ...] | msgspec.UnsetType = msgspec.UNSET
+    lead_time_ms: int | msgspec.UnsetType = msgspec.UNSET
+    requested_ms: int | msgspec.UnsetType = msgspec.UNSET
+    staged_automatically: bool | msgspec.UnsetType = msgspec.UNSET
+    step_ms: int | msgspec.UnsetType = msgspec.UNSET
 
 
 class WrappingRecord(Record, frozen=True):

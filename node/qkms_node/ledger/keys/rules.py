@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from qkms.key_ids import split_key_id
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger.commands import (
+    BeginRotation,
     CreateKey,
     DeleteKey,
     DisableKey,
@@ -35,11 +36,18 @@ from qkms_node.ledger.keys.conditions import (
     require_rotatable,
     require_unprotected,
 )
+from qkms_node.ledger.keys.lead_time import (
+    get_lead_ms,
+    plan_rotation,
+    require_lead_time_fits,
+    require_no_lead_time,
+    restart_lead_time,
+)
 from qkms_node.ledger.keys.numbers import initial_number, iterate_numbers, next_number
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.transitions import Step, next_state
 from qkms_node.ledger.kmip.objects import add_object
-from qkms_node.ledger.members.cluster_version import INTEGRATIONS, cluster_version
+from qkms_node.ledger.members.cluster_version import INTEGRATIONS, SERVICES, cluster_version
 from qkms_node.ledger.mounts.rules import require_mount
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.registry import applies
@@ -51,7 +59,7 @@ ROTATE = "rotate"
 EXPIRE_IMPORT = "expire_import"
 _SETTINGS = [name for name in KeyRecord.__struct_fields__ if name in CreateKey.__struct_fields__]
 """Fields that a new key copies from the command that creates it."""
-_OMITTED_IF_EMPTY = ("required_context", "allow_leases", "allow_older_versions")
+_OMITTED_IF_EMPTY = ("required_context", "allow_leases", "allow_older_versions", "lead_time_ms")
 
 
 @applies(CreateKey)
@@ -68,6 +76,9 @@ def create_key(state: State, command: CreateKey) -> Outcome:
     require_context_fits(command.key_id, command.algorithm, command.required_context)
     require_leases_fit(command.key_id, command.algorithm, command.allow_leases)
     require_older_versions_fit(command.key_id, command.algorithm, command.allow_older_versions)
+    require_lead_time_fits(
+        command.key_id, command.algorithm, command.lead_time_ms or 0, command.rotation_period_ms
+    )
     version, number = None, 0
     if command.new is not None:
         if command.transit:  # or an `encrypt` that is under way would bring a disabled mount back
@@ -101,14 +112,37 @@ def rotate_key(state: State, command: RotateKey) -> Outcome:
         raise Refusal(PROPOSAL_STALE, f"version {command.expected_primary} of keys/{key.key_id} awaits no QKD")
     require_primary(key, command.expected_primary)
     require_enabled(key)
+    if key.staged_automatically:
+        raise Refusal(PROPOSAL_STALE, f"version {key.staged} of keys/{key.key_id} is the one to activate")
     require_none_staged(key)
     require_rotatable(key)
+    if not command.immediately:
+        require_no_lead_time(state, key)
     name = f"keys/{key.key_id}"
     number = next_number(state, key.key_id)
     version = new_version(state, name, command.new, number, key.required_grade, requirements_of(key))
     if command.for_qkd:
         require_grade(name, version.grade, Grade.QKD)
     return make_primary(state, replace(key, version_count=version.version), version)
+
+
+@applies(BeginRotation)
+def begin_rotation(state: State, command: BeginRotation) -> Outcome:
+    """Makes the rotation of a key with a lead time due."""
+    key = state.key(command.key_id)
+    require_primary(key, command.expected_primary or key.primary)
+    require_enabled(key)
+    require_rotatable(key)
+    if not get_lead_ms(state, key):
+        problem = "has no lead time; set one with `qkms keys update`, or rotate it in one step"
+        if key.lead_time_ms:
+            problem = "has no active version that could sign during the lead time; rotate it in one step"
+        raise Refusal("ILLEGAL_TRANSITION", f"keys/{key.key_id} {problem}")
+    if not key.staged_automatically:
+        require_none_staged(key)
+    if key.requested_ms:
+        return Outcome(state.revision, note="already begun", key=key)
+    return touch(state, with_next_rotation(state, replace(key, requested_ms=state.time_ms)))
 
 
 def make_primary(state: State, key: KeyRecord, version: VersionRecord) -> Outcome:
@@ -120,7 +154,8 @@ def make_primary(state: State, key: KeyRecord, version: VersionRecord) -> Outcom
         state.versions[key.key_id, old.version] = replace(old, state=superseded)
         state.unconfirmed.pop((key.key_id, old.version), None)
     state.versions[key.key_id, version.version] = version
-    key = with_next_rotation(state, replace(key, primary=version.version, staged=0, deactivate_ms=UNSET))
+    key = replace(key, staged=0, staged_automatically=UNSET, requested_ms=UNSET, deactivate_ms=UNSET)
+    key = with_next_rotation(state, replace(key, primary=version.version))
     _note_lack_of_qkd(state, key)
     key = state.keys[key.key_id] = replace(key, revision=state.revision + 1)
     state.emit(EventType.KEY_ROTATED, f"keys/{key.key_id}", version.version, VersionState.ACTIVE)
@@ -174,7 +209,8 @@ def enable_key(state: State, command: EnableKey) -> Outcome:
     key = state.key(command.key_id)
     if not key.disabled:
         return Outcome(state.revision, note="already enabled", key=key)
-    return touch(state, replace(key, disabled=False))
+    restart_lead_time(state, key, state.time_ms)
+    return touch(state, replan(state, replace(key, disabled=False)))
 
 
 @applies(DeleteKey)
@@ -193,7 +229,9 @@ def delete_key(state: State, command: DeleteKey) -> Outcome:
             versions=len(left),
             first=left[0],
         )
-    tombstone = replace(key, delete_ms=state.time_ms, next_rotation_ms=0, revision=state.revision + 1)
+    tombstone = replace(
+        key, delete_ms=state.time_ms, next_rotation_ms=0, step_ms=UNSET, revision=state.revision + 1
+    )
     state.tombstones[key.key_id] = tombstone
     del state.keys[key.key_id]
     for number in numbers:
@@ -219,22 +257,28 @@ def resume_rotation(state: State, key: KeyRecord) -> KeyRecord:
 def rotation_falls_due(state: State, key_id: str, due_ms: int) -> bool:
     """Marks the key for rotation by the leader; returns False if its rotation time has changed since."""
     key = state.keys.get(key_id)
-    if key is None or key.next_rotation_ms != due_ms or state.rotation_due.get(key_id) == due_ms:
+    if key is None or _get_step_ms(key) != due_ms or state.rotation_due.get(key_id) == due_ms:
         return False
     state.rotation_due[key_id] = due_ms
     return True
 
 
 def with_next_rotation(state: State, key: KeyRecord) -> KeyRecord:
-    """Returns the key with its next rotation one period after the activation of its primary version."""
-    primary = _rotatable_primary(state, key)
-    due_ms = primary.activate_ms + key.rotation_period_ms if primary is not None and key.rotation_period_ms else 0
-    if due_ms == key.next_rotation_ms:
-        return key
-    _cancel_rotation(state, key)
-    if due_ms:
-        state.schedule(due_ms, ROTATE, key.key_id)
-    return replace(key, next_rotation_ms=due_ms)
+    """Returns the key with the time of its next rotation, and schedules the next step towards it."""
+    rotation_ms, step_ms = plan_rotation(state, key)
+    if step_ms != _get_step_ms(key):
+        _cancel_rotation(state, key)
+        if step_ms and key.lead_time_ms and step_ms <= state.time_ms:
+            state.rotation_due[key.key_id] = step_ms
+        elif step_ms:
+            state.schedule(step_ms, ROTATE, key.key_id)
+    return replace(key, next_rotation_ms=rotation_ms, step_ms=UNSET if step_ms == rotation_ms else step_ms)
+
+
+def replan(state: State, key: KeyRecord) -> KeyRecord:
+    """Like `with_next_rotation`, after a change that concerns only a rotation in several steps."""
+    may_have_steps = key.lead_time_ms or cluster_version(state) >= SERVICES
+    return with_next_rotation(state, key) if may_have_steps and not key.delete_ms else key
 
 
 def deactivate(state: State, key: KeyRecord) -> KeyRecord:
@@ -257,7 +301,11 @@ def drop_wrapping(state: State, key_id: str) -> None:
 
 def _cancel_rotation(state: State, key: KeyRecord) -> None:
     state.rotation_due.pop(key.key_id, None)
-    cancel(state, key.next_rotation_ms, ROTATE, key.key_id)
+    cancel(state, _get_step_ms(key), ROTATE, key.key_id)
+
+
+def _get_step_ms(key: KeyRecord) -> int:
+    return key.step_ms or key.next_rotation_ms
 
 
 def _rotatable_primary(state: State, key: KeyRecord) -> VersionRecord | None:
@@ -280,6 +328,8 @@ def check_changes(state: State, key: KeyRecord, changes: KeyChanges) -> None:
     require_context_fits(key.key_id, key.algorithm, changes.required_context)
     require_leases_fit(key.key_id, key.algorithm, changes.allow_leases)
     require_older_versions_fit(key.key_id, key.algorithm, changes.allow_older_versions)
+    changed = with_changes(key, changes)
+    require_lead_time_fits(key.key_id, key.algorithm, changed.lead_time_ms or 0, changed.rotation_period_ms)
     if changes.rotation_period_ms:
         require_rotatable(key)
     for bound, number in (("min_decrypt", changes.min_decrypt), ("min_encrypt", changes.min_encrypt)):

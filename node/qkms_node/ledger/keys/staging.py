@@ -7,12 +7,13 @@
 At most one version of a key is staged. It is never used before activation.
 Activation waits until every cache from before the staging has expired, so that
 every serving node knows the version. A key without a primary version was never
-used and does not wait.
+used and does not wait. `lead_time` says when the leader takes these steps by itself.
 """
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
-from qkms_node.keys.grade import Grade
+from qkms_node.keys.grade import Grade, satisfies
 from qkms_node.ledger.commands import (
     AbortVersion,
     ActivateVersion,
@@ -27,6 +28,7 @@ from qkms_node.ledger.commands import (
     ValidateVersion,
 )
 from qkms_node.ledger.keys.conditions import (
+    PROPOSAL_STALE,
     new_version,
     public,
     require_enabled,
@@ -36,6 +38,7 @@ from qkms_node.ledger.keys.conditions import (
     require_rotatable,
     usable_root,
 )
+from qkms_node.ledger.keys.lead_time import STOPPED, find_pause_end_ms, find_ready_ms, get_lead_ms
 from qkms_node.ledger.keys.numbers import next_number
 from qkms_node.ledger.keys.records import KeyRecord, StagingRecord, VersionRecord, VersionState, WrappingRecord
 from qkms_node.ledger.keys.rules import EXPIRE_IMPORT, drop_wrapping, make_primary
@@ -59,7 +62,27 @@ def stage_version(state: State, command: StageVersion) -> Outcome:
     """Adds the next version, which waits for activation."""
     key = state.key(command.key_id)
     require_rotatable(key)
+    if command.automatic:
+        if not is_to_be_staged(state, key, state.time_ms):
+            raise Refusal(PROPOSAL_STALE, f"no version of keys/{key.key_id} is due to be staged")
+        key = replace(key, staged_automatically=True)
     return _stage(state, key, command.new, command.voters)
+
+
+def is_to_be_staged(state: State, key: KeyRecord, now_ms: int) -> bool:
+    """Whether the leader should stage the next version of a key with a lead time."""
+    if key.staged or not get_lead_ms(state, key):
+        return False
+    root = state.roots.get(state.active_epoch)
+    has_qkd = root is not None and satisfies(root.grade, Grade.QKD)
+    for_qkd = key.key_id in state.awaiting_qkd and has_qkd and now_ms >= find_pause_end_ms(state, key)
+    return for_qkd or key.key_id in state.rotation_due
+
+
+def is_to_be_activated(state: State, key: KeyRecord) -> bool:
+    """Whether the leader should activate the version that it has staged."""
+    is_due = key.staged_automatically and key.key_id in state.rotation_due and not key.step_ms
+    return bool(is_due) and not key.disabled and state.versions[key.key_id, key.primary].state not in STOPPED
 
 
 @applies(OpenImport)
@@ -204,6 +227,8 @@ def activate_version(state: State, command: ActivateVersion) -> Outcome:
     key = state.key(command.key_id)
     version = state.version(key.key_id, command.version)
     name = f"keys/{key.key_id}/versions/{version.version}"
+    if command.as_rotation and not (key.staged_automatically and key.staged == version.version):
+        raise Refusal(PROPOSAL_STALE, f"{name} is no longer the next version")
     if key.primary == version.version:
         return Outcome(state.revision, note="already active", key=key, version=public(version))
     target = require_transition(key, version, Step.ACTIVATE)
@@ -211,15 +236,11 @@ def activate_version(state: State, command: ActivateVersion) -> Outcome:
     require_enabled(key)
     staging = version.staging
     assert staging is not None
-    if not staging.validate_ms:
-        raise Refusal("VERSION_NOT_VALIDATED", f"{name} is not validated yet; validate it first")
-    if state.time_ms < staging.activate_after_ms:
-        wait_ms = staging.activate_after_ms - state.time_ms
-        raise Refusal(
-            "ACTIVATION_TOO_EARLY",
-            f"{name} can be activated in {wait_ms / 1000:g} s: until then a node may not have heard of it",
-            wait_ms=wait_ms,
-        )
+    if command.automatic and not is_to_be_activated(state, key):
+        raise Refusal(PROPOSAL_STALE, f"the activation of {name} is not due")
+    # Without a wait, the cluster's own version is as good as one from RotateKey, which is not validated either.
+    if not key.staged_automatically or (get_lead_ms(state, key) and not command.immediately):
+        _require_ready(state, key, name, staging, waits=not command.immediately)
     require_grade(f"keys/{key.key_id}", version.grade, key.required_grade)
     require_version(state, f"keys/{key.key_id}", version, requirements_of(key))
     return make_primary(state, key, replace(version, state=target, activate_ms=state.time_ms))
@@ -233,7 +254,7 @@ def abort_version(state: State, command: AbortVersion) -> Outcome:
     if version.state is VersionState.DESTROYED and not version.activate_ms:
         return Outcome(state.revision, note="already aborted", key=key, version=public(version))
     require_transition(key, version, Step.ABORT)
-    return _abort(state, key, version, command.reason)
+    return _abort(state, key if command.automatic else replace(key, requested_ms=UNSET), version, command.reason)
 
 
 def quorum(staging: StagingRecord) -> int:
@@ -248,6 +269,19 @@ def count_needed(state: State, staging: StagingRecord) -> int:
     """
     witnesses = len(voters(state).intersection(get_declaration(state).witnesses))
     return max(1, (len(staging.voters) + witnesses) // 2 + 1 - witnesses)
+
+
+def _require_ready(state: State, key: KeyRecord, name: str, staging: StagingRecord, *, waits: bool) -> None:
+    if not staging.validate_ms:
+        raise Refusal("VERSION_NOT_VALIDATED", f"{name} is not validated yet; validate it first")
+    wait_ms = find_ready_ms(state, key, staging) - state.time_ms
+    if waits and wait_ms > 0:
+        reason = "until then a node may not have heard of it"
+        if get_lead_ms(state, key):
+            reason = "until then verifiers may not know it; in an emergency, add --immediately"
+        raise Refusal(
+            "ACTIVATION_TOO_EARLY", f"{name} can be activated in {wait_ms / 1000:g} s: {reason}", wait_ms=wait_ms
+        )
 
 
 def _stage(
@@ -265,7 +299,8 @@ def _stage(
         seen = provenance_of(state, version).with_more(provenance_of_root(imported_under))
         version = replace(version, grade=Grade.IMPORTED, relayed=seen.relayed, qber=seen.qber)
     require_grade(name, version.grade, key.required_grade)
-    after_ms = max(state.time_ms + key.max_staleness_ms, key.stale_until_ms) if key.primary else state.time_ms
+    waits = key.primary and not key.staged_automatically  # a rotation by period has never waited for caches
+    after_ms = max(state.time_ms + key.max_staleness_ms, key.stale_until_ms) if waits else state.time_ms
     staging = StagingRecord(state.revision + 1, state.time_ms, after_ms, voters)
     version = replace(version, state=VersionState.PRE_ACTIVATION, activate_ms=0, staging=staging)
     state.unconfirmed[key.key_id, version.version] = staging.revision

@@ -10,6 +10,7 @@ from enum import Enum
 
 from qkms_node.keys.grade import Grade, satisfies
 from qkms_node.ledger.keys.conditions import require_enabled, require_primary
+from qkms_node.ledger.keys.lead_time import is_published
 from qkms_node.ledger.keys.numbers import first_number, iterate_numbers
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.transitions import DECRYPTS, ENCRYPTS
@@ -25,6 +26,8 @@ class Use(Enum):
     PROCESS = "process"
     RETRIEVE = "be retrieved"
     """KMIP's Get. Like PROCESS, but the specification also serves a compromised object."""
+    PUBLISH = "be published"
+    """Like PROCESS, but also the validated next version of a key that signs."""
 
 
 def version_for(state: State, key_id: str, number: int | None, use: Use) -> tuple[KeyRecord, VersionRecord]:
@@ -77,6 +80,14 @@ def iterate_searched(state: State, key: KeyRecord) -> Iterator[int]:
             yield number
 
 
+def list_published(state: State, key_id: str) -> tuple[list[int], int]:
+    """The versions that may verify or decrypt, and the published next one or 0. Refuses like `State.key`."""
+    key = state.key(key_id)
+    numbers = () if key.disabled else iterate_numbers(state, key_id, key.min_decrypt - 1)
+    is_next = key.staged and not key.disabled and is_published(key, state.versions[key_id, key.staged])
+    return [n for n in numbers if state.versions[key_id, n].state in DECRYPTS], key.staged if is_next else 0
+
+
 def require_demands_met(state: State, key: KeyRecord, version: VersionRecord) -> None:
     """For a superseded version that is to protect: a key's stricter demands are checked only against its primary.
 
@@ -96,6 +107,8 @@ def require_demands_met(state: State, key: KeyRecord, version: VersionRecord) ->
 
 def _require_state(key: KeyRecord, version: VersionRecord, use: Use) -> None:
     if version.state in (ENCRYPTS if use is Use.PROTECT else DECRYPTS):
+        return
+    if use is Use.PUBLISH and is_published(key, version):
         return
     name = f"keys/{key.key_id}/versions/{version.version}"
     match version.state:

@@ -4,6 +4,7 @@
 current state is a retry: it changes nothing, and the outcome notes that.
 """
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from qkms_node.ledger.commands import (
@@ -17,7 +18,7 @@ from qkms_node.ledger.commands import (
 )
 from qkms_node.ledger.keys.conditions import public, require_unprotected
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
-from qkms_node.ledger.keys.rules import deactivate
+from qkms_node.ledger.keys.rules import deactivate, replan
 from qkms_node.ledger.keys.transitions import Step, next_state
 from qkms_node.ledger.members.cluster_version import SERVICES, cluster_version
 from qkms_node.ledger.records import EventType
@@ -132,13 +133,13 @@ def erase(state: State, key: KeyRecord, version: VersionRecord, step: Step) -> O
 def end_staging(state: State, key: KeyRecord, version: VersionRecord) -> KeyRecord:
     """Returns the key without its staged version, and stops waiting for confirmations of it."""
     state.unconfirmed.pop((key.key_id, version.version), None)
-    return replace(key, staged=0)
+    return replace(key, staged=0, staged_automatically=UNSET)
 
 
 def store(state: State, key: KeyRecord, version: VersionRecord) -> Outcome:
     """Stores a version in its new state and its key at the next revision, and emits an event."""
     state.versions[key.key_id, version.version] = version
-    touched = state.keys[key.key_id] = replace(key, revision=state.revision + 1)
+    touched = state.keys[key.key_id] = replace(replan(state, key), revision=state.revision + 1)
     if not key.delete_ms:  # for watchers, a discarded key is gone
         state.emit(EventType.VERSION_STATE_CHANGED, f"keys/{key.key_id}", version.version, version.state)
     return Outcome(state.revision + 1, changed=True, key=touched, version=public(version))

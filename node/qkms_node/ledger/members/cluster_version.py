@@ -23,8 +23,11 @@ first log entry or snapshot that it cannot read.
 from qkms.key_ids import is_basic
 from qkms_node.keys.algorithms import ADDED_IN_VERSION_9
 from qkms_node.ledger.commands import (
+    AbortVersion,
+    ActivateVersion,
     AddMember,
     AnyCommand,
+    BeginRotation,
     BootstrapTopology,
     ChangeObject,
     ClientCommand,
@@ -136,9 +139,15 @@ def _needs_services(command: AnyCommand) -> bool:
         case CreateToken():
             return bool(command.certificate and command.certificate.platform)
         case CreateKey():
-            return bool(command.allow_older_versions)
+            return bool(command.allow_older_versions or command.lead_time_ms)
         case UpdateKey(changes=changes):
-            return changes.allow_older_versions is not None
+            return changes.allow_older_versions is not None or changes.lead_time_ms is not None
+        case BeginRotation() | RotateKey(immediately=True):
+            return True
+        case ActivateVersion():
+            return bool(command.immediately or command.automatic or command.as_rotation)
+        case StageVersion() | AbortVersion():
+            return bool(command.automatic)
         case _:
             return False
 

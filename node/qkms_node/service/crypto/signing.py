@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 
 from qkms_node.errors import InvalidField
-from qkms_node.keys.algorithms import SIGNATURES, WITH_PUBLIC_KEY
+from qkms_node.keys.algorithms import SIGNATURES
 from qkms_node.keys.errors import InputRefused
 from qkms_node.keys.hashes import HASHES
 from qkms_node.keys.pkcs8 import subject_public_key
@@ -84,8 +84,15 @@ class Signing(KeyUseCases):
         _, effective = self._admit(principal, "crypto.public_key", key_id, number, wanted)
         selection = self._versions.select(key_id, number or self._versions.primary_number(key_id))
         # Unwrapping checks the public key, so that one replaced in this node's ledger is not returned.
-        used = self._versions.to_process(selection, WITH_PUBLIC_KEY, "get public key")
+        used = self._versions.to_publish(selection)
         return used.key.algorithm, used.version, effective
+
+    def list_published(
+        self, principal: str, key_id: str, wanted: Consistency
+    ) -> tuple[list[int], int, Consistency]:
+        """Returns the versions whose public keys others should know, and the next one or 0."""
+        selection, effective = self._admit(principal, "crypto.public_key", key_id, 0, wanted)
+        return *self._versions.list_published(selection), effective
 
     def sign_transit(
         self, principal: str, key_id: str, number: int, message: bytes, asked: TransitOptions, context: bytes

@@ -5,10 +5,13 @@ Staged versions are in `staging`, import and export in `import_export`.
 
 import asyncio
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from qkms_node.access.guard import Guard
 from qkms_node.ledger.commands import (
+    ActivateVersion,
+    BeginRotation,
     CompromiseVersion,
     CreateKey,
     DeactivateVersion,
@@ -25,9 +28,10 @@ from qkms_node.ledger.commands import (
     RotateKey,
     UpdateKey,
 )
+from qkms_node.ledger.keys.lead_time import find_ready_ms, is_published
 from qkms_node.ledger.keys.numbers import first_number, iterate_numbers
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
-from qkms_node.ledger.members.cluster_version import cluster_version
+from qkms_node.ledger.members.cluster_version import SERVICES, cluster_version
 from qkms_node.ledger.roots.provenance import provenance_of
 from qkms_node.ledger.state import State
 from qkms_node.service.access.authorization import admit
@@ -79,17 +83,35 @@ class Keys:
 
         return await self._materials.submit(propose)
 
-    async def rotate(self, request: Request, key_id: str, expected_primary: int) -> Outcome:
-        """Makes a new primary version. Raises QkmsError."""
+    async def rotate(
+        self, request: Request, key_id: str, expected_primary: int, *, immediately: bool = False
+    ) -> Outcome:
+        """Makes a new primary version. `immediately`: despite the key's lead time. Raises QkmsError."""
         self._guard.require(request.principal, "keys.rotate", key_id)
 
-        async def propose() -> RotateKey:
+        async def propose() -> RotateKey | ActivateVersion:
             with self._store.view() as state:
-                key = state.key(key_id)
-            new = await self._materials.generate(request.principal, key_id, key.algorithm)
-            return RotateKey(request, key_id, expected_primary, new)
+                # Before that cluster version, no key has a lead time.
+                key, overrides = state.key(key_id), immediately and cluster_version(state) >= SERVICES
+            return await self.build_rotation(request, key, expected_primary, immediately=overrides)
 
         return await self._materials.submit(propose)
+
+    async def build_rotation(
+        self, request: Request, key: KeyRecord, expected_primary: int, *, immediately: bool = False
+    ) -> RotateKey | ActivateVersion:
+        """The command that rotates a key: to the version that the cluster has staged, or else to a new one."""
+        if key.staged_automatically:
+            return ActivateVersion(
+                request, key.key_id, key.staged, expected_primary, immediately or UNSET, as_rotation=True
+            )
+        new = await self._materials.generate(request.principal, key.key_id, key.algorithm)
+        return RotateKey(request, key.key_id, expected_primary, new, immediately=immediately or UNSET)
+
+    async def begin_rotation(self, request: Request, key_id: str, expected_primary: int) -> Outcome:
+        """Has the leader rotate a key after its lead time. Raises QkmsError."""
+        self._guard.require(request.principal, "keys.rotate", key_id)
+        return await self._proposer.execute(BeginRotation(request, key_id, expected_primary))
 
     async def update(self, request: Request, key_id: str, changes: KeyChanges, expected_revision: int) -> Outcome:
         """Changes settings of a key; only if it is at `expected_revision`, unless that is 0."""
@@ -174,21 +196,26 @@ class Keys:
         with self._store.view() as state:
             numbers = iterate_numbers(state, state.key(key_id).key_id, after)
             passing = (v for n in numbers if (v := state.versions[key_id, n]).state in states or not states)
-            return [provenance(state, version) for version, _ in zip(passing, range(limit), strict=False)]
+            return [provenance(state, key_id, version) for version, _ in zip(passing, range(limit), strict=False)]
 
     def first_number(self, key_id: str) -> int:
         """The number of a key's first version, whether or not it exists."""
         with self._store.view() as state:
             return first_number(state, key_id)
 
-    def with_provenance(self, version: VersionRecord) -> tuple[VersionRecord, tuple[str, ...]]:
+    def with_provenance(self, key_id: str, version: VersionRecord) -> tuple[VersionRecord, tuple[str, ...]]:
         """Returns a version with the QKD key ids of its root epoch."""
         with self._store.view() as state:
-            return provenance(state, version)
+            return provenance(state, key_id, version)
 
 
-def provenance(state: State, version: VersionRecord) -> tuple[VersionRecord, tuple[str, ...]]:
-    """Returns a version with the QKD key ids mixed into its root epoch, and the current `relayed` and `qber`."""
+def provenance(state: State, key_id: str, version: VersionRecord) -> tuple[VersionRecord, tuple[str, ...]]:
+    """Returns a version with the QKD key ids mixed into its root epoch, and its current `relayed`, `qber` and
+    earliest activation."""
+    key = state.keys.get(key_id)
+    if key is not None and version.staging is not None and is_published(key, version):
+        ready_ms = find_ready_ms(state, key, version.staging)
+        version = replace(version, staging=replace(version.staging, activate_after_ms=ready_ms))
     root = state.roots.get(version.epoch)
     seen = provenance_of(state, version)
     return replace(version, relayed=seen.relayed, qber=seen.qber), root.qkd_key_ids if root else ()

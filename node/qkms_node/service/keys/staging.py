@@ -1,5 +1,7 @@
 """Use cases for staged versions: stage, validate, activate, abort. `evidence` supplies the voters' evidence."""
 
+from msgspec import UNSET
+
 from qkms_node.access.guard import Guard
 from qkms_node.ledger.commands import (
     AbortVersion,
@@ -57,10 +59,14 @@ class Staging:
         await self._store.wait_for(lambda state: self._voters.have_reported(state, key_id, version), EVIDENCE_S)
         return await self._proposer.execute(ValidateVersion(request, key_id, version))
 
-    async def activate(self, request: Request, key_id: str, version: int, expected_primary: int) -> Outcome:
-        """Makes a validated version the primary one. Raises QkmsError."""
+    async def activate(
+        self, request: Request, key_id: str, version: int, expected_primary: int, *, immediately: bool = False
+    ) -> Outcome:
+        """Makes a validated version the primary one. `immediately`: without waiting. Raises QkmsError."""
         self._guard.require(request.principal, "keys.activate", key_id)
-        return await self._proposer.execute(ActivateVersion(request, key_id, version, expected_primary))
+        return await self._proposer.execute(
+            ActivateVersion(request, key_id, version, expected_primary, immediately or UNSET)
+        )
 
     async def abort(self, request: Request, key_id: str, version: int, reason: str) -> Outcome:
         """Aborts a staged version."""

@@ -17,6 +17,7 @@ from qkms_node.keys.algorithms import ALGORITHMS
 from qkms_node.keys.certificate_requests import read_chain
 from qkms_node.keys.errors import InputRefused
 from qkms_node.ledger.commands import (
+    ActivateVersion,
     ConfigureKey,
     CreateKey,
     Request,
@@ -126,13 +127,12 @@ class TransitKeys:
         """Adds a version after whichever is the primary one."""
         await admit(self._guard, self._freshness, LINEARIZABLE, request.principal, "keys.rotate", key_id)
 
-        async def propose() -> RotateKey:
+        async def propose() -> RotateKey | ActivateVersion:
             with self._store.view() as state:
                 key = state.key(key_id)
             if not key.primary:
                 raise QkmsError("NO_PRIMARY_VERSION", f"keys/{key_id} has no version yet; stage or import one")
-            new = await self._materials.generate(request.principal, key_id, key.algorithm)
-            return RotateKey(request, key_id, key.primary, new)
+            return await self._keys.build_rotation(request, key, key.primary)
 
         for _ in range(ROTATION_ATTEMPTS):
             try:

@@ -13,7 +13,7 @@ from itertools import islice
 from typing import Any, Generic, TypeVar
 
 from qkms_node.errors import InvalidField, QkmsError
-from qkms_node.keys.algorithms import ALGORITHMS, SYMMETRIC
+from qkms_node.keys.algorithms import ALGORITHMS, SYMMETRIC, WITH_PUBLIC_KEY
 from qkms_node.keys.data import ContextKeys
 from qkms_node.keys.scheme import Scheme
 from qkms_node.keys.secret import VersionSecret
@@ -23,6 +23,7 @@ from qkms_node.ledger.keys.transitions import DECRYPTS
 from qkms_node.ledger.keys.usage import (
     Use,
     iterate_searched,
+    list_published,
     require_demands_met,
     require_recent,
     require_unrevoked,
@@ -38,6 +39,9 @@ from qkms_node.telemetry.state import CacheUse
 
 CACHED_VERSIONS = 1_024
 CACHED_SELECTIONS = 4_096
+
+_PUBLISH = "publish"
+_USES = {_PUBLISH: Use.PUBLISH, **dict.fromkeys(RETRIEVALS, Use.RETRIEVE)}
 
 S = TypeVar("S", bound=Scheme)
 S_co = TypeVar("S_co", bound=Scheme, covariant=True)
@@ -225,6 +229,20 @@ class Versions:
             require_permitted(used.key, used.restrictions, operation, time.time(), protects=False)
         return used
 
+    def to_publish(self, selection: Selection) -> Usable[Scheme]:
+        """Returns a version for its public key. Raises QkmsError."""
+        if selection.version is None or selection.version.state is not VersionState.PRE_ACTIVATION:
+            return self.to_process(selection, WITH_PUBLIC_KEY, "get public key")
+        return self._usable(
+            selection, self.scheme(selection, WITH_PUBLIC_KEY, "get public key"), _PUBLISH, protects=False
+        )
+
+    def list_published(self, selection: Selection) -> tuple[list[int], int]:
+        """The versions whose public keys others should know, and the next one or 0. Raises QkmsError."""
+        self.scheme(selection, WITH_PUBLIC_KEY, "get public key")
+        with self._store.view() as state:
+            return list_published(state, selection.key_id)
+
     def sweep(self) -> None:
         """Wipes cached versions that the ledger has deleted or rewrapped, or that must no longer be used."""
         with self._store.view() as state:
@@ -257,7 +275,7 @@ class Versions:
             return usable  # type: ignore[no-any-return]  # its scheme is that of the key
         key_id = selection.key_id
         with self._store.view() as state:
-            use = Use.PROTECT if protects else Use.RETRIEVE if operation in RETRIEVALS else Use.PROCESS
+            use = Use.PROTECT if protects else _USES.get(operation, Use.PROCESS)
             key, version = version_for(state, key_id, selection.number or None, use)
             root = state.roots.get(version.epoch)
             restrictions = find_restrictions(state, key, version.version)
@@ -278,6 +296,6 @@ class Versions:
                 self._drop(next(iter(self._opened)))
         self._opened.move_to_end(cached)
         found = Usable(key, version, scheme, *opened, restrictions)
-        if version.state in DECRYPTS:  # a compromised version is not usable for every operation
+        if version.state in DECRYPTS:  # a compromised or staged version is not usable for every operation
             selection.usable[protects] = found
         return found

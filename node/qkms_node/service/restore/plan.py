@@ -15,7 +15,9 @@ from qkms_node.ledger.access.tokens import expiry_after
 from qkms_node.ledger.certificates.matching import any_covers, find_revocation, format_name, key_of
 from qkms_node.ledger.certificates.records import CertificateId, Selector
 from qkms_node.ledger.keys.internal import count_keys
+from qkms_node.ledger.keys.lead_time import restart_lead_time
 from qkms_node.ledger.keys.records import VersionState
+from qkms_node.ledger.keys.rules import replan
 from qkms_node.ledger.members.cluster_version import RECOVERY
 from qkms_node.ledger.roots.recovery import present_set
 from qkms_node.ledger.state import Refusal, State
@@ -57,6 +59,7 @@ def plan_restore(
     if target.version >= RECOVERY:
         _settle_tokens(backup, target.now_ms, findings, renews=renew_tokens)
         _stage_again(backup, target.voters)
+        _restart_lead_times(backup, target.now_ms)
         _note_lost_members(backup, header.create_time.seconds, target, findings)
     _note_pending_versions(backup, target.now_ms, findings)
     report = pb.RestoreReport(
@@ -118,6 +121,13 @@ def _stage_again(backup: State, voters: tuple[str, ...]) -> None:
             backup.unconfirmed[key.key_id, key.staged] = staging.revision
 
 
+def _restart_lead_times(backup: State, now_ms: int) -> None:
+    """The cluster may have been lost before anybody had read a published version."""
+    for key in [key for key in backup.keys.values() if key.lead_time_ms and key.staged]:
+        restart_lead_time(backup, key, now_ms)
+        backup.keys[key.key_id] = replan(backup, key)
+
+
 def _note_lost_members(backup: State, backup_s: int, target: Target, findings: Findings) -> None:
     """Their certificates let them act as nodes. The ledger revokes the known ones of ids that new members have."""
     before = datetime.fromtimestamp(backup_s + 1, UTC)
@@ -138,7 +148,10 @@ def _note_lost_members(backup: State, backup_s: int, target: Target, findings: F
 
 def _note_pending_versions(backup: State, now_ms: int, findings: Findings) -> None:
     for (key_id, number), version in backup.versions.items():
-        if version.state is VersionState.PRE_ACTIVATION:
+        if version.state is VersionState.PRE_ACTIVATION and backup.keys[key_id].staged_automatically:
+            text = "the next version; the cluster activates it after the key's lead time"
+            findings.applied.append(Finding(f"keys/{key_id}/versions/{number}", text, version.create_ms))
+        elif version.state is VersionState.PRE_ACTIVATION:
             text = "staged, and may have been in use since; validate and activate it, or abort it"
             findings.unapplied.append(Finding(f"keys/{key_id}/versions/{number}", text, version.create_ms))
         if version.state is VersionState.DESTROY_SCHEDULED and version.destroy_ms <= now_ms:

@@ -6,6 +6,7 @@ from tests.unit.qkms_node.ledger.certificates.test_model import CertificatesInAn
 from tests.unit.qkms_node.ledger.history.test_model import HistoriesInAnyOrder
 from tests.unit.qkms_node.ledger.issuers.test_model import IssuersInAnyOrder
 from tests.unit.qkms_node.ledger.keys.test_importing import ImportsInAnyOrder
+from tests.unit.qkms_node.ledger.keys.test_lead_time_model import RotationsWithLeadTime
 from tests.unit.qkms_node.ledger.keys.test_model import KeysInAnyOrder
 from tests.unit.qkms_node.ledger.keys.test_transit_model import TransitInAnyOrder
 from tests.unit.qkms_node.ledger.kmip.test_model import ObjectsInAnyOrder
@@ -29,6 +30,7 @@ MACHINES = (
     ObjectsInAnyOrder,
     RestoresInAnyOrder,
     RootsInAnyOrder,
+    RotationsWithLeadTime,
     SaeKeysInAnyOrder,
     SitesInAnyOrder,
     TransitInAnyOrder,

@@ -95,18 +95,31 @@ def validate(settings: Settings, key: str, version: int, request_id: UUID | None
     type=click.IntRange(0),
     help="Refuse if a different version is primary. Default: the current one.",
 )
+@click.option(
+    "--immediately", is_flag=True, help="In an emergency: do not wait for the lead time or max-staleness."
+)
 @options.request_id
 @options.common
 def activate(
-    settings: Settings, key: str, version: int, expected_primary_version: int | None, request_id: UUID | None
+    settings: Settings,
+    key: str,
+    version: int,
+    expected_primary_version: int | None,
+    immediately: bool,
+    request_id: UUID | None,
 ) -> None:
     """Make a validated version the primary one.
 
-    Older versions still decrypt. Refused until the key's max-staleness has passed since staging.
+    Older versions still decrypt. Refused until the key's max-staleness has passed since staging, and its lead
+    time since validation.
     """
     with settings.client() as client:
         done = client.activate_version(
-            key, version, expected_primary_version=expected_primary_version, request_id=request_id
+            key,
+            version,
+            expected_primary_version=expected_primary_version,
+            immediately=immediately,
+            request_id=request_id,
         )
     if settings.json:
         print_json(done)

@@ -9,6 +9,7 @@ import click
 
 from qkms.cli.parameters import DiskPath, Duration
 from qkms_client.cli import options
+from qkms_client.cli.commands.keys.gradual import rotate_gradually
 from qkms_client.cli.commands.keys.retire import warn_about_data_at_rest
 from qkms_client.cli.commands.keys.settings import arguments, create_options
 from qkms_client.cli.commands.keys.tables import show_event, show_keys, show_versions
@@ -157,15 +158,36 @@ def versions(settings: Settings, key: str, states: tuple[str, ...], consistency:
     type=click.IntRange(1),
     help="Refuse if a different version is primary. Default: the current one.",
 )
+@click.option(
+    "--gradual",
+    is_flag=True,
+    help="Publish the next version now; the cluster activates it after the key's lead time.",
+)
+@click.option("--immediately", is_flag=True, help="In an emergency: ignore the key's lead time.")
 @options.request_id
 @options.common
-def rotate(settings: Settings, key: str, expected_primary_version: int | None, request_id: UUID | None) -> None:
+def rotate(
+    settings: Settings,
+    key: str,
+    expected_primary_version: int | None,
+    gradual: bool,
+    immediately: bool,
+    request_id: UUID | None,
+) -> None:
     """Create a new primary version; older ones still decrypt.
 
-    To retry a rotation whose outcome is unknown, pass both options that the error shows.
+    A key with a lead time needs --gradual or --immediately, unless its primary version cannot sign. To retry a
+    rotation whose outcome is unknown, pass both options that the error shows.
     """
+    if gradual and immediately:
+        raise click.UsageError("give --gradual or --immediately, not both")
+    if gradual:
+        rotate_gradually(settings, key, expected_primary_version, request_id)
+        return
     with settings.client() as client:
-        rotation = client.rotate_key(key, expected_primary_version=expected_primary_version, request_id=request_id)
+        rotation = client.rotate_key(
+            key, expected_primary_version=expected_primary_version, immediately=immediately, request_id=request_id
+        )
     if settings.json:
         print_json(rotation)
         return

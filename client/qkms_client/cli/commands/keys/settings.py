@@ -88,6 +88,12 @@ def _oldest(use: str) -> Setting:
 
 _STALENESS_HELP = "How long a node without a quorum may keep using the key. 0: every use needs a quorum."
 
+_lead_time = click.option(
+    "--lead-time",
+    type=Duration(0, options.MAX_UINT32),
+    help="Keys that sign: publish the next version for this long before it becomes primary, such as 15m. 0: none.",
+)
+
 SETTINGS = (
     Setting(
         "labels",
@@ -112,6 +118,7 @@ SETTINGS = (
         _to_timedelta,
     ),
     Setting("rotation_period", options.rotation_period, options.rotation_period, _to_timedelta),
+    Setting("lead_time", _lead_time, _lead_time, _to_timedelta),
     _oldest("decrypt"),
     _oldest("encrypt"),
     Setting(

@@ -1,7 +1,10 @@
 """Formats keys, versions and events for output."""
 
+from datetime import UTC, datetime
+
 import click
 
+from qkms.durations import describe_duration
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, table
 from qkms_client.types import Key, KeyEvent, KeyVersion, VersionFormat, VersionState
@@ -28,6 +31,8 @@ def show_keys(settings: Settings, keys: list[Key], *, single: bool = False) -> N
             ",".join(k.required_context) or None,
             "yes" if k.allow_leases else None,
             "yes" if k.allow_older_versions else None,
+            describe_duration(k.lead_time.total_seconds()) if k.lead_time else None,
+            k.staged_version or None,
             k.creator,
             _labels(k),
         )
@@ -48,6 +53,8 @@ def show_keys(settings: Settings, keys: list[Key], *, single: bool = False) -> N
         "required context",
         "leases",
         "older versions",
+        "lead time",
+        "staged",
         "creator",
         "labels",
     )
@@ -91,7 +98,11 @@ def _note(version: KeyVersion) -> str:
     staging = version.staging
     if staging is not None and version.state is VersionState.PRE_ACTIVATION:
         confirmed = f"confirmed by {len(staging.confirmed)} of {len(staging.voters)}"
-        return f"{confirmed}, validated" if staging.validate_time is not None else confirmed
+        if staging.validate_time is None:
+            return confirmed
+        after = staging.activate_after_time
+        waits = f", waits until {after:%Y-%m-%d %H:%M:%S}" if after and after > datetime.now(UTC) else ""
+        return f"{confirmed}, validated{waits}"
     if staging is not None and staging.rejected:
         return "; ".join(f"{node}: {why}" for node, why in staging.rejected.items())
     return version.reason or ("Vault's format" if version.format is VersionFormat.VAULT else "")

@@ -20,6 +20,7 @@ from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys import discarding, rules, staging, transit, versions
 from qkms_node.ledger.keys.internal import INTERNAL
+from qkms_node.ledger.keys.lead_time import get_lead_ms
 from qkms_node.ledger.keys.numbers import iterate_numbers, next_number
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.transitions import Step
@@ -27,6 +28,7 @@ from qkms_node.ledger.kmip.labels import DamagedLabels, read_record
 from qkms_node.ledger.kmip.objects import store_record
 from qkms_node.ledger.kmip.records import Restrictions
 from qkms_node.ledger.state import Refusal, State
+from qkms_node.service.keys.rotation_steps import PRINCIPAL as ROTATOR
 from qkms_node.service.restore.replay.findings import Finding, Findings
 from qkms_node.service.restore.replay.records import MAX_TIME_MS, Mutation, Number
 
@@ -69,6 +71,8 @@ class _Trace:
     """By number: the version in the backup, and the time of its last record."""
     lost: dict[int, int] = field(default_factory=dict)
     """By number: when the version was created."""
+    generated: set[int] = field(default_factory=set)
+    """The lost versions that were staged with the cluster's own material."""
     lost_primary: int = 0
     was_rotated: bool = False
     """Whether the lost primary version came from a plain rotation, which the restore can repeat."""
@@ -88,7 +92,7 @@ class KeyReplay:
 
     METHODS = frozenset(
         {"create_key", "update_key", "disable_key", "enable_key", "delete_key", *_ADDS_VERSION, *_OF_VERSIONS}
-        | {"change_object"}
+        | {"change_object", "begin_rotation"}
         | {"configure_key", "trim_key", "set_certificate_chain", "discard_key", *_OF_DISCARDED}
     )
 
@@ -174,6 +178,8 @@ class KeyReplay:
                 rules.disable_key(state, c.DisableKey(_NOBODY, key_id))
             case "enable_key":
                 rules.enable_key(state, c.EnableKey(_NOBODY, key_id))
+            case "begin_rotation":  # not by the rule, which needs a primary version that may be lost
+                self._request_rotation(state.keys[key_id])
             case "delete_key":
                 self._unprotect(key_id)
                 rules.delete_key(state, c.DeleteKey(_NOBODY, key_id))
@@ -196,6 +202,10 @@ class KeyReplay:
                 trace.unknown_update_ms = record.time_ms
             case "update_key" if detail is not None:
                 self._update(state.keys[key_id], record, detail.changes)
+
+    def _request_rotation(self, key: KeyRecord) -> None:
+        requested = replace(key, requested_ms=self._state.time_ms)
+        rules.touch(self._state, rules.with_next_rotation(self._state, requested))
 
     def _restrict(self, trace: _Trace, detail: _Detail) -> None:
         """Of the attributes of a KMIP object, the log has those that restrict its use."""
@@ -283,12 +293,18 @@ class KeyReplay:
         trace.lost[trace.highest] = record.time_ms
         if record.method == "import_version":  # its wrapping key works only once
             rules.drop_wrapping(self._state, trace.key.key_id)
+        elif record.method == "stage_version":
+            trace.generated.add(trace.highest)
         elif record.method in ("rotate_key", "import_key"):
             self._lose_primary(trace, trace.highest, was_rotated=record.method == "rotate_key")
 
     def _change_lost_version(self, trace: _Trace, record: Mutation) -> None:
+        key = self._state.keys[trace.key.key_id]
+        if record.method == "abort_version" and key.requested_ms and record.principal != ROTATOR:
+            rules.touch(self._state, rules.with_next_rotation(self._state, replace(key, requested_ms=UNSET)))
         if record.method == "activate_version":
-            self._lose_primary(trace, record.version, was_rotated=False)
+            is_repeatable = bool(key.lead_time_ms) and record.version in trace.generated
+            self._lose_primary(trace, record.version, was_rotated=is_repeatable)
         elif record.method in ("abort_version", versions.DESTROY):
             trace.lost.pop(record.version, None)
         elif record.version != trace.lost_primary or record.method == "reject_version":
@@ -313,7 +329,11 @@ class KeyReplay:
         if primary is not None and primary.state is VersionState.DEACTIVATED and trace.may_stand_in:
             key = rules.with_next_rotation(state, replace(key, deactivate_ms=UNSET))
             versions.store(state, key, replace(primary, state=VersionState.ACTIVE))
-        if trace.was_rotated and not key.disabled:
+        if trace.was_rotated and get_lead_ms(state, state.keys[key.key_id]):
+            self._request_rotation(state.keys[key.key_id])
+            text = f"its primary version is lost; version {key.primary} signs until a new one has been published"
+            findings.applied.append(Finding(f"keys/{key.key_id}", text, trace.lost.get(trace.lost_primary, 0)))
+        elif trace.was_rotated and not key.disabled:
             findings.rotations[key.key_id] = key.primary
         else:
             text = "its primary version is lost; give it a new one with `qkms keys rotate`, or import one"

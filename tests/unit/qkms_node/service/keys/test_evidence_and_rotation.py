@@ -22,8 +22,10 @@ from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.ledger.records import EventType
 from qkms_node.service.keys.evidence import VersionValidator
 from qkms_node.service.keys.key_material import Materials
-from qkms_node.service.keys.rotation import PERSISTENT_RETRY_MS, PRINCIPAL, RETRY_MS, Rotator
+from qkms_node.service.keys.rotation import OVERDUE_MS, PERSISTENT_RETRY_MS, RETRY_MS, Rotator
+from qkms_node.service.keys.rotation_steps import PRINCIPAL
 from qkms_node.service.keys.version_factory import VersionFactory
+from qkms_node.service.keys.voters import Voters
 from qkms_node.service.ledger.freshness import Freshness
 from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.ledger.store import LedgerStore
@@ -57,9 +59,8 @@ class Site:
         self.validator = VersionValidator(
             node_id, cluster.store, self.roots, self.materials, cluster.proposer, now_s
         )
-        self.rotator = Rotator(
-            cluster.replica, cluster.store, self.materials, cluster.proposer, lambda: cluster.now_ms
-        )
+        voters, clocks = Voters(node_id, cluster.replica, cluster.store), [lambda: cluster.now_ms] * 2
+        self.rotator = Rotator(cluster.replica, cluster.store, self.materials, cluster.proposer, voters, *clocks)
 
 
 class Cluster:
@@ -245,6 +246,27 @@ async def test_a_key_that_cannot_be_rotated_stays_due_and_is_retried_after_a_pau
     cluster.now_ms += RETRY_MS
     await third.step()
     assert cluster.key().primary == 2
+
+
+async def test_a_blocked_rotation_is_overdue_unless_the_key_is_disabled(cluster):
+    await cluster.create(rotation_period_ms=PERIOD_MS)
+    await cluster.stage()
+    rotator, counts = cluster.sites["node-1"].rotator, []
+    for later_ms, command in (
+        (PERIOD_MS, c.AdvanceTime()),
+        (OVERDUE_MS + 1, c.AdvanceTime()),
+        (0, c.DisableKey(request(), "payments")),
+        (0, c.EnableKey(request(), "payments")),
+    ):
+        cluster.now_ms += later_ms
+        await cluster.do(command)
+        await rotator.step()
+        counts.append(rotator.overdue)
+    assert counts == [0, 1, 0, 1]
+    await cluster.do(c.AbortVersion(request(), "payments", 2, ""))
+    await rotator.step()
+    await rotator.step()
+    assert (cluster.key().primary, rotator.overdue) == (3, 0)
 
 
 async def test_a_refused_rotation_is_retried_later(cluster: Cluster) -> None:
