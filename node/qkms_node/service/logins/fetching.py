@@ -12,7 +12,7 @@ from urllib.request import getproxies_environment, proxy_bypass
 
 import httpx
 
-from qkms_node.access.jwks import Jwk, JwksInvalid, read_jwks
+from qkms_node.access.jwks import MAX_KEYS, Jwk, JwksInvalid, read_jwks
 from qkms_node.access.jwts import quote
 from qkms_node.ledger.issuers.records import is_https_url
 
@@ -47,7 +47,7 @@ async def fetch_keys(url: str, jwks_url: str, ca: str) -> list[Jwk]:
     try:
         return read_jwks(body)
     except JwksInvalid as error:
-        if isinstance(_read_member(body, "keys"), list):
+        if isinstance(keys := _read_member(body, "keys"), list) and len(keys) <= MAX_KEYS:
             return []
         raise FetchFailed(f"the response of {address} {error}; check the issuer's jwks_url") from None
 

@@ -144,6 +144,7 @@ async def test_fetch_refuses_what_it_cannot_trust(server, monkeypatch):
     assert "/keys" not in server.requests
     assert "static keys" in await fail({"/keys": (403, {})})
     assert "not a JSON Web Key Set" in await fail({"/keys": (200, "maintenance")})
+    assert "the limit is 100" in await fail({"/keys": (200, {"keys": [server.issuers[0].jwk] * 101})})
     assert "more than" in await fail({"/keys": (200, "x" * fetching.MAX_BYTES)})
     monkeypatch.setattr(fetching, "TIMEOUT_S", 0.2)
     assert "did not respond" in await fail({"/keys": None})
