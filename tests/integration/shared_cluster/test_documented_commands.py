@@ -60,6 +60,7 @@ ONLY_PARSED = {
     "qkms cluster replace": "waits for a machine that joins: test_member_runbooks.py",
     "qkms console": "runs until Ctrl-C: test_console.py",
     "qkms dev": "runs until Ctrl-C",
+    "qkms issuer ": "makes the nodes fetch keys from another host: test_issuers.py",
     "qkms keys watch": "runs until Ctrl-C",
     "qkms root policy ": "changes the shared cluster: commands/test_sites.py",
     "qkms sites ": "names the sites of another cluster: commands/test_sites.py",
