@@ -126,8 +126,8 @@ async def test_guide_rejects_no_token_across_gradual_rotations(tmp_path):
         serve_jwks(kms, "tokens") as address,
         ThreadPoolExecutor() as pool,
     ):
-        second = timedelta(seconds=1)
-        operator.create_key("tokens", algorithm="ECDSA_P256_SHA256", lead_time=2 * second, max_staleness=second)
+        times = {"lead_time": timedelta(seconds=patient(1)), "max_staleness": timedelta(seconds=1)}
+        operator.create_key("tokens", algorithm="ECDSA_P256_SHA256", **times)
         url = '"https://login.example.com/.well-known/jwks.json"'
         guide = load_guide("signing.md", kms, tmp_path, url, f'"{address}", lifespan=0.2')
         assert guide["verify_token"](await guide["issue_token_async"]("alice")) == "alice"
