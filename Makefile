@@ -33,7 +33,7 @@ export PYTHONDONTWRITEBYTECODE :=
 
 .DEFAULT_GOAL := help
 .PHONY: help demo up unit test test-all test-tools lint docs reference coverage chaos soak fuzz bench-consensus bench-snapshots \
-	bench-api bench-services bench-keys bench-pulses pictures stubs protos go sync-client check-stubs dist packages wireguard toxiproxy h2spec others compiler softhsm tunnels
+	bench-api bench-services bench-logins bench-keys bench-pulses pictures stubs protos go sync-client check-stubs dist packages wireguard toxiproxy h2spec others compiler softhsm tunnels
 
 help: ## show the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/make \1#\2/p' Makefile | while IFS='#' read -r target text; do \
@@ -104,6 +104,9 @@ bench-api: .venv/.synced ## measure the cost of calls, next to Vault or OpenBao;
 
 bench-services: .venv/.synced ## measure what 10,000 services with leased keys cost
 	@$(RUN) qkms-chaos bench-services
+
+bench-logins: .venv/.synced ## measure 10,000 pods that log in at once; options go in ARGS
+	@$(RUN) qkms-chaos bench-logins $(ARGS)
 
 bench-keys: .venv/.synced ## measure a cluster with 100,000 keys of three versions each; takes over ten minutes
 	@$(RUN) qkms-chaos bench-keys

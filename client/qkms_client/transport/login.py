@@ -144,8 +144,7 @@ class LoginCredentials(BaseCredentials):
     def _start(self, now: float, *, early: bool) -> None:
         """`early`: because a node has refused the certificate."""
         profile, known_ca = self._profile, self._ca
-        # Longer each time: a node that is slow under many logins would otherwise work for nothing.
-        timeout_s = min(profile.attempt_timeout_s * 2 ** min(self._failures, 2), MAX_ATTEMPT_S)
+        timeout_s = limit_attempt(profile.attempt_timeout_s, self._failures)
         attempt: Future[tuple[float, Identity | QkmsError]] = Future()
 
         def run() -> None:
@@ -184,10 +183,7 @@ class LoginCredentials(BaseCredentials):
 
     def _record_failure(self, ended: float, error: QkmsError) -> None:
         self._failures += 1
-        asked = min(error.retry_after or 0.0, RENEWAL_S[1]) * _RANDOM.uniform(1, 1.5)
-        self._retry_at = ended + max(
-            asked, _back_off(REFUSED_S if _is_refusal(error) else RETRY_S, self._failures)
-        )
+        self._retry_at = ended + draw_delay(error, self._failures)
         if self.identity is not None and ended < self._valid_until:
             wait = min(_back_off(RENEWAL_S, self._failures), (self._valid_until - ended) / 2)
             self._renew_at = max(self._retry_at, ended + wait)
@@ -214,6 +210,17 @@ class LoginCredentials(BaseCredentials):
         """The child keeps the certificate. The thread of an attempt is gone."""
         self._attempt, self._is_reconnecting = None, False
         self._draw_renewal()
+
+
+def limit_attempt(first_s: float, failures: int) -> float:
+    """Seconds for one address. More each time: a node that is slow under many logins would work for nothing."""
+    return min(first_s * 2.0 ** min(failures, 2), MAX_ATTEMPT_S)
+
+
+def draw_delay(error: QkmsError, failures: int) -> float:
+    """Seconds from the last of `failures` attempts in a row to the next."""
+    asked = min(error.retry_after or 0.0, RENEWAL_S[1]) * _RANDOM.uniform(1, 1.5)
+    return max(asked, _back_off(REFUSED_S if _is_refusal(error) else RETRY_S, failures))
 
 
 def _reread_ca(profile: Profile, known: bytes) -> bytes:

@@ -71,15 +71,23 @@ def attempt_login(profile: Profile, ca: bytes, timeout_s: float) -> Identity:
             response = call_login(profile, address, host, context, request, timeout_s)
             return _read_identity(profile, response, private_key, begun)
         except e.QkmsError as error:
-            if verdict(error) is Verdict.REFUSED and error.reason not in _OF_ONE_NODE:
+            if _is_final(error):
                 error.endpoint = address
                 raise
             if not isinstance(error, NotSent) or address not in problems:
                 problems[address] = error
-            # If one node is overloaded by logins, so are the others.
-            if isinstance(error, e.Overloaded | e.RateLimited) or time.monotonic() >= end:
+            if ends_attempt(error) or time.monotonic() >= end:
                 break
     raise _summarize(problems)
+
+
+def ends_attempt(error: e.QkmsError) -> bool:
+    """Whether to ask no further address. If one node is overloaded by logins, so are the others."""
+    return _is_final(error) or isinstance(error, e.Overloaded | e.RateLimited)
+
+
+def _is_final(error: e.QkmsError) -> bool:
+    return verdict(error) is Verdict.REFUSED and error.reason not in _OF_ONE_NODE
 
 
 def _list_targets(profile: Profile) -> Iterator[tuple[str, str]]:
