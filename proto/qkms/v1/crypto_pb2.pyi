@@ -428,7 +428,7 @@ class EncryptRequest(_message.Message):
     plaintext: _builtins.bytes
     """RSA-OAEP takes at most 318 bytes (3072 bits) or 446 bytes (4096 bits)."""
     additional_authenticated_data: _builtins.bytes
-    """Authenticated, but not encrypted; the same bytes are required to decrypt."""
+    """At most 65536 bytes. Authenticated, but not encrypted; the same bytes are required to decrypt."""
     correlation_id: _builtins.str
     """The caller's own id of the call: up to 80 of A-Z a-z 0-9 . _ -. It has no effect but to be the request id in
     the audit record.
@@ -524,7 +524,7 @@ class DecryptRequest(_message.Message):
     """keys/{key_id}"""
     ciphertext: _builtins.bytes
     additional_authenticated_data: _builtins.bytes
-    """The same as for the encryption."""
+    """The same as for the encryption; limited only by the size of a request."""
     version: _builtins.int
     """RSA-OAEP: required; the version whose public key was used to encrypt.
     AES_256_GCM: 0, or the version that the ciphertext must use.
@@ -616,7 +616,7 @@ class RewrapRequest(_message.Message):
     """keys/{key_id}"""
     ciphertext: _builtins.bytes
     additional_authenticated_data: _builtins.bytes
-    """The same as for the encryption."""
+    """The same as for the encryption; limited only by the size of a request."""
     @_builtins.property
     def context(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """The same as for the encryption."""

@@ -75,7 +75,7 @@ class CryptoHandlers(Handlers):
             fields.ciphertext("ciphertext", request.ciphertext),
             request.version,
             fields.context(request.context),
-            fields.aad(request.additional_authenticated_data),
+            request.additional_authenticated_data,  # of any size: see `qkms.crypto.limits`
             _wanted(request),
         )
         return pb.DecryptResponse(
@@ -89,7 +89,7 @@ class CryptoHandlers(Handlers):
             fields.key_name("name", request.name),
             fields.ciphertext("ciphertext", request.ciphertext),
             fields.context(request.context),
-            fields.aad(request.additional_authenticated_data),
+            request.additional_authenticated_data,
             _wanted(request),
         )
         return pb.RewrapResponse(
