@@ -135,6 +135,14 @@ groups:
           summary: "{{ $labels.instance }}: old audit files cannot be archived and fill the disk"
           runbook: "qkms status; docs/operate/audit.md#archive-old-files"
 
+      - alert: QkmsIssuerKeysFail
+        expr: qkms_issuer_fetch_fails == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the keys of issuer {{ $labels.issuer }} cannot be fetched"
+          runbook: "qkms status; docs/operate/limits.md#logins"
+
       - alert: QkmsBackupsFail
         expr: qkms_backup_fails == 1
         for: 15m
