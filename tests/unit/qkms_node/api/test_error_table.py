@@ -50,6 +50,7 @@ def raised_codes() -> set[str]:
     chosen = re.findall(r'"(VERSION_[A-Z]+)" if ', source) + re.findall(r'else "(VERSION_[A-Z]+)"', source)
     classes = ["CSR_REFUSED"] if "CsrRefused.code" in source else []
     classes += ["MATERIAL_REJECTED"] if "WrappingRejected, MaterialRejected" in source else []
+    classes += ["PLAINTEXT_TOO_LARGE", "CIPHERTEXT_REJECTED"] if "InvalidField.of(" in source else []
     # access_rules composes codes from the name of a collection and a suffix.
     collections = re.findall(r'"(POLICY|ROLE|TENANT|GRANT|ISSUER)"', source)
     made = [
