@@ -206,11 +206,11 @@ class VersionNotValidated(QkmsError):
 
 
 class ActivationTooEarly(QkmsError):
-    """A node may still serve a state from before the staging; `retry_after` says for how long, in seconds."""
+    """Nodes or verifiers may not know the version yet; `retry_after`, if set, says for how long, in seconds."""
 
     default_reason = "ACTIVATION_TOO_EARLY"
     category = Category.CONFLICT
-    advice = "activate after the named time, or rotate the key in one step"
+    advice = "wait for the named time, or rotate with --gradual; in an emergency, use --immediately"
 
 
 class MinVersionTooHigh(QkmsError):

@@ -14,6 +14,7 @@ import pytest
 from click.testing import CliRunner
 from tests.unit.qkms_client.conftest import Refuse, header, write_profile
 
+from data_loss import LosableServer
 from eventually import eventually
 from frontend_node import frontend_node
 from local_node import ALICE, BOB
@@ -198,3 +199,31 @@ async def test_older_nodes_serve_the_set_without_the_next_version(kms, key, clus
     assert await sdk("get_jwks", key) == {"keys": [public.jwk()]}
     with pytest.raises(e.UpgradeRequired):
         await sdk("begin_rotation", key)
+
+
+@pytest.mark.slow
+def test_a_restore_starts_the_lead_time_again_and_searches_span_the_jump_in_numbers():
+    def wait_until_published(kms):
+        deadline = time.monotonic() + patient(15)
+        while len(kids := list_kids(kms, "tokens")) < 2:
+            assert time.monotonic() < deadline
+            time.sleep(0.05)
+        return kids
+
+    with LosableServer() as server:
+        with server.client("operator") as kms:
+            kms.create_key("index", algorithm="HMAC_SHA256", allow_older_versions=True)
+            kms.begin_rotation(kms.create_key("tokens", algorithm="ED25519", lead_time=HOUR))
+            wait_until_published(kms)
+            stored, backup = kms.mac("index", b"ada"), server.back_up()
+        server.lose_data()
+        lost = datetime.now(UTC)
+        server.restore(backup)
+        with server.client("operator") as kms:
+            assert list_kids(kms, "tokens") == [1, 2]
+            assert kms.get_key("tokens").next_rotation_time >= lost + HOUR - timedelta(milliseconds=1)
+            kms.abort_version("tokens", 2)
+            kms.begin_rotation("tokens")
+            assert wait_until_published(kms)[1] > 1000
+            kms.rotate_key("index")
+            assert kms.mac_all_versions("index", b"ada") == [kms.mac("index", b"ada"), stored]

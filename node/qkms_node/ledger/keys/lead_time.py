@@ -48,7 +48,8 @@ def plan_rotation(state: State, key: KeyRecord) -> Plan:
         return Plan(due_ms, due_ms)
     if primary is None or not due_ms or not lead_ms:
         return Plan(due_ms, due_ms)
-    stage_ms = max(due_ms - lead_ms - STAGING_MS, primary.activate_ms, find_pause_end_ms(state, key))
+    stage_ms = due_ms if due_ms == key.requested_ms else due_ms - lead_ms - STAGING_MS
+    stage_ms = max(stage_ms, primary.activate_ms, find_pause_end_ms(state, key))
     return Plan(max(due_ms, stage_ms + lead_ms), stage_ms)
 
 

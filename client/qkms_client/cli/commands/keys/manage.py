@@ -155,7 +155,7 @@ def versions(settings: Settings, key: str, states: tuple[str, ...], consistency:
 @click.argument("key")
 @click.option(
     "--expected-primary-version",
-    type=click.IntRange(1),
+    type=click.IntRange(0),  # the advice for retrying --gradual has 0, which matches any version there
     help="Refuse if a different version is primary. Default: the current one.",
 )
 @click.option(

@@ -55,7 +55,8 @@ def test_a_version_is_published_only_after_its_validation_and_the_lead_time_coun
 
 
 def test_a_request_rotates_once(world):
-    begin_rotation(world)
+    world.run(LEAD_MS)
+    assert world.do(c.BeginRotation(request(), KEY), 0).key.next_rotation_ms == world.time_ms + LEAD_MS
     assert not world.do(c.BeginRotation(request(), KEY), 0).changed
     expect_activation(world, 2, LEAD_MS)
     world.run(UNTIL_STAGING_MS - 1)
