@@ -34,7 +34,7 @@ import qkms_client
 from qkms.v1 import key_pb2
 from qkms_client import AsyncClient, Client, batch, errors, load_profile
 
-LIBRARIES = ("click", "cryptography", "google", "grpc", "OpenSSL")
+LIBRARIES = ("click", "cryptography", "google", "grpc", "h2", "jwt", "OpenSSL", "sqlalchemy")
 NEED_EXTRAS = ("qkms_client.console", "qkms_client.testing")
 CONTEXT = {"tenant": "acme"}
 QKMS = Path(sys.executable).with_name("qkms")
@@ -172,13 +172,12 @@ def use_async_client():
     asyncio.run(run())
 
 
-def move_to_the_crypto_port():
+def encrypt_a_megabyte():
     profile = replace(load_profile(), endpoints={"node-1": os.environ["ADDRESS"]}, pin_endpoints=True)
     with Client(profile) as kms:
         key = create(kms)
-        for _ in range(30):
-            kms.encrypt(key, b"text")
-        assert kms._crypto.endpoints == ["node-1"]
+        for _ in range(100):
+            kms.encrypt(key, bytes(10_000))
 
 
 def list_everything():
@@ -214,7 +213,9 @@ def encrypt_a_column():
     from qkms_client.sqlalchemy import EncryptedString
 
     with Client.from_profile() as kms, create_engine("sqlite://").begin() as database:
-        kind = EncryptedString(kms, create(kms), index_key=create(kms, algorithm="HMAC_SHA256"))
+        kind = EncryptedString(
+            kms, create(kms), index_key=create(kms, algorithm="HMAC_SHA256", allow_older_versions=True)
+        )
         users = Table("users", MetaData(), Column("id", Integer, primary_key=True), Column("email", kind))
         users.create(database)
         database.execute(users.insert(), [{"email": "a@example.com"}, {"email": "b@example.com"}])
@@ -263,6 +264,13 @@ def verify_an_audit_export():
     run_command(*operator, "audit", "anchor", "node-1")
     run_command(*operator, "audit", "export", "export")
     run_command(*operator, "audit", "verify", "export")
+
+
+def log_in():
+    """Needs the variables of a login in place of QKMS_PROFILE."""
+    with Client.from_profile() as kms:
+        assert kms.login().principal.endswith("/dev-pod")
+        assert len(kms.random_bytes(8)) == 8
 
 
 def use_memory_server():

@@ -6,6 +6,7 @@ The steps are in `sdk_tour`, which runs in an environment of its own.
 import json
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -18,6 +19,7 @@ from packaging.requirements import Requirement
 from packaging.version import Version
 
 from qkms.addresses import split_address
+from qkms_dev.cluster.logins import write_login_variables
 from qkms_dev.cluster.waits import patient
 from wiretap import X25519MLKEM768, Wiretap, negotiated_group
 
@@ -78,7 +80,7 @@ def run(install, healthy, tmp_path):
             capture_output=True,
             text=True,
             cwd=tmp_path,
-            env=environment | more,
+            env={name: value for name, value in (environment | more).items() if value is not None},
             timeout=patient(120),
         )
         assert done.returncode == 0, done.stderr
@@ -119,6 +121,14 @@ def test_the_sdk_works(step, run):
     run(step)
 
 
+def test_a_service_logs_in(run, healthy):
+    try:
+        words = shlex.split(write_login_variables(healthy.cluster, healthy.operator).read_text(), comments=True)
+        run("log_in", QKMS_PROFILE=None, **dict(word.split("=", 1) for word in words if "=" in word))
+    finally:
+        healthy.operator.delete_issuer("dev")
+
+
 def test_the_memory_server_works_with_protobuf_6(run, install):
     assert list_versions(install(("testing",)))["protobuf"].major == 6
     run("use_memory_server", ("testing",))
@@ -126,11 +136,12 @@ def test_the_memory_server_works_with_protobuf_6(run, install):
 
 def test_tls_is_hybrid_and_calls_move_to_the_crypto_port(run, healthy):
     with Wiretap(split_address(healthy.cluster.network.rpc("node-1"))) as tap:
-        run("move_to_the_crypto_port", ADDRESS=tap.address)
+        run("encrypt_a_megabyte", ADDRESS=tap.address)
     # The check of the node's identity, on pyOpenSSL, and the channel of grpcio.
     groups = [negotiated_group(one.from_server) for one in tap.recordings]
     assert len(groups) >= 2
     assert set(groups) == {X25519MLKEM768}
+    assert sum(len(one.from_client) for one in tap.recordings) < 500_000
 
 
 def test_the_sdk_resolves_beside_dbt_and_snowflake(wheel):
