@@ -61,6 +61,11 @@ def test_an_older_version_is_used_only_if_named_and_allowed(kms, call):
         pytest.param(lambda kms, key: kms.destroy_version(key, 1), e.VersionDestroyed, id="destroyed"),
         pytest.param(lambda kms, key: kms.update_key(key, min_encrypt_version=2), e.VersionTooOld, id="encrypt"),
         pytest.param(lambda kms, key: kms.update_key(key, min_decrypt_version=2), e.VersionTooOld, id="decrypt"),
+        pytest.param(
+            lambda kms, key: kms.update_key(key, labels={"kmip-deactivated": "1"}),
+            e.VersionDisabled,
+            id="revoked by an older release",
+        ),
         pytest.param(lambda kms, key: kms.disable_key(key), e.KeyDisabled, id="disabled"),
     ],
 )

@@ -168,6 +168,14 @@ def test_a_version_that_falls_short_of_new_requirements_is_replaced(world):
     expect_activation(world, 3, world.key.next_rotation_ms - world.time_ms + MAX_PAUSE_MS + LEAD_MS)
 
 
+def test_an_import_that_would_sign_at_once_is_refused(world):
+    key, version = c.CreateKey(request(), KEY, "ED25519", 0, 0, {}, None), c.ImportedVersion(2, b"w", b"c")
+    command = c.ImportKey(request(), key, 1, (version,), NODES, c.WhenPresent.APPEND, numbered_here=True)
+    assert world.do(command).code == "ACTIVATION_TOO_EARLY"
+    world.update(lead_time_ms=0)
+    assert world.do(command).key.primary == 2
+
+
 def test_settings_that_do_not_fit_are_refused(world):
     assert world.update(lead_time_ms=PERIOD_MS).code == "INVALID_FIELD"
     assert world.update(rotation_period_ms=LEAD_MS).code == "INVALID_FIELD"
