@@ -29,7 +29,7 @@ NOT_OURS = (
     "google/*",  # in other repositories
     "qkms.invalid",  # the prefix of Go packages
     "qkms.disk",  # a service of the health check
-    *("qkms.dev", "qkms.example*", "qkms.cdx.json"),  # host and file names
+    *("qkms.dev", "qkms.example*", "qkms.qkms.svc", "qkms.cdx.json"),  # host and file names
 )
 """Patterns of names that only look like those of the repository."""
 

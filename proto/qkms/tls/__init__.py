@@ -21,8 +21,10 @@ from typing import Any, Literal
 
 from cryptography import x509
 from cryptography.hazmat.bindings.openssl.binding import Binding
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from OpenSSL import SSL, crypto
 
+from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.pem import PemSource, PemText, as_file, read_pem
 from qkms.fs.redaction import redact
 
@@ -408,11 +410,9 @@ def _load(
             with as_file(ca) as file:
                 context.load_verify_locations(file)
         if certificate is not None and private_key is not None:
-            with as_file(certificate) as certificate_file, as_file(private_key) as key_file:
-                if _ENCRYPTED.search(read_pem(private_key)):  # OpenSSL would ask at the terminal
-                    raise OSError("the private key is encrypted; write it without a passphrase, mode 0600")
-                context.use_certificate_chain_file(certificate_file)
-                context.use_privatekey_file(key_file)
+            with as_file(certificate) as file:
+                context.use_certificate_chain_file(file)
+            _load_private_key(context, private_key)
             context.check_privatekey()
     except (OSError, SSL.Error) as error:
         if isinstance(error, OSError):
@@ -429,6 +429,23 @@ def _load(
             f"cannot load the TLS files ca={', '.join(map(str, cas))}, certificate={certificate}, "
             f"private_key={redact(str(private_key))}: {why}; {advice}"
         ) from None
+
+
+def _load_private_key(context: SSL.Context, source: PemSource) -> None:
+    """Raises OSError and SSL.Error."""
+    pem = read_pem(source)
+    if _ENCRYPTED.search(pem):  # OpenSSL would ask at the terminal
+        raise OSError("the private key is encrypted; write it without a passphrase, mode 0600")
+    if not isinstance(source, PemText):
+        with as_file(source) as file:
+            context.use_privatekey_file(file)
+        return
+    # On some systems `as_file` uses the disk, where a key that exists only in memory must not get.
+    try:
+        key: Any = load_pem_private_key(pem, None, unsafe_skip_rsa_key_validation=True)  # as OpenSSL does
+        context.use_privatekey(key)
+    except (TypeError, *UNREADABLE):
+        raise OSError("the private key cannot be read") from None
 
 
 def _set_trust(context: SSL.Context, purpose: int, partial_chain: bool) -> None:

@@ -11,6 +11,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
+from uuid import uuid4
 
 import grpc.aio
 import pytest
@@ -93,6 +94,15 @@ async def test_concurrent_first_calls_share_one_login_with_one_handshake(both, c
     assert (client.principal, client.addresses) == (PRINCIPAL, {"node-1": both.node.address})
     assert (await call(client, "login")).issuer_id == "ci"
     assert "eyJ" not in caplog.text
+
+
+async def test_the_key_stays_in_memory_on_systems_without_files_in_memory(platform, tmp_path, monkeypatch):
+    (folder := tmp_path / "temporary").mkdir()
+    monkeypatch.setattr("qkms.fs.pem._open_anonymous_file", lambda: (folder / uuid4().hex).open("w+b"))
+    await platform.connect().encrypt("cards", b"x")
+    written = b"".join(path.read_bytes() for path in folder.iterdir())
+    assert b"CERTIFICATE" in written
+    assert b"PRIVATE KEY" not in written
 
 
 async def test_the_principal_before_the_first_call(platform):
