@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 import msgspec
 from cryptography import x509
+from OpenSSL import crypto
 
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.pem import normalize_pem
@@ -58,7 +59,9 @@ def read_bundle(path: Path) -> Bundle:
     try:
         cas = tuple(dict.fromkeys(_parse(content)))
         subject_bytes = sum(len(ca.subject.public_bytes()) for ca in cas)
-    except (msgspec.MsgspecError, RecursionError, *UNREADABLE):
+        for ca in cas:  # one that OpenSSL cannot load would spoil the context of every listener
+            crypto.X509.from_cryptography(ca)
+    except (msgspec.MsgspecError, RecursionError, crypto.Error, *UNREADABLE):
         return Bundle(problem="has no valid certificates in PEM, and is no SPIFFE bundle")
     if len(cas) > MAX_CAS or subject_bytes > MAX_SUBJECT_BYTES:
         return Bundle(problem=f"has more than {MAX_CAS} CAs, or more than {MAX_SUBJECT_BYTES} bytes of subjects")

@@ -2,6 +2,7 @@
 
 import base64
 import json
+import ssl
 from datetime import timedelta
 from pathlib import Path
 
@@ -137,6 +138,12 @@ def to_jwks(**uses):
     return json.dumps({"keys": keys, "spiffe_sequence": 1}).encode()
 
 
+def damage_issuer(ca):
+    """`cryptography` loads such a certificate, and OpenSSL does not."""
+    der = ca.certificate.public_bytes(Encoding.DER).replace(b"SPIRE", b"\xffPIRE", 1)
+    return ssl.DER_cert_to_PEM_cert(der).encode()
+
+
 def test_spiffe_bundle_gives_only_its_x509_authorities(configure):
     settings = configure({DOMAIN: to_jwks(x509=SPIRE, jwt=OTHER)})
     assert classify(settings, SPIRE.issue(WORKLOAD)) == PLATFORM
@@ -149,12 +156,13 @@ def test_spiffe_bundle_gives_only_its_x509_authorities(configure):
         (b"", "no valid certificates"),
         (SPIRE.pem[:200], "no valid certificates"),
         (b'{"keys": [{"use": "x509-svid", "x5c": ["AAAA"]}]}', "no valid certificates"),
+        (damage_issuer(ForeignCa("SPIRE")), "no valid certificates"),
         (to_jwks(jwt=SPIRE), "no key for x509-svid"),
         (SPIRE.pem + b"".join(ForeignCa().pem for _ in range(MAX_CAS)), "more than 32 CAs"),
         (SPIRE.pem + b"\n" * 2**20, "more than 1048576 bytes"),
         (SPIRE.issue(end=-timedelta(seconds=5)).chain[0].public_bytes(Encoding.PEM), "only expired CAs"),
     ],
-    ids=range(7),
+    ids=range(8),
 )
 def test_unusable_bundle_concerns_only_its_domain(configure, content, problem):
     settings = configure({DOMAIN: content, "other.org": OTHER.pem})
