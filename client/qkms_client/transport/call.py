@@ -45,7 +45,7 @@ from qkms_client.transport.login_attempt import Identity
 from qkms_client.transport.methods import Method, Request, Response, RevisionToken, method_of
 from qkms_client.transport.retry import Verdict, build_outcome_unknown, settles, verdict
 from qkms_client.transport.routing import MAX_SLOWNESS, Router
-from qkms_client.transport.status import UNAUTHENTICATED, CertificateExpired, NotSent, Rejected
+from qkms_client.transport.status import UNAUTHENTICATED, CertificateUnusable, NotSent, Rejected
 
 log = logging.getLogger(__name__)
 
@@ -261,7 +261,7 @@ def call(
         fail_fast = fail_fast and not early
         if (not isinstance(last, _NO_RESPONSE) or isinstance(last, Rejected)) and not _is_from_witness(last):
             reported = last
-        if isinstance(last, CertificateExpired) or (nodes == 1 and _is_from_witness(last)):
+        if isinstance(last, CertificateUnusable) or (nodes == 1 and _is_from_witness(last)):
             break
         # The first refused connection may be that of a channel from before the node's restart.
         if hurried and isinstance(last, NotSent) and (timed_out or attempts > 1):

@@ -20,12 +20,19 @@ import grpc
 
 from qkms.fs.pem import is_pem
 from qkms.pki.pem_pair import PairInvalid, check_pair
-from qkms.tls.node_identity import CallerRefused, NoConnection, NotANode, node_certificate, require_node_id
+from qkms.tls.node_identity import (
+    CallerRefused,
+    CallerUnfit,
+    NoConnection,
+    NotANode,
+    node_certificate,
+    require_node_id,
+)
 from qkms_client.errors import ProfileInvalid
 from qkms_client.profile import Profile
 from qkms_client.transport.expiry import Expiry
 from qkms_client.transport.renewal import complete
-from qkms_client.transport.status import CertificateExpired, NotSent, Rejected
+from qkms_client.transport.status import CertificateExpired, CertificateUnusable, NotSent, Rejected
 
 CHECK_INTERVAL_S = 1.0
 
@@ -97,6 +104,8 @@ class BaseCredentials(ABC):
                 require_node_id(address, seen, node)
         except NoConnection as error:
             raise NotSent(str(error)) from None
+        except CallerUnfit as error:
+            raise CertificateUnusable(str(error)) from None
         except NotANode as error:
             if isinstance(error, CallerRefused):
                 self._record_rejection()

@@ -55,7 +55,13 @@ class Rejected(NotSent):
     """The server was reached, but it is not a node, or refuses this caller's certificate."""
 
 
-class CertificateExpired(Rejected):
+class CertificateUnusable(Rejected):
+    """No node accepts the caller's own certificate, so the call is not retried."""
+
+    advice = "get another certificate"
+
+
+class CertificateExpired(CertificateUnusable):
     """The caller's own certificate has expired; no node was asked."""
 
     advice = "renew the certificate"

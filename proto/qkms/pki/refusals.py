@@ -5,6 +5,7 @@ listeners, on OpenSSL, accept them.
 """
 
 from datetime import UTC, datetime
+from typing import NamedTuple
 
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
@@ -14,6 +15,7 @@ from qkms.crypto.unreadable import UNREADABLE
 
 GRPC_KEYS = "EC P-256, EC P-384 or RSA of at least 2048 bits"
 
+_UNKNOWN_CA = "check that the cluster's CA issued it, or a CA in the node's tls.trust_domains"
 _FOR_CLIENTS = {ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE}
 
 
@@ -35,24 +37,37 @@ def explain_unfit_key(certificate: x509.Certificate) -> str:
     return f"its key is {kind}, which the TLS library of gRPC cannot verify{others}; use {GRPC_KEYS}"
 
 
-def explain_refusal(pem: bytes) -> str:
-    """The likely reason why a node has refused a client certificate, and what to do."""
+class Refusal(NamedTuple):
+    """`reason` also says what to do. `is_final`: every node refuses this certificate, now and later."""
+
+    reason: str
+    is_final: bool = False
+
+
+def explain_refusal(pem: bytes) -> Refusal:
+    """The likely reason why a node has refused a client certificate."""
     try:
         leaf, *chain = x509.load_pem_x509_certificates(pem)
-        return explain_unfit_key(leaf) or _explain_content(leaf, chain)
+        if defect := explain_unfit_key(leaf) or _explain_content(leaf, chain):
+            return Refusal(defect, is_final=True)
+        return Refusal(_explain_validity(leaf) or _UNKNOWN_CA)
     except UNREADABLE:
-        return "it cannot be read"
+        return Refusal("it cannot be read")
 
 
 def _explain_content(leaf: x509.Certificate, chain: list[x509.Certificate]) -> str:
-    now = datetime.now(UTC)
-    if leaf.not_valid_after_utc < now:
-        return f"it expired on {leaf.not_valid_after_utc:%Y-%m-%d %H:%M} UTC"
-    if leaf.not_valid_before_utc > now:
-        return f"it is valid only from {leaf.not_valid_before_utc:%Y-%m-%d %H:%M} UTC; check the clocks"
     usages = (each.value for each in leaf.extensions if isinstance(each.value, x509.ExtendedKeyUsage))
     if any(map(_FOR_CLIENTS.isdisjoint, usages)):
         return "its extended key usage lacks client authentication; issue it with that usage"
     if any(each.signature_algorithm_oid == SignatureAlgorithmOID.ED448 for each in (leaf, *chain)):
         return "its CA has an Ed448 key, which the TLS library of gRPC cannot verify; use another CA"
-    return "check that the cluster's CA issued it, or a CA in the node's tls.trust_domains"
+    return ""
+
+
+def _explain_validity(leaf: x509.Certificate) -> str:
+    now = datetime.now(UTC)
+    if leaf.not_valid_after_utc < now:
+        return f"it expired on {leaf.not_valid_after_utc:%Y-%m-%d %H:%M} UTC"
+    if leaf.not_valid_before_utc > now:
+        return f"it is valid only from {leaf.not_valid_before_utc:%Y-%m-%d %H:%M} UTC; check the clocks"
+    return ""

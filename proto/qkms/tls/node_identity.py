@@ -17,7 +17,7 @@ from qkms.addresses import split_address
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.pem import PemSource, PemText, read_pem
 from qkms.pki.leaf import list_uris
-from qkms.pki.refusals import explain_refusal
+from qkms.pki.refusals import Refusal, explain_refusal
 from qkms.tls.blocking import handshake_over, receive_over
 
 DIRECT = (("grpc.enable_http_proxy", 0),)
@@ -35,6 +35,10 @@ class NoConnection(NotANode):
 
 class CallerRefused(NotANode):
     """A node serves there, but refuses the caller's certificate."""
+
+
+class CallerUnfit(CallerRefused):
+    """No node accepts such a certificate, so a retry cannot help."""
 
 
 def node_certificate(
@@ -56,8 +60,9 @@ def node_certificate(
             presented = session.peer.certificates[0]
             require_node(address, presented)
             if not plaintext and not _is_accepted(sock, session):
-                reason = _explain_refusal(certificate)
-                raise CallerRefused(f"{address} refuses the certificate {certificate}: {reason}")
+                reason, is_final = _explain_refusal(certificate)
+                refusal = CallerUnfit if is_final else CallerRefused
+                raise refusal(f"{address} refuses the certificate {certificate}: {reason}")
     except (OSError, ValueError, HTTPException, tls.TlsFilesError) as error:
         kind: type[NotANode] = NoConnection
         reason = str(error)
@@ -84,11 +89,11 @@ def _is_accepted(sock: socket.socket, session: tls.Session) -> bool:
     return True
 
 
-def _explain_refusal(certificate: PemSource) -> str:
+def _explain_refusal(certificate: PemSource) -> Refusal:
     try:
         return explain_refusal(read_pem(certificate))
     except OSError:
-        return "it cannot be read"
+        return Refusal("it cannot be read")
 
 
 def require_node(address: str, presented: bytes, trust_domain: str = "") -> None:

@@ -132,6 +132,23 @@ async def test_workload_is_served_and_other_names_are_refused(site):
     assert WORKLOAD not in known
 
 
+async def test_no_chain_lets_a_foreign_ca_name_an_operator(site):
+    issuing, genuine = ForeignCa("issuing", site.ca), site.front.node.authority.issue(ALICE)
+    borrowed = x509.load_pem_x509_certificates(genuine.certificate.read_bytes() + genuine.ca.read_bytes())
+
+    def pad(svid):
+        return svid._replace(chain=[*svid.chain, *borrowed])
+
+    for listener in LISTENERS:
+        assert await site.call(pad(issuing.issue(WORKLOAD)), listener) == "ok", listener
+        for uris in ([ALICE.uri], [WORKLOAD, ALICE.uri], [ALICE.uri, WORKLOAD], []):
+            outcome = await site.call(pad(issuing.issue(*uris, common_name=ALICE.uri)), listener)
+            assert f"only the trust domain {DOMAIN}" in outcome or (listener == "kmip" and outcome != "ok")
+    async with AsyncClient(site.profile(pad(issuing.issue(WORKLOAD)))) as client:
+        with pytest.raises(errors.PermissionDenied, match="is a platform identity"):
+            await client.rotate_root()
+
+
 async def test_workload_never_administers(site):
     svid = site.ca.issue(WORKLOAD)
     async with AsyncClient(site.profile(svid)) as client:
@@ -252,7 +269,7 @@ async def test_key_works_wherever_tls_permits(site, generate, kind):
     for listener in LISTENERS:
         assert (await site.call(svid, listener) == "ok") is (listener != "rpc"), listener
         assert await site.call(ca.issue(WORKLOAD), listener) == "ok"
-    await expect_refusal(site, svid, f"{kind}, which the TLS library of gRPC cannot verify")
+    await expect_refusal(site, svid, f"{kind}, which the TLS library of gRPC cannot verify", at_once=True)
 
 
 async def test_sdk_tells_why_a_certificate_is_refused(site):
@@ -261,16 +278,20 @@ async def test_sdk_tells_why_a_certificate_is_refused(site):
     for svid, reason in (
         (site.ca.issue(WORKLOAD, key=unusual), "its key is Ed448"),
         (site.ca.issue(WORKLOAD, key=ec.generate_private_key(ec.SECP256K1())), "on the curve secp256k1"),
-        (site.ca.issue(WORKLOAD, key=rsa.generate_private_key(65537, 1024)), "use RSA keys of 2048 bits"),  # noqa: S505
         (site.ca.issue(WORKLOAD, extensions=[servers]), "lacks client authentication"),
-        (site.ca.issue(WORKLOAD, begin=HOUR / 2), "check the clocks"),
         (ForeignCa("unusual", key=unusual).issue(WORKLOAD), "its CA has an Ed448 key"),
+    ):
+        await expect_refusal(site, svid, reason, at_once=True)
+    for svid, reason in (
+        (site.ca.issue(WORKLOAD, key=rsa.generate_private_key(65537, 1024)), "use RSA keys of 2048 bits"),  # noqa: S505
+        (site.ca.issue(WORKLOAD, begin=HOUR / 2), "check the clocks"),
         (ForeignCa().issue(WORKLOAD), "or a CA in the node's tls.trust_domains"),
     ):
         await expect_refusal(site, svid, reason)
 
 
-async def expect_refusal(site, svid, reason):
-    async with AsyncClient(site.profile(svid, timeout_s=patient(1))) as client:
+async def expect_refusal(site, svid, reason, at_once=False):
+    """`at_once`: no retry can help, so the client must not use up its time."""
+    async with AsyncClient(site.profile(svid, timeout_s=patient(60 if at_once else 1))) as client:
         with pytest.raises(errors.Unavailable, match=reason):
-            await client.get_key("cards")
+            await asyncio.wait_for(client.get_key("cards"), patient(5))
