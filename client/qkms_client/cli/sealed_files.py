@@ -1,6 +1,7 @@
 """Finds sealed files among paths and in folders, by their content, and reports those that fail."""
 
 import os
+import stat
 import time
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
@@ -54,9 +55,13 @@ class Progress:
 
 @dataclass
 class Search:
-    """The result of `find_sealed_files`. `ignored`: the number of files in folders that are not sealed."""
+    """The result of `find_sealed_files`. `ignored`: the number of files in folders that are not sealed.
+
+    `links`: symbolic links to places that were not searched.
+    """
 
     found: list[Found] = field(default_factory=list)
+    links: list[str] = field(default_factory=list)
     failures: list[Failure] = field(default_factory=list)
     ignored: int = 0
 
@@ -116,12 +121,16 @@ def _walk(top: str, places: list[Path], search: Search) -> Iterator[str]:
     for folder, folders, names in os.walk(top, onerror=lambda error: search.fail(error.filename, error)):
         folders.sort()
         for name in sorted(names) + folders:
+            if TEMPORARY.fullmatch(name):
+                continue
             path = Path(folder, name)
             try:
-                if path.is_symlink():
-                    if not any(map(Path(os.path.realpath(path)).is_relative_to, places)):
-                        warn(f"{path} is a symbolic link to another place; to include it, name it")
-                elif path.is_file() and not TEMPORARY.fullmatch(name):
-                    yield str(path)
+                mode = path.lstat().st_mode  # `is_file` would hide errors, and so files
             except OSError as error:
                 search.fail(str(path), error)
+                continue
+            if stat.S_ISREG(mode):
+                yield str(path)
+            elif stat.S_ISLNK(mode) and not any(map(Path(os.path.realpath(path)).is_relative_to, places)):
+                search.links.append(str(path))
+                warn(f"{path} is a symbolic link to another place; to include it, name it")

@@ -19,7 +19,8 @@ def inspect_file(settings: Settings, sources: tuple[str, ...], listed: bool) -> 
     """Count sealed files by the key versions that open them.
 
     SOURCE is a file (- for stdin), or a folder to search with its subfolders. Only the headers are read, so this
-    needs neither a profile nor the cluster. The exit code is 7 if a file could not be read.
+    needs neither a profile nor the cluster. Archives are not searched. The exit code is 7 if a file could not be
+    read.
 
     \b
     Example:
@@ -31,7 +32,8 @@ def inspect_file(settings: Settings, sources: tuple[str, ...], listed: bool) -> 
     if settings.json:
         versions = [{"key": key, "version": version, "files": count} for key, version, count in rows]
         files = [{"path": file.path, **plain_fields(file.header)} for file in search.found]
-        print_json({"versions": versions, "files": files, "ignored": search.ignored, "failed": search.failures})
+        rest = {"ignored": search.ignored, "links_not_followed": search.links, "failed": search.failures}
+        print_json({"versions": versions, "files": files, **rest})
     else:
         if listed:
             click.echo(table(("file", "key", "version", "other recipients"), _list_rows(search.found)))

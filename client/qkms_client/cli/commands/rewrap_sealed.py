@@ -117,7 +117,8 @@ class SealedRewrap:
         if self.settings.json:
             files = [{"path": path, **plain_fields(result)} for path, result in self._results.items()]
             counts = {"total": self._total, "done": done, "changed": changed, "ignored": ignored}
-            print_json({**counts, "files": files, "failed": failures}, err=err)
+            links = self._search.links
+            print_json({**counts, "files": files, "links_not_followed": links, "failed": failures}, err=err)
             return
         parts = [f"{done} of {self._total} files: {changed} rewrapped, {done - changed} already current"]
         parts += [f"{len(failures)} failed"] if failures else []

@@ -13,12 +13,13 @@ import pytest
 from tests.unit.qkms_client.age.conftest import create_key, opened, sealed
 from tests.unit.qkms_client.age.test_recipients import build_file, wrap
 
+from data_loss import LosableServer
 from qkms_client import FileRecipient, RewrappedFile
 from qkms_client import errors as e
 from qkms_client.age.header import read_header
 from qkms_client.age.payload import CHUNK
 from qkms_client.age.plugin import recipient
-from qkms_client.cli import failure
+from qkms_client.cli import failure, sealed_files
 from qkms_client.testing import MemoryServer
 from qkms_client.types.access import Rule
 
@@ -100,6 +101,34 @@ def test_the_stanza_of_another_cluster_with_the_same_key_name_stays(kms, abroad,
     assert "CIPHERTEXT_REJECTED" in reason
     kms.destroy_version(key, 1, grace=timedelta(0))
     assert opened(abroad, path.read_bytes()) == opened(kms, path.read_bytes()) == b"plain"
+
+
+def test_a_file_of_another_cluster_is_not_current_by_its_version_number(kms, abroad, key, tmp_path):
+    abroad.create_key(key)
+    abroad.seal_file(key, io.BytesIO(), tmp_path / "dump.age")
+    with pytest.raises(e.CiphertextRejected):
+        kms.rewrap_file(key, tmp_path / "dump.age")
+
+
+def test_files_are_counted_and_rewrapped_after_a_restore(tmp_path):
+    kept, lost = tmp_path / "kept.age", tmp_path / "lost.age"
+    with LosableServer() as server:
+        with server.client("operator") as kms:
+            kms.seal_file(kms.create_key("backups"), io.BytesIO(PLAIN), kept)
+            backup = server.back_up()
+            kms.rotate_key("backups")
+            kms.seal_file("backups", io.BytesIO(PLAIN), lost)
+        server.lose_data()
+        server.restore(backup)
+        with server.client("operator") as kms:
+            kms.rotate_key("backups")
+            result = kms.rewrap_file("backups", kept)
+            assert versions(kms, kept) == [result.version] == [kms.get_key("backups").primary_version]
+            assert result.version > 2**16
+            kms.destroy_version("backups", 1, grace=timedelta(0))
+            assert opened(kms, kept.read_bytes()) == PLAIN
+            with pytest.raises(e.VersionLost):
+                kms.rewrap_file("backups", lost)
 
 
 def test_a_file_moves_only_to_a_key_that_opens_it(kms, key, old):
@@ -240,6 +269,19 @@ def test_commands_count_and_rewrap_a_folder(kms, key, old, qkms, tmp_path, tmp_p
     assert (count(), versions(kms, outside)) == ({2: 3}, [1])
     assert "3 of 3 files: 0 rewrapped, 3 already current" in qkms(f"rewrap-file {key} .").stderr
     assert "no file is sealed under keys/typo" in qkms("rewrap-file typo .").stderr
+
+
+def test_a_file_that_is_renamed_during_the_search_is_not_passed_over(key, old, qkms, monkeypatch):
+    partial = shutil.copy(old, old.with_name("next.partial"))
+    monkeypatch.setattr(sealed_files.Progress, "report", lambda *_: partial.rename("next.age"))
+    assert "next.partial: FILE_ERROR" in qkms("inspect-file .", code=failure.SOME_FAILED).stderr
+
+
+def test_results_name_the_links_that_were_not_followed(key, old, qkms, tmp_path, tmp_path_factory):
+    (tmp_path / "2024").symlink_to(tmp_path_factory.mktemp("archive"))
+    for command in ("inspect-file", f"rewrap-file {key}"):
+        assert json.loads(qkms(f"{command} . --json").stdout)["links_not_followed"] == ["2024"]
+        assert json.loads(qkms(f"{command} . 2024 --json").stdout)["links_not_followed"] == []
 
 
 def test_command_continues_after_a_bad_file_but_not_without_the_cluster(server, kms, key, old, qkms, tmp_path):

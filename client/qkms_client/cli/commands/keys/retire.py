@@ -65,7 +65,7 @@ def warn_about_data_at_rest(version: KeyVersion, reason: str) -> None:
     if version.state is VersionState.DESTROY_SCHEDULED:
         steps.insert(0, f"qkms keys restore {key} {number}")
     warn(
-        f"{reason}: backups, sealed files and ciphertexts under version {number} are lost when it is destroyed. "
+        f"{reason}: whatever version {number} has encrypted is lost when it is destroyed, backups too. "
         f"To count sealed files: qkms inspect-file FOLDER; to save them: {'; '.join(steps)}"
     )
 
