@@ -24,6 +24,7 @@ from qkms_dev.cluster.waits import patient
 
 Run = Callable[..., Result]
 
+ISSUER = "K --url https://localhost:1 --audience a --claim sub=b --principal spiffe://qkms.dev/service/b"
 # Commands to run first, and the arguments. K stands for a new name.
 CASES = {
     "keys create": ("", "K"),
@@ -52,6 +53,9 @@ CASES = {
     "tenant create": ("", "K --max-keys 3"),
     "tenant update": ("tenant create K", "K --max-keys 3"),
     "tenant delete": ("tenant create K", "K"),
+    "issuer create": ("", ISSUER),
+    "issuer update": (f"issuer create {ISSUER}", "K --revoke-logins"),
+    "issuer delete": (f"issuer create {ISSUER}", "K"),
     "grant create": ("keys create K", "someone --action keys.get --key K --ttl 60"),
     "root rotate": ("", ""),
     "root policy": ("root policy --from-nodes", "pqc_only"),
