@@ -32,6 +32,9 @@ from qkms_client.transport.login_attempt import ends_attempt
 from qkms_client.transport.login_call import CONNECT_SHARE
 from qkms_node.frontends.descriptors import raise_limit
 
+DIALS_PER_TURN = 8
+"""Keeps the turns of the event loop short, or pods would time out by waiting for each other. Any number may wait
+for a node."""
 AGENT_TIMEOUT_S = 60.0
 AGENT_BACK_OFF_S = (1.0, 300.0)
 
@@ -76,6 +79,7 @@ class _Pods:
         self._tls = tls.client_context([plan.profile.ca], alpn=["http/1.1" if plan.vault else "h2"])
         request = crypto_pb2.EncryptRequest(name=f"keys/{plan.key}", plaintext=b"pod")
         self._encrypt = encode_call("CryptoService/Encrypt", request.SerializeToString())
+        self._turn = asyncio.Semaphore(DIALS_PER_TURN)
         self._connected: list[asyncio.Task[None]] = []
 
     async def run(self, pipe: Pipe) -> None:
@@ -151,19 +155,23 @@ class _Pods:
         use: Callable[[Channel], Awaitable[T]],
     ) -> tuple[Channel, T]:
         """Uses a new connection, and closes it if that fails. Raises QkmsError."""
-        channel = None
+        if context is self._tls:  # first calls come no faster than logins end
+            async with self._turn:
+                await asyncio.sleep(0)
         try:
             async with asyncio.timeout(timeout_s):
                 channel = await connect(address, context, timeout_s * CONNECT_SHARE)
-                return channel, await use(channel)
+                try:
+                    return channel, await use(channel)
+                except BaseException:
+                    channel.close()
+                    raise
         except QkmsError as error:
             failure, problem = error, error.reason if error.metadata or error.retry_after else error.message
         except (OSError, EOFError) as error:
             problem = "timeout" if isinstance(error, TimeoutError) else "connection closed"
             failure = Unavailable(problem)
         self._tally.failures[f"{step}: {problem}"] += 1
-        if channel is not None:
-            channel.close()
         raise failure
 
     def _finish(self, channel: Channel) -> None:

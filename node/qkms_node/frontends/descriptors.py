@@ -9,7 +9,8 @@ import resource
 from contextlib import suppress
 
 METRICS_CONNECTIONS = 64
-MIN_ENROL, MAX_ENROL = 64, 1_024
+MIN_ENROL, MAX_ENROL = 64, 128
+"""In a burst of logins these connections are a queue. If it takes longer than clients wait, none is served."""
 MIN_SHARED, MAX_SHARED = 16, 20_000
 
 

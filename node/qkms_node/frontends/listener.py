@@ -31,6 +31,7 @@ log = structlog.get_logger(__name__)
 
 BACKLOG = 1_024
 ACCEPTS_PER_TURN = 16
+"""Only one while handshakes wait: a burst then queues in the kernel, and evicts no connection that is next."""
 HANDSHAKES_PER_TURN_S = 0.002
 """Once handshakes have taken this long in a turn of the event loop, the others wait for the next turn."""
 SWEEP_S = 0.5
@@ -77,7 +78,7 @@ class Listener:
         self._sockets: list[socket.socket] = []
         self._open: dict[Connection, _Tracked] = {}
         self._sweeper: asyncio.Task[None] | None = None
-        self._accepting = False
+        self._accepting = self._has_deferred = False
         self._handshakes_s = 0.0
         self._log_window_end, self._logged, self._suppressed = 0.0, 0, 0
         metrics.observe_open(self._name, self._open.__len__)
@@ -139,7 +140,8 @@ class Listener:
             self._sockets.pop().close()
 
     def _accept(self, listening: socket.socket) -> None:
-        for _ in range(ACCEPTS_PER_TURN):
+        count, self._has_deferred = 1 if self._has_deferred else ACCEPTS_PER_TURN, False
+        for _ in range(count):
             try:
                 sock, peername = listening.accept()
             except OSError as error:
@@ -164,6 +166,7 @@ class Listener:
     def schedule_handshake(self, connection: Connection) -> None:
         """Continues a handshake, or leaves its socket readable for the next turn."""
         if self._handshakes_s > HANDSHAKES_PER_TURN_S:
+            self._has_deferred = True
             return
         if not self._handshakes_s:
             asyncio.get_running_loop().call_soon(self._begin_turn)

@@ -32,6 +32,8 @@ from qkms_node.service.restore.gate import RestoreGate
 ACTION = "auth.login"
 MAX_PENDING = 384
 """Logins in progress at a node; and at most a quarter of `limits.max_concurrent_calls`."""
+PER_TURN = 4
+"""Logins per turn of the event loop: few, so that a burst delays no other call, but no fewer than arrive."""
 RETRY_AFTER_S = 1.0
 FETCH_RETRY_AFTER_S = 2.0
 MAX_AUDITED = 256
@@ -78,7 +80,7 @@ class Logins:
         self._now_ms = now_ms
         self._limit = max(1, min(MAX_PENDING, config.limits.max_concurrent_calls // 4))
         self._pending = 0
-        self._turn = asyncio.Lock()
+        self._turn = asyncio.Semaphore(PER_TURN)
 
     @contextmanager
     def admit(self) -> Iterator[None]:
@@ -117,7 +119,7 @@ class Logins:
         """Checks what needs no keys. Returns the token, and the issuers that may accept it. Raises QkmsError."""
         self._gate.require_open()
         await self._freshness.ensure_bounded()
-        async with self._turn:  # one login per turn of the event loop, so that a burst delays no other call
+        async with self._turn:
             await asyncio.sleep(0)
         token = read_token(text, self._now_ms())
         with self._store.view() as state:

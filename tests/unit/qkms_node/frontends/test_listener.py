@@ -5,6 +5,7 @@ import hashlib
 import select
 import socket
 import ssl
+from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -153,6 +154,20 @@ async def test_handshakes_take_turns_with_other_work(tmp_path, monkeypatch):
                 peers.remove(peer)
                 peer.close()
     assert turns >= 20
+
+
+async def test_a_burst_of_handshakes_does_not_evict_itself(tmp_path, monkeypatch):
+    monkeypatch.setattr(listener, "HANDSHAKES_PER_TURN_S", 0.0)
+    async with listening(tmp_path, Echo, limit=64) as served:
+        session = tls.Session(tls.client_context([served.ca]), "127.0.0.1")
+        session.receive(b"")
+        hello, loop = session.drain(), asyncio.get_running_loop()
+        with ExitStack() as held:
+            burst = [held.enter_context(socket.create_connection(("127.0.0.1", served.port))) for _ in range(120)]
+            for each in burst:
+                each.sendall(hello)
+                each.setblocking(False)
+            assert all([await loop.sock_recv(each, 1) for each in burst])
 
 
 async def test_removing_a_ca_closes_its_connections(tmp_path):
