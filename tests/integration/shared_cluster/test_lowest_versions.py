@@ -12,6 +12,7 @@ import subprocess
 import sys
 import tomllib
 from functools import cache
+from importlib.metadata import version
 from pathlib import Path
 
 import pytest
@@ -74,9 +75,9 @@ def run(install, healthy, tmp_path):
         "OPERATOR_PROFILE": str(layout.profile),
     }
 
-    def run(step, extras=SDK_EXTRAS, **more):
+    def run(step, extras=SDK_EXTRAS, through=(), **more):
         done = subprocess.run(
-            [install(extras), "-P", TOUR, step],
+            [install(extras), "-P", *through, TOUR, step],
             capture_output=True,
             text=True,
             cwd=tmp_path,
@@ -119,6 +120,11 @@ def test_installed_versions_are_the_lower_bounds(install):
 )
 def test_the_sdk_works(step, run):
     run(step)
+
+
+def test_the_sdk_works_under_gevent(run, install):
+    uv("pip", "install", "--python", install(SDK_EXTRAS), f"gevent=={version('gevent')}")
+    run("use_client", through=("-m", "gevent.monkey"))
 
 
 def test_a_service_logs_in(run, healthy):
