@@ -91,6 +91,11 @@ class EncryptedType(TypeDecorator[T]):
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.key!r}, index_key={self.index_key!r}, name={self.name!r})"
 
+    @property
+    def _static_cache_key(self) -> tuple[Any, ...]:
+        """SQLAlchemy's own key omits the arguments, so a cached statement would encrypt with another type's."""
+        return type(self), id(self.kms), self.key, self.index_key, self.name
+
     def _bind(self, name: str) -> "EncryptedType[T]":
         """Returns a copy for one column, since several may share an instance."""
         bound = type(self)(self.kms, self.key, index_key=self.index_key, name=self._given_name or name)

@@ -1,87 +1,46 @@
-"""Event listeners that bind encrypted columns to their names, and refuse what would go wrong silently.
+"""Event listeners that refuse statements that would go wrong silently, and keep plaintext out of errors.
 
-A type sees only its own operators. Ordering, functions, constraints and assigned SQL expressions pass it by.
+A type sees only its own operators. Ordering, functions and assigned SQL expressions pass it by. The listeners run
+for every engine, but leave statements without encrypted columns as they are.
 """
 
 import copy
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
+from traceback import walk_tb
 from typing import Any
 
 import sqlalchemy as sa
 from sqlalchemy import event
 from sqlalchemy.engine import ExceptionContext
-from sqlalchemy.exc import ArgumentError, InvalidRequestError
-from sqlalchemy.schema import ColumnCollectionConstraint
-from sqlalchemy.sql import functions, operators, visitors
+from sqlalchemy.exc import InvalidRequestError
+from sqlalchemy.sql import functions, operators
+from sqlalchemy.sql.compiler import SQLCompiler
 from sqlalchemy.sql.dml import ValuesBase
+from sqlalchemy.sql.elements import ClauseList, ExpressionClauseList
 
 from qkms_client.errors import QkmsError
-from qkms_client.sqlalchemy.columns import EncryptedType, Stored, blind_index, refuse_use
-
-_UNIQUE = "qkms_unique"
-"""In `Column.info` while a column joins its table, if it needs an index: whether that is unique."""
-
-
-@event.listens_for(sa.Column, "before_parent_attach")
-def _bind_column(column: sa.Column[Any], table: sa.Table) -> None:
-    if not isinstance(column.type, EncryptedType):
-        inner = column.type
-        while isinstance(inner, sa.TypeDecorator):
-            if isinstance(inner := inner.impl_instance, EncryptedType):
-                raise ArgumentError(
-                    f"{table.fullname}.{column.name}: an encrypted type cannot be the impl of another, which "
-                    "would evade its checks; convert the value in a property of the model"
-                )
-        return
-    column.type = kind = column.type._bind(f"{table.fullname}.{column.name}")
-    vars(column).pop("comparator", None)  # memoized with the former type
-    if column.primary_key or column.foreign_keys:
-        raise ArgumentError(f"{kind.name} is encrypted, and cannot be a primary or foreign key")
-    if column.server_default is not None or column.server_onupdate is not None:
-        raise ArgumentError(f"{kind.name} is encrypted: the database cannot compute its value; use default=")
-    if any(each is not None and each.is_clause_element for each in (column.default, column.onupdate)):
-        raise ArgumentError(f"{kind.name} is encrypted: its default must be a Python value or function")
-    if column.index or column.unique:
-        if not kind.index_key:
-            raise ArgumentError(f"{kind.name} is encrypted: index=True and unique=True need an index_key")
-        column.info[_UNIQUE] = bool(column.unique)
-        column.index = column.unique = None
-
-
-@event.listens_for(sa.Column, "after_parent_attach")
-def _index_column(column: sa.Column[Any], table: sa.Table) -> None:
-    if isinstance(column.type, EncryptedType) and _UNIQUE in column.info:
-        name = sa.schema.conv(f"ix_{table.name}_{column.name}")  # shortened if it is too long
-        sa.Index(name, blind_index(column), unique=column.info.pop(_UNIQUE))
-
-
-@event.listens_for(sa.Index, "after_parent_attach")
-@event.listens_for(sa.UniqueConstraint, "after_parent_attach")
-@event.listens_for(sa.PrimaryKeyConstraint, "after_parent_attach")
-@event.listens_for(sa.ForeignKeyConstraint, "after_parent_attach")
-def _check_constraint(item: sa.Index | ColumnCollectionConstraint, table: sa.Table) -> None:
-    for column in item.expressions if isinstance(item, sa.Index) else item.columns:
-        if kind := _find_type(column):
-            raise ArgumentError(
-                f"{kind.name} is encrypted, and equal values have different ciphertexts; give it an index_key, "
-                "and use Index(name, ..., blind_index(column), unique=True)"
-            )
+from qkms_client.sqlalchemy.columns import EncryptedType, Stored, refuse_use
 
 
 @event.listens_for(sa.Engine, "before_cursor_execute")
 def _check_statement(connection: Any, cursor: Any, sql: str, parameters: Any, context: Any, many: bool) -> None:
     """Checks each compiled statement once, so a cached one costs nothing."""
     compiled = getattr(context, "compiled", None)
-    if compiled is None or context.isddl or getattr(compiled, "_qkms_checked", False):
+    if not isinstance(compiled, SQLCompiler) or getattr(compiled, "_qkms_checked", False):
         return
-    for element in visitors.iterate(compiled.statement):
-        for operand in _list_operands(element):
-            if kind := _find_type(operand):
-                raise refuse_use(kind)
-        if isinstance(element, ValuesBase):
-            _check_assignments(element)
-    compiled._qkms_checked = True
+    expanded = getattr(compiled.compile_state, "statement", None)  # with what mappers and eager loaders add
+    options = getattr(compiled.statement, "_with_options", ())
+    criteria = (getattr(option, "where_criteria", None) for option in options)  # they reach subqueries too
+    elements = list_elements([compiled.statement, expanded, *criteria])
+    columns = (column for each in elements if isinstance(each, sa.TableClause) for column in each.columns)
+    if any(map(find_type, chain(elements, columns))):
+        if kind := find_misuse(elements):
+            raise refuse_use(kind)
+        for element in elements:
+            if isinstance(element, ValuesBase):
+                _check_assignments(element)
+    vars(compiled)["_qkms_checked"] = True
 
 
 @event.listens_for(sa.Engine, "handle_error")
@@ -89,15 +48,38 @@ def _hide_parameters(context: ExceptionContext) -> BaseException | None:
     """An error before the execution would quote the parameters, which are not encrypted yet."""
     if context.execution_context is not None or context.sqlalchemy_exception is None:
         return None
+    error = context.original_exception
+    # The event has only the text of the statement, but the frames that raised the error have its compiled form.
+    variables = (each for frame, _ in walk_tb(error.__traceback__) for each in frame.f_locals.values())
+    binds = next((each.binds.values() for each in variables if issubclass(type(each), SQLCompiler)), ())
+    if not any(isinstance(bind.type, EncryptedType | Stored) for bind in binds):
+        return None
     context.sqlalchemy_exception.params = None
     # As when decrypting, so that one handler serves both. A copy, since the original becomes its cause.
-    error = context.original_exception
     return copy.copy(error) if isinstance(error, QkmsError) else None
 
 
-def _find_type(element: Any) -> EncryptedType[Any] | None:
+def list_elements(roots: Iterable[Any]) -> list[Any]:
+    """Returns all parts of SQL expressions. Unlike `visitors.iterate`, it visits a shared subquery only once."""
+    found: dict[int, Any] = {}
+    pending = [root for root in roots if isinstance(root, sa.ClauseElement)]
+    while pending:
+        if id(element := pending.pop()) not in found:
+            found[id(element)] = element
+            pending += element.get_children()
+    return list(found.values())
+
+
+def find_type(element: Any) -> EncryptedType[Any] | None:
+    """Returns the type of an expression if it is encrypted."""
     kind = getattr(element, "type", None)
     return kind if isinstance(kind, EncryptedType) else None
+
+
+def find_misuse(elements: Iterable[Any]) -> EncryptedType[Any] | None:
+    """Returns the type of an encrypted expression whose ciphertext the database would interpret."""
+    operands = chain.from_iterable(map(_list_operands, elements))
+    return next(filter(None, map(find_type, operands)), None)
 
 
 def _list_operands(element: Any) -> Iterable[Any]:
@@ -109,7 +91,7 @@ def _list_operands(element: Any) -> Iterable[Any]:
             return (element.element,)
         case functions.FunctionElement() if not isinstance(element, functions.count):
             return element.clauses.clauses
-        case sa.Tuple():
+        case sa.Tuple() | ExpressionClauseList():
             return element.clauses
         case sa.Cast() if not isinstance(element.type, sa.LargeBinary):
             return (element.clause,)
@@ -118,32 +100,61 @@ def _list_operands(element: Any) -> Iterable[Any]:
         case sa.Over():
             return [each for part in (element.order_by, element.partition_by) if part is not None for each in part]
         case sa.GenerativeSelect():
-            return _list_sorted(element)
+            return _list_compared(element)
     return ()
 
 
-def _list_sorted(select: Any) -> Iterator[Any]:
+def _list_compared(select: Any) -> Iterator[Any]:
     """Yields what a SELECT or UNION orders, groups or deduplicates by."""
-    for clause in (*select._order_by_clauses, *select._group_by_clauses, *getattr(select, "_distinct_on", ())):
-        for part in (clause, getattr(clause, "element", None)):  # a label, or its name, also inside desc()
+    distinct_on = getattr(select, "_distinct_on", ())
+    yield from _resolve(select, (*select._order_by_clauses, *distinct_on))
+    groups = [list(_resolve(select, select._group_by_clauses))]
+    if isinstance(select, sa.CompoundSelect):
+        groups += [list(each.selected_columns) for each in select.selects if select.keyword.name != "UNION_ALL"]
+    elif select._distinct and not distinct_on and getattr(select, "_pre_columns_clause", None) is None:
+        groups.append(list(select.selected_columns))
+    for group in groups:
+        yield from (column for column in group if find_type(column) and not _is_identified(column, group))
+
+
+def _resolve(select: Any, clauses: Iterable[Any]) -> Iterator[Any]:
+    """Yields the expressions of ORDER BY or GROUP BY, also those given as a model, a label or a name."""
+    for clause in clauses:
+        if isinstance(clause, ClauseList):
+            yield from clause
+        for part in (clause, getattr(clause, "element", None)):  # also inside desc()
             name = getattr(part, "element", None)
             yield select.selected_columns.get(name) if isinstance(name, str) else part
-    distinct_on = getattr(select, "_distinct_on", ()) or getattr(select, "_pre_columns_clause", None) is not None
-    distinct = getattr(select, "_distinct", False) and not distinct_on
-    if distinct and not any(getattr(column, "primary_key", False) for column in select.selected_columns):
-        yield from select.selected_columns
+
+
+def _is_identified(column: Any, group: Sequence[Any]) -> bool:
+    """Whether `group` has the primary key of the column's table, so that comparing ciphertexts changes nothing."""
+    others = [each for each in group if isinstance(each, sa.ColumnElement)]
+    for base in column.base_columns:
+        keys = list(getattr(getattr(base, "table", None), "primary_key", ()))
+        missing = [key for key in keys if not any(each.shares_lineage(key) for each in others)]
+        referenced = (foreign.column for each in others for foreign in each.foreign_keys)  # as by a subclass
+        if not keys or (missing and not set(missing) <= set(referenced)):
+            return False
+    return True
 
 
 def _check_assignments(statement: Any) -> None:
-    """Refuses SQL expressions that would store plaintext, or the ciphertext of another column."""
+    """Refuses SQL expressions that would store plaintext, or a ciphertext where it cannot be read."""
     for target, value in _list_assignments(statement):
-        kind = _find_type(statement.table.c.get(target) if isinstance(target, str) else target)
+        column = statement.table.c.get(target) if isinstance(target, str) else target
+        kind = find_type(column)
         if hasattr(value, "__clause_element__"):
             value = value.__clause_element__()
         if kind and isinstance(value, sa.ClauseElement) and not _is_assignable(value, kind):
             raise InvalidRequestError(
                 f"{kind.name} is encrypted: assign it a Python value, or a bindparam with the column's type, "
                 "not an SQL expression or another column"
+            )
+        source = None if kind or column is None else find_type(value)
+        if source and not isinstance(column.type, sa.LargeBinary | sa.types.NullType):
+            raise InvalidRequestError(
+                f"{source.name} is encrypted: {column.name} would get its ciphertext; copy values through Python"
             )
 
 
@@ -170,7 +181,7 @@ def _is_assignable(value: Any, kind: EncryptedType[Any]) -> bool:
         value = value.element
     if isinstance(value, sa.Null):
         return True
-    source = _find_type(value)
+    source = find_type(value)
     return (
         source is not None
         and isinstance(value, sa.BindParameter | sa.ColumnClause | sa.ScalarSelect)

@@ -2,9 +2,12 @@
 
 import logging
 import os
+import struct
 import traceback
 from contextlib import suppress
+from hashlib import sha256
 from types import SimpleNamespace
+from zlib import crc32
 
 import pytest
 import sqlalchemy as sa
@@ -143,7 +146,29 @@ def test_comparisons_match_exactly(db):
     assert db.run(sa.select(alias.id).where(alias.email == BOB)) == [(2,)]
     assert db.run(sa.select(inner.c.email).where(inner.c.email == BOB)) == [(BOB,)]
     assert db.run(sa.select(sa.select(email).where(email == BOB).exists())) == [(True,)]
-    assert len(db.run(sa.select(db.User).distinct())) == 5
+
+
+def test_rows_are_grouped_and_deduplicated_by_their_primary_key(db):
+    user = db.User
+
+    class Admin(user):
+        __tablename__ = "admins"
+        id = sa.Column(sa.ForeignKey(user.id), primary_key=True)
+
+    db.run(sa.schema.CreateTable(Admin.__table__))
+    db.run(sa.insert(Admin), [{"id": 1, "email": ADA}, {"id": 2, "email": BOB}])
+    alias, both = orm.aliased(user), sa.select(user.id, user.email)
+    for statement in (
+        sa.select(user).distinct(),
+        sa.select(alias).distinct(),
+        sa.select(Admin.id, Admin.email).distinct(),
+        sa.select(user.email).group_by(user.id, user.email),
+        sa.select(user.email).group_by(user),
+        both.union(both),
+        sa.union_all(*(sa.select(user.email).where(user.id == number) for number in (1, 2))),
+    ):
+        assert len(db.run(statement)) == 2
+    db.run(sa.schema.DropTable(Admin.__table__))
 
 
 def test_cached_loaders_search_for_each_value_anew(db, engine):
@@ -259,6 +284,14 @@ def test_statements_that_would_go_wrong_are_refused(db, engine):
         lambda: sa.select(sa.func.count(sa.distinct(email))),
         lambda: sa.select(sa.func.rank().over(order_by=email)),
         lambda: sa.select(email).distinct(),
+        lambda: sa.select(email).union(sa.select(email)),
+        lambda: sa.select(email).except_(sa.select(user.backup)),
+        lambda: sa.select(sa.literal(ADA)).intersect(sa.select(email)),
+        lambda: ids.where(sa.literal("b").between("a", email)),
+        lambda: ids.options(orm.with_loader_criteria(user, sa.func.lower(email) == ADA)),
+        lambda: sa.delete(user).options(orm.with_loader_criteria(user, lambda u: sa.func.lower(u.email) != "a")),
+        lambda: sa.select(ids.subquery()).options(orm.with_loader_criteria(user, sa.func.lower(email) == ADA)),
+        lambda: sa.update(user).values(edits=email),
         lambda: sa.update(user).values(email=user.backup),
         lambda: sa.update(user).values(email=sa.literal(BOB)),
         lambda: sa.update(user).values(photo=sa.literal(b"a", sa.LargeBinary)),
@@ -286,6 +319,74 @@ def test_statements_that_would_go_wrong_are_refused(db, engine):
     assert db.run(sa.select(email)) == [(ADA,)]
 
 
+def test_expressions_of_mappers_are_checked(db, engine):
+    @db.User.registry.mapped
+    class Team:
+        __tablename__ = "teams"
+        id = sa.Column(sa.Integer, primary_key=True)
+        members = orm.relationship(db.User, primaryjoin=orm.foreign(db.User.edits) == id, order_by=db.User.email)
+
+    Team.__table__.create(engine)
+    db.User.lower = orm.column_property(sa.func.lower(db.User.email), deferred=True)
+    for statement in (
+        sa.select(Team).options(orm.joinedload(Team.members)),
+        sa.select(db.User).options(orm.undefer(db.User.lower)),
+        sa.select(Team.id, db.User.email).join(db.User, sa.true()).distinct(),
+    ):
+        with pytest.raises(InvalidRequestError, match="is encrypted"):
+            db.run(statement)
+
+
+def test_other_statements_keep_their_errors(db, engine):
+    with pytest.raises(StatementError) as caught:
+        db.run(sa.select(sa.bindparam("given"), sa.bindparam("missing")), {"given": "visible"})
+    assert "visible" in str(caught.value)
+
+    class Failing(sa.TypeDecorator):
+        impl = sa.Integer
+        cache_ok = True
+
+        def process_bind_param(self, value, dialect):
+            raise e.KeyDisabled("of the application's own type")
+
+    with pytest.raises(StatementError):
+        db.run(sa.select(sa.literal(1, Failing())))
+
+
+def test_shared_subqueries_are_checked_once(monkeypatch):
+    query = sa.select(sa.literal(1).label("a"))
+    for _ in range(10):
+        shared = query.cte()
+        query = sa.select(shared).where(shared.c.a.in_(sa.select(shared)))
+    visits, get_children = [], sa.CTE.get_children
+    monkeypatch.setattr(sa.CTE, "get_children", lambda cte, **options: visits.append(cte) or get_children(cte))
+    with sa.create_engine("sqlite://", poolclass=sa.NullPool).connect() as connection:
+        assert connection.scalar(query) == 1
+    assert len(visits) == 10
+
+
+def test_cached_statement_keeps_no_other_key_or_name(db, kms):
+    """Without a Table, as in a migration, only the type tells these statements apart."""
+    kinds = [(db.key, "a"), (db.key, "b"), (create_key(kms), "b")]
+    for key, name in kinds:
+        table = sa.table("users", sa.column("edits"), sa.column("photo", EncryptedBytes(kms, key, name=name)))
+        db.run(table.insert().values(edits=0, photo=b"v"))
+    for (cell,), (key, name) in zip(db.run("SELECT photo FROM users ORDER BY id"), kinds, strict=True):
+        assert kms.decrypt(key, cell, context={"column": name}).plaintext == b"v"
+
+
+def test_stored_cell_has_the_documented_format(db, kms):
+    version = kms.rotate_key(db.index_key).version.version
+    db.add(ADA)
+    [(cell,)] = db.run("SELECT email FROM users")
+    mac = kms.mac(
+        db.index_key, b"\0\x13qkms/blind-index/v1\0\x0busers.email\0\x20" + sha256(ADA.encode()).digest()
+    )
+    index = struct.pack(">BII23s", 0xB1, crc32(f"keys/{db.index_key}".encode()), version, mac.mac)
+    assert bytes(cell[:32]) == index
+    assert kms.decrypt(db.key, cell[32:], context={"column": "users.email"}, aad=index).plaintext == ADA.encode()
+
+
 @pytest.mark.parametrize(
     ("options", "items"),
     [
@@ -302,6 +403,11 @@ def test_constraints_that_would_not_hold_are_refused(kms, options, items):
     column = sa.Column("secret", EncryptedString(kms, "key"), **options)
     with pytest.raises(ArgumentError, match=r"t\.secret is encrypted"):
         sa.Table("t", sa.MetaData(), sa.Column("id", sa.Integer), column, *items())
+
+
+def test_index_on_a_function_of_the_ciphertext_is_refused(db):
+    with pytest.raises(ArgumentError, match=r"users\.email is encrypted"):
+        sa.Index("ix", sa.func.lower(db.User.email), unique=True)
 
 
 def test_type_cannot_be_wrapped(kms):
