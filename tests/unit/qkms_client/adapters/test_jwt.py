@@ -88,6 +88,20 @@ def test_signer_follows_a_rotation_with_one_call_per_token(kms, monkeypatch, old
     assert verify(kms, name, token, "EdDSA") == CLAIMS
 
 
+@pytest.mark.parametrize(
+    ("call", "error"), [("disable_version", e.VersionDisabled), ("compromise_version", e.VersionCompromised)]
+)
+def test_signer_resumes_when_an_unusable_version_is_replaced(kms, call, error):
+    name = create_key(kms, "ED25519", lead_time=timedelta(minutes=15))
+    signer = JwtSigner(kms, name)
+    signer.encode(CLAIMS)
+    getattr(kms, call)(name, 1)
+    with pytest.raises(error):
+        signer.encode(CLAIMS)
+    kms.rotate_key(name)
+    assert verify(kms, name, signer.encode(CLAIMS), "EdDSA") == CLAIMS
+
+
 def test_sudden_rotations_under_load_fail_no_token(kms):
     name = create_key(kms, "ECDSA_P256_SHA256")
     signer, done = JwtSigner(kms, name), threading.Event()

@@ -20,6 +20,9 @@ from tests.unit.qkms_client.adapters.conftest import create_key, load_guide
 
 from qkms_client import errors as e
 from qkms_client.key_objects import load_private_key
+from qkms_client.testing import MemoryServer
+from qkms_dev.cluster.waits import patient
+from qkms_node.config.sections import Rule
 
 NOW = datetime.now(UTC) - timedelta(minutes=5)
 LATER = NOW + timedelta(days=1)
@@ -121,19 +124,27 @@ def test_mldsa_signs_certificates_and_large_messages(kms, size):
     key.public_key().verify_mu(key.sign_mu(bytes(64)), bytes(64))
 
 
-def test_ca_of_the_guide_signs_for_its_certificate_after_rotations(kms, tmp_path):
-    issue = load_guide("signing.md", kms, tmp_path)["issue_certificate"]
-    kms.create_key("ca", algorithm="ECDSA_P384_SHA384", allow_older_versions=True)
-    authorities = []
-    for _ in range(3):
-        authorities.append(build_ca(load_private_key(kms, "ca"), SHA384()))
-        kms.rotate_key("ca")
-    for ca in authorities:
-        assert run_openssl(tmp_path, "verify -CAfile ca leaf", ca=ca, leaf=issue(ca, start_leaf())) == "leaf: OK\n"
-    assert load_private_key(kms, "ca", matching=authorities[1].public_key()).kid == "ca/2"
-    kms.compromise_version("ca", 1, reason="test")
-    with pytest.raises(e.VersionNotFound, match="no usable version of keys/ca"):
-        issue(authorities[0], start_leaf())
+def test_ca_of_the_guide_signs_for_its_certificate_after_rotations(tmp_path):
+    allowed = ("crypto.sign", "crypto.public_key", "keys.get")
+    rules = [Rule(principals=("*/operator",), actions=("*",)), Rule(principals=("*/ca",), actions=allowed)]
+    with (
+        MemoryServer(rules, timeout_s=patient(15)) as server,
+        server.client("operator") as operator,
+        server.client("ca") as kms,
+    ):
+        guide = load_guide("signing.md", kms, tmp_path)
+        operator.create_key("ca", algorithm="ECDSA_P384_SHA384", allow_older_versions=True)
+        authorities = []
+        for _ in range(3):
+            authorities.append(guide["create_root"]())
+            operator.rotate_key("ca")
+        for ca in authorities:
+            leaf = guide["issue_certificate"](ca, start_leaf())
+            assert run_openssl(tmp_path, "verify -CAfile ca leaf", ca=ca, leaf=leaf) == "leaf: OK\n"
+        assert load_private_key(kms, "ca", matching=authorities[1].public_key()).kid == "ca/2"
+        operator.compromise_version("ca", 1, reason="test")
+        with pytest.raises(e.VersionNotFound, match="no usable version of keys/ca"):
+            guide["issue_certificate"](authorities[0], start_leaf())
 
 
 def test_superseded_version_does_not_sign_without_the_setting(kms):
