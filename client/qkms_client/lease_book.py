@@ -12,6 +12,7 @@ from threading import Lock
 from qkms.crypto.ciphertext import Cipher
 from qkms_client.errors import QkmsError
 from qkms_client.transport.forking import CALLS
+from qkms_client.transport.lease_refusals import BARRED_S as BARRED_S
 from qkms_client.transport.lease_refusals import Context, Refusals, Slot
 from qkms_client.types.enums import Grade
 
@@ -173,6 +174,16 @@ class LeaseBook:
         """Records the error of a request for a lease."""
         with self._lock:
             self._refusals.record(slot, error, now)
+
+    def bar(self, name: str, now: float) -> None:
+        """Records that a key cannot be leased at all for the time being."""
+        with self._lock:
+            self._refusals.bar(name, now)
+
+    def barred(self, name: str, now: float) -> bool:
+        """Whether a key is to be used through the cluster, in every context, without asking for a lease."""
+        with self._lock:
+            return self._refusals.is_barred(name, now)
 
     def should_ask(self, slot: Slot, now: float) -> bool:
         """Whether a lease is neither held nor recently refused."""

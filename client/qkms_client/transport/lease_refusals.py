@@ -67,14 +67,22 @@ class Refusals:
         """Records the error of a request for a lease."""
         subject = _list_subjects(slot).get(classify(error))
         if subject is not None:
-            self._until.pop(subject, None)
-            self._until[subject] = now + BARRED_S
-            if len(self._until) > MAX_REFUSALS:
-                self._until.popitem(last=False)
+            self.bar(subject, now)
+
+    def bar(self, subject: Hashable, now: float) -> None:
+        """Stops requests about a subject, such as a key's name."""
+        self._until.pop(subject, None)
+        self._until[subject] = now + BARRED_S
+        if len(self._until) > MAX_REFUSALS:
+            self._until.popitem(last=False)
+
+    def is_barred(self, subject: Hashable, now: float) -> bool:
+        """Whether requests about a subject are stopped."""
+        return self._until.get(subject, now) > now
 
     def bars(self, slot: Slot, now: float) -> bool:
         """Whether a request for this lease would be refused again."""
-        return any(self._until.get(subject, now) > now for subject in _list_subjects(slot).values())
+        return any(self.is_barred(subject, now) for subject in _list_subjects(slot).values())
 
 
 def _list_subjects(slot: Slot) -> dict[Scope, Hashable]:

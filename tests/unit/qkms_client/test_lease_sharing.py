@@ -221,3 +221,11 @@ def test_a_waiting_thread_keeps_its_own_deadline_and_takes_over_after_a_failure(
         early = len(done)
         end.set()
     assert (early, type(first.exception()), second.result(), len(done)) == (0, OSError, None, 1)
+
+
+def test_a_barred_key_is_not_asked_for_in_any_context():
+    book, slot = lease_book.LeaseBook(), ("keys/a", (("tenant", "1"),), 0)
+    book.bar("keys/a", 0.0)
+    assert (book.barred("keys/a", 1.0), book.barred("keys/b", 1.0)) == (True, False)
+    assert not book.should_ask(slot, 1.0)
+    assert book.should_ask(slot, lease_book.BARRED_S)

@@ -143,7 +143,7 @@ def issue(
     if request is not None and request.ignored:
         warn(f"ignored in the request: {'; '.join(request.ignored)}. KIND, NAME and --host set the names")
     if unfit := explain_unfit_key(x509.load_pem_x509_certificate(certificate)):
-        warn(f"the SDK, qkms and other gRPC clients cannot use this certificate: {unfit}")
+        warn(f"the SDK, the commands and other gRPC clients cannot use this certificate: {unfit}")
     if settings.json:
         print_json({"principal": principal, "folder": str(target), "profile": str(target / "profile.toml")})
     elif request is None:
