@@ -7,6 +7,7 @@ import sys
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+import hvac
 import jwt
 import pytest
 
@@ -112,6 +113,20 @@ def test_every_node_finds_the_keys_by_discovery(healthy, api):
         for address in list_login_addresses(healthy.cluster):
             found = log_in(healthy, token, [address])
             assert (found.principal, set(found.endpoints)) == (PRINCIPAL, set(healthy.nodes))
+
+
+def test_a_vault_client_logs_in_at_every_node(healthy, api, new_key_id, tmp_path):
+    (tmp_path / "jwks.json").write_text(api.kubectl("get", "--raw", "/openid/v1/jwks"))
+    cluster, token = healthy.cluster, request_token(api, "--audience", "qkms")
+    healthy.payments.create_key(key := new_key_id())
+    with registered(healthy, api, "--jwks", tmp_path / "jwks.json"):
+        for node in healthy.nodes:
+            url = f"https://{cluster.network.host(node)}:{cluster.layout.node_ports[node].vault}"
+            client = hvac.Client(url, token="", verify=str(cluster.authority.certificate_path))
+            assert client.auth.kubernetes.login("k8s", token)["auth"]["metadata"]["principal"] == PRINCIPAL
+            client.secrets.transit.encrypt_data(key, "aGk=")
+            with pytest.raises(hvac.exceptions.Forbidden, match="audience"):
+                client.auth.kubernetes.login("k8s", request_token(api))
 
 
 def test_the_development_cluster_has_an_issuer_to_try(healthy):
