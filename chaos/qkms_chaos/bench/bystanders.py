@@ -15,10 +15,11 @@ PAUSE_S = 0.1
 
 @dataclass(frozen=True)
 class Probe:
-    """The calls of one kind. `latencies` includes those that failed."""
+    """The calls of one kind. `latencies` includes those that failed; `last_error`: of the last one."""
 
     latencies: Latencies
     failed: int
+    last_error: str
 
 
 @contextmanager
@@ -28,15 +29,15 @@ def keep_calling(calls: Mapping[str, Callable[[], object]]) -> Iterator[dict[str
 
     def repeat(call: Callable[[], object]) -> Probe:
         times: list[float] = []
-        failed = 0
+        failed, last_error = 0, ""
         while not times or not stop.wait(PAUSE_S):
             begun = time.perf_counter()
             try:
                 call()
-            except QkmsError:
-                failed += 1
+            except QkmsError as error:
+                failed, last_error = failed + 1, str(error)
             times.append(time.perf_counter() - begun)
-        return Probe(latencies_of(times), failed)
+        return Probe(latencies_of(times), failed, last_error)
 
     with ThreadPoolExecutor(len(calls)) as threads:
         running = {name: threads.submit(repeat, call) for name, call in calls.items()}

@@ -263,6 +263,9 @@ def _show(result: LoginsResult) -> None:
     rest.add_row("pods beyond the SDK's default time limit", f"{result.slow:,}")
     for problem, number in result.failed_attempts.items():
         rest.add_row(f"failed attempts, {problem}", f"{number:,}")
+    for name, probe in result.during.items():
+        if probe.failed:
+            rest.add_row(f"last error, {name}", probe.last_error)
     rest.add_row("elections", f"{result.elections}")
     rest.add_row(
         "growth of the ledger, with the join", ", ".join(f"{n:,} {what}" for what, n in result.growth.items())

@@ -9,7 +9,7 @@ import resource
 from contextlib import suppress
 
 METRICS_CONNECTIONS = 64
-MIN_ENROL, MAX_ENROL = 64, 128
+ENROL_CONNECTIONS = 64
 """In a burst of logins these connections are a queue. If it takes longer than clients wait, none is served."""
 MIN_SHARED, MAX_SHARED = 16, 20_000
 
@@ -27,11 +27,6 @@ def max_rpc_connections() -> int:
     return (limit if limit != resource.RLIM_INFINITY else 1 << 20) * 3 // 8
 
 
-def max_enrol_connections() -> int:
-    """How many connections `enrol.listen` may have."""
-    return min(MAX_ENROL, max(MIN_ENROL, max_rpc_connections() // 8))
-
-
 def shared_connections() -> int:
     """How many connections the crypto port, the integrations and the encryptors may have together."""
-    return min(MAX_SHARED, max(MIN_SHARED, max_rpc_connections() - max_enrol_connections() - METRICS_CONNECTIONS))
+    return min(MAX_SHARED, max(MIN_SHARED, max_rpc_connections() - ENROL_CONNECTIONS - METRICS_CONNECTIONS))

@@ -20,7 +20,7 @@ from qkms.v1 import enrol_pb2
 from qkms_node.api.catalog import SERVICES, Api
 from qkms_node.config.listeners import build_rpc_tls
 from qkms_node.config.node import Config
-from qkms_node.frontends.descriptors import max_enrol_connections, max_rpc_connections
+from qkms_node.frontends.descriptors import ENROL_CONNECTIONS, max_rpc_connections
 from qkms_node.frontends.grpc.callers import Callers, CertificateCallers
 from qkms_node.frontends.grpc.credentials import ReloadingCredentials
 from qkms_node.frontends.grpc.eviction import Eviction
@@ -64,8 +64,8 @@ class GrpcListeners:
         self._loops = [self._callers.watch_files, eviction.run]
         if config.enrol is not None:
             self._servers.append(_build_enrolment(config, config.enrol.listen, api))
-            limit = max_enrol_connections()
-            self._loops.append(Eviction(config.enrol.listen, limit, partial(dropped, "enrol"), ENROL_GRACE_S).run)
+            eviction = Eviction(config.enrol.listen, ENROL_CONNECTIONS, partial(dropped, "enrol"), ENROL_GRACE_S)
+            self._loops.append(eviction.run)
         self._tasks: list[asyncio.Task[None]] = []
 
     async def start(self) -> None:
@@ -123,16 +123,15 @@ def _build_enrolment(config: Config, listen: str, api: Api) -> grpc.aio.Server:
 
     When it is full, it closes new connections before their handshake, which is the cheapest way to refuse a burst.
     """
-    connections = max_enrol_connections()
     options = {
         "max_receive_message_length": ENROL_MESSAGE_BYTES,
-        "max_allowed_incoming_connections": connections,
+        "max_allowed_incoming_connections": ENROL_CONNECTIONS,
         "max_concurrent_streams": ENROL_STREAMS,
         "max_connection_idle_ms": HANDSHAKE_MS,
         "server.max_pending_requests": MAX_PENDING,
         "server.max_pending_requests_hard_limit": 2 * MAX_PENDING,
     }
-    calls = connections * ENROL_STREAMS
+    calls = ENROL_CONNECTIONS * ENROL_STREAMS
     server = _bind("enrol.listen", listen, ReloadingCredentials(config.tls, mutual=False), options, calls)
     service = enrol_pb2.DESCRIPTOR.services_by_name["EnrolService"]
     Methods(server, api.pipeline, Callers(), calls).add_service(service, api.list_rpcs())

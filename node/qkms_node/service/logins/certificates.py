@@ -4,6 +4,7 @@ A node that cannot sign forwards the request to one that can. That node verifies
 keys of the issuer and need not be trusted. Both audit the call.
 """
 
+import asyncio
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Protocol
@@ -21,6 +22,10 @@ from qkms_node.pki.csr import MAX_BYTES
 from qkms_node.pki.logins import sign_login
 from qkms_node.service.cluster.signing import Signing
 from qkms_node.service.logins.verification import ACTION, Logins
+
+TURNS = 8
+"""Turns of the event loop per login. grpcio takes in one call in two or three, at each listener alike, and every
+login leads to calls at `rpc.listen`: at the same pace, a burst would queue there, ahead of established clients."""
 
 _ANYONE = Subject("spiffe://login", "login")
 
@@ -59,6 +64,7 @@ class LoginCertificates:
         self._guard = guard
         self._signing = signing
         self._signers = signers
+        self._pace = asyncio.Lock()
 
     async def issue(self, application: LoginApplication, *, forward: bool) -> LoginCertificate:
         """Returns a new certificate. Raises QkmsError."""
@@ -66,6 +72,9 @@ class LoginCertificates:
             problem = f"it has {len(application.csr)} bytes; the maximum is {MAX_BYTES}"
             raise InvalidField("csr", problem, CsrRefused.code)
         with self._logins.admit():
+            async with self._pace:
+                for _ in range(TURNS):
+                    await asyncio.sleep(0)
             try:
                 self._signing.require_authority(accepts_chain=True)
             except QkmsError as own:

@@ -34,7 +34,6 @@ from qkms_node.config.node import load
 from qkms_node.config.qkd import RootSection
 from qkms_node.config.sections import AuditSection, CaSection, EnrolSection, SiteLink
 from qkms_node.errors import QkmsError
-from qkms_node.frontends import descriptors
 from qkms_node.ledger.commands import DeclareTopology
 from qkms_node.ledger.sites.records import DeclarationRecord, LinkRecord, RootPolicy
 from qkms_node.ledger.sites.topology import has_sites
@@ -261,7 +260,7 @@ async def test_a_node_whose_certificate_was_lost_joins_again_and_keeps_its_confi
 
 @pytest.fixture
 def limit(monkeypatch):
-    monkeypatch.setattr(descriptors, "MAX_ENROL", 16)
+    monkeypatch.setattr("qkms_node.frontends.grpc.server.ENROL_CONNECTIONS", 16)
     return 16
 
 
