@@ -23,10 +23,15 @@ def find_highest_importable(state: State) -> int:
     return max(state.first_version, state.time_ms // 1000 - VERSIONS_SINCE_S) + IMPORTED_AHEAD
 
 
+def skip_lost_revisions(now_ms: int, base_revision: int, base_ms: int) -> int:
+    """A revision that no history has reached which had `base_revision` at `base_ms`."""
+    return max(now_ms * 1000, base_revision + max(0, now_ms - base_ms) * 1000)
+
+
 def start_history(state: State, cause: HistoryCause, now_ms: int, base_revision: int, base_ms: int) -> None:
     """Starts a history at the revision that the current command will have. Watches must begin anew."""
     passed_ms = max(0, now_ms - base_ms)
-    history_id = max(now_ms * 1000, base_revision + passed_ms * 1000, state.revision + SKIPPED_REVISIONS)
+    history_id = max(skip_lost_revisions(now_ms, base_revision, base_ms), state.revision + SKIPPED_REVISIONS)
     highest = max((key.version_count for key in state.keys.values()), default=0)
     highest = max(highest, state.first_version) + SKIPPED_VERSIONS
     by_clock = max(now_ms // 1000 - VERSIONS_SINCE_S, highest + passed_ms // 1000)

@@ -7,6 +7,7 @@ operator had to withdraw, and the new ones come from a file that may be forged.
 import msgspec
 
 from qkms_node.ledger import commands as c
+from qkms_node.ledger.history.rules import skip_lost_revisions
 from qkms_node.ledger.issuers import rules
 from qkms_node.ledger.issuers.records import IssuerSettings
 from qkms_node.ledger.state import State
@@ -24,8 +25,9 @@ class IssuerReplay:
 
     METHODS = frozenset({"create_issuer", "update_issuer", "delete_issuer"})
 
-    def __init__(self, state: State) -> None:
+    def __init__(self, state: State, now_ms: int) -> None:
         self._state = state
+        self._unused = skip_lost_revisions(now_ms, state.revision, state.time_ms)
         self._applied: dict[str, Finding] = {}
         self._lost: dict[str, Finding] = {}
 
@@ -36,8 +38,8 @@ class IssuerReplay:
         update = record.read_detail(_Update) if record.method == "update_issuer" else None
         if old and update and _only_narrows(old.settings, update.changes):
             settings = rules.merge(old.settings, update.changes)
-            # No login has this generation, so clients log in again.
-            generation = max(state.revision, old.generation) + 1 if update.revoke_logins else old.generation
+            # No login of the lost cluster has this generation, so clients log in again.
+            generation = max(self._unused, old.generation + 1) if update.revoke_logins else old.generation
             state.issuers[name] = msgspec.structs.replace(old, settings=settings, generation=generation)
             if update.revoke_logins:
                 rules.drop_tokens(state, name)

@@ -44,7 +44,7 @@ def replay(state: State, records: Iterable[Mutation], now_ms: int) -> Findings:
         KeyReplay(state, now_ms),
         MountReplay(state),
         AccessReplay(state),
-        IssuerReplay(state),
+        IssuerReplay(state, now_ms),
         CredentialReplay(state, now_ms),
     )
     by_method = {method: subject for subject in subjects for method in subject.METHODS}

@@ -36,6 +36,19 @@ def test_revoked_logins_stay_revoked():
     assert not restored.tokens
 
 
+@pytest.mark.parametrize("between", [(0, 0), (1, 0), (1, 3), (2, 0, 0)])
+def test_no_generation_of_the_lost_cluster_is_used_again(between):
+    world, revoked = begin(10), set()
+    world.do(c.CreateIssuer(request(), "ci", settings()))
+    backup = save(world)
+    for count in between:
+        for _ in range(count):
+            world.do(update(description="another revision"))
+        revoked.add(world.state.issuers["ci"].generation)
+        world.do(update(revoke_logins=True))
+    assert catch_up(backup, world)[0].issuers["ci"].generation > max(revoked)
+
+
 def test_a_shorter_lifetime_is_applied_and_keeps_the_logins():
     before, restored, findings = restore_after(update(ttl_ms=60_000, description="ours"))
     assert restored.issuers["ci"].settings == settings(ttl_ms=60_000, description="ours")
