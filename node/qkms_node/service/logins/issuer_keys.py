@@ -130,7 +130,8 @@ class IssuerKeys:
             return
         self._prune({find_origin(each) for each in issuers})
         self._is_fetching = self._is_needed()
-        for issuer in self._select_fetched(issuers):
+        # The longest due first, or issuers that hang would keep the others from ever being fetched.
+        for issuer in sorted(self._select_fetched(issuers), key=lambda each: self._open(each).due_s):
             source = self._open(issuer)
             is_due = self._now_s() >= source.due_s or source.tried_generation < issuer.generation
             if is_due and source.task is None and len(self._tasks) < MAX_AT_ONCE:

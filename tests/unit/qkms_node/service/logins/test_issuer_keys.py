@@ -24,6 +24,7 @@ async def at(tmp_path, server):
     async with login_node(tmp_path) as started:
         await started.admin.create_issuer("ci", **server.settings())
         await until(lambda: [view.fetched_ms for view in keys_of(started).list_views() if view.fetched_ms])
+        await until(lambda: not keys_of(started)._tasks)  # only then is the next fetch scheduled
         yield started
 
 
@@ -124,6 +125,18 @@ async def test_issuers_with_one_url_depend_only_on_their_own_keys(at, server):
         assert (await at.log_in(server.issuers[0].token())).issuer_id == "ci"
     await at.admin.create_issuer("second-role", **server.settings())
     assert (await refusal(at.log_in(server.issuers[0].token())))[1].metadata["problem"] == "ambiguous"
+
+
+async def test_issuers_that_hang_do_not_starve_the_others(at, server, monkeypatch):
+    monkeypatch.setattr(issuer_keys, "MAX_AT_ONCE", 1)
+    monkeypatch.setattr(issuer_keys, "RETRY_S", 0)
+    monkeypatch.setattr(fetching, "TIMEOUT_S", 0.2)
+    server.responses[DISCOVERY] = None
+    pass_time(at, issuer_keys.REFRESH_S)
+    await until(keys_of(at).list_warnings)
+    await at.admin.create_issuer("later", **server.settings(jwks_url=f"{server.url}/later"))
+    await until(lambda: "/later" in server.requests or server.requests.count(DISCOVERY) > 10)
+    assert "/later" in server.requests
 
 
 async def test_fetch_refuses_what_it_cannot_trust(server, monkeypatch):
