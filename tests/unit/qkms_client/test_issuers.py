@@ -9,8 +9,10 @@ from tests.unit.qkms_client.test_access import Line, all_of, name, operator, pay
 from tests.unit.qkms_node.access.test_jwks import KEYS, to_jwk, to_pem
 
 from qkms_client import errors as e
+from qkms_client.cli.commands.issuer_warnings import may_overlap
 
 # ruff: noqa: F811
+SERVICES = "spiffe://qkms.dev/service/"
 SETTINGS = {
     "url": "https://localhost:1",
     "audience": "qkms",
@@ -99,3 +101,46 @@ def test_the_command_line_manages_issuers(server, tmp_path, name):
     assert qkms("issuer", "update", name, "--revoke-logins").exit_code == 0
     assert name in qkms("issuer", "list").output
     assert qkms("issuer", "delete", name).output == f"issuers/{name} deleted\n"
+
+
+def test_the_command_line_warns_of_shared_names_and_of_a_cluster_that_cannot_sign(server, tmp_path, name):
+    qkms, keys = Line(server, tmp_path), tmp_path / "keys.json"
+    keys.write_text(SETTINGS["jwks"])
+
+    def create(suffix, url, template):
+        common = "--audience", "qkms", "--claim", "sub=*", "--jwks", str(keys), "--url", url
+        made = qkms("issuer", "create", name + suffix, *common, "--principal", f"{SERVICES}{template}")
+        assert made.exit_code == 0
+        return made.stderr
+
+    first = create("a", "one", f"{name}/{{sub}}")
+    assert ("no node can sign" in first, "enrol.listen" in first, "with certificates" in first) == (
+        True,
+        True,
+        False,
+    )
+    assert f"{name}a" not in create("b", "one", f"{name}/{{sub}}"), "roles of one platform"
+    assert f"{name}a, {name}b" in create("c", "two", f"{name}/prod/{{sub}}")
+    assert f"{name}a" not in create("d", "two", f"{name}-2/{{sub}}")
+    widened = qkms("issuer", "update", name + "d", "--principal", SERVICES + "{sub}").stderr
+    assert ("with certificates" in widened, f"{name}a" in widened) == (True, True)
+    assert not qkms("issuer", "update", name + "d", "--ttl", "1m").stderr
+    for suffix in "abcd":
+        assert qkms("issuer", "delete", name + suffix).exit_code == 0
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "expected"),
+    [
+        ("a/{x}", "a/b/{y}", True),
+        ("a/{x}", "ab/{x}", False),
+        ("{x}/prod", "{x}/test", False),
+        ("a/{x}", "{y}/b", True),
+        ("a/b", "a/{/x/*}", True),
+        ("a", "a/{x}", False),
+        ("a", "a", True),
+        ("a", "ab", False),
+    ],
+)
+def test_templates_overlap_if_some_claims_give_the_same_name(first, second, expected):
+    assert may_overlap(first, second) == may_overlap(second, first) == expected

@@ -12,6 +12,7 @@ from qkms.cli.parameters import Duration
 from qkms.durations import describe_duration
 from qkms.fs.text import to_utf8
 from qkms_client.cli import options
+from qkms_client.cli.commands.issuer_warnings import warn_about_nodes, warn_about_template
 from qkms_client.cli.data import read_data
 from qkms_client.cli.options import Command, Settings
 from qkms_client.cli.output import deleted, print_json, print_record, table
@@ -113,7 +114,9 @@ def _settings(*, required: bool) -> Callable[[Command], Command]:
 def create_issuer(settings: Settings, issuer_id: str, **given: Any) -> None:
     """Accept the tokens of an issuer."""
     with settings.client() as client:
-        _show(settings, client.create_issuer(issuer_id, **given))
+        _show(settings, created := client.create_issuer(issuer_id, **given))
+        warn_about_template(client, created)
+        warn_about_nodes(client)
 
 
 @issuer.command("update")
@@ -132,7 +135,9 @@ def update_issuer(settings: Settings, issuer_id: str, **given: Any) -> None:
     or --ca. Existing logins last until they expire, unless you add --revoke-logins.
     """
     with settings.client() as client:
-        _show(settings, client.update_issuer(issuer_id, **given))
+        _show(settings, updated := client.update_issuer(issuer_id, **given))
+        if given["principal"]:
+            warn_about_template(client, updated)
 
 
 @issuer.command("delete")
