@@ -84,7 +84,8 @@ def audit() -> None:
     "--metadata",
     default="",
     metavar="PATTERN",
-    help="Only calls of AWS KMS with this NAME=VALUE in their metadata, such as awsPrincipalArn=*:user/Alice.",
+    help="Only calls with this NAME=VALUE in their metadata, such as awsPrincipalArn=*:user/Alice of AWS KMS, "
+    "or jti=4711 of a login.",
 )
 @click.option("--start", type=TimeType(), help="Only records from this time on.")
 @click.option("--end", type=TimeType(), help="Only records before this time.")

@@ -10,7 +10,7 @@ from qkms_node.api.caller import ANONYMOUS, Caller
 from qkms_node.api.convert import fields
 from qkms_node.api.convert.header import Headers, mutation_request
 from qkms_node.api.operations import Handlers, read, write
-from qkms_node.audit.trail import trail
+from qkms_node.audit.trail import Trail, trail
 from qkms_node.config.node import Config
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.pki.csr import node_uri
@@ -76,12 +76,17 @@ class EnrolHandlers(Handlers):
 
     @read("auth.login")
     async def Login(self, caller: Caller, request: pb.LoginRequest) -> pb.LoginResponse:
+        call = trail.get() or Trail()
         if request.issuer_id and not is_basic(request.issuer_id):
-            if (call := trail.get()) is not None:
-                call.resource = "issuers"  # the field may hold a token, so neither record nor error quotes it
+            call.resource = "issuers"  # the field may hold a token, so neither record nor error quotes it
             raise InvalidField("issuer_id", "is not the id of an issuer; see `qkms issuer list`")
         application = LoginApplication(request.token, request.csr, request.issuer_id)
-        login = await self._logins.issue(application, forward=not caller.principal.startswith(self._nodes))
+        try:
+            login = await self._logins.issue(application, forward=not caller.principal.startswith(self._nodes))
+        finally:
+            if caller.principal != ANONYMOUS:  # the token is not that of the node that has forwarded it
+                call.principal = call.principal or ANONYMOUS
+                call.metadata = {**(call.metadata or {}), "via": caller.principal}
         response = pb.LoginResponse(
             header=self._headers.make(Consistency(Level.BOUNDED)),
             certificate=login.issued.certificate,

@@ -117,7 +117,11 @@ class Revocations:
         await admit(self._guard, self._freshness, LINEARIZABLE, principal, "certificates.register")
         reported = self._inventory.describe(certificates, Source.REGISTERED)
         if reported is None:
-            raise InvalidField("certificate", "is not a valid client certificate of a CA that this node trusts")
+            raise InvalidField(
+                "certificate",
+                "is not a valid client certificate of a CA that this node trusts; or it is that of a platform "
+                "identity, which the inventory does not hold",
+            )
         if (call := trail.get()) is not None:
             call.resource, call.subject = f"certificates/{reported.id.serial}", reported.id.principal
         await self._inventory.record(reported)

@@ -50,6 +50,7 @@ from qkms.v1 import (
     key_pb2_grpc,
 )
 from qkms_client import CertificateSelector
+from qkms_client.errors import QkmsError
 from qkms_node.assembly import shared_channels, signers
 from qkms_node.audit.refusals import ONE_BY_ONE
 from qkms_node.config.sections import LimitsSection, Rule
@@ -229,6 +230,11 @@ async def test_exactly_one_issuer_must_accept_a_token(at):
     assert (await problem_of(at.log_in(ISSUER.token(sub=None))))[0] == "claims"
 
 
+async def test_login_certificate_cannot_be_registered(at):
+    with pytest.raises(QkmsError, match="platform identity"):
+        await at.admin.register_certificate(chain_pem(await at.log_in(ISSUER.token())))
+
+
 async def test_login_never_names_an_administrator_and_obeys_deny_rules(tmp_path):
     denied = Rule(principals=(f"{PRINCIPAL}-denied",), actions=("auth.login",), effect="deny")
     blind = Rule(principals=(f"{PRINCIPAL}-blind",), actions=("cluster.endpoints",), effect="deny")
@@ -376,6 +382,8 @@ async def test_node_without_a_ca_forwards_logins_over_one_connection(at, tmp_pat
         for records in (at.list_records(), front.list_records()):
             assert {each["metadata"]["serial"] for each in records if each["principal"] == PRINCIPAL} == serials
         assert len(at.list_records()) == 6  # not the expired token
+        assert at.list_records()[-1]["principal"] == "anonymous", "the refusal does not count against the node"
+        assert {each["metadata"]["via"] for each in at.list_records()} == {"spiffe://qkms.dev/node/node-1"}
 
 
 async def test_burst_beyond_the_limit_is_told_to_retry_while_a_node_enrols(tmp_path):
