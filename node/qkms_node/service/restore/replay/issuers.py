@@ -43,7 +43,8 @@ class IssuerReplay:
             state.issuers[name] = msgspec.structs.replace(old, settings=settings, generation=generation)
             if update.revoke_logins:
                 rules.drop_tokens(state, name)
-            self._applied[resource] = Finding(resource, "updated", record.time_ms)
+            text = "updated, and its logins ended" if generation >= self._unused else "updated"
+            self._applied[resource] = Finding(resource, text, record.time_ms)
             return
         if old:
             rules.delete_issuer(state, c.DeleteIssuer(c.Request("", b"", record.principal), name, 0))

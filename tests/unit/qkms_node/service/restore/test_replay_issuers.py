@@ -31,7 +31,8 @@ def test_a_deleted_issuer_stays_deleted_with_its_tokens():
 
 
 def test_revoked_logins_stay_revoked():
-    before, restored, _ = restore_after(update(revoke_logins=True))
+    before, restored, findings = restore_after(update(revoke_logins=True), update(description="later"))
+    assert "logins ended" in texts(findings.applied)["issuers/ci"]
     assert restored.issuers["ci"].generation > before.generation
     assert not restored.tokens
 
