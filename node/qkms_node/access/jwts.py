@@ -9,6 +9,7 @@ import hashlib
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from typing import Any
 
 import jwt
 
@@ -20,7 +21,9 @@ MAX_BYTES = 16 * 1024
 LEEWAY_S = 60
 """How far `nbf` and `iat` may lie in the future, because an issuer's clock may be ahead. `exp` has no leeway."""
 MAX_TRIED = 16
-"""How many keys are tried for one token, if no `kid` tells them apart."""
+"""How many keys of an issuer are tried for one token, if no `kid` tells them apart."""
+MAX_TRIED_IN_ALL = 32
+"""The same for all issuers that share a `url`. Anybody can cause this work."""
 MAX_QUOTED = 200
 
 _ALGORITHMS = tuple(name for names in ALGORITHMS.values() for name in names)
@@ -67,21 +70,34 @@ class KeySet:
 
     def __init__(self, keys: Iterable[Jwk]) -> None:
         self.jwks = list(keys)
-        self._keys = [(key, jwt.PyJWK(key, list_algorithms(key)[0]).key) for key in self.jwks]
+        self._keys: dict[str, list[tuple[str | None, Any]]] = {}
+        for key in self.jwks:
+            public = jwt.PyJWK(key, list_algorithms(key)[0]).key
+            for algorithm in list_algorithms(key):
+                self._keys.setdefault(algorithm, []).append((key.get("kid"), public))
 
     def names(self, token: Token) -> bool:
         """Whether one of the keys has the token's `kid`."""
         return token.key_id is not None and any(key.get("kid") == token.key_id for key in self.jwks)
 
-    def verifies(self, token: Token) -> bool:
-        """Whether one of the keys has signed the token."""
-        suitable = [
-            public
-            for key, public in self._keys
-            if token.algorithm in list_algorithms(key) and token.key_id in (None, key.get("kid", token.key_id))
-        ]
-        algorithm = jwt.get_algorithm_by_name(token.algorithm)
-        return any(algorithm.verify(token.signed, public, token.signature) for public in suitable[:MAX_TRIED])
+    def select(self, token: Token) -> list[Any]:
+        """The public keys to try for the token."""
+        keys, wanted = self._keys.get(token.algorithm, ()), token.key_id
+        return [public for key_id, public in keys if wanted is None or key_id in (None, wanted)][:MAX_TRIED]
+
+
+def find_signers(token: Token, key_sets: Iterable[KeySet]) -> set[KeySet]:
+    """The sets with a key that has signed the token. Raises LoginRefused if there are too many keys to try."""
+    tried = [(keys, public) for keys in set(key_sets) for public in keys.select(token)]
+    if len(tried) > MAX_TRIED_IN_ALL:
+        raise LoginRefused(
+            "ambiguous", f"more than {MAX_TRIED_IN_ALL} keys could have signed it; name its issuer by its id"
+        )
+    algorithm, signers = jwt.get_algorithm_by_name(token.algorithm), set[KeySet]()
+    for keys, public in tried:
+        if keys not in signers and algorithm.verify(token.signed, public, token.signature):
+            signers.add(keys)
+    return signers
 
 
 def read_token(text: str, now_ms: int) -> Token:

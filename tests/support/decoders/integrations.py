@@ -46,7 +46,7 @@ def _signer(raw: bytes) -> object:
 def _token(raw):
     """Takes header, claims and signature as lines, so that changes reach the JSON."""
     token = jwts.read_token(b".".join(map(base64url_encode, raw.split(b"\n", 2))).decode(), 1_000)
-    ISSUER_KEYS.verifies(token)
+    jwts.find_signers(token, [ISSUER_KEYS])
     return token.require_audience("qkms")
 
 

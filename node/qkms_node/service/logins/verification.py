@@ -16,7 +16,7 @@ from itertools import compress
 from qkms import serials
 from qkms_node.access.claims import ClaimRefused, render_principal, require_claims
 from qkms_node.access.guard import Guard
-from qkms_node.access.jwts import KeySet, LoginRefused, Token, quote, read_token
+from qkms_node.access.jwts import LoginRefused, Token, find_signers, quote, read_token
 from qkms_node.audit.trail import Trail, trail
 from qkms_node.config.node import Config
 from qkms_node.errors import QkmsError
@@ -173,13 +173,11 @@ class Logins:
         self, token: Token, issuers: list[IssuerRecord]
     ) -> tuple[list[IssuerRecord], list[IssuerRecord]]:
         """The issuers whose keys verify the token, and those whose next keys might."""
-        verdicts: dict[KeySet, bool] = {}
+        key_sets = [self._keys.get(each) for each in issuers]
+        signers = find_signers(token, filter(None, key_sets))
         signed, unsure = [], []
-        for issuer in issuers:
-            keys = self._keys.get(issuer)
-            if keys is not None and keys not in verdicts:
-                verdicts[keys] = keys.verifies(token)
-            if keys is not None and verdicts[keys]:
+        for issuer, keys in zip(issuers, key_sets, strict=True):
+            if keys in signers:
                 signed.append(issuer)
             elif not issuer.settings.jwks and (keys is None or not keys.names(token)):
                 unsure.append(issuer)

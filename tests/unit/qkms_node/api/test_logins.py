@@ -51,6 +51,7 @@ from qkms.v1 import (
 )
 from qkms_client import CertificateSelector
 from qkms_client.errors import QkmsError
+from qkms_node.access.jwts import MAX_TRIED
 from qkms_node.assembly import shared_channels, signers
 from qkms_node.audit.refusals import ONE_BY_ONE
 from qkms_node.config.sections import LimitsSection, Rule
@@ -233,6 +234,16 @@ async def test_exactly_one_issuer_must_accept_a_token(at):
 async def test_login_certificate_cannot_be_registered(at):
     with pytest.raises(QkmsError, match="platform identity"):
         await at.admin.register_certificate(chain_pem(await at.log_in(ISSUER.token())))
+
+
+async def test_token_is_tried_with_few_keys_however_many_issuers_share_its_url(at):
+    for name in ("first", "second"):
+        others = [Issuer().jwk for _ in range(MAX_TRIED)]
+        await at.admin.create_issuer(name, **ISSUER.settings(jwks=json.dumps({"keys": others})))
+    assert (await at.log_in(ISSUER.token())).issuer_id == "ci"
+    problem, message = await problem_of(at.log_in(ISSUER.token({"kid": None})))
+    assert (problem, "name its issuer" in message) == ("ambiguous", True)
+    assert (await at.log_in(ISSUER.token({"kid": None}), issuer_id="ci")).issuer_id == "ci"
 
 
 async def test_login_never_names_an_administrator_and_obeys_deny_rules(tmp_path):
