@@ -141,6 +141,7 @@ async def test_older_nodes_are_detected(cluster, sdk):
 
 async def test_other_listeners_and_retirement(tmp_path):
     rules = Rule(principals=(ALICE.uri,), actions=("*",)), Rule(principals=(BOB.uri,), actions=("crypto.mac",))
+    rules += (Rule(principals=(BOB.uri,), actions=("crypto.sign",)),)
     async with frontend_node(tmp_path, rules) as node, AsyncClient(node.node.profile(BOB)) as bob:
         admin, port = node.admin, crypto_pb2_grpc.CryptoServiceStub(node.crypto)
         for key, algorithm in (
@@ -158,6 +159,8 @@ async def test_other_listeners_and_retirement(tmp_path):
             await admin.update_key(key, labels={})
             with pytest.raises(e.VersionDisabled, match="revoked over KMIP"):
                 await admin.sign(key, b"data", version=1)
+            refused = await node.vault(f"transit/sign/{key}", input="", key_version=1)
+            assert (refused.status_code, "revoked over KMIP" in refused.text) == (400, True)
             assert (await admin.sign(key, b"data")).version == 2
 
         found = await bob.mac_all_versions("index", b"ada")

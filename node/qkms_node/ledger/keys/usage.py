@@ -66,7 +66,8 @@ def require_unrevoked(state: State, key: KeyRecord, number: int) -> None:
     if number in (key.revoked or ()) or (DEACTIVATED in key.labels and number == first_number(state, key.key_id)):
         raise Refusal(
             "VERSION_DISABLED",
-            f"keys/{key.key_id}/versions/{number} was revoked over KMIP: it only verifies; use a newer version",
+            f"keys/{key.key_id}/versions/{number} was revoked over KMIP: it only decrypts and verifies; "
+            "use a newer version",
             state=VersionState.DEACTIVATED.name,
         )
 

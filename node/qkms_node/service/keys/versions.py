@@ -199,6 +199,7 @@ class Versions:
             require_recent(key, version, Use.PROTECT)
             if operation != "mac" or key.algorithm not in SYMMETRIC:  # as DeriveKey, which gives out that key
                 require_demands_met(state, key, version)
+                require_unrevoked(state, key, version.version)
         used = self._usable(selection, scheme, operation, protects=False)
         if used.restrictions is not None:
             require_permitted(used.key, used.restrictions, operation, time.time(), protects=True)
@@ -206,13 +207,9 @@ class Versions:
 
     def to_sign(self, selection: Selection, family: Mapping[str, S], operation: str) -> Usable[S]:
         """Like `to_protect`, for signatures and MACs: the key may allow superseded versions. Raises QkmsError."""
-        key = selection.key
-        if key is None or not key.allow_older_versions or selection.number in (0, key.primary):
-            return self.to_protect(selection, family, operation)
-        used = self.to_protect_with(selection, family, operation)
-        with self._store.view() as state:
-            require_unrevoked(state, key, used.version.version)
-        return used
+        if selection.key is not None and selection.key.allow_older_versions:
+            return self.to_protect_with(selection, family, operation)
+        return self.to_protect(selection, family, operation)
 
     def list_searched(self, key: KeyRecord, limit: int) -> list[int]:
         """Up to `limit` superseded versions whose MACs an index may hold, in ascending order."""
