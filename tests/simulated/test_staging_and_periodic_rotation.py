@@ -9,7 +9,8 @@ import pytest
 
 from directed import list_followers, simulated
 from outages import killed, wait_for_rest
-from qkms_client import VersionState
+from qkms_chaos.simulation.cluster.configuration import OPERATOR
+from qkms_client import STALE_OK, VersionState
 from qkms_client import errors as e
 from single_attempts import call_node
 
@@ -125,3 +126,20 @@ async def test_a_lead_time_is_kept_although_the_leader_is_killed_at_a_step(sim, 
         for earlier, later in pairwise(used):
             assert later.activate_time - earlier.activate_time >= PERIOD
             assert later.activate_time - later.staging.validate_time >= LEAD
+
+
+@simulated(policy="pqc_only")
+async def test_a_node_without_a_quorum_serves_the_next_version_within_the_staleness_bound(sim):
+    kms, follower = sim.operator, list_followers(sim)[0]
+    minute = timedelta(minutes=1)
+    await kms.begin_rotation(
+        await kms.create_key("tokens", algorithm="ED25519", max_staleness=minute, lead_time=5 * minute)
+    )
+    await asyncio.sleep(5)
+    async with sim.connect(OPERATOR, [follower]) as publisher:
+        with sim.isolate(follower):
+            published = await publisher.get_jwks("tokens", consistency=STALE_OK)
+            assert [jwk["kid"] for jwk in published["keys"]] == ["tokens/1", "tokens/2"]
+            await asyncio.sleep(minute.seconds)
+            with pytest.raises(e.TooStale):
+                await publisher.get_public_key("tokens", version=2)

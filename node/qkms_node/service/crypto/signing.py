@@ -18,6 +18,7 @@ from qkms_node.keys.scheme import PSS, SignatureOptions, SignatureScheme
 from qkms_node.keys.secret import VersionSecret
 from qkms_node.keys.signing import Ed25519
 from qkms_node.keys.transit_signatures import TransitOptions, choose_to_sign, choose_to_verify, verify_any
+from qkms_node.ledger.keys.lead_time import is_published
 from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.ledger.members.cluster_version import INTEGRATIONS
 from qkms_node.service.crypto.admission import KeyUseCases
@@ -81,7 +82,13 @@ class Signing(KeyUseCases):
         self, principal: str, key_id: str, number: int, wanted: Consistency | None
     ) -> tuple[str, VersionRecord, Consistency]:
         """Returns the algorithm, and the version with its public key; `number` 0: primary."""
-        _, effective = self._admit(principal, "crypto.public_key", key_id, number, wanted)
+        known = self._versions.select(key_id, number)
+        if known.key and known.version and is_published(known.key, known.version):
+            # No quorum is needed to tell whether it is active by now: its public key is the same.
+            self._guard.require(principal, "crypto.public_key", key_id, grade=known.grade, key=known.key)
+            effective = self._wait_until_fresh(key_id, 0, wanted)
+        else:
+            _, effective = self._admit(principal, "crypto.public_key", key_id, number, wanted)
         selection = self._versions.select(key_id, number or self._versions.primary_number(key_id))
         # Unwrapping checks the public key, so that one replaced in this node's ledger is not returned.
         used = self._versions.to_publish(selection)
