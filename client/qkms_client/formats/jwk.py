@@ -32,6 +32,8 @@ _USES = {
     "ML_DSA_65": {"use": "sig", "alg": "ML-DSA-65", "kty": "AKP"},
     "ML_DSA_87": {"use": "sig", "alg": "ML-DSA-87", "kty": "AKP"},
 }
+TOKEN_ALGORITHMS = frozenset(name for name, fields in _USES.items() if fields.get("use") != "enc")
+"""The algorithms whose signatures are verified with a JWK."""
 
 
 def to_jwk(algorithm: str, spki: bytes, kid: str) -> dict[str, str]:

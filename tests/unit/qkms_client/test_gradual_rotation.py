@@ -165,6 +165,21 @@ def test_commands_say_what_a_lead_time_means(kms, qkms, key):
     assert kms.rotate_key(key).version.version == 5
 
 
+@pytest.mark.parametrize(
+    ("algorithm", "option", "warns"),
+    [
+        ("ECDSA_P256_SHA256", "", True),
+        ("ECDSA_P256_SHA256", "--immediately", False),
+        ("HMAC_SHA256", "", False),
+        ("ML_KEM_768", "", False),
+    ],
+)
+def test_a_rotation_that_verifiers_cannot_foresee_names_the_lead_time(kms, qkms, key, algorithm, option, warns):
+    kms.create_key(key, algorithm=algorithm)
+    done = qkms(f"keys rotate {key} {option}")
+    assert (done.exit_code, f"qkms keys update {key} --lead-time" in done.stderr) == (0, warns)
+
+
 async def test_vault_and_a_publisher_with_one_permission(tmp_path):
     bobs = Rule(principals=(BOB.uri,), actions=("crypto.public_key", "keys.rotate"))
     async with (

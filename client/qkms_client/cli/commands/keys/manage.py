@@ -15,10 +15,11 @@ from qkms_client.cli.commands.keys.settings import arguments, create_options
 from qkms_client.cli.commands.keys.tables import show_event, show_keys, show_versions
 from qkms_client.cli.data import pairs
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json
+from qkms_client.cli.output import print_json, warn
 from qkms_client.cli.output_files import replace_file
 from qkms_client.cli.periods import confirm_grace, confirm_period
 from qkms_client.consistency import Consistency
+from qkms_client.formats.jwk import TOKEN_ALGORITHMS
 from qkms_client.types import Algorithm, KeyState, VersionState
 
 KEY_STATES = {s.name.lower(): s for s in KeyState if s}
@@ -195,6 +196,11 @@ def rotate(
     click.echo(
         f"{rotation.key.name} {done}: primary version {rotation.version.version}, grade {rotation.version.grade}"
     )
+    if rotation.key.algorithm in TOKEN_ALGORITHMS and not (rotation.key.lead_time or immediately):
+        warn(
+            "verifiers reject the new version's signatures until they have its public key; to publish versions "
+            f"first, run `qkms keys update {rotation.key.key_id} --lead-time 15m`, and rotate with --gradual"
+        )
 
 
 @keys.command()
