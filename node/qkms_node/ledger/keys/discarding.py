@@ -87,8 +87,7 @@ def recover(state: State, kept: KeyRecord) -> KeyRecord:
     """Gives a discarded key its name back, which must be free. Its settings and versions are as they were."""
     cancel(state, kept.purge_ms or 0, PURGE, kept.key_id)
     key = _rename(state, replace(kept, delete_ms=0, purge_ms=UNSET), original_id(kept.key_id))
-    restart_lead_time(state, key, state.time_ms)
-    key = state.keys[key.key_id] = resume_rotation(state, key)
+    key = state.keys[key.key_id] = resume_rotation(state, restart_lead_time(state, key))
     state.emit(EventType.KEY_CREATED, f"keys/{key.key_id}", key.primary)
     return key
 

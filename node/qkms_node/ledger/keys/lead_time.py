@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from qkms_node.keys.algorithms import ALGORITHMS, SIGNATURES
 from qkms_node.keys.grade import Grade, satisfies
 from qkms_node.ledger.keys.records import KeyRecord, StagingRecord, VersionRecord, VersionState
+from qkms_node.ledger.members.cluster_version import SERVICES, cluster_version
 from qkms_node.ledger.state import Refusal, State
 
 STAGING_MS = 60_000
@@ -64,7 +65,8 @@ def find_ready_ms(state: State, key: KeyRecord, staging: StagingRecord) -> int:
     lead_ms = get_lead_ms(state, key)
     if key.staged_automatically and not lead_ms:
         return staging.stage_ms
-    return max(staging.activate_after_ms, staging.validate_ms + lead_ms if lead_ms else 0)
+    published_ms = max(staging.validate_ms, key.republished_ms or 0)
+    return max(staging.activate_after_ms, published_ms + lead_ms if lead_ms else 0)
 
 
 def find_pause_end_ms(state: State, key: KeyRecord) -> int:
@@ -86,13 +88,10 @@ def is_published(key: KeyRecord, version: VersionRecord) -> bool:
     return version.state is VersionState.PRE_ACTIVATION and is_validated and key.algorithm in SIGNATURES
 
 
-def restart_lead_time(state: State, key: KeyRecord, now_ms: int) -> None:
-    """Counts the lead time from `now_ms`, after a time in which nobody could read the key's public keys."""
-    version = state.versions.get((key.key_id, key.staged))
-    if key.lead_time_ms and key.primary and version is not None and version.staging is not None:
-        after_ms = max(version.staging.activate_after_ms, now_ms + key.lead_time_ms)
-        staging = replace(version.staging, activate_after_ms=after_ms)
-        state.versions[key.key_id, key.staged] = replace(version, staging=staging)
+def restart_lead_time(state: State, key: KeyRecord, now_ms: int = 0) -> KeyRecord:
+    """Returns the key with any lead time counting from now, after a time in which nobody could read it."""
+    may_have_one = key.staged and key.algorithm in SIGNATURES and cluster_version(state) >= SERVICES
+    return replace(key, republished_ms=max(state.time_ms, now_ms)) if may_have_one else key
 
 
 def require_lead_time_fits(key_id: str, algorithm: str, lead_ms: int, period_ms: int) -> None:

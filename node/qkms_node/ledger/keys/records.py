@@ -113,7 +113,7 @@ class KeyRecord(Record, frozen=True):
     MACs if a call names them, except the `revoked` ones, which DeactivateVersion has ended. The rest belongs to
     `lead_time`. `requested_ms`: when BeginRotation asked for the next rotation. `staged_automatically`: the
     cluster has staged the version `staged`, and will activate it. `step_ms`: the time of the rotation's next step,
-    if that is not `next_rotation_ms`.
+    if that is not `next_rotation_ms`. `republished_ms`: when a staged version last became readable again.
     """
 
     key_id: str
@@ -153,6 +153,7 @@ class KeyRecord(Record, frozen=True):
     requested_ms: int | msgspec.UnsetType = msgspec.UNSET
     staged_automatically: bool | msgspec.UnsetType = msgspec.UNSET
     step_ms: int | msgspec.UnsetType = msgspec.UNSET
+    republished_ms: int | msgspec.UnsetType = msgspec.UNSET
 
 
 class WrappingRecord(Record, frozen=True):

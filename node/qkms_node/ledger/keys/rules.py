@@ -209,8 +209,7 @@ def enable_key(state: State, command: EnableKey) -> Outcome:
     key = state.key(command.key_id)
     if not key.disabled:
         return Outcome(state.revision, note="already enabled", key=key)
-    restart_lead_time(state, key, state.time_ms)
-    return touch(state, replan(state, replace(key, disabled=False)))
+    return touch(state, replan(state, restart_lead_time(state, replace(key, disabled=False))))
 
 
 @applies(DeleteKey)

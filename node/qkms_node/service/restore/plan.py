@@ -15,9 +15,7 @@ from qkms_node.ledger.access.tokens import expiry_after
 from qkms_node.ledger.certificates.matching import any_covers, find_revocation, format_name, key_of
 from qkms_node.ledger.certificates.records import CertificateId, Selector
 from qkms_node.ledger.keys.internal import count_keys
-from qkms_node.ledger.keys.lead_time import restart_lead_time
 from qkms_node.ledger.keys.records import VersionState
-from qkms_node.ledger.keys.rules import replan
 from qkms_node.ledger.members.cluster_version import RECOVERY
 from qkms_node.ledger.roots.recovery import present_set
 from qkms_node.ledger.state import Refusal, State
@@ -59,7 +57,6 @@ def plan_restore(
     if target.version >= RECOVERY:
         _settle_tokens(backup, target.now_ms, findings, renews=renew_tokens)
         _stage_again(backup, target.voters)
-        _restart_lead_times(backup, target.now_ms)
         _note_lost_members(backup, header.create_time.seconds, target, findings)
     _note_pending_versions(backup, target.now_ms, findings)
     report = pb.RestoreReport(
@@ -119,13 +116,6 @@ def _stage_again(backup: State, voters: tuple[str, ...]) -> None:
             staging = replace(version.staging, voters=voters, confirmed={})
             backup.versions[key.key_id, key.staged] = replace(version, staging=staging)
             backup.unconfirmed[key.key_id, key.staged] = staging.revision
-
-
-def _restart_lead_times(backup: State, now_ms: int) -> None:
-    """The cluster may have been lost before anybody had read a published version."""
-    for key in [key for key in backup.keys.values() if key.lead_time_ms and key.staged]:
-        restart_lead_time(backup, key, now_ms)
-        backup.keys[key.key_id] = replan(backup, key)
 
 
 def _note_lost_members(backup: State, backup_s: int, target: Target, findings: Findings) -> None:

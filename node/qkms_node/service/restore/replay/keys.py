@@ -24,6 +24,7 @@ from qkms_node.ledger.keys.lead_time import get_lead_ms
 from qkms_node.ledger.keys.numbers import iterate_numbers, next_number
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.transitions import Step
+from qkms_node.ledger.keys.usage import Use, require_demands_met, require_recent
 from qkms_node.ledger.kmip.labels import DamagedLabels, read_record
 from qkms_node.ledger.kmip.objects import store_record
 from qkms_node.ledger.kmip.records import Restrictions
@@ -132,7 +133,7 @@ class KeyReplay:
             self._change_key(trace, record, detail)
         elif (key_id, record.version) in state.versions:
             self._note(trace, record.version)
-            self._change_version(key_id, record.version, record.method, detail or _Detail())
+            self._change_version(record, detail or _Detail())
         else:
             self._change_lost_version(trace, record)
 
@@ -255,15 +256,17 @@ class KeyReplay:
             fresh = _Trace(key, next_number(state, key_id) - 1, record.time_ms, is_recovered=True)
             self._traces[key_id] = self._discarded.pop(kept.key_id, fresh)
 
-    def _change_version(self, key_id: str, number: int, method: str, detail: _Detail) -> None:
+    def _change_version(self, record: Mutation, detail: _Detail) -> None:
+        key_id, number = record.resource_id, record.version
         state, target = self._state, (_NOBODY, key_id, number)
         key, version = state.keys[key_id], state.versions[key_id, number]
-        match method:
+        match record.method:
             case "activate_version":
                 active = versions.require_transition(key, version, Step.ACTIVATE)
                 rules.make_primary(state, key, replace(version, state=active, activate_ms=state.time_ms))
             case "abort_version" | "reject_version" if version.state is VersionState.PRE_ACTIVATION:
-                staging.abort_version(state, c.AbortVersion(*target, "aborted after the backup"))
+                abort = c.AbortVersion(*target, "aborted after the backup", automatic=not _cancels_request(record))
+                staging.abort_version(state, abort)
             case "deactivate_version":
                 versions.deactivate_version(state, c.DeactivateVersion(*target))
             case "disable_version":
@@ -300,7 +303,7 @@ class KeyReplay:
 
     def _change_lost_version(self, trace: _Trace, record: Mutation) -> None:
         key = self._state.keys[trace.key.key_id]
-        if record.method == "abort_version" and key.requested_ms and record.principal != ROTATOR:
+        if key.requested_ms and _cancels_request(record):
             rules.touch(self._state, rules.with_next_rotation(self._state, replace(key, requested_ms=UNSET)))
         if record.method == "activate_version":
             is_repeatable = bool(key.lead_time_ms) and record.version in trace.generated
@@ -326,7 +329,7 @@ class KeyReplay:
         """For a key that was encrypting with a lost version."""
         state, key = self._state, self._state.keys[trace.key.key_id]
         primary = state.versions.get((key.key_id, key.primary))
-        if primary is not None and primary.state is VersionState.DEACTIVATED and trace.may_stand_in:
+        if primary is not None and trace.may_stand_in and _can_stand_in(state, key, primary):
             key = rules.with_next_rotation(state, replace(key, deactivate_ms=UNSET))
             versions.store(state, key, replace(primary, state=VersionState.ACTIVE))
         if trace.was_rotated and get_lead_ms(state, state.keys[key.key_id]):
@@ -338,6 +341,22 @@ class KeyReplay:
         else:
             text = "its primary version is lost; give it a new one with `qkms keys rotate`, or import one"
             findings.unapplied.append(Finding(f"keys/{key.key_id}", text, trace.lost.get(trace.lost_primary, 0)))
+
+
+def _cancels_request(record: Mutation) -> bool:
+    """Whether an operator has aborted a version, which also ends what BeginRotation asked for."""
+    return record.method == "abort_version" and record.principal != ROTATOR
+
+
+def _can_stand_in(state: State, key: KeyRecord, primary: VersionRecord) -> bool:
+    """With a lead time it would sign for that long, so it must meet the settings that were made for a lost one."""
+    if key.lead_time_ms:
+        try:
+            require_recent(key, primary, Use.PROTECT)
+            require_demands_met(state, key, primary)
+        except Refusal:
+            return False
+    return primary.state is VersionState.DEACTIVATED
 
 
 def _describe_version(old: VersionRecord, new: VersionRecord) -> str:

@@ -9,6 +9,7 @@ from lead_time_world import KEY, LEAD_MS, PERIOD_MS, LeadTimeWorld
 from ledger_world import NODES, request
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
+from qkms_node.ledger.history.records import HistoryCause
 from qkms_node.ledger.keys.lead_time import MAX_PAUSE_MS, STAGING_MS
 from qkms_node.ledger.keys.records import VersionState
 from qkms_node.ledger.members.cluster_version import SERVICES, required_version
@@ -142,6 +143,22 @@ def test_the_lead_time_starts_again_when_a_key_is_enabled(world):
     expect_activation(world, 2, LEAD_MS)
 
 
+@pytest.mark.parametrize("lead_ms", [LEAD_MS // 2, 2 * LEAD_MS])
+def test_a_changed_lead_time_counts_from_when_the_key_was_enabled(world, lead_ms):
+    begin_rotation(world)
+    world.do(c.DisableKey(request(), KEY))
+    world.run(PERIOD_MS)
+    world.do(c.EnableKey(request(), KEY))
+    world.update(lead_time_ms=lead_ms)
+    expect_activation(world, 2, lead_ms)
+
+
+def test_the_lead_time_starts_again_when_a_survivor_continues_alone(world):
+    begin_rotation(world)
+    world.do(c.StartHistory(request(), "node-1", HistoryCause.CONTINUED_ALONE, world.time_ms), 2 * LEAD_MS)
+    expect_activation(world, 2, LEAD_MS)
+
+
 def test_a_compromised_version_is_replaced_at_once(world):
     assert world.rotate(1).code == "ACTIVATION_TOO_EARLY"
     world.do(c.CompromiseVersion(request(), KEY, 1, ""))
@@ -226,3 +243,28 @@ def test_a_restore_repeats_a_request_unless_it_was_cancelled(world, is_aborted):
     after = LeadTimeWorld(catch_up(backup, world)[0], world.time_ms)
     after.run(LEAD_MS)
     assert after.key.primary == (1 if is_aborted else 2)
+
+
+def test_a_restore_keeps_a_request_whose_version_a_voter_rejected(world):
+    begin_rotation(world)
+    backup = save(world)
+    world.do(c.RejectVersion(KEY, 2, "node-3", "cannot be unwrapped"))
+    after = LeadTimeWorld(catch_up(backup, world)[0], world.time_ms)
+    after.run(MAX_PAUSE_MS + LEAD_MS)
+    assert after.key.primary == 3
+
+
+@pytest.mark.parametrize(
+    "changes", [{"min_decrypt": 2}, {"min_encrypt": 2}, {"required_grade": Grade.QKD}], ids=str
+)
+def test_a_restore_rotates_at_once_if_the_old_version_may_no_longer_sign(changes):
+    world = LeadTimeWorld.begin(Grade.PQC, rotation_period_ms=0)
+    world.root(2)
+    backup = save(world)
+    begin_rotation(world)
+    world.run(LEAD_MS)
+    assert world.update(**changes).changed
+    restored, findings = catch_up(backup, world)
+    assert (findings.rotations, restored.versions[KEY, 1].state) == ({KEY: 1}, VersionState.DEACTIVATED)
+    after = LeadTimeWorld(restored, world.time_ms)
+    assert after.do(c.RotateKey(request(), KEY, 1, after.make_version())).changed

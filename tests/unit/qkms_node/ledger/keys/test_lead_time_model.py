@@ -43,7 +43,7 @@ class WatchedWorld(LeadTimeWorld):
                 assert not key.disabled
                 assert not key.deactivate_ms
             self.is_requested = False
-        if self.published[1] != self.seen[0] and (key.lead_time_ms or not self.key.disabled):
+        if self.published[1] != self.seen[0]:
             self.seen = self.published[1], self.time_ms
         return outcome
 
