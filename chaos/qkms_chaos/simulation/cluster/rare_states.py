@@ -21,6 +21,7 @@ RARE_STATES = (
     "a lease outlives its revision",
     "a watch gives up",
     "a session is established",
+    "a version signs after its lead time",
     "a root passes within a site",
     "a root takes three hops",
     "a holder takes over from another",

@@ -11,6 +11,7 @@ from qkms_chaos.simulation.cluster.checks.audit import Audit
 from qkms_chaos.simulation.cluster.checks.eavesdropper import Eavesdropper
 from qkms_chaos.simulation.cluster.checks.envelopes import Envelopes
 from qkms_chaos.simulation.cluster.checks.grades import Grades
+from qkms_chaos.simulation.cluster.checks.lead_times import LeadTimes
 from qkms_chaos.simulation.cluster.checks.logs import watch_logs
 from qkms_chaos.simulation.cluster.checks.recovery import Recovery
 from qkms_chaos.simulation.cluster.checks.sealing import Sealing
@@ -20,7 +21,14 @@ from qkms_chaos.simulation.cluster.cluster import Cluster
 from qkms_chaos.simulation.cluster.episodes.budget import FaultBudget
 from qkms_chaos.simulation.cluster.episodes.context import EpisodeContext, RunContext
 from qkms_chaos.simulation.cluster.episodes.operators import keep_unsealed
-from qkms_chaos.simulation.cluster.episodes.schedule import KINDS, LEADER, Episode, add_disasters, draw_episodes
+from qkms_chaos.simulation.cluster.episodes.schedule import (
+    KINDS,
+    LEADER,
+    Episode,
+    add_disasters,
+    add_lead_times,
+    draw_episodes,
+)
 from qkms_chaos.simulation.cluster.plan import Plan, draw_plan
 from qkms_chaos.simulation.cluster.runtime.runtime import Breach, Event, Runtime, describe_exception
 from qkms_chaos.simulation.cluster.workload.workload import Workload
@@ -65,7 +73,7 @@ class Checks:
         envelopes = Envelopes(cluster.runtime)
         self._eavesdropper = Eavesdropper(cluster, envelopes)
         self._grades, self._sites = Grades(cluster, envelopes), SiteChecks(cluster, envelopes)
-        for check in (Sealing, Audit):
+        for check in (Sealing, Audit, LeadTimes):
             check(cluster)  # it registers itself with the cluster
         self._secrecy = Secrecy(cluster)
         self.recovery = Recovery(cluster)
@@ -84,7 +92,8 @@ def draw(runtime: Runtime) -> tuple[Plan, list[Episode]]:
     """Returns what the runtime's seed decides in advance."""
     plan = draw_plan(runtime.make_rng("plan"))
     episodes = draw_episodes(runtime.make_rng("episodes"), plan)
-    return plan, add_disasters(runtime.make_rng("disasters"), plan, episodes)
+    episodes = add_disasters(runtime.make_rng("disasters"), plan, episodes)
+    return plan, add_lead_times(runtime.make_rng("lead times"), episodes)
 
 
 def run(task: Task, *, trace: bool = False) -> Outcome:

@@ -53,7 +53,7 @@ class Truth:
         """The revision at which each request changed the ledger, by request id."""
         self.members: dict[str, MemberRecord] = {}
         self.roots: dict[int, RootRecord] = {}
-        self.active_epoch = 0
+        self.active_epoch = self.time_ms = 0
         self.listeners: list[Callable[[AnyCommand, Outcome, State], None]] = []
         apply = LedgerStore.apply
 
@@ -118,7 +118,7 @@ class Truth:
             )
 
     def _record(self, command: AnyCommand, outcome: Outcome, state: State) -> None:
-        runtime, before = self._runtime, self.latest
+        runtime, before, self.time_ms = self._runtime, self.latest, state.time_ms
         runtime.trace("ledger", type(command).__name__, _describe(outcome))
         if isinstance(command, Mutation) and outcome.replayed:
             runtime.reach("a retried request is replayed")

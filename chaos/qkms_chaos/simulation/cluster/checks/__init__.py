@@ -6,6 +6,7 @@ INVARIANTS = {
     "errors-are-true": "so does every final error",
     "linearizable": "the history of each key passes the checks of `qkms_chaos.checking`",
     "one-effect": "a request has at most one effect, and none if it was refused",
+    "lead-time-kept": "a version signs only after its lead time, unless that is overridden, and when it is due",
     "watch-complete": "a watch delivers every event in order, and gives up only after its time",
     "histories-differ": "a new history reuses no revision, and no version number for other material",
     "sessions-agree": "both ends of a session get the same keys",

@@ -4,6 +4,7 @@ import asyncio
 
 from qkms_chaos.simulation.cluster.episodes.context import EpisodeContext
 from qkms_chaos.simulation.cluster.workload.sessions import establish_session
+from qkms_chaos.simulation.cluster.workload.signing_key import change_signing_key
 from qkms_chaos.simulation.cluster.workload.workload import KEYS
 
 
@@ -46,6 +47,14 @@ async def contend(episode: EpisodeContext) -> None:
 async def stage_version(episode: EpisodeContext) -> None:
     """Stages a version, and validates, activates or aborts it."""
     await episode.run.workload.histories.stage(episode.rng)
+
+
+async def rotate_gradually(episode: EpisodeContext) -> None:
+    """An operator rotates and changes a key with a lead time, and interferes with the cluster's steps."""
+    await episode.run.workload.is_ready.wait()
+    while not episode.is_over:
+        await change_signing_key(episode.cluster, episode.rng)
+        await asyncio.sleep(10 ** episode.rng.uniform(-1.5, 0.6))
 
 
 async def open_session(episode: EpisodeContext) -> None:

@@ -65,6 +65,7 @@ SITE_WORK: Kinds = {
 }
 DISASTERS: Kinds = {"restore": (1, disasters.restore), "continue-alone": (1, disasters.continue_alone)}
 KINDS = FAULTS | KME_FAULTS | WORK | SITE_WORK | DISASTERS | {"save-backup": (0, disasters.save_backup)}
+KINDS["rotate-gradually"] = 0, keys.rotate_gradually
 _COUNT_VERSIONS = ("contend", "stage-version")
 """Their checks of linearizability know only one history."""
 
@@ -128,6 +129,15 @@ def add_disasters(rng: random.Random, plan: Plan, episodes: list[Episode]) -> li
         ]
         first = min((each.start for each in later), default=0.0)
         drawn += [(each.start - first, each.kind, each.seconds, each.member, phase + 1) for each in later]
+    return [*episodes, *(Episode(number, *episode) for number, episode in enumerate(drawn, len(episodes)))]
+
+
+def add_lead_times(rng: random.Random, episodes: list[Episode]) -> list[Episode]:
+    """Gives some runs a key with a lead time, which is changed throughout. The others keep their quiet spells."""
+    if rng.random() >= 0.3:
+        return episodes
+    ends = {each.phase: each.start + each.seconds for each in sorted(episodes, key=lambda e: e.start + e.seconds)}
+    drawn = [(0.0, "rotate-gradually", end, LEADER, phase) for phase, end in sorted(ends.items()) if not phase % 2]
     return [*episodes, *(Episode(number, *episode) for number, episode in enumerate(drawn, len(episodes)))]
 
 

@@ -12,6 +12,8 @@ from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_chaos.simulation.cluster.workload.changes import ALLOWED, POLICY, Changes
 from qkms_chaos.simulation.cluster.workload.histories import Histories
 from qkms_chaos.simulation.cluster.workload.service import CONTEXT, Database, Service
+from qkms_chaos.simulation.cluster.workload.signing_key import KEY as SIGNING_KEY
+from qkms_chaos.simulation.cluster.workload.signing_key import settle_signing_key
 from qkms_chaos.simulation.cluster.workload.watcher import Watcher
 from qkms_client import QkmsError, batch
 from qkms_client.errors import KeyNotFound, VersionLost
@@ -65,6 +67,7 @@ class Workload:
                 await self._cluster.retry(
                     partial(self._cluster.operator.update_key, name, rotation_period=timedelta())
                 )
+        await settle_signing_key(self._cluster)
 
     async def check(self) -> None:
         """Checks at a cluster at rest that every node serves every key, and that all ciphertexts decrypt."""
@@ -124,7 +127,8 @@ class Workload:
         ) as client:
             results = await client.batch(batch.decrypt(each.key, each.data, context=CONTEXT) for each in chosen)
             keys = self._cluster.truth.latest.keys
-            for key, made in zip(keys, await client.batch(batch.encrypt(key, b"") for key in keys), strict=True):
+            uses = (batch.sign(key, b"") if key == SIGNING_KEY else batch.encrypt(key, b"") for key in keys)
+            for key, made in zip(keys, await client.batch(uses), strict=True):
                 if isinstance(made, QkmsError):
                     self._cluster.runtime.breach("recovers", f"{service.site} does not serve keys/{key}: {made}")
         for each, result in zip(chosen, results, strict=True):

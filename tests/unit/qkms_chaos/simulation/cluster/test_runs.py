@@ -18,6 +18,7 @@ from qkms_chaos.simulation.cluster.runtime.runtime import Runtime
 from qkms_chaos.simulation.command import simulate
 from qkms_node.audit.call_log import CallLog
 from qkms_node.ledger import apply
+from qkms_node.ledger.keys import lead_time, staging
 from qkms_node.ledger.state import State
 from qkms_node.service.keys.versions import Versions
 from qkms_node.service.ledger.freshness import Freshness
@@ -86,6 +87,11 @@ def keep_ended_roots(monkeypatch):
     monkeypatch.setattr(roots.RootStore, "erase", erase)
 
 
+def cut_lead_times_short(monkeypatch):
+    for module in (lead_time, staging):
+        monkeypatch.setattr(module, "find_ready_ms", lambda _state, _key, staged: staged.validate_ms + 900)
+
+
 @pytest.mark.parametrize(
     ("damage", "invariant"),
     [
@@ -97,6 +103,7 @@ def keep_ended_roots(monkeypatch):
         (ignore_staleness, "staleness-bound"),
         (lose_count_in_snapshots, "ledgers-agree"),
         (keep_ended_roots, "recovers"),
+        (cut_lead_times_short, "lead-time-kept"),
     ],
 )
 @pytest.mark.slow
