@@ -51,7 +51,7 @@ def call_login(
             sock.settimeout(timeout_s)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             session = tls.Session(context, name, check_host=not trust_domain)
-            received = handshake_over(sock, session)
+            received = handshake_over(sock, session, end)
             assert session.peer is not None
             require_node(address, session.peer.certificates[0], trust_domain)
         except NotANode as error:
@@ -122,8 +122,7 @@ def _exchange(
             raise ConnectionResetError("the node closed the connection")
         if (total := total + len(received)) > MAX_RESPONSE_BYTES:
             raise ValueError("too long")
-        if (left := end - time.monotonic()) <= 0:
+        if time.monotonic() >= end:
             raise TimeoutError
-        sock.settimeout(left)
         sock.sendall(session.send(connection.data_to_send()))
-        received = receive_over(sock, session)
+        received = receive_over(sock, session, end)

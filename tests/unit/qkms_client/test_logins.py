@@ -199,6 +199,25 @@ async def test_the_token_goes_only_to_nodes_of_the_cluster(platform, tmp_path):
             assert (await platform.connect(address, closed, platform.address).login()).principal == PRINCIPAL
 
 
+async def test_a_server_that_drags_out_its_handshake_is_given_up(platform):
+    given_up = asyncio.Event()
+
+    async def drip(reader, writer):
+        writer.write(b"\x16\x03\x03\x3f\xff")  # the header of a long TLS record
+        reading = asyncio.create_task(reader.read())
+        while not (await asyncio.wait([reading], timeout=0.05))[0]:
+            writer.write(b"\0")
+        reading.exception()
+        writer.close()
+        given_up.set()
+
+    async with await asyncio.start_server(drip, "127.0.0.1", 0) as server:
+        client = platform.connect(f"127.0.0.1:{server.sockets[0].getsockname()[1]}", attempt_timeout_s=1)
+        with pytest.raises(Unavailable):
+            await client.login(timeout=0.1)
+        await asyncio.wait_for(given_up.wait(), patient(10))
+
+
 async def test_a_node_of_an_older_release(platform):
     async with other_server(platform.node.authority.issue(Identity("node", "node-2"))) as (address, arrived):
         with pytest.raises(UpgradeRequired):
