@@ -11,6 +11,9 @@ from qkms_client import errors as e
 
 BARRED_S = 30.0
 """Time for which what cannot be leased is used through the cluster without asking again."""
+STALE_S = 15.0
+"""The same for a key, from a request that found no node fresh enough. A lease needs a state half as old as a call
+may have, so early in an outage each miss would wait in vain before a call that succeeds."""
 MAX_REFUSALS = 4_096
 """Forgetting one early costs one more call."""
 
@@ -65,14 +68,16 @@ class Refusals:
 
     def record(self, slot: Slot, error: e.QkmsError, now: float) -> None:
         """Records the error of a request for a lease."""
-        subject = _list_subjects(slot).get(classify(error))
-        if subject is not None:
+        subjects = _list_subjects(slot)
+        if isinstance(error, e.TooStale):
+            self.bar(subjects[Scope.KEY], now, STALE_S)
+        elif (subject := subjects.get(classify(error))) is not None:
             self.bar(subject, now)
 
-    def bar(self, subject: Hashable, now: float) -> None:
+    def bar(self, subject: Hashable, now: float, barred_s: float = BARRED_S) -> None:
         """Stops requests about a subject, such as a key's name."""
         self._until.pop(subject, None)
-        self._until[subject] = now + BARRED_S
+        self._until[subject] = now + barred_s
         if len(self._until) > MAX_REFUSALS:
             self._until.popitem(last=False)
 

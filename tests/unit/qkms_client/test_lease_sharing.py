@@ -143,6 +143,19 @@ def test_leases_return_with_the_cluster(server, kms, key, sent, skipped_pauses):
     assert sent == ["lease"]
 
 
+def test_misses_do_not_each_wait_for_a_quorum_that_only_leases_need(kms, key, sent, monkeypatch):
+    def refuse(*_):
+        sent.append("lease")
+        yield Pause(0)
+        raise e.TooStale("older than half of the key's max_staleness")
+
+    monkeypatch.setattr(flows, "lease", refuse)
+    monkeypatch.setattr(lease_refusals, "STALE_S", patient(600))
+    for context in (ACME, OTHER):
+        kms.leased_key(key).encrypt(b"x", context=context)
+    assert sent == ["lease", "encrypt", "encrypt"]
+
+
 def test_bad_ciphertexts_push_out_no_lease_in_use(kms, key, sent, monkeypatch):
     monkeypatch.setattr(lease_book, "MAX_LEASES", 2)
     monkeypatch.setattr(lease_book, "MAX_UNPROVEN", 2)
