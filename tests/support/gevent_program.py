@@ -28,6 +28,7 @@ import gevent.socket
 from qkms.addresses import split_address
 from qkms_client import Client, batch, lease_book, load_profile
 from qkms_client.flows import crypto as flows
+from qkms_client.transport.following import TICK_S
 
 direct = load_profile(sys.argv[1])
 [(node, address)] = direct.endpoints.items()
@@ -39,6 +40,7 @@ kms, earlier = Client(profile), Client(direct)
 KEY = earlier.create_key(f"cards-{os.getpid()}", allow_leases=True).name
 if sys.argv[2] == "late":
     monkey.patch_all()
+    gevent.sleep(1.5 * TICK_S)  # the thread that follows the cluster for `earlier` wakes up in a patched process
 
 flowing, relayed, leases = gevent.event.Event(), set(), []
 flowing.set()
@@ -111,6 +113,9 @@ def check_renewal_and_following():
     until = lease.until
     kms.leased_key(KEY).encrypt(b"x", context=context)
     wait_until(lambda: lease.until > until and kms._rules.directory.members)
+    earlier._rules.directory.members = {}
+    earlier._follower._poll_at = 0.0
+    wait_until(lambda: earlier._rules.directory.members)
 
 
 def check_watches():

@@ -15,11 +15,11 @@ import grpc
 import grpc.aio
 
 from qkms_client.aio.batching import StreamPool, StreamsUnsupported
+from qkms_client.aio.channels import open_channel, refuse_after_fork
 from qkms_client.aio.flights import AsyncFlights
 from qkms_client.aio.stream import AsyncStream
 from qkms_client.errors import ClientClosed
 from qkms_client.profile import Profile
-from qkms_client.transport.channel_options import options
 from qkms_client.transport.client_state import ClientState
 from qkms_client.transport.connections import Connections
 from qkms_client.transport.crypto_channels import PROBE_S, is_connection_error
@@ -71,6 +71,7 @@ class AsyncRunner(ClientState):
 
     def _adapt(self) -> None:
         """Begins anew if the event loop has changed."""
+        refuse_after_fork()
         if self._loop is not (loop := asyncio.get_running_loop()):
             if self._loop is not None and self._following is not None:
                 with suppress(RuntimeError):  # the earlier loop is closed
@@ -264,9 +265,10 @@ class AsyncRunner(ClientState):
         except NotSent:
             return
         if not self._closed:
-            credentials = self._credentials.current()
-            made = grpc.aio.secure_channel(address, credentials, options=options(self.profile.proxy))
-            self._connections.crypto.opened(endpoint, made)
+            self._connections.crypto.opened(endpoint, self._create_channel(address))
+
+    def _create_channel(self, address: str) -> grpc.aio.Channel:
+        return open_channel(address, self._credentials.current(), self.profile.proxy)
 
     async def _send_alone(self, channel: grpc.aio.Channel, step: Send) -> tuple[Event, Metadata]:
         """The result and the trailing metadata."""
@@ -306,9 +308,7 @@ class AsyncRunner(ClientState):
                 if self._closed:
                     raise ClientClosed("the client was closed during the call")
                 self._require_unchanged(endpoint, address, credentials)
-                self._connections.main[endpoint] = grpc.aio.secure_channel(
-                    address, self._credentials.current(), options=options(self.profile.proxy)
-                )
+                self._connections.main[endpoint] = self._create_channel(address)
             return self._connections.main[endpoint]
         finally:
             lock.release()
@@ -358,9 +358,7 @@ class AsyncRunner(ClientState):
                 with suppress(NotSent):
                     address, node = self._find_address(endpoint)
                     await self._probe(address, greeting.timeout, node)
-                    made = grpc.aio.secure_channel(
-                        address, self._credentials.current(), options=options(self.profile.proxy)
-                    )
+                    made = self._create_channel(address)
                     await self._send_alone(made, greeting)
                 if (port := self._connections.replace(endpoint, old, made, self.profile.timeout_s)) is not None:
                     await self._open_crypto(endpoint, port)

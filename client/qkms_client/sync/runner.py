@@ -360,6 +360,8 @@ class Runner(ClientState):
 def _follow_cluster(client: "ref[Runner]", closed: threading.Event, connections: object) -> None:
     """Ends when the client is closed, is no longer referenced, or has begun anew: greenlets survive a fork."""
     while not closed.wait(TICK_S) and (runner := client()) is not None and runner._connections is connections:
+        if runner._lock_type is not threading.Lock:
+            return  # a successor that began in this thread would end with it
         runner._run_round()
         del runner
 

@@ -11,12 +11,18 @@ from qkms_client.transport.forking import CALLS
 from qkms_client.transport.greenlets import cooperate, spawn_in_main_hub
 
 
+class _Thread(threading.Thread):
+    def _delete(self) -> None:
+        with suppress(KeyError):  # if gevent has patched the process meanwhile, the thread has another id
+            super()._delete()  # type: ignore[misc]
+
+
 def start(name: str, function: Callable[..., None], *args: object) -> bool:
     """Starts a thread that does not keep the program alive. Returns False if the interpreter is ending."""
     if cooperate():  # a patched Thread that survives a fork ends with an error
         return spawn_in_main_hub(partial(function, *args))
     try:
-        threading.Thread(target=function, args=args, name=name, daemon=True).start()
+        _Thread(target=function, args=args, name=name, daemon=True).start()
     except RuntimeError:
         return False
     return True

@@ -1,8 +1,11 @@
 """Makes blocking gRPC calls yield to other greenlets in a process that gevent has patched. Otherwise does nothing.
 
-gRPC waits in C, where gevent cannot switch. Its `init_gevent` moves those waits to the hub's thread pool, so the
-SDK calls it. Calls are then made as futures: they share one thread per channel, and a greenlet that waits for one
-can be killed. Killing one that is inside a blocking call would free the queue on which its thread still waits.
+gRPC waits in C, where gevent cannot switch, so the SDK moves the waits of its own channels to the hub's thread
+pool. Calls are made as futures: they share one thread per channel, and a greenlet that waits for one can be
+killed. Killing one that is inside a blocking call would free the queue on which its thread still waits.
+
+gRPC's `init_gevent` moves the waits of all channels, and the SDK works with it, but must not call it. After it,
+the child of a fork hangs at its exit, and `subprocess` hangs while another library has a call in flight.
 """
 
 import os
@@ -10,11 +13,12 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from importlib import import_module
+from types import SimpleNamespace
 from typing import Any
 from weakref import WeakSet
 
 import grpc
-import grpc.experimental.gevent
 
 from qkms_client.transport.channel_options import options
 from qkms_client.transport.forking import CALLS, MAX_WAIT_S
@@ -24,7 +28,23 @@ SPARE_THREADS = 10
 
 _channels: WeakSet[Any] = WeakSet()
 _calls: WeakSet[Any] = WeakSet()
+_readers: WeakSet[Any] = WeakSet()
+"""The greenlets in which gRPC waits for the events of `_channels`."""
 _main_hub: Any = None
+
+
+class _OwnChannel:
+    """Wraps gRPC's inner channel to learn which greenlet waits for its events."""
+
+    def __init__(self, inner: Any) -> None:
+        self._inner = inner
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._inner, name)
+
+    def next_call_event(self) -> Any:
+        _readers.add(sys.modules["gevent"].getcurrent())
+        return self._inner.next_call_event()
 
 
 def open_channel(address: str, credentials: grpc.ChannelCredentials, proxy: str) -> grpc.Channel:
@@ -32,8 +52,8 @@ def open_channel(address: str, credentials: grpc.ChannelCredentials, proxy: str)
     cooperate()
     with CALLS:
         channel = grpc.secure_channel(address, credentials, options=options(proxy))
-    if _main_hub is not None:
-        _channels.add(channel)
+    if _is_patched():
+        _adopt(channel)
     if cooperate():
         pool = _main_hub.threadpool
         pool.maxsize = max(pool.maxsize, len(_channels) + SPARE_THREADS)
@@ -78,8 +98,7 @@ def spawn_in_main_hub(function: Callable[[], None]) -> bool:
 def cooperate() -> bool:
     """Prepares gRPC for gevent if the caller is a greenlet of the main thread. Returns whether it is."""
     global _main_hub
-    monkey = sys.modules.get("gevent.monkey")
-    if monkey is None or not monkey.is_module_patched("threading"):
+    if not _is_patched():
         return False
     hub = sys.modules["gevent"].get_hub()
     if hub.main_hub and hub is not _main_hub:
@@ -88,8 +107,38 @@ def cooperate() -> bool:
         # before them, and be registered after them. This channel never connects.
         grpc.insecure_channel("localhost:1").close()
         os.register_at_fork(before=_end_calls, after_in_parent=CALLS.release)
-        grpc.experimental.gevent.init_gevent()
+        _route_waits()
     return bool(hub.main_hub)
+
+
+def _adopt(channel: Any) -> None:
+    """Has the channel's waits yield. Tracing libraries wrap every channel in one with interceptors."""
+    while channel is not None and not hasattr(channel, "_call_state"):
+        channel = getattr(channel, "_channel", None)
+    if channel is not None:
+        channel._call_state.channel = _OwnChannel(channel._call_state.channel)
+        _channels.add(channel)
+
+
+def _is_patched() -> bool:
+    monkey = sys.modules.get("gevent.monkey")
+    return monkey is not None and bool(monkey.is_module_patched("threading"))
+
+
+def _route_waits() -> None:
+    """Has gRPC pass its waits to `_wait`, unless the program has called `init_gevent`."""
+    core: Any = import_module("grpc._cython.cygrpc")
+    if not core.g_gevent_activated:
+        core.g_gevent_threadpool = SimpleNamespace(apply=_wait)
+        core.g_gevent_pool = SimpleNamespace(spawn=lambda _: None)  # only `init_gevent` gives it work
+        core.g_gevent_activated = True
+
+
+def _wait(function: Callable[..., object], args: tuple[object, ...]) -> object:
+    gevent = sys.modules["gevent"]
+    if gevent.getcurrent() in _readers:
+        return gevent.get_hub().threadpool.apply(function, args)
+    return function(*args)
 
 
 def _end_calls() -> None:

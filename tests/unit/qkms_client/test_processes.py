@@ -26,17 +26,94 @@ POLLING = f"""
 from gevent import monkey
 monkey.patch_all()
 {POLL}
-import subprocess
+import os, subprocess
 from qkms_client import Client
 
 kms = Client.from_profile()
-name = kms.create_key("polled").name
+name = kms.create_key(f"polled-{{os.getpid()}}").name
 with kms.watch_keys(name) as watch:
     print(poll(watch, 0.05))
     kms._rules.failed = None  # a fork is no failure of the node
     subprocess.run(["true"], check=True)
     kms.rotate_key(name)
     print(poll(watch, 600).name)
+"""
+
+TRACING = """
+from gevent import monkey
+monkey.patch_all()
+import qkms_client, grpc
+
+class Tracer(grpc.UnaryUnaryClientInterceptor):
+    def intercept_unary_unary(self, continuation, details, request):
+        return continuation(details, request)
+
+plain = grpc.secure_channel
+grpc.secure_channel = lambda *args, **options: grpc.intercept_channel(plain(*args, **options), Tracer())
+"""
+
+ANOTHER_LIBRARY = """
+from gevent import monkey
+monkey.patch_all()
+import socket, subprocess, gevent
+from qkms_client import Client
+import grpc
+
+silent = socket.create_server(("127.0.0.1", 0))
+channel = grpc.insecure_channel(f"127.0.0.1:{silent.getsockname()[1]}", [("grpc.enable_http_proxy", 0)])
+
+def call():
+    try:
+        channel.unary_unary("/Other/Method")(b"", timeout=0.5)
+    except grpc.RpcError as error:
+        return error.code().name
+
+kms = Client.from_profile()
+kms.get_key("cards")
+calling = gevent.spawn(call)
+gevent.sleep(0.05)
+subprocess.run(["true"], check=True)
+print(calling.get(), kms.encrypt("cards", b"x").version)
+"""
+
+CHILD_EXITS = """
+from gevent import monkey
+monkey.patch_all()
+import os, signal, sys
+from qkms_client import Client
+
+kms = Client.from_profile()
+kms.get_key("cards")
+if not (child := os.fork()):
+    signal.alarm(60)
+    sys.exit(kms.encrypt("cards", b"x").version)
+print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+"""
+
+FORK_WITH_ASYNCIO = """
+import asyncio, os, signal
+from qkms_client import AsyncClient
+
+def use_in_child(client):
+    if not (child := os.fork()):
+        signal.alarm(60)
+        try:
+            print(asyncio.run(client.get_key("cards")).name, flush=True)
+        except RuntimeError as error:
+            print(error, flush=True)
+        os._exit(0)
+    os.waitpid(child, 0)
+
+async def use_and_close():
+    async with AsyncClient.from_profile() as client:
+        await client.get_key("cards")
+
+asyncio.run(use_and_close())
+use_in_child(AsyncClient.from_profile())
+kms = AsyncClient.from_profile()
+asyncio.run(kms.get_key("cards"))
+use_in_child(kms)
+use_in_child(AsyncClient.from_profile())
 """
 
 FORK_IN_FLIGHT = """
@@ -92,9 +169,24 @@ def test_calls_yield_to_other_greenlets_and_can_be_interrupted(profile, patch):
     assert run(ROOT / "tests/support/gevent_program.py", profile, patch)[-1] == "end"
 
 
-def test_a_watch_under_gevent_survives_a_timeout_and_a_subprocess(profile):
-    empty, name = run("-c", POLLING)
+@pytest.mark.parametrize("prelude", ["", TRACING], ids=["plain", "traced"])
+def test_a_watch_under_gevent_survives_a_timeout_and_a_subprocess(profile, prelude):
+    empty, name = run("-c", prelude + POLLING)
     assert (empty, name.startswith("keys/polled")) == ("None", True)
+
+
+def test_gevent_starts_a_subprocess_during_the_call_of_another_library(profile):
+    assert run("-c", ANOTHER_LIBRARY) == ["DEADLINE_EXCEEDED 1"]
+
+
+def test_the_child_of_a_gevent_process_exits(profile):
+    assert run("-W", "ignore::DeprecationWarning", "-c", CHILD_EXITS) == ["1"]
+
+
+def test_a_child_is_told_that_its_parent_had_a_connected_async_client(profile):
+    worked, *refusals = run("-W", "ignore::DeprecationWarning", "-c", FORK_WITH_ASYNCIO)
+    assert worked == "keys/cards"
+    assert ["forked while an AsyncClient was connected" in each for each in refusals] == [True, True]
 
 
 def test_a_child_does_not_wait_for_a_lease_that_its_parent_is_fetching(profile):
