@@ -49,6 +49,8 @@ async def test_a_list_has_all_pages(operator, name):
         await operator("create_issuer", each, **SETTINGS)
     listed = [each.issuer_id for each in await all_of(operator, "list_issuers")]
     assert [each for each in listed if each.startswith(name)] == names
+    for each in names:
+        await operator("delete_issuer", each)
 
 
 @pytest.mark.parametrize(

@@ -44,15 +44,17 @@ def _read_claims(_: click.Context, __: click.Parameter, values: tuple[str, ...])
     return claims or None
 
 
-def _read_text(_: click.Context, __: click.Parameter, source: str | None) -> str | None:
-    if not source:
-        return source
+def _read_files(given: dict[str, Any]) -> dict[str, Any]:
+    return given | {name: _read_text(given[name]) for name in ("jwks", "ca") if given[name]}
+
+
+def _read_text(source: str) -> str:
     try:
         text = to_utf8(read_data(source, encoded=False)).decode()
     except UnicodeDecodeError:
-        raise click.BadParameter(f"{source} is not text; give JSON or PEM") from None
+        raise click.UsageError(f"{source} is not text; give JSON or PEM") from None
     if not text.strip():
-        raise click.BadParameter(f"{source} is empty")
+        raise click.UsageError(f"{source} is empty; give JSON or PEM")
     return text
 
 
@@ -82,17 +84,13 @@ def _settings(*, required: bool) -> Callable[[Command], Command]:
             callback=lambda _, __, seconds: None if seconds is None else timedelta(seconds=seconds),
             help="Lifetime of a login, 10s to 1d." + " Default: 1h." * required,
         ),
-        click.option(
-            "--jwks", metavar="FILE", callback=_read_text, help="The issuer's public keys: a JWK Set, or PEM."
-        ),
+        click.option("--jwks", metavar="FILE", help="The issuer's public keys: a JWK Set, or PEM."),
         click.option(
             "--jwks-url",
             metavar="URL",
             help="Where nodes fetch the public keys. With neither this nor --jwks, they ask --url by discovery.",
         ),
-        click.option(
-            "--ca", metavar="FILE", callback=_read_text, help="CA of the issuer's server. Default: the system's."
-        ),
+        click.option("--ca", metavar="FILE", help="CA of the issuer's server. Default: the system's."),
         click.option(
             "--description", default="" if required else None, help="Free text to store with the record."
         ),
@@ -114,7 +112,7 @@ def _settings(*, required: bool) -> Callable[[Command], Command]:
 def create_issuer(settings: Settings, issuer_id: str, **given: Any) -> None:
     """Accept the tokens of an issuer."""
     with settings.client() as client:
-        _show(settings, created := client.create_issuer(issuer_id, **given))
+        _show(settings, created := client.create_issuer(issuer_id, **_read_files(given)))
         warn_about_template(client, created)
         warn_about_nodes(client)
 
@@ -135,7 +133,7 @@ def update_issuer(settings: Settings, issuer_id: str, **given: Any) -> None:
     or --ca. Existing logins last until they expire, unless you add --revoke-logins.
     """
     with settings.client() as client:
-        _show(settings, updated := client.update_issuer(issuer_id, **given))
+        _show(settings, updated := client.update_issuer(issuer_id, **_read_files(given)))
         if given["principal"]:
             warn_about_template(client, updated)
 

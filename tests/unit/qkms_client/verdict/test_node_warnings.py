@@ -69,7 +69,7 @@ def write_signing(problem):
 def write_certificate_revoked(_):
     for issuer in ("", "0123"):
         record = Given(revoke_ms=0, selector=Given(issuer=issuer))
-        yield describe_refusal(Given(serial="1f", principal="spiffe://example/node/n1"), record)
+        yield describe_refusal(Given(serial="1f", principal="spiffe://example/node/n1", platform=""), record)
 
 
 def write_clock(_):

@@ -52,7 +52,7 @@ def show_keys(settings: Settings, keys: list[Key], *, single: bool = False) -> N
         "max QBER",
         "required context",
         "leases",
-        "older versions",
+        "allows older",
         "lead time",
         "staged",
         "creator",
