@@ -14,7 +14,7 @@ from qkms.fs.text import to_utf8
 from qkms_client.cli import options
 from qkms_client.cli.commands.issuer_warnings import warn_about_nodes, warn_about_template
 from qkms_client.cli.data import read_data
-from qkms_client.cli.options import Command, Settings
+from qkms_client.cli.options import Command, FileName, Settings
 from qkms_client.cli.output import deleted, print_json, print_record, table
 from qkms_client.types.issuers import Issuer
 
@@ -84,13 +84,17 @@ def _settings(*, required: bool) -> Callable[[Command], Command]:
             callback=lambda _, __, seconds: None if seconds is None else timedelta(seconds=seconds),
             help="Lifetime of a login, 10s to 1d." + " Default: 1h." * required,
         ),
-        click.option("--jwks", metavar="FILE", help="The issuer's public keys: a JWK Set, or PEM."),
+        click.option(
+            "--jwks", type=FileName(), metavar="FILE", help="The issuer's public keys: a JWK Set, or PEM."
+        ),
         click.option(
             "--jwks-url",
             metavar="URL",
             help="Where nodes fetch the public keys. With neither this nor --jwks, they ask --url by discovery.",
         ),
-        click.option("--ca", metavar="FILE", help="CA of the issuer's server. Default: the system's."),
+        click.option(
+            "--ca", type=FileName(), metavar="FILE", help="CA of the issuer's server. Default: the system's."
+        ),
         click.option(
             "--description", default="" if required else None, help="Free text to store with the record."
         ),

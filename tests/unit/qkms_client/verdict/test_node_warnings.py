@@ -18,6 +18,7 @@ from qkms_node.access.rule_warnings import _check_principals, check_configured
 from qkms_node.config.kme_checks import find_kme_warnings
 from qkms_node.consensus.raft.clocks import Clocks
 from qkms_node.consensus.raft.disk_space import DiskSpace
+from qkms_node.ledger.certificates.records import CertificateId
 from qkms_node.service.cluster import certificates, status, versions
 from qkms_node.service.cluster.signing import Signing
 from qkms_node.service.ledger.capacity import Capacity
@@ -69,7 +70,7 @@ def write_signing(problem):
 def write_certificate_revoked(_):
     for issuer in ("", "0123"):
         record = Given(revoke_ms=0, selector=Given(issuer=issuer))
-        yield describe_refusal(Given(serial="1f", principal="spiffe://example/node/n1", platform=""), record)
+        yield describe_refusal(CertificateId("", "1f", "spiffe://example/node/n1", 0, ()), record)
 
 
 def write_clock(_):

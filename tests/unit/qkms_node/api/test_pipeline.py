@@ -13,6 +13,7 @@ import structlog
 
 from frontend_node import frontend_node
 from kmip_node import attribute
+from listening import until
 from local_node import ALICE, BOB
 from qkms.v1 import crypto_pb2 as pb
 from qkms.v1 import crypto_pb2_grpc
@@ -42,7 +43,7 @@ async def node(tmp_path):
         started.api = started.node.node._listeners.api
         yield started
         limiter = started.api.pipeline.limiter
-        assert limiter.calls.used == 0
+        await until(lambda: limiter.calls.used == 0)  # a client may just be asking for the members
 
 
 @pytest.mark.parametrize(("meanwhile", "code"), [("disable", "KEY_DISABLED"), ("lose quorum", "TOO_STALE")])
