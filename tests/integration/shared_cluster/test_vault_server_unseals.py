@@ -72,7 +72,7 @@ class Vault:
 
 
 def read_seal(faces, key, address):
-    [seal] = re.findall(r"```hcl\n(.*?)```", PAGE.read_text(), re.DOTALL)
+    [seal] = re.findall(r"```hcl\n(seal .*?)```", PAGE.read_text(), re.DOTALL)
     for shown, real in (
         ("https://10.0.0.1:8200", address),
         ('"unseal"', f'"{key}"'),
