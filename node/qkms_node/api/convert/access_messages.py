@@ -13,10 +13,12 @@ from qkms_node.ledger.access.records import (
     TenantRecord,
     TokenRecord,
 )
+from qkms_node.ledger.issuers.records import IssuerRecord
 from qkms_node.service.access.policies import TenantView
 
 
-def _etag(record: PolicyRecord | RoleRecord | TenantRecord) -> str:
+def format_etag(record: PolicyRecord | RoleRecord | TenantRecord | IssuerRecord) -> str:
+    """The inverse of `access_fields.etag`."""
     return f'"{record.revision}"'
 
 
@@ -26,7 +28,7 @@ policy = MessageOf(
     given=("warnings",),
     name=lambda record: f"policies/{record.policy_id}",
     rules=lambda record: map(_rule, record.rules),
-    etag=_etag,
+    etag=format_etag,
 )
 
 role = MessageOf(
@@ -34,7 +36,7 @@ role = MessageOf(
     RoleRecord,
     name=lambda record: f"roles/{record.role_id}",
     policies=lambda record: [f"policies/{each}" for each in record.policies],
-    etag=_etag,
+    etag=format_etag,
 )
 
 quotas = MessageOf(
@@ -42,7 +44,7 @@ quotas = MessageOf(
     TenantRecord,
     given=("keys", "versions", "sessions"),
     name=lambda record: f"tenants/{record.tenant_id}",
-    etag=_etag,
+    etag=format_etag,
 )
 """A tenant without its usage: the response to a mutation, and to its retries."""
 

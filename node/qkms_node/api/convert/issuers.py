@@ -13,6 +13,7 @@ from qkms.v1 import policy_pb2 as pb
 from qkms_node.access.claims import check_template
 from qkms_node.access.jwks import JwksInvalid, normalize_keys
 from qkms_node.api.convert import access_fields, fields
+from qkms_node.api.convert.access_messages import format_etag
 from qkms_node.api.convert.mapping import MessageOf
 from qkms_node.errors import InvalidField
 from qkms_node.ledger.issuers.commands import IssuerChanges
@@ -37,7 +38,7 @@ describe_issuer = MessageOf(
     IssuerRecord,
     name=lambda record: f"issuers/{record.issuer_id}",
     settings=lambda record: _settings(record.settings),
-    etag=lambda record: f'"{record.revision}"',
+    etag=format_etag,
 )
 
 

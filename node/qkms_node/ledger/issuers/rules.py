@@ -8,8 +8,6 @@ from qkms_node.ledger.issuers.records import IssuerRecord, IssuerSettings, is_ht
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.state import Refusal, State
 
-COLLECTION = "issuers/"
-
 
 @applies(CreateIssuer)
 def create_issuer(state: State, command: CreateIssuer) -> Outcome:
@@ -72,7 +70,7 @@ def _store(state: State, record: IssuerRecord) -> Outcome:
 
 def drop_tokens(state: State, issuer_id: str) -> None:
     """Deletes the access tokens that came from the issuer's logins."""
-    name = COLLECTION + issuer_id
+    name = f"issuers/{issuer_id}"
     ended = [key for key, each in state.tokens.items() if each.certificate and each.certificate.platform == name]
     for token_id in sorted(ended):
         del state.tokens[token_id]
