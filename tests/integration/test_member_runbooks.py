@@ -109,6 +109,8 @@ def test_all_founders_are_replaced_while_a_service_sees_no_error(tmp_path):
         assert list((tmp_path / "hsm-host-4/tokens").glob("*/*.object")) != []
         assert f"leaf_lifetime_s = {80 * 86_400}" in (tmp_path / "host-4/node-4/node.toml").read_text()
         assert "qkms_" in shell.run("curl -sS --noproxy '*' http://10.0.0.4:9400/metrics")
+        # The operator's client learns of node-4 here. Left idle, it might not ask before the founders are gone.
+        assert describe_members(cluster)["node-4"] == before["node-1"]
 
         # node-2 leads, and the operator interrupts the command.
         shell.run("qkms cluster transfer node-2")
