@@ -1,5 +1,6 @@
 """Retiring a version, with both clients and the command line against an in-memory node."""
 
+import re
 import sys
 from collections.abc import AsyncIterator, Iterator
 from datetime import UTC, datetime, timedelta
@@ -134,3 +135,31 @@ def test_the_retire_command_explains_the_next_step(server: MemoryServer, tmp_pat
     assert run("keys", "enable", key, "1").exit_code == 0
     assert run("keys", "retire", key, "1").exit_code == 0
     assert f"qkms keys restore {key} 1" in run("keys", "retire", key, "1", "--quiet", "0s").output
+
+
+@pytest.mark.parametrize("command", ["retire", "destroy"])
+@pytest.mark.parametrize(
+    ("algorithm", "loss"),
+    [
+        ("CHACHA20_POLY1305", "qkms rewrap-file"),
+        ("HMAC_SHA256", "MACs cannot be verified"),
+        ("ED25519", "saved copy of its public key"),
+        ("ML_KEM_768", "whatever it protects is lost"),
+    ],
+)
+def test_the_warning_fits_the_algorithm_and_its_steps_save_the_version(server, tmp_path, command, algorithm, loss):
+    path = write_profile(server.profile("payments"), tmp_path / "profile.toml")
+
+    def run(line):
+        done = CliRunner().invoke(main, line, env={"QKMS_PROFILE": str(path)})
+        assert done.exit_code == 0, done.output
+        return done
+
+    key = f"key-{uuid4().hex[:12]}"
+    run(f"keys create {key} --algorithm {algorithm} --max-staleness 0")
+    run(f"keys rotate {key}")
+    warning = run(f"keys {command} {key} 1").stderr
+    assert loss in warning
+    assert ("rewrap-file" in warning) is (algorithm == "CHACHA20_POLY1305")
+    *_, last = map(run, re.findall(r"qkms (keys \w+ \S+ 1)", warning))
+    assert "DEACTIVATED" in last.stdout

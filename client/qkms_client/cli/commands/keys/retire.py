@@ -1,6 +1,8 @@
 """`qkms keys retire`: takes an old version out of use, one step at a time."""
 
+from contextlib import suppress
 from datetime import timedelta
+from typing import TYPE_CHECKING
 
 import click
 
@@ -9,8 +11,12 @@ from qkms_client.cli import options
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, warn
 from qkms_client.cli.periods import Period
+from qkms_client.errors import QkmsError
 from qkms_client.retirement import QUIET, Retirement
-from qkms_client.types import KeyVersion, VersionState
+from qkms_client.types import Algorithm, KeyVersion, VersionState
+
+if TYPE_CHECKING:
+    from qkms_client.sync.client import Client
 
 STILL_NEEDED = 3
 """Exit code if the version is still needed; the same as for other refusals."""
@@ -42,12 +48,12 @@ def retire(settings: Settings, key: str, version: int, quiet: float) -> None:
     """
     with settings.client() as client:
         done = client.retire_version(key, version, quiet=timedelta(seconds=quiet), timeout=settings.timeout)
+        warn_about_data_at_rest(client, done.version, "the audit log shows only calls, not data at rest")
     for node in done.unreached:
         warn(
             f"{node} was not asked whether a call needed the version: it does not respond; if it runs, put its "
             f"address into your profile, and check: qkms audit query calls --node {node} --code VERSION_DISABLED"
         )
-    warn_about_data_at_rest(done.version, "the audit log shows only calls, not data at rest")
     if settings.json:
         print_json(done)
     else:
@@ -56,18 +62,32 @@ def retire(settings: Settings, key: str, version: int, quiet: float) -> None:
         raise click.exceptions.Exit(STILL_NEEDED)
 
 
-def warn_about_data_at_rest(version: KeyVersion, reason: str) -> None:
-    """Warns that data under a version will be lost, and says how to save it, unless it is too late for that."""
+def warn_about_data_at_rest(client: "Client", version: KeyVersion, reason: str) -> None:
+    """Warns of what will be lost with a version, and says how to save it, unless it is too late for that."""
     if version.state is VersionState.DESTROYED:
         return
     key, number = version.name.split("/")[1], version.version
-    steps = [f"qkms keys enable {key} {number}", f"qkms rewrap-file {key} FOLDER"]
+    algorithm: str = Algorithm.AES_256_GCM
+    with suppress(QkmsError):  # Without keys.get, assume the usual kind of key.
+        algorithm = client.get_key(key).algorithm
+    steps = f"qkms keys enable {key} {number}"
     if version.state is VersionState.DESTROY_SCHEDULED:
-        steps.insert(0, f"qkms keys restore {key} {number}")
-    warn(
-        f"{reason}: whatever version {number} has encrypted is lost when it is destroyed, backups too. "
-        f"To count sealed files: qkms inspect-file FOLDER; to save them: {'; '.join(steps)}"
-    )
+        steps = f"qkms keys restore {key} {number}; {steps}"
+    if algorithm.startswith(("AES_", "CHACHA20_")):
+        warn(
+            f"{reason}: whatever version {number} has encrypted is lost when it is destroyed, backups too. To "
+            f"count sealed files: qkms inspect-file FOLDER; to save them: {steps}; qkms rewrap-file {key} FOLDER"
+        )
+    else:
+        warn(f"{reason}: once version {number} is destroyed, {_describe_loss(algorithm)}. To keep it: {steps}")
+
+
+def _describe_loss(algorithm: str) -> str:
+    if algorithm.startswith("HMAC_"):
+        return "its MACs cannot be verified, and an index made with it cannot be searched"
+    if algorithm.startswith(("ED25519", "ECDSA_", "ML_DSA_", "SLH_DSA_")) or "_PSS_" in algorithm:
+        return "only a saved copy of its public key verifies its signatures"
+    return "whatever it protects is lost, backups too"
 
 
 def describe_retirement(done: Retirement) -> str:
