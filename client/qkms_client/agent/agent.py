@@ -61,6 +61,7 @@ class Agent:
         required_grade: Grade | None = None,
         report: EventSink = lambda *_, **__: None,
         now_s: Callable[[], float] = time.time,
+        stop: Event | None = None,
     ) -> None:
         self._client = client
         self._tunnel = tunnel
@@ -81,7 +82,7 @@ class Agent:
         self._finished: Turn | None = None
         self._unfinished: deque[Turn] = deque(maxlen=ATTEMPTS)
         self._revision = 0
-        self.stop = Event()
+        self.stop = stop or Event()
 
     @property
     def offers(self) -> bool:

@@ -5,6 +5,7 @@ import signal
 import threading
 from collections.abc import Callable
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -23,11 +24,12 @@ from qkms_client.agent.wireguard import WireGuardTarget
 from qkms_client.cli.failure import UNAVAILABLE, UNKNOWN, exit_code, explanation
 from qkms_client.cli.options import GRADES, shared_option
 from qkms_client.cli.output import print_lines
-from qkms_client.errors import QkmsError
+from qkms_client.errors import ProfileInvalid, QkmsError
 from qkms_client.profile import load_profile
 from qkms_client.sync.client import Client
 
 MIN_PERIOD_S, MAX_PERIOD_S = 5.0, 86_400.0
+LOGIN_RETRY_S = 1.0
 KMS_SOCKET = Path("/run/qkms/kms.sock")
 
 COMMON = (
@@ -262,21 +264,24 @@ def _run(
     once: bool,
     as_json: bool,
 ) -> None:
-    installed = False
+    stop, installed = threading.Event(), False
+
+    def report(event: str, **fields: Any) -> None:
+        nonlocal installed
+        _print_event(event, fields, as_json=as_json)
+        if event == "installed":
+            installed = True
+            if once:
+                stop.set()
+
+    _handle_signals(stop, report)
     try:
         with Client(load_profile(profile)) as client:
-            own = client.principal
-            if own is None or own == peer_agent:
+            own = _wait_for_principal(client, stop, partial(report, tunnel=tunnel))
+            if own is None:
+                raise SystemExit(UNAVAILABLE if once else 0)
+            if own == peer_agent:
                 raise click.UsageError(f"--peer-agent must differ from this end's own principal, {own}")
-
-            def report(event: str, **fields: Any) -> None:
-                nonlocal installed
-                _print_event(event, fields, as_json=as_json)
-                if event == "installed":
-                    installed = True
-                    if once:
-                        agent.stop.set()
-
             agent = Agent(
                 client,
                 Tunnel(tunnel, own, peer_agent),
@@ -285,8 +290,8 @@ def _run(
                 attempt_s=min(attempt, period / 2),
                 required_grade=GRADES[required_grade] if required_grade else None,
                 report=report,
+                stop=stop,
             )
-            _handle_signals(agent.stop, report)
             report("started", tunnel=tunnel, offers=agent.offers)
             in_step = agent.run()
     except QkmsError as error:
@@ -296,6 +301,22 @@ def _run(
         raise SystemExit(UNKNOWN)
     if once and not installed:
         raise SystemExit(UNAVAILABLE)
+
+
+def _wait_for_principal(client: Client, stop: threading.Event, report: EventSink) -> str | None:
+    """Outlasts failed logins, since the agent may start before its cluster or issuer. None if it is stopped."""
+    reported = ""
+    while True:
+        try:
+            return client.principal
+        except ProfileInvalid:
+            raise
+        except QkmsError as error:
+            if error.reason != reported:
+                report("waiting", code=error.reason, problem=error.message)
+            reported = error.reason
+        if stop.wait(LOGIN_RETRY_S):
+            return None
 
 
 def _handle_signals(stop: threading.Event, report: EventSink) -> None:

@@ -7,7 +7,7 @@ import os
 import pickle
 import subprocess
 import sys
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
@@ -15,6 +15,7 @@ from uuid import uuid4
 
 import grpc.aio
 import pytest
+import tomli_w
 
 from eventually import eventually
 from forwarding import forwarding
@@ -309,6 +310,23 @@ def run(platform, *command, **variables):
     )
 
 
+@asynccontextmanager
+async def start(*command, **variables):
+    """Like `run`, for a program that runs until it is stopped."""
+    program = Path(sys.executable).with_name(command[0])
+    process = await asyncio.create_subprocess_exec(program, *command[1:], env=variables, stdout=subprocess.PIPE)
+    try:
+        yield process
+    finally:
+        with suppress(ProcessLookupError):
+            process.terminate()
+        await process.wait()
+
+
+async def read_event(process):
+    return json.loads(await asyncio.wait_for(process.stdout.readline(), patient(20)))
+
+
 FORK = """
 import os, threading
 from dataclasses import replace
@@ -357,18 +375,46 @@ async def test_the_command_keeps_files_fresh(platform, tmp_path):
     await platform.admin.update_issuer("ci", ttl=timedelta(seconds=10))
     (tmp_path / "token").write_text(platform.issuer.token())
     variables = {"QKMS_LOGIN": platform.address, "QKMS_CA": platform.ca, "QKMS_TOKEN_FILE": tmp_path / "token"}
-    command = Path(sys.executable).with_name("qkms"), "login", "--json", "--out", tmp_path / "out", "--keep-fresh"
-    process = await asyncio.create_subprocess_exec(*command, env=variables, stdout=subprocess.PIPE)
-    try:
+    async with start("qkms", "login", "--json", "--out", tmp_path / "out", "--keep-fresh", **variables) as process:
         pair, contents = tmp_path / "out" / "client.pem", set()
         for _ in range(2):
-            assert await process.stdout.readline()
+            assert (await read_event(process))["principal"] == PRINCIPAL
             contents.add(pair.read_bytes())
-    finally:
-        process.terminate()
-        await process.wait()
     assert (len(contents), pair.stat().st_mode & 0o777) == (2, 0o600)
     files = {"ca": tmp_path / "out" / "ca.pem", "certificate": pair, "private_key": pair}
     async with AsyncClient(replace(platform.admin.profile, **files)) as client:
         assert client.principal == PRINCIPAL
         await client.encrypt("cards", b"x")
+
+
+async def test_the_command_replaces_a_revoked_certificate_with_pinned_endpoints(platform, tmp_path):
+    (tmp_path / "token").write_text(platform.issuer.token())
+    login = {"addresses": [platform.address], "token_file": "token"}
+    endpoints = dict(platform.admin.profile.endpoints)
+    profile = {"ca": str(platform.ca), "pin_endpoints": True, "endpoints": endpoints, "login": login}
+    (tmp_path / "profile.toml").write_text(tomli_w.dumps(profile))
+    hurried = "from qkms_client.cli import main; from qkms_client.cli.commands import login; login.ASK_EVERY = 1"
+    command = "python", "-c", f"{hurried}; main.main()", "login", "--json", "--out", tmp_path, "--keep-fresh"
+    async with start(*command, QKMS_PROFILE=tmp_path / "profile.toml") as process:
+        await read_event(process)
+        revoked = (tmp_path / "client.pem").read_bytes()
+        await platform.admin.update_issuer("ci", revoke_logins=True)
+        await read_event(process)
+    assert (tmp_path / "client.pem").read_bytes() != revoked
+
+
+@pytest.mark.parametrize(
+    ("repaired", "options", "status"), [(True, [], 0), (False, [], 0), (False, ["--once"], 4)]
+)
+async def test_a_tunnel_agent_waits_for_its_first_login(platform, tmp_path, repaired, options, status):
+    (tmp_path / "token").write_text(platform.issuer.token(aud="another"))
+    variables = {"QKMS_LOGIN": platform.address, "QKMS_CA": platform.ca, "QKMS_TOKEN_FILE": tmp_path / "token"}
+    command = "qkms-agent", "file", tmp_path / "key", "--json", "--tunnel", "a-b", "--peer-agent", f"{PRINCIPAL}-b"
+    async with start(*command, *options, **variables) as process:
+        waiting = await read_event(process)
+        assert (waiting["event"], waiting["code"], waiting["tunnel"]) == ("waiting", "LOGIN_REFUSED", "a-b")
+        if repaired:
+            (tmp_path / "new").write_text(platform.issuer.token())
+            (tmp_path / "new").replace(tmp_path / "token")
+            assert (await read_event(process))["event"] == "started"
+    assert process.returncode == status

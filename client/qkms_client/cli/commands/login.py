@@ -19,6 +19,7 @@ from qkms_client.errors import LoginRefused, QkmsError
 from qkms_client.flows.logins import require_login
 from qkms_client.login import Login, LoginResult
 from qkms_client.sync.client import Client
+from qkms_client.transport.call import fetch_endpoints
 from qkms_client.transport.login_attempt import Identity
 from qkms_client.transport.tokens import read_claims, read_token
 
@@ -78,7 +79,8 @@ def _keep_fresh(settings: Settings, client: Client, folder: Path, written: Ident
         time.sleep(CHECK_S)
         try:
             if count % ASK_EVERY == 0:
-                client.list_nodes()
+                with suppress(QkmsError):  # any call: if the certificate is refused, the client logs in again
+                    client._run(fetch_endpoints(client._rules, None))
             identity, reported = client._run(require_login(client._rules, None)), ""
         except QkmsError as error:
             if error.reason != reported:
