@@ -224,6 +224,8 @@ def _find_obstacle(cluster: Membership, new: Member) -> str:
     running = [member for member in cluster.members.values() if member.connected]
     lacks_root = not new.holds_root and any(member.holds_root for member in cluster.members.values())
     lacks_epochs = {epoch for member in running for epoch in member.epochs} - set(new.epochs)
+    if not new.witness and new.holds_root and lacks_epochs:
+        return f"{new.id} to get the root of epoch {min(lacks_epochs)} too; if this lasts, qkms status says why"
     if not new.witness and (lacks_root or lacks_epochs):
         ways = (
             f"its KME knows the SAE id {new.sae_id} (qkms links)" if KME in new.duties else "a member reaches it"

@@ -45,7 +45,7 @@ def test_the_successor_gets_the_ports_the_declared_site_and_the_witness_flag():
         ([successor(seal_mode="")], "to join and start"),
         ([successor(VOTER, connected=False)], "to connect"),
         ([successor(holds_root=False, epochs=())], "to get the root"),
-        ([node(1, epochs=(1, 2)), successor(VOTER, epochs=(2,))], "to get the root"),
+        ([node(1, epochs=(1, 2)), successor(VOTER, epochs=(2,))], "to get the root of epoch 1"),
         ([successor(VOTER, acting_role=LEARNER, trouble="not now")], "to become a voter (not now)"),
         ([node(1, duties=("signing",)), successor()], "qkms cert intermediate node-4"),
         (

@@ -12,6 +12,7 @@ from msgspec import structs
 
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger.roots.records import EpochState, NodeRecord, RootRecord
+from qkms_node.ledger.sites.records import RootPolicy
 from qkms_node.ledger.sites.topology import Topology
 from qkms_node.service.sites.notes import LinkCondition, Report
 
@@ -180,6 +181,11 @@ class Routes:
         reached = self.reach(holders, Hop.DOUBTFUL_LINK, self.receivers)
         if root.grade is Grade.PQC or not self.list_unserved({*reached, *root.confirmed}, [receiver]):
             return ""
+        if self.topology.root_policy is RootPolicy.PQC_ONLY:
+            return (
+                "it crosses sites only by QKD, which the policy pqc_only does not use; set prefer_qkd "
+                "(qkms root policy), or retire the key versions under it"
+            )
         return self._explain_gap(receiver, reached if self.has_sites else [self.me])
 
     def _is_relayed(self, sender: str, receiver: str) -> bool:
