@@ -1,14 +1,16 @@
 """Members of every kind are replaced by the steps of `plan_replacement`, each planned by a client of its own."""
 
 import asyncio
+import dataclasses
 
 import pytest
 
 from directed import list_followers, simulated, wait_for_root
 from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_chaos.simulation.cluster.sites import Sites
-from qkms_client import Grade, MemberRole, errors
+from qkms_client import Grade, MemberRole, errors, linearizable
 from qkms_client import ReplacementAction as Action
+from qkms_client.types import RootPolicy
 
 
 async def replace(sim, old, new):
@@ -112,3 +114,41 @@ async def test_a_removed_member_gets_one_successor(sim):
         await sim.operator.plan_replacement(old, "node-5", host="node-5")
     with pytest.raises(errors.MemberNotFound):
         await sim.operator.add_member("node-5", "node-5:9101", "node-5:9201", replaces="node-9")
+
+
+@simulated(sites=Sites.parse("a:1,2 b:3,+4", links="a-b"))
+async def test_a_successor_that_pqc_only_keeps_from_an_old_epoch_waits_and_the_status_says_why(sim):
+    async def declare(policy):
+        known = await kms.get_topology(consistency=linearizable())
+        await kms.set_topology(
+            dataclasses.replace(known.declared, root_policy=policy), expected_revision=known.revision
+        )
+
+    kms, encrypted = sim.operator, await encrypt(sim)
+    await declare(RootPolicy.PQC_ONLY)
+    await kms.rotate_root()
+    await wait_for_root(sim, 2)
+    with sim.hosts["node-3"].keep_down():
+        sim.hosts["node-3"].kill()
+        replacing = asyncio.create_task(replace(sim, "node-3", "node-4"))
+        await asyncio.sleep(30)
+        step = await kms.plan_replacement("node-3", "node-4", host="node-4")
+        assert (step.action, "root of epoch 1" in step.description) == (Action.WAIT, True)
+        assert "set prefer_qkd (qkms root policy)" in (await kms.status("node-1")).seeding
+
+        await declare(RootPolicy.PREFER_QKD)
+        await replacing
+        await require_served(sim, "node-4", encrypted)
+
+
+@simulated()
+async def test_a_successor_with_the_same_id_has_a_certificate_that_is_not_revoked(sim):
+    [node, *_] = list_followers(sim)
+    with sim.hosts[node].keep_down():
+        sim.hosts[node].kill()
+        await sim.operator.remove_member(node)
+        assert await sim.wait_until(lambda: node not in sim.truth.members)
+        sim.hosts[node].config = None
+        sim.hosts[node].replace_disk()
+    await replace(sim, node, node)
+    assert not [warning for warning in (await sim.operator.status(node)).warnings if "revoked" in warning]

@@ -1,4 +1,4 @@
-"""Programs of others that some tests run: Vault, cosign, sops, MongoDB, and the API server of Kubernetes with etcd.
+"""Programs of others that some tests run: Vault, cosign, sops, MongoDB, and Kubernetes' API server with etcd.
 
 `make test-tools` installs them where it can. Where it cannot, their tests are skipped, also in CI.
 """

@@ -80,19 +80,21 @@ def run_planted(bug: Planted, folder: Path) -> tuple[bool, str]:
 def simulate_planted(fault: PastFault | SiteFault, folder: Path, seeds: range = SEEDS) -> tuple[bool, str]:
     """Simulates a copy with the fault until a seed finds a breach; returns True if one does, and its breach.
 
-    Raises PlantFailed.
+    A seed that fails without the fault too proves nothing, and ends the search. Raises PlantFailed.
     """
-    command = [sys.executable, "-m", "qkms_chaos", "simulate", "--cluster", "--json"]
-    command += ["--seeds", f"{seeds.start}:{seeds.stop}"]
+    simulate = [sys.executable, "-m", "qkms_chaos", "simulate", "--cluster", "--json", "--seeds"]
+    command = [*simulate, f"{seeds.start}:{seeds.stop}"]
     environment = plant(fault.edits, folder)
     with subprocess.Popen(command, env=environment, cwd=folder, stdout=subprocess.PIPE, process_group=0) as runs:
         try:
-            for outcome in map(json.loads, runs.stdout or ()):
-                if outcome["breach"]:
-                    return True, "seed {seed}: {invariant}: {details}".format(**outcome, **outcome["breach"])
+            found = next((outcome for outcome in map(json.loads, runs.stdout or ()) if outcome["breach"]), None)
         finally:
             os.killpg(runs.pid, signal.SIGKILL)
-    return False, f"no breach in seeds {seeds.start}:{seeds.stop}"
+    if found is None:
+        return False, f"no breach in seeds {seeds.start}:{seeds.stop}"
+    if subprocess.run([*simulate, str(found["seed"])], stdout=subprocess.DEVNULL, check=False).returncode:
+        return False, f"seed {found['seed']} fails without the fault too; fix that first"
+    return True, "seed {seed}: {invariant}: {details}".format(**found, **found["breach"])
 
 
 @click.command("planted")

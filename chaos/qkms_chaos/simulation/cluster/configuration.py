@@ -7,7 +7,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from qkms.pki.development import Identity
-from qkms_chaos.simulation.cluster.pki import issue
+from qkms_chaos.simulation.cluster.pki import issue_new
 from qkms_chaos.simulation.cluster.plan import Plan
 from qkms_chaos.simulation.cluster.qkd.plan import name_kme
 from qkms_chaos.simulation.cluster.sites import Sites
@@ -34,7 +34,7 @@ def name_settings_disk(name: str) -> str:
 
 def write_config(plan: Plan, name: str, members: Iterable[str], qkd: QkdSection | None, joining: bool) -> Config:
     """Returns the configuration, and writes the files that it names."""
-    etc, me, issued = Path(ROOT, name_settings_disk(name)), get_member(name), issue(Identity("node", name))
+    etc, me, issued = Path(ROOT, name_settings_disk(name)), get_member(name), issue_new(Identity("node", name))
     tls = sections.TlsSection(ca=etc / "ca.pem", certificate=etc / "node.pem", private_key=etc / "node.key")
     for field in ("ca", "certificate", "private_key"):
         getattr(tls, field).write_bytes(getattr(issued, field).read_bytes())

@@ -31,13 +31,18 @@ def open_pki() -> DevelopmentPki:
 
 @cache
 def issue(identity: Identity) -> Material:
-    """Returns the files of `identity`."""
+    """Returns the files of a client."""
+    return issue_new(identity)
+
+
+def issue_new(identity: Identity) -> Material:
+    """Overwrites the files of `identity`. A node needs a new certificate, because a removal revokes its last."""
     with _spare_the_seed():
         return open_pki().issue(identity, not_before=BEGIN, not_after=END)
 
 
 def _spare_the_seed() -> Patches:
-    """Only the first run of a process creates certificates, so that must not use up its random bytes."""
+    """Only the first run of a process creates some certificates, so they must not use up its random bytes."""
     patches = Patches()
     patches.patch(os, "urandom", ssl.RAND_bytes)
     patches.patch(random, "_urandom", ssl.RAND_bytes)

@@ -29,6 +29,7 @@ from qkms_chaos.simulation.cluster.episodes.schedule import (
     add_lead_times,
     draw_episodes,
 )
+from qkms_chaos.simulation.cluster.episodes.sites import keep_roots_reachable
 from qkms_chaos.simulation.cluster.plan import Plan, draw_plan
 from qkms_chaos.simulation.cluster.runtime.runtime import Breach, Event, Runtime, describe_exception
 from qkms_chaos.simulation.cluster.workload.workload import Workload
@@ -128,7 +129,7 @@ async def _simulate(cluster: Cluster, episodes: list[Episode], stack: ExitStack)
     runtime, checks, workload = cluster.runtime, Checks(cluster), Workload(cluster, stack)
     shared = RunContext(cluster, workload, FaultBudget(cluster))
     await cluster.start()
-    unsealing = asyncio.create_task(keep_unsealed(shared))
+    operators = [asyncio.create_task(keep(shared)) for keep in (keep_unsealed, keep_roots_reachable)]
     await asyncio.gather(workload.start(), _play_phases(shared, episodes))
     runtime.trace("world", "the episodes are over")
     healed = runtime.now
@@ -140,7 +141,8 @@ async def _simulate(cluster: Cluster, episodes: list[Episode], stack: ExitStack)
     await workload.check()
     await checks.recovery.verify()
     checks.finish()
-    unsealing.cancel()
+    for task in operators:
+        task.cancel()
     return recovered_in_s
 
 

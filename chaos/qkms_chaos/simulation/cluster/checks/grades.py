@@ -3,7 +3,7 @@
 from qkms_chaos.simulation.cluster.checks.envelopes import Envelopes
 from qkms_chaos.simulation.cluster.cluster import Cluster
 from qkms_node.keys.grade import Grade
-from qkms_node.ledger.commands import AnyCommand, Outcome, ReplaceEnvelope, RewrapVersions, StageRoot
+from qkms_node.ledger.commands import ActivateRoot, AnyCommand, Outcome, ReplaceEnvelope, RewrapVersions, StageRoot
 from qkms_node.ledger.roots.records import EpochState, RootRecord
 from qkms_node.ledger.sites.topology import get_declaration
 from qkms_node.ledger.state import State
@@ -36,6 +36,8 @@ class Grades:
             self._check_policy(state.roots[command.epoch], state)
         elif isinstance(command, ReplaceEnvelope):
             self._use(command.epoch, command.share.qkd_key_id)
+        elif isinstance(command, ActivateRoot):
+            self._check_activated(state.roots[command.epoch])
         if outcome.root is not None and outcome.root.grade is not Grade.PQC:
             self._check_root(outcome.root)
         if outcome.version is not None or isinstance(command, RewrapVersions):
@@ -65,14 +67,16 @@ class Grades:
                 )
             self._used[key_id] = epoch
 
+    def _check_activated(self, root: RootRecord) -> None:
+        """Not later, because a restore drops the path, which may have the only QKD key."""
+        has_key = root.qkd_key_ids or any(hop.qkd_key_id for hop in root.path or ())
+        if root.grade is not Grade.PQC and not has_key:
+            self._breach("honest-grade", f"epoch {root.epoch} has grade {root.grade.name} without a QKD key")
+
     def _check_root(self, root: RootRecord) -> None:
         claim = f"epoch {root.epoch} has grade {root.grade.name}"
         if len(self._cluster.plan.topology.list_sites(root.voters)) < 2 and root.state is EpochState.ACTIVE:
             self._breach("honest-grade", f"{claim}, but its voters are in one site")
-        if root.state is EpochState.ACTIVE and not (
-            root.qkd_key_ids or any(hop.qkd_key_id for hop in root.path or ())
-        ):
-            self._breach("honest-grade", f"{claim} without a QKD key")
         for node, envelope in root.shares.items():
             key = self._deliveries.get(envelope.qkd_key_id)
             if key is None or key.master_s is None or (key.master, key.slave) != (envelope.leader_id, node):

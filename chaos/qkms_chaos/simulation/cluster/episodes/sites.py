@@ -13,6 +13,7 @@ from qkms_client import QkmsError, linearizable
 from qkms_client.types import RootPolicy, Site, SiteLink
 
 CALL_S = 5.0
+LOOK_EVERY_S = 10.0
 
 
 async def lose_site(episode: EpisodeContext) -> None:
@@ -63,6 +64,16 @@ async def declare_policy(episode: EpisodeContext) -> None:
     """Declares a root policy, or leaves it to the nodes' configurations."""
     if episode.cluster.qkd is not None:
         await declare(episode.run, root_policy=episode.rng.choice(list(RootPolicy)))
+
+
+async def keep_roots_reachable(run: RunContext) -> None:
+    """Leaves the policy pqc_only whenever a node's status advises that, for ever."""
+    while True:
+        await asyncio.sleep(LOOK_EVERY_S)
+        nodes = [host.node for host in run.cluster.members if host.node]
+        if any("set prefer_qkd" in node._background.describe_waiting() for node in nodes):
+            with suppress(QkmsError):
+                await declare(run, root_policy=RootPolicy.PREFER_QKD)
 
 
 async def declare(run: RunContext, with_links: bool | None = None, **changes: Any) -> None:
