@@ -10,6 +10,7 @@ from qkms_client.cli import options
 from qkms_client.cli.commands import invitations
 from qkms_client.cli.commands.cluster_replace import replace
 from qkms_client.cli.commands.join_steps import list_join_steps
+from qkms_client.cli.confirmation import confirm
 from qkms_client.cli.effects import effects
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, table, warn
@@ -51,13 +52,23 @@ def _wait_for_root(client: Client, settings: Settings, node_id: str) -> None:
     wait_for(settings, f"{node_id} to get the root", poll, "qkms status and qkms sites", "nothing has changed")
 
 
-def _signs(client: Client, node_id: str) -> bool:
-    """False if that is unknown: a removal needs no other permission, and may be urgent."""
+def _try_list_members(client: Client) -> list[Member]:
+    """Empty if they are unknown: a removal needs no other permission, and may be urgent."""
     try:
-        found = client.list_members(timeout=client.profile.attempt_timeout_s)
+        return client.list_members(timeout=client.profile.attempt_timeout_s)
     except QkmsError:
-        return False
-    return any(member.id == node_id and SIGNING in member.duties for member in found)
+        return []
+
+
+def _confirm_loss_of_roots(node_id: str, members: list[Member]) -> None:
+    held = {member.id: set(member.epochs) for member in members}
+    own = held.pop(node_id, set())
+    if held and (lost := own.difference(*held.values())):
+        confirm(
+            f"only {node_id} holds root epoch {', '.join(map(str, sorted(lost)))}, so the cluster loses the key "
+            "versions under it",
+            "qkms status says why the other members lack it",
+        )
 
 
 def _has_role(seen: dict[str, Member], node_id: str, *roles: MemberRole) -> bool:
@@ -132,17 +143,20 @@ def promote(settings: Settings, node_id: str, no_wait: bool, request_id: UUID | 
 @cluster.command()
 @click.argument("node_id")
 @no_wait
+@click.option("--yes", is_flag=True, help="Do not ask if no other member holds one of its root epochs.")
 @options.request_id
 @options.common
-def remove(settings: Settings, node_id: str, no_wait: bool, request_id: UUID | None) -> None:
+def remove(settings: Settings, node_id: str, no_wait: bool, yes: bool, request_id: UUID | None) -> None:
     """Remove a member.
 
     A leader hands over leadership first. A new root epoch follows, which the removed member never sees.
     """
     with settings.client() as client:
-        signs = _signs(client, node_id)
+        found = _try_list_members(client)
+        if not yes:
+            _confirm_loss_of_roots(node_id, found)
         change = client.remove_member(node_id, request_id=request_id)
-        if signs:
+        if any(member.id == node_id and SIGNING in member.duties for member in found):
             warn(describe_retired_signer(node_id))
         if not no_wait:
             _wait(client, settings, f"{node_id} to be removed", lambda seen: node_id not in seen)

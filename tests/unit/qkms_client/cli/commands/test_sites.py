@@ -341,3 +341,27 @@ async def test_rotate_waits_for_a_newer_active_epoch(qkms, cluster, chain):
     cluster.on_all("ClusterService/GetStatus", pb.GetStatusRequest, status)
     cluster.on_all("ClusterService/RotateRoot", pb.RotateRootRequest, lambda *_: pb.RotateRootResponse())
     assert "root epoch 4 is active" in (await qkms("root rotate --wait --expected-epoch 0")).stdout
+
+
+@pytest.mark.parametrize(
+    ("arguments", "answer", "is_mentioned", "is_removed"),
+    [
+        ("node-1", None, True, True),
+        ("node-1", False, True, False),
+        ("node-1", True, True, True),
+        ("node-1 --yes", False, False, True),
+        ("node-2", False, False, True),
+    ],
+)
+async def test_removing_the_only_holder_of_an_epoch(
+    cluster, qkms, monkeypatch, arguments, answer, is_mentioned, is_removed
+):
+    epochs, asked = {"node-1": [1, 2], "node-2": [2], "node-3": [2]}, []
+    members = pb.ListMembersResponse(members=[{"id": node, "epochs": held} for node, held in epochs.items()])
+    cluster.on_all("ClusterService/ListMembers", pb.ListMembersRequest, lambda *_: members)
+    cluster.on_all("ClusterService/RemoveMember", pb.RemoveMemberRequest, lambda *_: pb.RemoveMemberResponse())
+    monkeypatch.setattr("qkms_client.cli.confirmation.is_interactive", lambda: answer is not None)
+    monkeypatch.setattr("click.confirm", lambda question, **_: asked.append(question) or answer)
+    done = await qkms(f"cluster remove {arguments} --no-wait", code=0 if is_removed else 2)
+    assert ("only node-1 holds root epoch 1," in done.stderr + "".join(asked)) is is_mentioned
+    assert cluster.total("ClusterService/RemoveMember") == is_removed
