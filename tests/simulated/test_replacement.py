@@ -50,6 +50,12 @@ async def encrypt(sim):
     return await sim.operator.encrypt("payments", b"secret")
 
 
+async def declare(sim, policy):
+    known = await sim.operator.get_topology(consistency=linearizable())
+    wanted = dataclasses.replace(known.declared, root_policy=policy)
+    await sim.operator.set_topology(wanted, expected_revision=known.revision)
+
+
 async def describe(sim):
     return {
         m.id: (m.acting_role.name, m.site, m.witness) for m in await sim.operator.list_members(sim.leader.name)
@@ -118,14 +124,8 @@ async def test_a_removed_member_gets_one_successor(sim):
 
 @simulated(sites=Sites.parse("a:1,2 b:3,+4", links="a-b"))
 async def test_a_successor_that_pqc_only_keeps_from_an_old_epoch_waits_and_the_status_says_why(sim):
-    async def declare(policy):
-        known = await kms.get_topology(consistency=linearizable())
-        await kms.set_topology(
-            dataclasses.replace(known.declared, root_policy=policy), expected_revision=known.revision
-        )
-
     kms, encrypted = sim.operator, await encrypt(sim)
-    await declare(RootPolicy.PQC_ONLY)
+    await declare(sim, RootPolicy.PQC_ONLY)
     await kms.rotate_root()
     await wait_for_root(sim, 2)
     with sim.hosts["node-3"].keep_down():
@@ -136,7 +136,7 @@ async def test_a_successor_that_pqc_only_keeps_from_an_old_epoch_waits_and_the_s
         assert (step.action, "root of epoch 1" in step.description) == (Action.WAIT, True)
         assert "set prefer_qkd (qkms root policy)" in (await kms.status("node-1")).seeding
 
-        await declare(RootPolicy.PREFER_QKD)
+        await declare(sim, RootPolicy.PREFER_QKD)
         await replacing
         await require_served(sim, "node-4", encrypted)
 
@@ -152,3 +152,17 @@ async def test_a_successor_with_the_same_id_has_a_certificate_that_is_not_revoke
         sim.hosts[node].replace_disk()
     await replace(sim, node, node)
     assert not [warning for warning in (await sim.operator.status(node)).warnings if "revoked" in warning]
+
+
+@simulated(sites=Sites.parse("a:1 b:2 c:3", links="a-b a-c b-c"))
+async def test_the_status_says_why_pqc_only_keeps_a_node_from_opening_its_envelope(sim):
+    encrypted, [node, other] = await encrypt(sim), list_followers(sim)
+    with sim.hosts[node].keep_down():
+        sim.hosts[node].kill()
+        await sim.operator.rotate_root()
+        assert await sim.wait_until(lambda: sim.truth.active_epoch == 2 and node in sim.truth.roots[2].shares)
+        await declare(sim, RootPolicy.PQC_ONLY)
+    await asyncio.sleep(10)
+    assert f"{node} needs root epoch 2: it crosses sites only by QKD" in (await sim.operator.status(other)).seeding
+    await declare(sim, RootPolicy.PREFER_QKD)
+    await require_served(sim, node, encrypted)

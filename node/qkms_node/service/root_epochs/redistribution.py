@@ -155,7 +155,8 @@ class Redistribution:
         """Sends the root if it is due; returns what hinders that."""
         peer, turn = want.peer, routes.find_turn(root, want.peer)
         if turn is None:
-            return "" if want.has_envelope else routes.explain_stranded(root, peer)
+            can_open = want.has_envelope and not routes.is_pqc_only  # which closes the link to its QKD key
+            return "" if can_open else routes.explain_stranded(root, peer)
         if self._now_s() < self._wanting_since_s[want] + turn * TURN_S:
             return ""
         tried = self._tried.get((root.epoch, peer), _Attempts(0, 0))

@@ -55,6 +55,11 @@ class Routes:
         custodians = self.topology.custodians
         return (self.topology.count_sites(custodians) if self.has_sites else len(custodians)) > 1
 
+    @property
+    def is_pqc_only(self) -> bool:
+        """Whether the policy in effect uses no KME for roots."""
+        return self.topology.root_policy is RootPolicy.PQC_ONLY
+
     def is_running(self, node: str) -> bool:
         """Whether a node has reported that it can take a root now."""
         report, attachment = self.reports.get(node), self.topology.attachments.get(node)
@@ -181,7 +186,7 @@ class Routes:
         reached = self.reach(holders, Hop.DOUBTFUL_LINK, self.receivers)
         if root.grade is Grade.PQC or not self.list_unserved({*reached, *root.confirmed}, [receiver]):
             return ""
-        if self.topology.root_policy is RootPolicy.PQC_ONLY:
+        if self.is_pqc_only:
             return (
                 "it crosses sites only by QKD, which the policy pqc_only does not use; set prefer_qkd "
                 "(qkms root policy), or retire the key versions under it"
