@@ -3,7 +3,7 @@
 The rules of keys are written here independently of `qkms_node.ledger`.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Literal
 
 from qkms_chaos.simulation.cluster.cluster import Cluster
@@ -92,7 +92,9 @@ def judge_error(cluster: Cluster, use: Use, error: QkmsError) -> bool:
     if verdict(error) is not Verdict.REFUSED:
         return False
     least, bound_s = use.least_revision, cluster.plan.max_staleness_ms / 1000
-    if error.reason != "PERMISSION_DENIED":
+    if error.reason == "KEY_NOT_FOUND" and use.consistency is not None:  # the node cannot know the key's own bound
+        bound_s = min(bound_s, _find_bound_s(cluster, replace(use, action="get")))
+    elif error.reason != "PERMISSION_DENIED":
         bound_s = min(bound_s, _find_bound_s(cluster, use))
     elif use.consistency is not None:  # a node denies a call before it waits for the level that the caller names
         least = 0
