@@ -147,11 +147,13 @@ class BackupStream:
     ended: bool = False
     signature: bytes = b""
     _first: Event | None = field(default=None, repr=False)
+    _timeout: float | None = None
 
     def begin(self, timeout: float | None) -> Flow[None]:
         """Opens the stream. Without a passphrase, the backup is encrypted to the recovery key. Raises
-        RecoveryFailed.
+        RecoveryFailed. `timeout` limits the wait for each piece.
         """
+        self._timeout = timeout
         if self.passphrase is not None:
             key = _passphrase_key(self.passphrase, self.argon2_memory_kib)
             yield from self._open(pb.BackupRequest(passphrase=key))
@@ -168,7 +170,7 @@ class BackupStream:
 
     def _open(self, request: pb.BackupRequest) -> Flow[None]:
         """Opens the stream at the first node that sends data. Raises a refusal, or the error of the last node."""
-        yield from ensure_login(self.rules, None)
+        yield from ensure_login(self.rules, self._timeout)
         if self.node is not None:
             self.node, _ = yield from locate(self.rules, self.node, 0.0, self.rules.attempt_timeout)
         left = 1 if self.node is not None else len(self.rules.router.list_candidates())
@@ -177,7 +179,7 @@ class BackupStream:
             choice = self.rules.router.choose(now, mutation=False, only=self.node)
             opened = yield OpenStream(choice.endpoint, method_of(request, pb.BackupResponse), request)
             if opened.error is None:
-                opened = yield Receive()  # A sealed node or a witness refuses only now.
+                opened = yield Receive(self._timeout)  # A sealed node or a witness refuses only now.
             if opened.error is None:
                 self._first = opened
                 return
@@ -192,7 +194,7 @@ class BackupStream:
         """
         if self.ended:
             return None
-        event, self._first = self._first or (yield Receive()), None
+        event, self._first = self._first or (yield Receive(self._timeout)), None
         if event.error is not None:
             raise event.error
         if not isinstance(event.response, pb.BackupResponse):

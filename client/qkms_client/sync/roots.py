@@ -69,7 +69,8 @@ class RootCalls(Runner):
     ) -> int:
         """Passes a backup to `write` in pieces, and returns its size in bytes. The backup is encrypted to
         `passphrase`, else to the recovery key. Then `write_signature` gets the content of the signature file for
-        `qkms backup check`, if the node has signed the backup.
+        `qkms backup check`, if the node has signed the backup. `timeout` limits the wait for each piece, not the
+        whole backup; without it, only a lost connection ends the wait.
 
         If this raises, the data written so far is not a usable backup. Raises RecoveryFailed and other QkmsError.
         """

@@ -15,6 +15,7 @@ from qkms.pki.development import DevelopmentPki, Identity
 from qkms.v1 import audit_pb2, cluster_pb2, common_pb2, crypto_pb2, key_pb2
 from qkms_client import AsyncClient, Client, errors
 from qkms_client.types.access import AuditChain
+from qkms_dev.cluster.waits import patient
 
 ROTATE = "KeyService/RotateKey"
 GET = "KeyService/GetKey"
@@ -284,6 +285,20 @@ async def test_a_backup_comes_from_a_node_that_can_be_reached(cluster: ScriptedC
         await sdk(
             "save_backup", pieces.append, passphrase=b"a long passphrase", argon2_memory_kib=8192, node="node-1"
         )
+
+
+async def test_the_timeout_of_a_backup_ends_the_wait_for_a_silent_node(cluster: ScriptedCluster, sdk: Sdk) -> None:
+    async def stall(request: Message, number: int) -> AsyncIterator[Message]:
+        if cluster.total("ClusterService/Backup") > 1:
+            yield cluster_pb2.BackupResponse(data=b"begun")
+        await asyncio.Event().wait()
+
+    for node in cluster.nodes.values():
+        node.on_stream("ClusterService/Backup", cluster_pb2.BackupRequest, stall)
+    pieces: list[bytes] = []
+    with pytest.raises(errors.DeadlineExceeded, match="fell silent"):
+        await sdk("save_backup", pieces.append, timeout=patient(1))
+    assert pieces == [b"begun"], "a second node was asked, and stalled later"
 
 
 async def test_audit_records_are_read_from_a_node_under_another_name(cluster: ScriptedCluster) -> None:

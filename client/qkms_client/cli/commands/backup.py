@@ -71,7 +71,9 @@ def save(
             start.write(data[: START_BYTES - start.tell()])
             out.write(data)
 
-        size = client.save_backup(write, passphrase=passphrase, node=node, write_signature=signature.write)
+        size = client.save_backup(
+            write, passphrase=passphrase, node=node, timeout=settings.timeout, write_signature=signature.write
+        )
         if named is not None:
             named.write(signature.getvalue())
     info = read_info(start)
