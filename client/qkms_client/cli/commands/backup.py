@@ -56,6 +56,8 @@ def save(
 
     The backup is a snapshot at one revision; the cluster keeps serving meanwhile. The passphrase never
     leaves this machine. Without one, the action backup.save_to_recovery_key suffices.
+
+    --timeout limits the wait for each piece of the download. Without it, only a lost connection ends that wait.
     """
     to_stdout = file == STREAM
     if to_stdout and sys.stdout.isatty():

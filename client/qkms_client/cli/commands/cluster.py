@@ -143,7 +143,7 @@ def promote(settings: Settings, node_id: str, no_wait: bool, request_id: UUID | 
 @cluster.command()
 @click.argument("node_id")
 @no_wait
-@click.option("--yes", is_flag=True, help="Do not ask if no other member holds one of its root epochs.")
+@click.option("--yes", is_flag=True, help="Remove even the only holder of a root epoch, without asking.")
 @options.request_id
 @options.common
 def remove(settings: Settings, node_id: str, no_wait: bool, yes: bool, request_id: UUID | None) -> None:
