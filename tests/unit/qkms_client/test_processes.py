@@ -3,7 +3,9 @@
 The servers run the code of docs/develop/processes.md.
 """
 
+import os
 import re
+import signal
 import socket
 import subprocess
 import sys
@@ -16,7 +18,7 @@ import pytest
 from tests.unit.qkms_client.conftest import write_profile
 
 from qkms_client.testing import MemoryServer
-from qkms_dev.cluster.waits import patient
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
 
 ROOT = Path(__file__).parents[3]
 PAGE = (ROOT / "docs/develop/processes.md").read_text()
@@ -200,10 +202,20 @@ def test_dropped_clients_leak_nothing(profile, count):
 
 
 @contextmanager
-def serving(folder, code, *options):
+def serving(folder, code, *options, in_worker=""):
     """Yields the URL of gunicorn with two workers, and then checks that it stops by itself."""
     (folder / "service.py").write_text(code)
+    (folder / "gunicorn.conf.py").write_text(
+        f"def post_worker_init(worker):\n    {in_worker}\n    worker.log.info('Worker ready')\n"
+    )
     log = folder / "log"
+
+    def both_are_ready():
+        """One worker can answer all requests, and the other loses a SIGTERM that comes before its handlers."""
+        assert server.poll() is None, log.read_text()
+        if log.read_text().count("Worker ready") < 2:
+            raise NotYet(log.read_text())
+
     with socket.create_server(("127.0.0.1", 0)) as listener, log.open("w") as output:
         command = [sys.executable, "-m", "gunicorn", f"--bind=fd://{listener.fileno()}", "--workers=2", *options]
         server = subprocess.Popen(
@@ -211,12 +223,17 @@ def serving(folder, code, *options):
             cwd=folder,
             pass_fds=[listener.fileno()],
             stderr=output,
+            start_new_session=True,
         )
         try:
+            wait_for("gunicorn's workers", both_are_ready, 60)
             yield f"http://127.0.0.1:{listener.getsockname()[1]}"
-        finally:
             server.terminate()
             server.wait(patient(60))
+        finally:
+            if server.poll() is None:
+                os.killpg(server.pid, signal.SIGKILL)
+                server.wait()
     assert not re.search("Traceback|ERROR|SIG(?!TERM)", log.read_text()), log.read_text()
 
 
@@ -233,12 +250,11 @@ def assert_encrypts(kms, url):
 @pytest.mark.parametrize("worker", ["sync", "gthread", "gevent"])
 def test_the_wsgi_example_runs_in_gunicorn(kms, profile, tmp_path, worker, preload):
     # Each worker also reads a watch, which must neither freeze it nor keep it from stopping.
-    (tmp_path / "gunicorn.conf.py").write_text(
-        "def post_worker_init(_):\n"
-        "    import service, threading\n"
-        "    threading.Thread(target=list, args=(service.kms.watch_keys(),), daemon=True).start()\n"
+    watch = (
+        "import service, threading; "
+        "threading.Thread(target=list, args=(service.kms.watch_keys(),), daemon=True).start()"
     )
-    with serving(tmp_path, WSGI, f"--worker-class={worker}", *preload) as url:
+    with serving(tmp_path, WSGI, f"--worker-class={worker}", *preload, in_worker=watch) as url:
         assert_encrypts(kms, url)
 
 
