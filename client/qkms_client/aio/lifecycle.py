@@ -16,6 +16,7 @@ from qkms_client.formats.private_keys import is_der, to_pkcs8
 from qkms_client.retirement import QUIET, Retirement
 from qkms_client.transport.client_state import new_request_id
 from qkms_client.types import Activation, ImportParameters, Key, KeyImport, KeyVersion
+from qkms_client.types.algorithms import MACS
 from qkms_client.types.arguments import Octets
 from qkms_client.types.names import key_name, version_name
 from qkms_client.types.secret import ExportedMaterial
@@ -199,7 +200,7 @@ class AsyncLifecycleCalls(AsyncRunner):
             # A node would accept it as an HMAC key. Importing does not require permission to read the key.
             with suppress(PermissionDenied):
                 target = await self._run(flows.get_key(self._rules, key, None, timeout))
-                if target.algorithm.startswith("HMAC"):
+                if target.algorithm in MACS:
                     raise PrivateKeyInvalid(
                         f"{target.name} is for {target.algorithm}; choose a key of the same algorithm"
                     )

@@ -11,19 +11,10 @@ from qkms_client.console.layout import action_button, open_dialog
 from qkms_client.console.monitor import Monitor
 from qkms_client.errors import QkmsError
 from qkms_client.types import Key, PublicKeyFormat
+from qkms_client.types.algorithms import PUBLIC_KEY_ENCRYPTION
 
 _COPY = """() => navigator.clipboard.writeText(getElement(%d).inputValue)
   .then(() => emit(true), () => emit(false))"""
-
-
-def can_encrypt(key: Key) -> bool:
-    """Whether the key's algorithm encrypts."""
-    return key.algorithm.startswith(("AES_", "CHACHA20_", "RSA_")) and "_PSS_" not in key.algorithm
-
-
-def has_public_key(key: Key) -> bool:
-    """Whether the key's algorithm is asymmetric."""
-    return not key.algorithm.startswith(("AES_", "CHACHA20_", "HMAC_", "SECRET_"))
 
 
 def parse_context(text: str) -> dict[str, str]:
@@ -49,7 +40,7 @@ def add_public_key_button(monitor: Monitor, key: Key, version: int) -> None:
 
 
 def _open_encryption(monitor: Monitor, key: Key) -> None:
-    client, is_rsa = monitor.client, key.algorithm.startswith("RSA_")
+    client, is_rsa = monitor.client, key.algorithm in PUBLIC_KEY_ENCRYPTION
     versions: dict[str, int] = {}  # a ciphertext of RSA-OAEP does not name its version
 
     async def encrypt() -> str:

@@ -11,6 +11,7 @@ from qkms_client.console.layout import PAGE, heading, legend, page_layout, shown
 from qkms_client.console.live import Live
 from qkms_client.console.monitor import Monitor
 from qkms_client.types import Key, KeyState, KeyVersion, VersionState
+from qkms_client.types.algorithms import ENCRYPTION, WITH_PUBLIC_KEY
 
 
 def add_page(monitor: Monitor) -> None:
@@ -59,7 +60,7 @@ def _show_key(monitor: Monitor, key: Key, reload: Callable[[], object]) -> None:
     ui.label(", ".join(facts))
     with ui.row():
         buttons(monitor, of_key(monitor.client, key), key.key_id, reload)
-        if key.state is KeyState.ENABLED and key.primary_version and key_tools.can_encrypt(key):
+        if key.state is KeyState.ENABLED and key.primary_version and key.algorithm in ENCRYPTION:
             key_tools.add_encryption_button(monitor, key)
 
 
@@ -77,6 +78,7 @@ def _show_versions(monitor: Monitor, key: Key, versions: list[KeyVersion], reloa
                 f"grade {version.grade}, root epoch {version.root_epoch}",
             )
             ui.label(f"Version {version.version}: {state}, {grade}, created {shown(version.create_time)}")
-            if key_tools.has_public_key(key) and version.state in (VersionState.ACTIVE, VersionState.DEACTIVATED):
+            is_usable = version.state in (VersionState.ACTIVE, VersionState.DEACTIVATED)
+            if is_usable and key.algorithm in WITH_PUBLIC_KEY:
                 key_tools.add_public_key_button(monitor, key, version.version)
             buttons(monitor, of_version(monitor.client, key, version), f"version {version.version}", reload)

@@ -22,6 +22,7 @@ from qkms_client.transport.call import Rules
 from qkms_client.transport.flow import Flow
 from qkms_client.types import Key, KeyVersion, VersionState
 from qkms_client.types.access import AuditChain, AuditRecord
+from qkms_client.types.algorithms import MACS
 from qkms_client.types.names import version_name
 
 _PAGE = 1000
@@ -70,7 +71,7 @@ def retire_version(
 def _require_unsearched(key: Key, version: KeyVersion) -> None:
     """Every search of an index uses every version from the key's minimums on, and would fail without one."""
     is_searched = version.version >= max(key.min_encrypt_version, key.min_decrypt_version)
-    if key.allow_older_versions and key.algorithm.startswith("HMAC") and is_searched and version.activate_time:
+    if key.allow_older_versions and key.algorithm in MACS and is_searched and version.activate_time:
         raise IllegalTransition(
             f"{version.name} still serves searches of an index, which would fail without it; index its data again "
             f"with the primary version, and raise min_encrypt_version above {version.version} first",

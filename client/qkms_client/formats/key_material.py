@@ -15,8 +15,8 @@ from qkms.fs.pem import is_pem
 from qkms.fs.text import decode_if_text
 from qkms_client.formats.private_jwk import decode_jwk
 from qkms_client.formats.private_keys import is_der, is_pkcs12, needs_passphrase, to_pkcs8
+from qkms_client.types.algorithms import MACS, SYMMETRIC, WITH_PUBLIC_KEY
 
-_SYMMETRIC = ("AES_", "CHACHA20_", "HMAC_")
 _ADVICE = "give --format hex or --format base64 to decode it, or --format raw to use every byte"
 
 
@@ -76,7 +76,7 @@ def check_algorithm(kind: Kind, algorithm: str) -> None:
     if algorithm == "SECRET_DATA":
         if kind is not Kind.BYTES:
             raise InvalidInput(f"the input holds {kind}; give --format raw to store the file as it is")
-    elif kind is (Kind.ASYMMETRIC if algorithm.startswith(_SYMMETRIC) else Kind.SYMMETRIC):
+    elif algorithm in {Kind.ASYMMETRIC: SYMMETRIC | MACS, Kind.SYMMETRIC: WITH_PUBLIC_KEY}.get(kind, ()):
         raise InvalidInput(
             f"the input holds {kind}, but the key's algorithm is {algorithm}; import it into a key of its own "
             "algorithm"

@@ -14,6 +14,7 @@ from qkms_client.cli.periods import Period
 from qkms_client.errors import QkmsError
 from qkms_client.retirement import QUIET, Retirement
 from qkms_client.types import Algorithm, KeyVersion, VersionState
+from qkms_client.types.algorithms import ENCRYPTION, MACS, SIGNATURES, SYMMETRIC
 
 if TYPE_CHECKING:
     from qkms_client.sync.client import Client
@@ -73,7 +74,7 @@ def warn_about_data_at_rest(client: "Client", version: KeyVersion, reason: str) 
     steps = f"qkms keys enable {key} {number}"
     if version.state is VersionState.DESTROY_SCHEDULED:
         steps = f"qkms keys restore {key} {number}; {steps}"
-    if algorithm.startswith(("AES_", "CHACHA20_")):
+    if algorithm in SYMMETRIC:
         warn(
             f"{reason}: whatever version {number} has encrypted is lost when it is destroyed, backups too. To "
             f"count sealed files: qkms inspect-file FOLDER; to save them: {steps}; qkms rewrap-file {key} FOLDER"
@@ -83,9 +84,9 @@ def warn_about_data_at_rest(client: "Client", version: KeyVersion, reason: str) 
 
 
 def _describe_loss(algorithm: str) -> str:
-    if algorithm.startswith("HMAC_"):
+    if algorithm in MACS:
         return "its MACs cannot be verified, and an index made with it cannot be searched"
-    if algorithm.startswith(("ED25519", "ECDSA_", "ML_DSA_", "SLH_DSA_")) or "_PSS_" in algorithm:
+    if algorithm in SIGNATURES - ENCRYPTION:
         return "only a saved copy of its public key verifies its signatures"
     return "whatever it protects is lost, backups too"
 
