@@ -61,14 +61,19 @@ def _try_list_members(client: Client) -> list[Member]:
 
 
 def _confirm_loss_of_roots(node_id: str, members: list[Member]) -> None:
-    held = {member.id: set(member.epochs) for member in members}
-    own = held.pop(node_id, set())
-    if held and (lost := own.difference(*held.values())):
-        confirm(
-            f"only {node_id} holds root epoch {', '.join(map(str, sorted(lost)))}, so the cluster loses the key "
-            "versions under it",
-            "qkms status says why the other members lack it",
+    others = [member for member in members if member.id != node_id]
+    own = {epoch for member in members if member.id == node_id for epoch in member.epochs}
+    lost = own.difference(*(member.epochs for member in others if member.connected))
+    if not (others and lost):
+        return
+    epochs = ", ".join(map(str, sorted(lost)))
+    consequence = f"only {node_id} holds root epoch {epochs}, so the cluster loses the key versions under it"
+    if absent := [member.id for member in others if lost.intersection(member.epochs)]:
+        consequence = (
+            f"no other connected member holds root epoch {epochs} of {node_id}, so the cluster cannot use the "
+            f"key versions under it without {', '.join(absent)}"
         )
+    confirm(consequence, "qkms status says why the other members lack it")
 
 
 def _has_role(seen: dict[str, Member], node_id: str, *roles: MemberRole) -> bool:
@@ -143,7 +148,7 @@ def promote(settings: Settings, node_id: str, no_wait: bool, request_id: UUID | 
 @cluster.command()
 @click.argument("node_id")
 @no_wait
-@click.option("--yes", is_flag=True, help="Remove even the only holder of a root epoch, without asking.")
+@click.option("--yes", is_flag=True, help="Remove even the only connected holder of a root epoch, without asking.")
 @options.request_id
 @options.common
 def remove(settings: Settings, node_id: str, no_wait: bool, yes: bool, request_id: UUID | None) -> None:

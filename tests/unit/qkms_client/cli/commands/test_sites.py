@@ -343,6 +343,20 @@ async def test_rotate_waits_for_a_newer_active_epoch(qkms, cluster, chain):
     assert "root epoch 4 is active" in (await qkms("root rotate --wait --expected-epoch 0")).stdout
 
 
+def script_removal(cluster, epochs, down=()):
+    members = [{"id": node, "epochs": held, "connected": node not in down} for node, held in epochs.items()]
+    response = pb.ListMembersResponse(members=members)
+    cluster.on_all("ClusterService/ListMembers", pb.ListMembersRequest, lambda *_: response)
+    cluster.on_all("ClusterService/RemoveMember", pb.RemoveMemberRequest, lambda *_: pb.RemoveMemberResponse())
+
+
+async def test_a_holder_that_is_down_does_not_make_a_removal_safe(cluster, qkms):
+    script_removal(cluster, {"node-1": [1, 2], "node-2": [2], "node-3": [1, 2]}, down=["node-3"])
+    warned = (await qkms("cluster remove node-1 --no-wait")).stderr
+    assert ("root epoch 1 of node-1" in warned, "without node-3" in warned) == (True, True)
+    assert "root epoch" not in (await qkms("cluster remove node-3 --no-wait")).stderr
+
+
 @pytest.mark.parametrize(
     ("arguments", "answer", "is_mentioned", "is_removed"),
     [
@@ -357,9 +371,7 @@ async def test_removing_the_only_holder_of_an_epoch(
     cluster, qkms, monkeypatch, arguments, answer, is_mentioned, is_removed
 ):
     epochs, asked = {"node-1": [1, 2], "node-2": [2], "node-3": [2]}, []
-    members = pb.ListMembersResponse(members=[{"id": node, "epochs": held} for node, held in epochs.items()])
-    cluster.on_all("ClusterService/ListMembers", pb.ListMembersRequest, lambda *_: members)
-    cluster.on_all("ClusterService/RemoveMember", pb.RemoveMemberRequest, lambda *_: pb.RemoveMemberResponse())
+    script_removal(cluster, epochs)
     monkeypatch.setattr("qkms_client.cli.confirmation.is_interactive", lambda: answer is not None)
     monkeypatch.setattr("click.confirm", lambda question, **_: asked.append(question) or answer)
     done = await qkms(f"cluster remove {arguments} --no-wait", code=0 if is_removed else 2)
