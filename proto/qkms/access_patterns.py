@@ -56,6 +56,13 @@ KEYLESS_ACTIONS = _expand(
     tokens="create list revoke",
 )
 ACTIONS = KEY_ACTIONS | PAIR_ACTIONS | KEYLESS_ACTIONS
+WORKLOAD_ACTIONS = (KEY_ACTIONS | PAIR_ACTIONS).union(
+    ("auth.login", "auth.renew", "cluster.endpoints", "crypto.random", "northbound.entropy"),
+    ("sessions.get", "sessions.join", "sessions.open"),
+    ("audit.query", "audit.verify", "cluster.members", "cluster.status", "links.list", "metrics.read"),
+    ("sites.get",),
+)
+"""All that a platform identity may do, whatever the rules allow."""
 PART_OF = {"backup.save_to_recovery_key": "backup.save"}
 """Actions that are a part of an older one. Its patterns match them, and otherwise only their own name does, so
 rules that were written before keep their meaning."""

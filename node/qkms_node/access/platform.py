@@ -2,22 +2,15 @@
 
 A token issuer or the CA of a foreign trust domain chooses the names of its workloads. So whatever rules, grants
 and `access.admin` say about a name, such a caller only uses and manages keys, and monitors the cluster. An action
-that concerns no key is refused until it is listed here.
+that concerns no key is refused until it is listed in `WORKLOAD_ACTIONS`.
 """
 
-from qkms.access_patterns import KEY_ACTIONS, PAIR_ACTIONS
+from qkms.access_patterns import WORKLOAD_ACTIONS
 from qkms_node.access.policy import Decision, Explanation, Reason
 from qkms_node.errors import QkmsError
 
 RULE = "platform identity"
 """Stands in place of a rule in the audit record of a refusal."""
-
-WORKLOAD_ACTIONS = (KEY_ACTIONS | PAIR_ACTIONS).union(
-    ("auth.login", "auth.renew", "cluster.endpoints", "crypto.random", "northbound.entropy"),
-    ("sessions.get", "sessions.join", "sessions.open"),
-    ("audit.query", "audit.verify", "cluster.members", "cluster.status", "links.list", "metrics.read"),
-    ("sites.get",),
-)
 
 
 def is_administration(action: str, decision: Decision) -> bool:

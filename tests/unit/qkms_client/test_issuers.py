@@ -131,6 +131,25 @@ def test_the_command_line_warns_of_shared_names_and_of_a_cluster_that_cannot_sig
         assert qkms("issuer", "delete", name + suffix).exit_code == 0
 
 
+def test_explain_warns_that_a_login_is_refused_what_only_administrators_do(server, tmp_path, name):
+    qkms, keys = Line(server, tmp_path), tmp_path / "keys.json"
+    keys.write_text(SETTINGS["jwks"])
+    job, other = f"{SERVICES}{name}/job", f"{SERVICES}{name}-other"
+    common = "--url", "joe", "--audience", "qkms", "--claim", "sub=*", "--jwks", str(keys)
+    qkms("issuer", "create", name, *common, "--principal", f"{SERVICES}{name}/{{sub}}")
+    qkms("policy", "create", name, "--allow", "backup.save", "--allow", "crypto.random")
+    qkms("role", "create", name, "--principal", job, "--principal", other, "--policy", name)
+
+    def explain(principal, action):
+        done = qkms("policy", "explain", principal, action)
+        return done.exit_code, f"logs in through issuers/{name}" in done.stderr
+
+    assert explain(job, "backup.save") == (0, True)
+    assert explain(job, "crypto.random") == explain(other, "backup.save") == (0, False)
+    assert explain(job, "root.rotate") == (3, False)
+    assert qkms("issuer", "delete", name).exit_code == 0
+
+
 @pytest.mark.parametrize(
     ("first", "second", "expected"),
     [

@@ -1,9 +1,10 @@
-"""Warns about issuers that are valid, but name more principals than was probably meant, or cannot be used yet."""
+"""Warns about issuers that name more principals than was probably meant, and about logins that cannot work."""
 
 import re
 from contextlib import suppress
 from fnmatch import fnmatchcase
 
+from qkms.access_patterns import WORKLOAD_ACTIONS
 from qkms_client.cli.output import warn
 from qkms_client.errors import QkmsError
 from qkms_client.sync.client import Client
@@ -28,8 +29,20 @@ def warn_about_template(client: Client, issuer: Issuer) -> None:
             if _select_keys(each) != _select_keys(issuer) and may_overlap(each.principal, issuer.principal)
         ]
         if others:
-            named = ", ".join(others[:MAX_NAMED]) + ", ..." * (len(others) > MAX_NAMED)
+            named = _join(others)
             warn(f"{issuer.name} can name the same principals as {named}; give each issuer a prefix of its own")
+
+
+def warn_about_administration(client: Client, principal: str, action: str) -> None:
+    """Warns if the principal may come from a login, which would be refused an action that the rules allow."""
+    if action in WORKLOAD_ACTIONS:
+        return
+    with suppress(QkmsError):  # the caller may lack issuers.list
+        if issuers := [each.name for each in client.list_issuers() if may_overlap(each.principal, principal)]:
+            warn(
+                f"{principal} may not {action} if it logs in through {_join(issuers)}: a login never "
+                "administers. It needs a certificate from `qkms cert issue` for that"
+            )
 
 
 def warn_about_nodes(client: Client) -> None:
@@ -53,6 +66,10 @@ def may_overlap(first: str, second: str) -> bool:
     return (fewer[0].startswith(more[0]) or more[0].startswith(fewer[0])) and (
         fewer[-1].endswith(more[-1]) or more[-1].endswith(fewer[-1])
     )
+
+
+def _join(names: list[str]) -> str:
+    return ", ".join(names[:MAX_NAMED]) + ", ..." * (len(names) > MAX_NAMED)
 
 
 def _select_keys(issuer: Issuer) -> tuple[str, str, str]:

@@ -8,6 +8,7 @@ import click
 from qkms.access_patterns import ACTIONS, KEY_ACTIONS, PAIR_ACTIONS
 from qkms_client.cli import options
 from qkms_client.cli.commands.access_warnings import warn_about_context_keys, warn_about_policy
+from qkms_client.cli.commands.issuer_warnings import warn_about_administration
 from qkms_client.cli.commands.policy_rules import rule_options, rules_of
 from qkms_client.cli.failure import REFUSED
 from qkms_client.cli.options import GRADES, Settings
@@ -140,6 +141,8 @@ def explain(
         found = client.explain_policy(
             principal, action, key, context_keys=context_keys, grade=GRADES[grade] if grade else None
         )
+        if found.allowed:
+            warn_about_administration(client, principal, action)
     if settings.json:
         print_json(found)
     else:

@@ -2,9 +2,8 @@
 
 import pytest
 
-from qkms.access_patterns import ACTIONS
+from qkms.access_patterns import ACTIONS, WORKLOAD_ACTIONS
 from qkms_node.access.guard import Guard
-from qkms_node.access.platform import WORKLOAD_ACTIONS
 from qkms_node.api.call import Call
 from qkms_node.api.caller import Caller
 from qkms_node.api.operations import Operation
