@@ -12,6 +12,7 @@ from urllib.parse import quote, urlencode
 import httpx
 
 from qkms.fs.redaction import redact
+from qkms.tls.handshakes import guard_handshake
 from qkms_qkd.errors import LinkError, NoResponseError
 from qkms_qkd.grades import SKIP_HEADER
 from qkms_qkd.http.connection_faults import diagnose
@@ -76,7 +77,9 @@ class KmeHttpClient:
         try:
             async with (
                 asyncio.timeout(self._timeout_s),
-                self._http.stream(method, url, content=body, headers=headers) as response,
+                self._http.stream(
+                    method, url, content=body, headers=headers, extensions=guard_handshake()
+                ) as response,
             ):
                 return await read_bounded(self.kme_id, response)
         except (TimeoutError, httpx.TimeoutException):

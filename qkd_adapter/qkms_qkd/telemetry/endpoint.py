@@ -11,6 +11,7 @@ import httpx
 from qkms import tls
 from qkms.fs.atomic import Stamp, stamp
 from qkms.tls.adapter import AdaptedContext
+from qkms.tls.handshakes import guard_handshake
 from qkms_qkd.errors import LinkError
 from qkms_qkd.http.client import read_bounded
 from qkms_qkd.http.connection_faults import first_message
@@ -78,7 +79,7 @@ class EndpointClient:
                 self._load_context()  # before connecting: an error during the handshake would leak the socket
             async with (
                 asyncio.timeout(self._timeout_s),
-                self._http.stream("GET", url, headers=headers) as response,
+                self._http.stream("GET", url, headers=headers, extensions=guard_handshake()) as response,
             ):
                 if response.status_code != 200:
                     advice = "certificate and token_file" if response.status_code in (401, 403) else "url"

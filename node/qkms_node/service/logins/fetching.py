@@ -12,6 +12,7 @@ from urllib.request import getproxies_environment, proxy_bypass
 
 import httpx
 
+from qkms.tls.handshakes import guard_handshake
 from qkms_node.access.jwks import MAX_KEYS, Jwk, JwksInvalid, read_jwks
 from qkms_node.access.jwts import quote
 from qkms_node.ledger.issuers.records import is_https_url
@@ -64,7 +65,7 @@ async def _get(address: str, context: ssl.SSLContext) -> bytes:
         raise FetchFailed(f"{quote(address)} is not an https:// URL; set the issuer's jwks_url, or static keys")
     async with (
         httpx.AsyncClient(verify=context, proxy=_find_proxy(address), trust_env=False, timeout=None) as client,  # noqa: S113
-        client.stream("GET", address, headers=_HEADERS) as response,
+        client.stream("GET", address, headers=_HEADERS, extensions=guard_handshake()) as response,
     ):
         if response.status_code != httpx.codes.OK:
             raise FetchFailed(f"{address} responded with status {response.status_code}{_advise(response)}")
