@@ -27,7 +27,11 @@ import (
 	qkms "example/qkms/v1"
 )
 
-const attemptTimeout = 5 * time.Second
+const (
+	attemptTimeout = 5 * time.Second
+	// A retry needs this long. If the deadline cut it short, a known outcome would become unknown.
+	retryTime = 250 * time.Millisecond
+)
 
 var (
 	errOutcomeUnknown = errors.New("outcome unknown")
@@ -104,9 +108,13 @@ rounds:
 				untried[0], untried[leader] = untried[leader], untried[0]
 			}
 		}
+		wait += rand.N(pause)
+		if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < wait+retryTime {
+			break
+		}
 		select {
 		case <-ctx.Done():
-		case <-time.After(wait + rand.N(pause)):
+		case <-time.After(wait):
 		}
 	}
 	if isMutation && unknown {

@@ -10,6 +10,8 @@ import grpc from "@grpc/grpc-js";
 import protoLoader from "@grpc/proto-loader";
 
 const ATTEMPT_MS = 5000;
+// A retry needs this long. If the deadline cut it short, a known outcome would become unknown.
+const RETRY_MS = 250;
 // After these errors, and after a connection fails during a call (""), a mutation may have taken effect.
 const UNCERTAIN = ["", "OUTCOME_UNKNOWN", "DEADLINE_EXCEEDED", "SHUTTING_DOWN", "INTERNAL"];
 // These refusals come before the node looks up the request id, so they say nothing about earlier attempts.
@@ -63,13 +65,13 @@ class Cluster {
       let wait = pause;
       for (const untried = [...this.nodes.keys()]; untried.length && Date.now() < deadline; ) {
         const address = untried.shift();
+        let sent = false;
         try {
-          return await this.#attempt(address, protos[`qkms.v1.${service}`][method], request, deadline);
+          const rpc = protos[`qkms.v1.${service}`][method];
+          return await this.#attempt(address, rpc, request, deadline, () => (sent = true));
         } catch (error) {
           const { reason, metadata, retryMs } = readDetails(error);
           last = Object.assign(new Error(`${address}: ${reason}: ${error.details}`), { reason, metadata });
-          // If grpc-js rewords this message, the call counts as sent, which is the safe side.
-          const sent = !error.details?.startsWith("No connection established");
           unknown ||= sent && UNCERTAIN.includes(reason);
           const transient = [grpc.status.UNAVAILABLE, grpc.status.DEADLINE_EXCEEDED].includes(error.code);
           if (reason && retryMs === undefined && !transient) {
@@ -82,7 +84,9 @@ class Cluster {
           if (leader > 0) untried.unshift(...untried.splice(leader, 1));
         }
       }
-      await sleep(Math.max(0, Math.min(wait + Math.random() * pause, deadline - Date.now())));
+      wait += Math.random() * pause;
+      if (Date.now() + wait + RETRY_MS > deadline) break;
+      await sleep(wait);
     }
     if (unknown && request.requestId) {
       throw new OutcomeUnknown(`outcome unknown, retry with the request id ${request.requestId}: ${last.message}`);
@@ -90,8 +94,13 @@ class Cluster {
     throw last;
   }
 
-  #attempt(address, { path, requestSerialize, responseDeserialize }, request, deadline) {
-    const options = { deadline: Math.min(deadline, Date.now() + ATTEMPT_MS) };
+  #attempt(address, { path, requestSerialize, responseDeserialize }, request, deadline, onSend) {
+    // gRPC asks for call credentials once it has a connection, and before it sends the request.
+    const credentials = grpc.credentials.createFromMetadataGenerator((_, done) => {
+      onSend();
+      done(null, new grpc.Metadata());
+    });
+    const options = { credentials, deadline: Math.min(deadline, Date.now() + ATTEMPT_MS) };
     return new Promise((resolve, reject) => {
       const settle = (error, response) => (error ? reject(error) : resolve(response));
       this.nodes.get(address).makeUnaryRequest(path, requestSerialize, responseDeserialize, request, options, settle);
@@ -125,3 +134,5 @@ try {
 } finally {
   cluster.close();
 }
+// grpc-js does not close a connection that is still in its handshake, so a frozen node would keep this process alive.
+process.exit();

@@ -3,7 +3,9 @@
 import os
 import re
 import shutil
+import socket
 import subprocess
+import time
 import uuid
 import zipfile
 from concurrent.futures import ThreadPoolExecutor
@@ -29,6 +31,7 @@ ROOT = Path(__file__).parents[3]
 PREPARE, *BLOCKS = re.findall(r"```bash\n(.*?)```", (ROOT / "docs/develop/grpc.md").read_text(), re.DOTALL)
 EXAMPLES = dict(zip(("go", "node"), BLOCKS, strict=True))
 PATH = f"{os.environ['PATH']}:{ROOT / '.tools/bin'}"
+PAST_THE_DEADLINE_S = 3600
 
 
 def require(*programs):
@@ -78,15 +81,15 @@ class StandIn(key_pb2_grpc.KeyServiceServicer):
     def __init__(self, error, forward):
         self.address = f"127.0.0.1:{free_ports(1)[0]}"
         self.request_ids = []
-        self._error, self._forward = error, forward
+        self.error, self._forward = error, forward
 
     def CreateKey(self, request, context):  # noqa: N802
         self.request_ids.append(request.request_id)
         if self._forward:
             self._forward(request)
-        if self._error:
-            context.set_trailing_metadata([(DETAILS_KEY, rich_status(self._error))])
-        context.abort(status_code(self._error) if self._error else grpc.StatusCode.UNAVAILABLE, "failed")
+        if self.error:
+            context.set_trailing_metadata([(DETAILS_KEY, rich_status(self.error))])
+        context.abort(status_code(self.error) if self.error else grpc.StatusCode.UNAVAILABLE, "failed")
 
 
 @pytest.fixture
@@ -145,14 +148,20 @@ def test_a_lost_response_is_retried_with_the_same_request_id(example, stand_in, 
     ],
 )
 def test_an_outcome_is_unknown_until_a_refusal_settles_it(first, second, status, example, stand_in):
-    servers = [stand_in(code and QkmsError(code, "failed")) for code in (first, second)]
-    done = example.run("--timeout", "3", nodes=[one.address for one in servers], status=status)
+    delays = {"NO_QUORUM": PAST_THE_DEADLINE_S}
+    servers = [stand_in(code and QkmsError(code, "failed", delays.get(code))) for code in (first, second)]
+    done = example.run(nodes=[one.address for one in servers], status=status)
     [request_id] = {*servers[0].request_ids, *servers[1].request_ids}
     assert (request_id in done.stderr) == (status == 5)
 
 
 def test_without_a_connection_the_outcome_is_known(example):
     example.run("--timeout", "1", nodes=[f"127.0.0.1:{free_ports(1)[0]}"], status=1)
+
+
+def test_without_a_handshake_the_outcome_is_known(example):
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        example.run("--timeout", "1", nodes=[f"127.0.0.1:{silent.getsockname()[1]}"], status=1)
 
 
 def test_the_leader_is_tried_next_if_its_address_is_known(example, stand_in):
@@ -165,9 +174,16 @@ def test_the_leader_is_tried_next_if_its_address_is_known(example, stand_in):
 
 
 def test_retries_wait_for_the_retry_delay(example, stand_in):
-    limited = stand_in(QkmsError("RATE_LIMITED", "failed", 60))
-    assert "retrying after" in example.run("--timeout", "3", nodes=[limited.address], status=1).stderr
-    assert len(limited.request_ids) == 1
+    arrivals = []
+
+    def arrive(_):
+        arrivals.append(time.monotonic())
+        limited.error = QkmsError("RATE_LIMITED", "failed", 1 if len(arrivals) == 1 else PAST_THE_DEADLINE_S)
+
+    limited = stand_in(forward=arrive)
+    assert "RATE_LIMITED" in example.run(nodes=[limited.address], status=1).stderr
+    first, second = arrivals
+    assert second - first >= 1
 
 
 def test_nothing_is_sent_to_a_kme_or_to_the_node_of_another_host(example, stand_in, nodes, new_key_id):
