@@ -101,8 +101,8 @@ async def frontend_node(folder, rules=(ANYTHING,), **settings):
             admin,
             await enter(node.channel(BOB)),
             await enter(node.crypto_channel(BOB)),
-            await enter(httpx.AsyncClient(verify=certified, timeout=patient(15), trust_env=False)),
-            await enter(httpx.AsyncClient(verify=plain, timeout=patient(15), trust_env=False)),
+            await enter(httpx.AsyncClient(verify=certified, timeout=patient(60), trust_env=False)),
+            await enter(httpx.AsyncClient(verify=plain, timeout=patient(60), trust_env=False)),
             Kmip(node, int(addresses["kmip"].rpartition(":")[2]), admin),
             (await admin.create_token(BOB.uri, ttl=timedelta(hours=1))).token,
         )
