@@ -127,7 +127,8 @@ def test_a_request_id_has_one_effect_while_the_first_node_is_stopped(example, he
         assert done.stderr.startswith(f"retrying after {nodes[0]}")
         assert done.stdout.endswith("decrypted hello\n")
         # During an election, the first run may have to repeat its own request.
-        assert f"replayed: {replayed}" in done.stdout or "OUTCOME_UNKNOWN" in done.stderr
+        repeated = replayed == "false" and re.search("OUTCOME_UNKNOWN|deadline.?exceeded", done.stderr, re.I)
+        assert f"replayed: {replayed}" in done.stdout or repeated
     assert len(healthy.payments.list_versions(key)) == 1
     assert "KEY_EXISTS" in example.run("--key", key, status=1).stderr
 

@@ -9,6 +9,7 @@ from tests.unit.qkms_node.api.test_calls import refusal
 
 from eventually import eventually
 from issuers import DISCOVERY, Issuer, issuer_server, login_node
+from qkms_dev.cluster.waits import patient
 from qkms_node.service.logins import fetching, issuer_keys
 from qkms_node.service.logins.fetching import FetchFailed, fetch_keys
 
@@ -118,10 +119,11 @@ async def test_last_keys_serve_for_a_day_also_after_a_restart(at, server, tmp_pa
         await again.log_in(server.issuers[0].token())
 
 
-async def test_issuers_with_one_url_depend_only_on_their_own_keys(at, server):
+async def test_issuers_with_one_url_depend_only_on_their_own_keys(at, server, monkeypatch):
+    monkeypatch.setattr(fetching, "TIMEOUT_S", patient(600))
     server.responses["/hangs"] = None
     await at.admin.create_issuer("other-cluster", **server.settings(jwks_url=f"{server.url}/hangs"))
-    async with asyncio.timeout(fetching.TIMEOUT_S / 2):
+    async with asyncio.timeout(patient(15)):
         assert (await at.log_in(server.issuers[0].token())).issuer_id == "ci"
     await at.admin.create_issuer("second-role", **server.settings())
     assert (await refusal(at.log_in(server.issuers[0].token())))[1].metadata["problem"] == "ambiguous"
