@@ -1,6 +1,7 @@
 // Creates a key and encrypts with it, over mutual TLS and with failover. docs/develop/grpc.md has the commands.
 import { randomUUID } from "node:crypto";
 import { readFileSync } from "node:fs";
+import { isIP } from "node:net";
 import { setTimeout as sleep } from "node:timers/promises";
 import tls from "node:tls";
 import { fileURLToPath } from "node:url";
@@ -52,9 +53,17 @@ function readDetails(error) {
 class Cluster {
   constructor(addresses, caFile, certificateFile, keyFile) {
     const [ca, key, certificate] = [caFile, keyFile, certificateFile].map((file) => readFileSync(file));
-    const credentials = grpc.credentials.createSsl(ca, key, certificate, { checkServerIdentity: requireNode });
-    const options = { "grpc.enable_http_proxy": 0, "grpc.service_config_disable_resolution": 1 };
-    this.nodes = new Map(addresses.map((address) => [address, new grpc.Client(address, credentials, options)]));
+    const connect = (address) => {
+      const host = address.replace(/^\[|\]?:\d+$/g, "");
+      const checkServerIdentity = (_, presented) => requireNode(host, presented);
+      return new grpc.Client(address, grpc.credentials.createSsl(ca, key, certificate, { checkServerIdentity }), {
+        "grpc.enable_http_proxy": 0,
+        "grpc.service_config_disable_resolution": 1,
+        // grpc-js would send an IP address as the TLS server name, which Node.js 25 and later refuse.
+        "grpc.ssl_target_name_override": isIP(host) ? "qkms.invalid" : host,
+      });
+    };
+    this.nodes = new Map(addresses.map((address) => [address, connect(address)]));
   }
 
   // Sends the same request, and so the same request id, to one node after another until the deadline.

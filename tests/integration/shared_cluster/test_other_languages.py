@@ -119,6 +119,13 @@ def test_the_documented_commands_work(example):
     assert example.printed.endswith(f"created keys/from-{example.language}, replayed: false\ndecrypted hello\n")
 
 
+def test_no_ip_address_is_sent_as_the_server_name(example, nodes, new_key_id):
+    """RFC 6066 forbids it, and so do current versions of Node.js."""
+    with Wiretap(split_address(nodes[0])) as tap:
+        example.run("--key", new_key_id(), nodes=[tap.address])
+    assert split_address(tap.address)[0].encode() not in tap.recordings[0].from_client
+
+
 def test_a_request_id_has_one_effect_while_the_first_node_is_stopped(example, healthy, nodes, new_key_id):
     healthy.cluster.member("node-1").kill()
     key, request_id = new_key_id(), str(uuid.uuid4())
