@@ -197,7 +197,7 @@ def test_a_child_does_not_wait_for_a_lease_that_its_parent_is_fetching(profile):
 
 @pytest.mark.parametrize("count", [12, pytest.param(500, marks=pytest.mark.slow)])
 def test_dropped_clients_leak_nothing(profile, count):
-    found = run(ROOT / "tests/support/dropping_program.py", profile, str(count))
+    found = run("-W", "ignore:This process", ROOT / "tests/support/dropping_program.py", profile, str(count))
     assert found == ["parent ok", "child ok", "tasks 0", "asyncio ok", "loops ok"]
 
 
