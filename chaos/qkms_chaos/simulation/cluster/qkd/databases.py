@@ -12,6 +12,9 @@ class _LastingConnection(sqlite3.Connection):
     def close(self) -> None:
         """Stays open, because closing would delete the database."""
 
+    def __del__(self) -> None:
+        super().close()
+
 
 class Databases:
     """All databases of a run, by path."""
@@ -22,7 +25,9 @@ class Databases:
     def open(self, path: Path) -> sqlite3.Connection:
         """Replaces `qkms_qkd.storage.open_database`."""
         if path not in self._connections:
-            connection = sqlite3.connect(":memory:", isolation_level=None, factory=_LastingConnection)
+            connection = sqlite3.connect(
+                ":memory:", isolation_level=None, factory=_LastingConnection, check_same_thread=False
+            )  # the garbage collector may close it in any thread
             connection.row_factory = sqlite3.Row
             self._connections[path] = connection
         return self._connections[path]
