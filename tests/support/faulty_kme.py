@@ -67,7 +67,6 @@ class FaultyKme:
         # The last delivery for each path, for redelivery.
         self._delivered: dict[str, list[dict[str, Any]]] = {}
         self._upstream_tls = ssl.create_default_context(cafile=settings.upstream_ca or settings.ca)
-        self._upstream_tls.verify_flags &= ~ssl.VERIFY_X509_STRICT  # the test CA has no key identifiers
         self._upstream_tls.load_cert_chain(settings.node_certificate, settings.node_private_key)
 
     def application(self) -> web.Application:

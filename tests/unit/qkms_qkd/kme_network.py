@@ -228,7 +228,6 @@ class KmeNetwork:
     def http(self, leaf: Leaf, base: str) -> httpx.Client:
         """A plain HTTP client with this certificate; the caller closes it."""
         context = ssl.create_default_context(cafile=str(leaf.ca))
-        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # the test CA has no key identifiers
         context.load_cert_chain(leaf.certificate, leaf.private_key)
         return httpx.Client(verify=context, base_url=base, trust_env=False, timeout=patient(30.0))
 

@@ -79,7 +79,6 @@ async def scripted_kme(authority: TestAuthority) -> AsyncIterator[ScriptedKme]:
     await runner.setup()
     leaf = scripted.leaf = authority.issue("kme", "kme-x")
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=str(leaf.ca))
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # the test CA has no key identifiers
     context.verify_mode = ssl.CERT_REQUIRED
     context.load_cert_chain(leaf.certificate, leaf.private_key)
     await web.TCPSite(runner, "127.0.0.1", port, ssl_context=context).start()

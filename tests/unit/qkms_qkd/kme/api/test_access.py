@@ -64,7 +64,6 @@ async def test_a_kme_with_another_name_is_refused(quiet_pair: KmeNetwork) -> Non
 def test_no_api_answers_without_a_certificate(quiet_pair: KmeNetwork, api: str) -> None:
     base = quiet_pair.url("kme-1") if api == "sae" else quiet_pair.link_url("kme-1")
     context = ssl.create_default_context(cafile=str(quiet_pair.authority.ca))
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # or this end would fail, instead of the KME refusing
     with httpx.Client(verify=context, trust_env=False) as http, pytest.raises(httpx.TransportError):
         http.get(f"{base}/api/v1/keys/node-2/status")
 
