@@ -16,10 +16,10 @@ TOXIPROXY := github.com/Shopify/toxiproxy/v2/cmd/server@v2.12.0
 H2SPEC := github.com/summerwind/h2spec/cmd/h2spec@v2.2.1+incompatible
 # Debian packages: a compiler for the disk fault shim, a PKCS #11 token, network namespaces, wrong clocks, the tunnels
 # for tests of qkms-agent, promtool and systemd-analyze for the files in examples/, age, a browser for the console,
-# Ceph's gateway, which contains libkmip, and protoc and Node.js for the examples in other languages.
+# Ceph's gateway, which contains libkmip, PostgreSQL, and protoc and Node.js for the examples in other languages.
 PACKAGES := gcc libc6-dev softhsm2 iproute2 iputils-ping nftables faketime wireguard-tools strongswan-charon \
 	strongswan-swanctl libstrongswan-standard-plugins libcharon-extra-plugins prometheus systemd age chromium \
-	radosgw protobuf-compiler libprotobuf-dev $(if $(shell command -v npm),,nodejs npm)
+	radosgw postgresql protobuf-compiler libprotobuf-dev $(if $(shell command -v npm),,nodejs npm)
 OTHERS := vault cosign go-sops kubernetes-server kubernetes-client etcd mongodb
 SOURCE := proto node qkd_adapter client chaos scripts examples
 PROTOS ?= build/protos
@@ -39,10 +39,10 @@ help: ## show the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/make \1#\2/p' Makefile | while IFS='#' read -r target text; do \
 		printf '%-18s %s\n' "$$target" "$$text"; done
 
-demo: .venv/.synced ## tour a fresh cluster of three nodes and three KMEs; exits 0 only if every step succeeded
+demo: .venv/.programs ## tour a fresh cluster of three nodes and three KMEs; exits 0 only if every step succeeded
 	@$(RUN) qkms-chaos demo
 
-up: .venv/.synced ## run a cluster in var/cluster until Ctrl-C; run again to resume it
+up: .venv/.clients ## run a cluster in var/cluster until Ctrl-C; run again to resume it
 	@$(RUN) qkms-chaos up
 
 unit: .venv/.synced ## run only the fast tests, which start and simulate no node and need no root
@@ -118,7 +118,7 @@ bench-pulses: .venv/.synced ## measure simulated pulses per second, next to a pl
 stubs: .venv/.synced ## generate the Python stubs of proto/
 	$(RUN) python scripts/generate_stubs.py
 
-protos: .venv/.synced ## collect the API's proto files and their imports in build/protos, for other languages
+protos: .venv/.programs ## collect the API's proto files and their imports in build/protos, for other languages
 	mkdir -p $(PROTOS)/qkms/v1 $(PROTOS)/google/rpc
 	cp proto/qkms/v1/*.proto $(PROTOS)/qkms/v1
 	cp $(foreach name,status error_details,.venv/lib/*/site-packages/google/rpc/$(name).proto) $(PROTOS)/google/rpc
@@ -176,10 +176,19 @@ check-stubs: .venv/.synced
 sync-client: .venv/.synced ## generate the blocking client from the asyncio one
 	$(RUN) python scripts/generate_sync_client.py
 
-# A stamp file, so that packages are only installed again when a dependency changes.
+# Stamp files, so that packages are only installed again when a dependency changes. Each environment contains the one
+# before it, and `--inexact` keeps what a larger one has installed.
+.venv/.programs: uv.lock pyproject.toml | $(UV)
+	$(UV) sync --locked --all-extras --no-dev --inexact
+	@touch $@
+
+.venv/.clients: uv.lock pyproject.toml | $(UV)
+	$(UV) sync --locked --all-extras --no-dev --group clients --inexact
+	@touch .venv/.programs $@
+
 .venv/.synced: uv.lock pyproject.toml | $(UV)
 	$(UV) sync --locked --all-extras
-	@touch $@
+	@touch .venv/.programs .venv/.clients $@
 
 # A separate folder, because uv may recreate .venv at any time. The second command is for systems whose Python lacks
 # ensurepip.

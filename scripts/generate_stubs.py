@@ -7,12 +7,17 @@ The stubs must load with every protobuf that pyproject.toml allows. The modules 
 older than protoc itself, which may use new features of the language. So this script writes the `_pb2.py` modules,
 in the form that protoc 3.20 wrote and that later runtimes still load: a serialized descriptor and two calls. It
 accepts only proto3, whose descriptors all of them understand.
+
+Likewise, the `_pb2_grpc.py` modules refuse a grpcio older than their generator. This script writes the lowest grpcio
+of pyproject.toml into that check, and test_lowest_versions.py calls the stubs with it.
 """
 
 import filecmp
+import re
 import sys
 import sysconfig
 import tempfile
+import tomllib
 from importlib import resources
 from pathlib import Path
 
@@ -20,6 +25,8 @@ import click
 from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
 from google.rpc import status_pb2
 from grpc_tools import protoc
+from packaging.requirements import Requirement
+from packaging.version import Version
 
 PROTO_ROOT = Path(__file__).resolve().parent.parent / "proto"
 SUFFIXES = ("_pb2.py", "_pb2.pyi", "_pb2_grpc.py", "_pb2_grpc.pyi")
@@ -48,6 +55,19 @@ def generate(target: Path) -> None:
         )
         for file in FileDescriptorSet.FromString(descriptors.read_bytes()).file:
             (target / file.name.replace(".proto", "_pb2.py")).write_text(render_module(file))
+    for stub in target.glob("qkms/*/*_pb2_grpc.py"):
+        stub.write_text(lower_required_grpcio(stub.read_text()))
+
+
+def lower_required_grpcio(stub: str) -> str:
+    dependencies = tomllib.loads((PROTO_ROOT.parent / "pyproject.toml").read_text())["project"]["dependencies"]
+    (grpcio,) = (each for each in map(Requirement, dependencies) if each.name == "grpcio")
+    (lowest,) = (Version(each.version) for each in grpcio.specifier if each.operator == ">=")
+    line = f"GRPC_GENERATED_VERSION = '{lowest.major}.{lowest.minor}.{lowest.micro}'"
+    changed, count = re.subn(r"(?m)^GRPC_GENERATED_VERSION = .*$", line, stub)
+    if count != 1:
+        sys.exit("grpcio-tools has changed how its stubs check the version of grpcio; adapt this script")
+    return changed
 
 
 def render_module(file: FileDescriptorProto) -> str:
