@@ -8,7 +8,7 @@ older than protoc itself, which may use new features of the language. So this sc
 in the form that protoc 3.20 wrote and that later runtimes still load: a serialized descriptor and two calls. It
 accepts only proto3, whose descriptors all of them understand.
 
-Likewise, the `_pb2_grpc.py` modules refuse a grpcio older than their generator. This script writes the lowest grpcio
+The `_pb2_grpc.py` modules refuse a grpcio older than their generator. This script writes the lowest grpcio
 of pyproject.toml into that check, and test_lowest_versions.py calls the stubs with it.
 """
 
