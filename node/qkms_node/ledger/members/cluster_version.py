@@ -99,6 +99,8 @@ def cluster_version(state: State) -> int:
 
 def required_version(command: AnyCommand) -> int:
     """The lowest cluster version at which every member can apply `command`."""
+    if isinstance(command, RevokeCertificates) and command.selector.serial and command.selector.issuer:
+        return RELEASE_0_3
     if _needs_services(command):
         return SERVICES
     if _needs_integrations(command):
