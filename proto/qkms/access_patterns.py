@@ -63,6 +63,9 @@ WORKLOAD_ACTIONS = (KEY_ACTIONS | PAIR_ACTIONS).union(
     ("sites.get",),
 )
 """All that a platform identity may do, whatever the rules allow."""
+ALLOWED_BY_DEFAULT = frozenset({"auth.login", "auth.renew", "certificates.renew", "cluster.endpoints"})
+"""Actions on the caller's own credentials, and finding the nodes. A rate limit applies only if its rule names them
+without a wildcard."""
 PART_OF = {"backup.save_to_recovery_key": "backup.save"}
 """Actions that are a part of an older one. Its patterns match them, and otherwise only their own name does, so
 rules that were written before keep their meaning."""
@@ -83,10 +86,10 @@ Problem = tuple[str, str]
 
 def check_action(pattern: str) -> str:
     """Checks a pattern of actions."""
-    if _match_actions(pattern):
+    if match_actions(pattern):
         return ""
     parts = _split(pattern.lower())
-    if parts and all(map(_match_actions, parts)):
+    if parts and all(map(match_actions, parts)):
         return _describe(pattern, "action", _suggest(parts))
     guesses = _guess_actions(".".join(parts)[:80])
     advice = f"did you mean {' or '.join(map(repr, guesses))}?" if guesses else "`qkms policy actions` lists them"
@@ -113,7 +116,7 @@ def fold_denied_keys(actions: Sequence[str], keys: Sequence[str]) -> tuple[str, 
 
     Nodes before 0.2.0 compare case, and have only such ids. The ids of SAEs keep their case.
     """
-    matched = frozenset[str]().union(*map(_match_actions, actions))
+    matched = frozenset[str]().union(*map(match_actions, actions))
     folded = []
     for pattern in keys:
         scope = matched & _find_scope(pattern)
@@ -151,7 +154,7 @@ def find_problems(
         return
     scope = frozenset[str]().union(*map(_find_scope, keys))
     for pattern in actions:
-        matched = _match_actions(pattern)
+        matched = match_actions(pattern)
         if not matched & scope:
             yield "actions", f"{pattern!r} matches nothing on the rule's keys; {_describe_scope(matched)}"
         elif context_keys and not matched & CONTEXT_ACTIONS:
@@ -160,7 +163,7 @@ def find_problems(
             yield "actions", f"{pattern!r} matches nothing with a grade; give it a rule of its own"
         elif own_keys and not matched & KEY_ACTIONS:
             yield "actions", f"{pattern!r} matches nothing on own keys; give it a rule of its own"
-    usable = scope & frozenset[str]().union(*map(_match_actions, actions))
+    usable = scope & frozenset[str]().union(*map(match_actions, actions))
     for pattern in keys:
         if usable and not usable & _find_scope(pattern):
             yield "keys", f"{pattern!r} matches nothing with the rule's actions; {_describe_scope(usable)}"
@@ -173,8 +176,14 @@ def _find_invalid(actions: Sequence[str], keys: Sequence[str]) -> Iterator[Probl
         yield from ((field, problem) for problem in map(check, patterns) if problem)
 
 
+def covers(patterns: Sequence[str], other: str) -> bool:
+    """Whether one of the patterns matches everything that the pattern `other` matches."""
+    return any(fnmatch.fnmatchcase(other, re.sub(r"[?\[]", r"[\g<0>]", each)) for each in patterns)
+
+
 @lru_cache(maxsize=4_096)
-def _match_actions(pattern: str) -> frozenset[str]:
+def match_actions(pattern: str) -> frozenset[str]:
+    """Returns the actions that a pattern matches."""
     if not _ACTION_PATTERN.fullmatch(pattern):
         return frozenset()
     return frozenset(
@@ -210,10 +219,10 @@ def _describe_scope(actions: frozenset[str]) -> str:
 
 
 def _guess_actions(word: str) -> list[str]:
-    if _match_actions(f"{word}.*"):
+    if match_actions(f"{word}.*"):
         return [f"{word}.*"]
     areas = {f"{action.partition('.')[0]}.*" for action in ACTIONS}
-    return sorted(_match_actions(f"*.{word}")) or get_close_matches(word, ACTIONS | areas, n=1)
+    return sorted(match_actions(f"*.{word}")) or get_close_matches(word, ACTIONS | areas, n=1)
 
 
 def _repair_key(text: str) -> str:

@@ -6,8 +6,8 @@ from typing import get_args, get_type_hints
 from scripts.reference import rpc
 from scripts.reference.markdown import code, link, table
 
-from qkms.access_patterns import ACTIONS, CONTEXT_ACTIONS, KEY_ACTIONS, PAIR_ACTIONS, PART_OF
-from qkms_node.access.policy import ALLOWED_BY_DEFAULT, FILTERED
+from qkms.access_patterns import ACTIONS, ALLOWED_BY_DEFAULT, CONTEXT_ACTIONS, KEY_ACTIONS, PAIR_ACTIONS, PART_OF
+from qkms_node.access.policy import FILTERED
 from qkms_node.api.catalog import Api
 
 INTRODUCTION = """\

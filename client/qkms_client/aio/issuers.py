@@ -6,9 +6,10 @@ from uuid import UUID
 
 from qkms.v1 import policy_pb2 as pb
 from qkms_client.aio.runner import AsyncRunner
-from qkms_client.codec.issuers import Claims, encode_settings
+from qkms_client.codec.issuers import Claims, RemovedClaims, encode_edits, encode_settings, list_edits
 from qkms_client.consistency import Consistency
 from qkms_client.flows import policy as flows
+from qkms_client.flows.issuers import update_issuer
 from qkms_client.transport.client_state import new_request_id
 from qkms_client.types.issuers import Issuer
 
@@ -17,6 +18,8 @@ class AsyncIssuerCalls(AsyncRunner):
     """Issuers of the tokens with which services log in. Names, `etag`, `request_id` and `timeout` work as for
     policies.
     """
+
+    _warns_of_claims = True
 
     async def create_issuer(
         self,
@@ -57,6 +60,8 @@ class AsyncIssuerCalls(AsyncRunner):
         url: str | None = None,
         audience: str | None = None,
         claims: Claims | None = None,
+        add_claims: Claims | None = None,
+        remove_claims: RemovedClaims | None = None,
         principal: str | None = None,
         ttl: timedelta | None = None,
         jwks: str | None = None,
@@ -70,12 +75,18 @@ class AsyncIssuerCalls(AsyncRunner):
     ) -> Issuer:
         """Replaces the given settings. `jwks` and `jwks_url` replace each other; both empty select discovery.
 
+        `claims` replaces all required claims, and logs a warning if more tokens can then log in. `add_claims` and
+        `remove_claims` keep the others, also those of a concurrent update, and need nodes of 0.3.0. A new claim
+        narrows access; another pattern for a required claim widens it. `remove_claims` comes first, and has the
+        patterns to remove, or None for the whole claim: `{"ref": None}`.
+
         Existing logins stay valid, unless `revoke_logins` ends them. Raises IssuerNotFound, EtagMismatch.
         """
         keys = {"jwks": jwks, "jwks_url": jwks_url, "ca": ca}
         settings = encode_settings(
             claims, url=url, audience=audience, principal=principal, ttl=ttl, description=description, **keys
         )
+        encode_edits(settings, list_edits(add_claims, remove_claims))
         request = pb.UpdateIssuerRequest(
             request_id=new_request_id(request_id),
             name=flows.ISSUERS.named(issuer),
@@ -83,7 +94,8 @@ class AsyncIssuerCalls(AsyncRunner):
             settings=settings,
             revoke_logins=revoke_logins,
         )
-        return await self._run(flows.change(self._rules, flows.ISSUERS, request, pb.UpdateIssuerResponse, timeout))
+        warn = claims is not None and self._warns_of_claims
+        return await self._run(update_issuer(self._rules, request, timeout, warn=warn))
 
     async def delete_issuer(
         self,

@@ -3,12 +3,14 @@
 import re
 from collections.abc import Iterable, Mapping
 
+from qkms.required_claims import ClaimEdit
 from qkms.v1 import policy_pb2 as pb
 from qkms_client.codec.mapping import fill, record, time
 from qkms_client.types import Header
 from qkms_client.types.issuers import Issuer
 
 Claims = Mapping[str, str | Iterable[str]]
+RemovedClaims = Mapping[str, str | Iterable[str] | None]
 
 _SECRET = re.compile(r'PRIVATE KEY-----|"[dk]"\s*:')
 
@@ -23,8 +25,38 @@ def encode_settings(claims: Claims | None, **values: object) -> pb.IssuerSetting
     message = pb.IssuerSettings()
     fill(message, values)
     for name, patterns in (claims or {}).items():
-        message.claims.add(name=name, patterns=[patterns] if isinstance(patterns, str) else patterns)
+        message.claims.add(name=name, patterns=_to_tuple(patterns))
     return message
+
+
+def list_edits(add: Claims | None, remove: RemovedClaims | None) -> list[ClaimEdit]:
+    """One edit for each claim that is named. Raises ValueError for a claim without patterns."""
+    added = {name: _to_tuple(patterns) for name, patterns in (add or {}).items()}
+    removed = {name: _to_tuple(patterns) for name, patterns in (remove or {}).items() if patterns is not None}
+    if empty := [name for name, patterns in (*added.items(), *removed.items()) if not patterns]:
+        raise ValueError(f"the claim {empty[0]} has no pattern; give one, or None to remove the whole claim")
+    whole = (remove or {}).keys() - removed.keys()
+    return [
+        ClaimEdit(name, added.get(name, ()), removed.get(name, ()), name in whole)
+        for name in sorted({*added, *removed, *whole})
+    ]
+
+
+def encode_edits(message: pb.IssuerSettings, edits: Iterable[ClaimEdit]) -> None:
+    """Adds the edits to settings. Raises ValueError if those replace all claims."""
+    encoded = [
+        pb.RequiredClaim(
+            name=each.name, edit=pb.ClaimEdit(add=each.add, remove=each.remove, remove_all=each.remove_all)
+        )
+        for each in edits
+    ]
+    if encoded and message.claims:
+        raise ValueError("give claims, which replaces all claims, or add_claims and remove_claims, not both")
+    message.claims.extend(encoded)
+
+
+def _to_tuple(patterns: str | Iterable[str]) -> tuple[str, ...]:
+    return (patterns,) if isinstance(patterns, str) else tuple(patterns)
 
 
 def decode_issuer(message: pb.Issuer, head: Header, replayed: bool = False) -> Issuer:

@@ -29,7 +29,7 @@ from enum import Enum
 from functools import cached_property
 from typing import TypeVar
 
-from qkms.access_patterns import EXTERNAL, PAIRS, PART_OF
+from qkms.access_patterns import ALLOWED_BY_DEFAULT, EXTERNAL, PAIRS, PART_OF
 from qkms_node.access.pattern_index import PatternIndex
 from qkms_node.ledger.access.ownership import is_owner
 from qkms_node.ledger.access.patterns import allows_key, any_matches, denies_key
@@ -47,10 +47,6 @@ MANAGES_ACCESS = (
     "certificates.revoke",
 )
 """Actions that an admin may always perform."""
-
-ALLOWED_BY_DEFAULT = frozenset({"auth.login", "auth.renew", "certificates.renew", "cluster.endpoints"})
-"""Actions on the caller's own credentials, and finding the nodes. A rate limit applies only if its rule names them
-without a wildcard."""
 
 FILTERED = ("keys.list", "keys.watch", "keys.import")
 """Actions whose first step names no key, and is open to whoever may do them to some key: listings show each

@@ -321,25 +321,67 @@ class RequiredClaim(_message.Message):
 
     NAME_FIELD_NUMBER: _builtins.int
     PATTERNS_FIELD_NUMBER: _builtins.int
+    EDIT_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """As in the token, or a JSON Pointer such as `/kubernetes.io/namespace`."""
     @_builtins.property
     def patterns(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """1 to 32. One must match the claim's value, or an item if it is a list."""
 
+    @_builtins.property
+    def edit(self) -> Global___ClaimEdit:
+        """In UpdateIssuer, in place of `patterns`: changes this claim, and keeps those that the request does not name.
+        All entries have it, or none. Nodes before 0.3.0 refuse such an entry, because it has no patterns.
+        """
+
     def __init__(
         self,
         *,
         name: _builtins.str = ...,
         patterns: _abc.Iterable[_builtins.str] | None = ...,
+        edit: Global___ClaimEdit | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["edit", b"edit"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "patterns", b"patterns"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["edit", b"edit", "name", b"name", "patterns", b"patterns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RequiredClaim: _TypeAlias = RequiredClaim  # noqa: Y015
+
+@_typing.final
+class ClaimEdit(_message.Message):
+    """The removals come first. It is refused if the issuer lacks what they name."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ADD_FIELD_NUMBER: _builtins.int
+    REMOVE_FIELD_NUMBER: _builtins.int
+    REMOVE_ALL_FIELD_NUMBER: _builtins.int
+    remove_all: _builtins.bool
+    """Removes all patterns. Without `add`, the claim is no longer required."""
+    @_builtins.property
+    def add(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Patterns to add. If the claim is new, tokens need it from now on."""
+
+    @_builtins.property
+    def remove(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Patterns to remove. One must remain."""
+
+    def __init__(
+        self,
+        *,
+        add: _abc.Iterable[_builtins.str] | None = ...,
+        remove: _abc.Iterable[_builtins.str] | None = ...,
+        remove_all: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["add", b"add", "remove", b"remove", "remove_all", b"remove_all"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ClaimEdit: _TypeAlias = ClaimEdit  # noqa: Y015
 
 @_typing.final
 class IssuerSettings(_message.Message):
@@ -1502,7 +1544,7 @@ class UpdateIssuerRequest(_message.Message):
     """Ends the certificates and access tokens of all its logins so far."""
     @_builtins.property
     def settings(self) -> Global___IssuerSettings:
-        """Absent fields, and empty `claims`, stay as they are."""
+        """Absent fields, and empty `claims`, stay as they are. `claims` with `patterns` replace all required claims."""
 
     def __init__(
         self,

@@ -9,6 +9,7 @@ from cryptography import x509
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.pem import normalize_pem
 from qkms.pki.chains import to_pem
+from qkms.required_claims import ClaimEdit, EditRefused, RequiredClaims, edit_claims
 from qkms.v1 import policy_pb2 as pb
 from qkms_node.access.claims import check_template
 from qkms_node.access.jwks import JwksInvalid, normalize_keys
@@ -57,8 +58,48 @@ def parse_settings(message: pb.IssuerSettings, trust_domain: str) -> IssuerSetti
 
 
 def parse_changes(message: pb.IssuerSettings, trust_domain: str) -> IssuerChanges:
-    """The settings that an update replaces. Raises InvalidField."""
-    return IssuerChanges(**_parse_fields(message, trust_domain))
+    """The settings that an update replaces, without claims that it edits. Raises InvalidField."""
+    replaced = pb.IssuerSettings()
+    replaced.CopyFrom(message)
+    if _has_edits(message):
+        replaced.ClearField("claims")
+    return IssuerChanges(**_parse_fields(replaced, trust_domain))
+
+
+def parse_edits(message: pb.IssuerSettings) -> list[ClaimEdit]:
+    """The changes of single claims; empty if the update replaces all claims, or none. Raises InvalidField."""
+    if not _has_edits(message):
+        return []
+    if len(message.claims) > 2 * MAX_CLAIMS:
+        raise InvalidField("settings.claims", f"has {len(message.claims)} edits, the limit is {2 * MAX_CLAIMS}")
+    return [_parse_edit(f"settings.claims[{number}]", claim) for number, claim in enumerate(message.claims)]
+
+
+def apply_edits(edits: Sequence[ClaimEdit], claims: RequiredClaims) -> dict[str, tuple[str, ...]]:
+    """The claims after the edits, within the limits of any others. Raises InvalidField."""
+    try:
+        edited = edit_claims(claims, edits)
+    except EditRefused as error:
+        raise InvalidField("settings.claims", str(error)) from None
+    return _parse_claims("settings.claims", [pb.RequiredClaim(name=n, patterns=p) for n, p in edited.items()])
+
+
+def _has_edits(message: pb.IssuerSettings) -> bool:
+    return any(claim.HasField("edit") for claim in message.claims)
+
+
+def _parse_edit(field: str, claim: pb.RequiredClaim) -> ClaimEdit:
+    edit = claim.edit
+    if claim.patterns:
+        raise InvalidField(f"{field}.patterns", "cannot be combined with edits; replace all claims, or edit some")
+    if not (edit.add or edit.remove or edit.remove_all):
+        raise InvalidField(f"{field}.edit", "is empty; give patterns to add or remove")
+    return ClaimEdit(
+        _parse_text(f"{field}.name", claim.name),
+        access_fields.patterns(f"{field}.edit.add", edit.add, needed=False),
+        access_fields.patterns(f"{field}.edit.remove", edit.remove, needed=False),
+        edit.remove_all,
+    )
 
 
 def _parse_fields(message: pb.IssuerSettings, trust_domain: str) -> dict[str, Any]:
@@ -101,6 +142,8 @@ def _parse_claims(field: str, claims: Sequence[pb.RequiredClaim]) -> dict[str, t
     parsed: dict[str, tuple[str, ...]] = {}
     for number, claim in enumerate(claims):
         where = f"{field}[{number}]"
+        if claim.HasField("edit"):
+            raise InvalidField(f"{where}.edit", "is only for updates; give patterns")
         if _parse_text(f"{where}.name", claim.name) in parsed:
             raise InvalidField(f"{where}.name", "is repeated; give one entry with all its patterns")
         patterns = access_fields.patterns(f"{where}.patterns", claim.patterns)

@@ -1,11 +1,20 @@
 """The methods of PolicyService for issuers."""
 
+from functools import partial
+
 from qkms.v1 import policy_pb2 as pb
 from qkms_node.api.caller import Caller
 from qkms_node.api.convert import access_fields as own
 from qkms_node.api.convert import fields
 from qkms_node.api.convert.header import Headers, mutation_request
-from qkms_node.api.convert.issuers import MAX_KEYS_BYTES, describe_issuer, parse_changes, parse_settings
+from qkms_node.api.convert.issuers import (
+    MAX_KEYS_BYTES,
+    apply_edits,
+    describe_issuer,
+    parse_changes,
+    parse_edits,
+    parse_settings,
+)
 from qkms_node.api.operations import Handlers, read, write
 from qkms_node.errors import InvalidField
 from qkms_node.ledger import commands as c
@@ -48,9 +57,12 @@ class IssuerHandlers(Handlers):
             parse_changes(request.settings, self._domain),
             request.revoke_logins,
         )
-        if command.changes == c.IssuerChanges() and not command.revoke_logins:
+        if edits := parse_edits(request.settings):
+            outcome = await self._access.edit_claims(command, partial(apply_edits, edits))
+        elif command.changes == c.IssuerChanges() and not command.revoke_logins:
             raise InvalidField("settings", "is empty; give a setting to change, or revoke_logins")
-        outcome = await self._access.change("issuers.update", command)
+        else:
+            outcome = await self._access.change("issuers.update", command)
         return pb.UpdateIssuerResponse(
             header=self._headers.make(), issuer=describe_issuer(outcome.issuer), replayed=outcome.replayed
         )

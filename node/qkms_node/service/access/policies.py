@@ -5,12 +5,15 @@ for administrators. To create a grant, a caller needs `grants.create` on its key
 permission that it delegates. If the grantor later loses a permission, the grant loses it too.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from heapq import nsmallest
 from itertools import islice
 from typing import TypeVar
 
+from msgspec.structs import replace
+
+from qkms.required_claims import RequiredClaims
 from qkms_node.access.guard import Guard
 from qkms_node.access.key_warnings import check_capitals, list_capitalized
 from qkms_node.access.platform import confine
@@ -18,18 +21,20 @@ from qkms_node.access.policy import Call, Explanation
 from qkms_node.errors import QkmsError
 from qkms_node.ledger.access.quotas import sessions_of
 from qkms_node.ledger.access.records import GrantRecord, PolicyRecord, RoleRecord, TenantRecord
-from qkms_node.ledger.access.rules import find_record
-from qkms_node.ledger.commands import AnyCommand, CreateGrant, Mutation, Outcome, RevokeGrant
+from qkms_node.ledger.access.rules import find_record, require_revision
+from qkms_node.ledger.apply import replay
+from qkms_node.ledger.commands import AnyCommand, CreateGrant, Mutation, Outcome, RevokeGrant, UpdateIssuer
 from qkms_node.ledger.issuers.records import IssuerRecord
 from qkms_node.ledger.state import State
 from qkms_node.service.access.authorization import admit
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Consistency, Freshness
-from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.proposer import Proposer, require_accepted
 from qkms_node.service.ledger.store import LedgerStore
 
 T = TypeVar("T")
 
 MAX_CHECKED = 8
+MAX_EDIT_ATTEMPTS = 16
 
 
 @dataclass(frozen=True)
@@ -64,6 +69,28 @@ class Access:
         assert isinstance(command, Mutation)
         self._guard.require(command.request.principal, action)
         return await self._proposer.execute(command)
+
+    async def edit_claims(
+        self, command: UpdateIssuer, edit: Callable[[RequiredClaims], dict[str, tuple[str, ...]]]
+    ) -> Outcome:
+        """Updates an issuer with the claims that `edit` derives from its current ones. Raises QkmsError.
+
+        The ledger accepts them only at the revision that was read, so no concurrent change is lost.
+        """
+        for _ in range(MAX_EDIT_ATTEMPTS):
+            await admit(self._guard, self._freshness, LINEARIZABLE, command.request.principal, "issuers.update")
+            with self._store.view() as state:
+                if remembered := replay(state, command.request):
+                    return remembered
+                old = find_record("issuers", state.issuers, command.issuer_id)
+                require_revision("issuers", old.issuer_id, old.revision, command.expected_revision)
+            changes = replace(command.changes, claims=edit(old.settings.claims))
+            outcome = await self._proposer.submit(
+                replace(command, expected_revision=old.revision, changes=changes)
+            )
+            if outcome.code != "ETAG_MISMATCH":
+                break
+        return require_accepted(outcome)
 
     async def create_grant(self, command: CreateGrant) -> Outcome:
         """Delegates permissions of the caller. Raises QkmsError PERMISSION_DENIED naming the first it lacks."""
