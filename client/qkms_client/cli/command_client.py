@@ -17,6 +17,8 @@ _WITHOUT_ID = ("Seal", "Unseal", "OpenRecovery", "RestoreBackup")
 class CommandClient(Client):
     """A client that records the effects of its command."""
 
+    _warns_of_claims = False  # the command does, before the update
+
     def __init__(self, profile: Profile, recorded: Effects) -> None:
         super().__init__(profile)
         self._effects = recorded

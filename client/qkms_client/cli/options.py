@@ -80,11 +80,9 @@ class ConsistencyType(click.ParamType):  # type: ignore[type-arg]  # not generic
         raise click.BadParameter(f"{value!r} {problem}", ctx, param)
 
 
-def rotation_period(command: Command) -> Command:
+def rotation_period(command: Command, *, accepted: str = "a --rotation-period under an hour") -> Command:
     """Adds --rotation-period and --yes, which `confirm_period` reads."""
-    command = click.option("--yes", is_flag=True, help="Accept a --rotation-period under an hour without asking.")(
-        command
-    )
+    command = click.option("--yes", is_flag=True, help=f"Accept {accepted} without asking.")(command)
     return click.option(
         "--rotation-period",
         type=Period(0, MAX_UINT32),

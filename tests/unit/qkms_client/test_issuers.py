@@ -1,15 +1,20 @@
 """Issuers at a real node, with both clients and the command line."""
 
+import asyncio
 import json
+from contextlib import suppress
 from datetime import timedelta
+from itertools import combinations, product
 from uuid import uuid4
 
 import pytest
 from tests.unit.qkms_client.test_access import Line, all_of, name, operator, payments, server  # noqa: F401
 from tests.unit.qkms_node.access.test_jwks import KEYS, to_jwk, to_pem
 
+from qkms_client import AsyncClient
 from qkms_client import errors as e
-from qkms_client.cli.commands.issuer_warnings import may_overlap
+from qkms_client.cli.commands.issuer_overlap import may_overlap
+from qkms_node.access.claims import ClaimRefused, render_principal, require_claims
 
 # ruff: noqa: F811
 SERVICES = "spiffe://qkms.dev/service/"
@@ -84,9 +89,73 @@ async def test_the_sdk_sends_neither_a_private_key_nor_empty_claims(operator, na
         await operator("update_issuer", name, claims={})
 
 
+async def test_single_claims_are_added_and_removed(operator, name):
+    made = await operator("create_issuer", name, **SETTINGS)
+    edits = {
+        "add_claims": {"environment": "prod", "ref": ["release"]},
+        "remove_claims": {"repository": "ours/*", "ref": None},
+        "ttl": timedelta(minutes=5),
+        "request_id": uuid4(),
+    }
+    edited = await operator("update_issuer", name, **edits)
+    assert edited.claims == {"repository": ("acme/*",), "ref": ("release",), "environment": ("prod",)}
+    assert edited.ttl == timedelta(minutes=5)
+    with pytest.raises(e.EtagMismatch):
+        await operator("update_issuer", name, add_claims={"a": "b"}, etag=made.etag)
+    later = await operator("update_issuer", name, remove_claims={"environment": None}, etag=edited.etag)
+    again = await operator("update_issuer", name, **edits)
+    assert (again, again.replayed, await operator("get_issuer", name)) == (edited, True, later)
+    with pytest.raises(e.RequestIdReused):
+        await operator("update_issuer", name, **edits | {"add_claims": {"environment": "test"}})
+    await operator("delete_issuer", name)
+    assert (await operator("update_issuer", name, **edits)).replayed
+
+
+@pytest.mark.parametrize(
+    ("edits", "error", "problem"),
+    [
+        ({"remove_claims": {"rfe": None}}, e.InvalidField, "does not require"),
+        ({"remove_claims": {"repository": "acme/shop"}}, e.InvalidField, "its patterns are acme/"),
+        ({"remove_claims": {"ref": "main"}}, e.InvalidField, "no pattern left"),
+        ({"remove_claims": {"ref": None, "repository": None}}, e.InvalidField, "no claim would remain"),
+        ({"add_claims": {f"c{n}": "x" for n in range(15)}}, e.InvalidField, "the limit is 16"),
+        ({"add_claims": {"ref": [f"b{n}" for n in range(32)]}}, e.InvalidField, "1 to 32"),
+        ({"add_claims": {"ref": "main "}}, e.InvalidField, "without spaces"),
+        ({"remove_claims": {"ref": []}}, ValueError, "has no pattern"),
+        ({"add_claims": {"a": "b"}, "claims": {"c": "d"}}, ValueError, "not both"),
+    ],
+    ids=range(9),
+)
+async def test_bad_edits_change_nothing(operator, name, edits, error, problem):
+    made = await operator("create_issuer", name, **SETTINGS)
+    with pytest.raises(error, match=problem):
+        await operator("update_issuer", name, audience="other", **edits)
+    await operator("delete_issuer", name, etag=made.etag)
+
+
+async def test_concurrent_edits_are_all_kept(server, name):
+    async with AsyncClient(server.profile("operator")) as client:
+        await client.create_issuer(name, **SETTINGS)
+        added = {f"c{number}": ("x",) for number in range(8)}
+        await asyncio.gather(*(client.update_issuer(name, add_claims={each: "x"}) for each in added))
+        assert (await client.get_issuer(name)).claims.items() > added.items()
+        await client.delete_issuer(name)
+
+
+async def test_the_sdk_logs_the_claims_that_an_update_drops(operator, name, caplog):
+    await operator("create_issuer", name, **SETTINGS)
+    await operator("update_issuer", name, claims={"repository": "acme/shop", "ref": "main", "environment": "prod"})
+    assert name not in caplog.text
+    await operator("update_issuer", name, claims={"environment": "prod"})
+    assert "no longer requires repository=acme/shop" in caplog.text
+    await operator("delete_issuer", name)
+
+
 async def test_a_service_cannot_add_an_issuer(payments, name):
     with pytest.raises(e.PermissionDenied):
         await payments("create_issuer", name, **SETTINGS)
+    with pytest.raises(e.PermissionDenied):
+        await payments("update_issuer", name, add_claims={"a": "b"})
 
 
 def test_the_command_line_manages_issuers(server, tmp_path, name):
@@ -97,7 +166,7 @@ def test_the_command_line_manages_issuers(server, tmp_path, name):
     assert "claim sub: a or b=c\n" in made.output
     assert "keys: RSA without kid\n" in made.output
     assert qkms("issuer", "update", name, "--ttl", "5m").exit_code == 0
-    shown = json.loads(qkms("issuer", "get", name, "--json").output)
+    shown = json.loads(qkms("issuer", "get", name, "--json").stdout)
     assert (shown["ttl"], shown["claims"]) == (300, {"sub": ["a", "b=c"]})
     assert qkms("issuer", "update", name, "--claim", "sub").exit_code == 2
     assert qkms("issuer", "update", name, "--revoke-logins").exit_code == 0
@@ -121,7 +190,9 @@ def test_the_command_line_warns_of_shared_names_and_of_a_cluster_that_cannot_sig
         True,
         False,
     )
-    assert f"{name}a" not in create("b", "one", f"{name}/{{sub}}"), "roles of one platform"
+    assert f"same principals as {name}a" in create("b", "one", f"{name}/{{sub}}"), "even on one platform"
+    assert qkms("issuer", "list").stderr.count(f"{name}b can name the same principals as {name}a") == 1
+    assert f"same principals as {name}b" in qkms("issuer", "get", name + "a").stderr
     assert f"{name}a, {name}b" in create("c", "two", f"{name}/prod/{{sub}}")
     assert f"{name}a" not in create("d", "two", f"{name}-2/{{sub}}")
     widened = qkms("issuer", "update", name + "d", "--principal", SERVICES + "{sub}").stderr
@@ -165,3 +236,38 @@ def test_explain_warns_that_a_login_is_refused_what_only_administrators_do(serve
 )
 def test_templates_overlap_if_some_claims_give_the_same_name(first, second, expected):
     assert may_overlap(first, second) == may_overlap(second, first) == expected
+
+
+def test_overlap_agrees_with_the_principals_that_nodes_give():
+    values = [
+        "a",
+        "b",
+        "ab",
+        "aa",
+        "ba",
+        "a/a",
+        "a/b",
+        "b/a",
+        "b/b",
+        "ab/a",
+        "ab/b",
+        "a b",
+        "a/a/b",
+        "a/a/a",
+        "a/b/b",
+    ]
+    templates = ["{x}", "a/{x}", "{x}/b", "{x}/{y}", "a{x}", "a/b"]
+    required = [{"x": ("*",)}, {"x": ("a",)}, {"x": ("b", "a b")}, {"x": ("a/b",)}, {"x": ("a*",), "y": ("a",)}]
+
+    def list_principals(template, claims):
+        for x, y in product([*values, "a%20b", "aa b", "aa/b", "aa/a", "aa/b/a"], values):
+            with suppress(ClaimRefused):
+                require_claims(claims, {"x": x, "y": y})
+                yield render_principal(template, {"x": x, "y": y})
+
+    issuers = [(*each, set(list_principals(*each))) for each in product(templates, required)]
+    for (one, claims, names), (other, other_claims, other_names) in combinations(issuers, 2):
+        assert may_overlap(one, other, claims, other_claims) or not names & other_names
+    assert not may_overlap("{x}/{y}", "{x}/{y}", {"x": ["shop"]}, {"x": ["pay", "shop-*"]})
+    assert not may_overlap("{x}", "{x}", {"x": ["acme/*"]}, {"x": ["ours/*"]})
+    assert not may_overlap("{x}/a/{y}", "b/c/a/d")

@@ -12,10 +12,18 @@ from qkms.cli.parameters import Duration
 from qkms.durations import describe_duration
 from qkms.fs.text import to_utf8
 from qkms_client.cli import options
-from qkms_client.cli.commands.issuer_warnings import warn_about_nodes, warn_about_template
+from qkms_client.cli.commands.issuer_warnings import (
+    warn_about_additions,
+    warn_about_issuer,
+    warn_about_issuers,
+    warn_about_nodes,
+    warn_about_platform,
+)
 from qkms_client.cli.data import read_data
 from qkms_client.cli.options import Command, FileName, Settings
 from qkms_client.cli.output import deleted, print_json, print_record, table
+from qkms_client.cli.widening.issuers import COMPARED, compare_issuer
+from qkms_client.cli.widening.review import report_replay, review, yes_option
 from qkms_client.types.issuers import Issuer
 
 
@@ -44,6 +52,13 @@ def _read_claims(_: click.Context, __: click.Parameter, values: tuple[str, ...])
     return claims or None
 
 
+def _read_removals(
+    context: click.Context, parameter: click.Parameter, values: tuple[str, ...]
+) -> dict[str, list[str] | None] | None:
+    patterns = _read_claims(context, parameter, tuple(value for value in values if "=" in value)) or {}
+    return {**patterns, **dict.fromkeys(value for value in values if "=" not in value)} or None
+
+
 def _read_files(given: dict[str, Any]) -> dict[str, Any]:
     return given | {name: _read_text(given[name]) for name in ("jwks", "ca") if given[name]}
 
@@ -70,7 +85,7 @@ def _settings(*, required: bool) -> Callable[[Command], Command]:
             metavar="NAME=PATTERN",
             callback=_read_claims,
             help="A required claim, such as repository=acme/* or /kubernetes.io/namespace=shop; may be repeated. "
-            "Of several patterns for one name, one must match.",
+            "Of several patterns for one name, one must match." + " Replaces all claims." * (not required),
         ),
         click.option(
             "--principal",
@@ -117,7 +132,7 @@ def create_issuer(settings: Settings, issuer_id: str, **given: Any) -> None:
     """Accept the tokens of an issuer."""
     with settings.client() as client:
         _show(settings, created := client.create_issuer(issuer_id, **_read_files(given)))
-        warn_about_template(client, created)
+        warn_about_issuer(client, created)
         warn_about_nodes(client)
 
 
@@ -125,21 +140,56 @@ def create_issuer(settings: Settings, issuer_id: str, **given: Any) -> None:
 @click.argument("issuer_id")
 @_settings(required=False)
 @click.option(
+    "--add-claim",
+    "add_claims",
+    multiple=True,
+    metavar="NAME=PATTERN",
+    callback=_read_claims,
+    help="Also require this claim, or accept this pattern too for one that is required; may be repeated.",
+)
+@click.option(
+    "--remove-claim",
+    "remove_claims",
+    multiple=True,
+    metavar="NAME[=PATTERN]",
+    callback=_read_removals,
+    help="No longer require this claim, or no longer accept one of its patterns; may be repeated.",
+)
+@click.option(
     "--revoke-logins", is_flag=True, help="End all its logins. Services with a valid token log in again."
 )
+@yes_option
 @options.etag
 @options.request_id
 @options.common
-def update_issuer(settings: Settings, issuer_id: str, **given: Any) -> None:
+def update_issuer(settings: Settings, issuer_id: str, yes: bool, **given: Any) -> None:
     """Change the given settings of an issuer, or end its logins.
 
-    --claim replaces all required claims. --jwks and --jwks-url replace each other; an empty value removes either,
-    or --ca. Existing logins last until they expire, unless you add --revoke-logins.
+    --claim replaces all required claims; --add-claim and --remove-claim keep the others. --jwks and --jwks-url
+    replace each other; an empty value removes either, or --ca. A change that may widen access is shown first, and
+    asked about on a terminal. Existing logins last until they expire, unless you add --revoke-logins.
+
+    \b
+    Examples:
+      qkms issuer update ci --add-claim environment=prod
+      qkms issuer update ci --remove-claim repository --add-claim repository=acme/shop
     """
+    if given["claims"] and (given["add_claims"] or given["remove_claims"]):
+        raise click.UsageError(
+            "give --claim, which replaces all claims, or --add-claim and --remove-claim, not both"
+        )
+    given, name = _read_files(given), f"issuers/{issuer_id.removeprefix('issuers/')}"
+    hint = "--claim replaces all claims; --add-claim keeps the others" if given["claims"] else ""
     with settings.client() as client:
-        _show(settings, updated := client.update_issuer(issuer_id, **_read_files(given)))
-        if given["principal"]:
-            warn_about_template(client, updated)
+        if any(given[each] is not None for each in COMPARED):
+            review(name, lambda: client.get_issuer(name), lambda old: compare_issuer(old, given), hint, yes=yes)
+        _show(settings, updated := client.update_issuer(issuer_id, **given))
+        report_replay(name, updated.replayed)
+        warn_about_additions(updated, given["add_claims"] or {})
+        if any(given[each] for each in ("url", "claims", "add_claims", "remove_claims", "principal")):
+            warn_about_issuer(client, updated)
+        else:
+            warn_about_platform(updated)
 
 
 @issuer.command("delete")
@@ -160,7 +210,8 @@ def delete_issuer(settings: Settings, issuer_id: str, etag: str | None, request_
 def get_issuer(settings: Settings, issuer_id: str) -> None:
     """Show one issuer."""
     with settings.client() as client:
-        _show(settings, client.get_issuer(issuer_id))
+        _show(settings, found := client.get_issuer(issuer_id))
+        warn_about_issuer(client, found)
 
 
 @issuer.command("list")
@@ -169,6 +220,7 @@ def list_issuers(settings: Settings) -> None:
     """List all issuers."""
     with settings.client() as client:
         issuers = list(client.list_issuers())
+    warn_about_issuers(issuers)
     if settings.json:
         print_json(issuers)
         return

@@ -1,10 +1,12 @@
-"""Warns about issuers that name more principals than was probably meant, and about logins that cannot work."""
+"""Warns about issuers that admit or name more than was probably meant, and about logins that cannot work."""
 
 import re
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from fnmatch import fnmatchcase
 
-from qkms.access_patterns import WORKLOAD_ACTIONS
+from qkms.access_patterns import WORKLOAD_ACTIONS, covers
+from qkms_client.cli.commands.issuer_overlap import may_overlap
+from qkms_client.cli.commands.issuer_platforms import list_problems
 from qkms_client.cli.output import warn
 from qkms_client.errors import QkmsError
 from qkms_client.sync.client import Client
@@ -13,24 +15,36 @@ from qkms_client.types.issuers import Issuer
 
 MAX_NAMED = 8
 
-_CLAIM = re.compile(r"\{[^{}]+\}")
 _WITHOUT_PREFIX = re.compile(r"spiffe://[^/]+/service/\{")
 
 
-def warn_about_template(client: Client, issuer: Issuer) -> None:
-    """Warns if whoever holds the issuer's keys can name the services of others."""
-    if _WITHOUT_PREFIX.match(issuer.principal):
-        own = issuer.principal.replace("/service/", f"/service/{issuer.issuer_id}/", 1)
-        warn(f"{issuer.name} can name services with certificates; give it a prefix of its own, as in {own}")
+def warn_about_issuer(client: Client, issuer: Issuer) -> None:
+    """Warns if the issuer admits jobs that were probably not meant, or can name the services of others."""
+    _warn_about_settings(issuer)
     with suppress(QkmsError):  # the caller may lack issuers.list
-        others = [
-            each.issuer_id
-            for each in client.list_issuers()
-            if _select_keys(each) != _select_keys(issuer) and may_overlap(each.principal, issuer.principal)
-        ]
-        if others:
-            named = _join(others)
-            warn(f"{issuer.name} can name the same principals as {named}; give each issuer a prefix of its own")
+        _warn_about_overlap(issuer, [each for each in client.list_issuers() if each.name != issuer.name])
+
+
+def warn_about_issuers(issuers: Sequence[Issuer]) -> None:
+    """Like `warn_about_issuer` for each; names two that overlap only once."""
+    for number, issuer in enumerate(issuers):
+        _warn_about_settings(issuer)
+        _warn_about_overlap(issuer, issuers[:number])
+
+
+def warn_about_platform(issuer: Issuer) -> None:
+    """Warns if the claims do not fit the issuer's CI platform."""
+    for problem in list_problems(issuer):
+        warn(problem)
+
+
+def warn_about_additions(issuer: Issuer, added: Mapping[str, Sequence[str]]) -> None:
+    """Warns of an added pattern that restricts nothing, because the claim already had a wider one."""
+    for name, patterns in added.items():
+        earlier = [each for each in issuer.claims[name] if each not in patterns]
+        if any(covers(earlier, each) for each in patterns):
+            accepted = f"{name}={' or '.join(earlier)}"
+            warn(f"{issuer.name} still accepts {accepted}; to replace that, also give --remove-claim {name}")
 
 
 def warn_about_administration(client: Client, principal: str, action: str) -> None:
@@ -58,20 +72,25 @@ def warn_about_nodes(client: Client) -> None:
         warn(f"no node has an enrolment listener, so {effect}; set enrol.listen")
 
 
-def may_overlap(first: str, second: str) -> bool:
-    """Whether two templates could give the same principal, if their claims could have any value."""
-    fewer, more = sorted((_CLAIM.split(first), _CLAIM.split(second)), key=len)
-    if len(fewer) == 1:
-        return fnmatchcase(fewer[0], "*".join(more))
-    return (fewer[0].startswith(more[0]) or more[0].startswith(fewer[0])) and (
-        fewer[-1].endswith(more[-1]) or more[-1].endswith(fewer[-1])
-    )
+def _warn_about_settings(issuer: Issuer) -> None:
+    warn_about_platform(issuer)
+    if _WITHOUT_PREFIX.match(issuer.principal):
+        own = issuer.principal.replace("/service/", f"/service/{issuer.issuer_id}/", 1)
+        warn(f"{issuer.name} can name services with certificates; give it a prefix of its own, as in {own}")
+
+
+def _warn_about_overlap(issuer: Issuer, others: Sequence[Issuer]) -> None:
+    ids = [
+        each.issuer_id
+        for each in others
+        if may_overlap(each.principal, issuer.principal, each.claims, issuer.claims)
+    ]
+    if ids:
+        warn(
+            f"{issuer.name} can name the same principals as {_join(ids)}, so a token that one of them accepts "
+            "gets the roles meant for the other; give each issuer a prefix of its own"
+        )
 
 
 def _join(names: list[str]) -> str:
     return ", ".join(names[:MAX_NAMED]) + ", ..." * (len(names) > MAX_NAMED)
-
-
-def _select_keys(issuer: Issuer) -> tuple[str, str, str]:
-    """Issuers with the same keys are roles of one platform."""
-    return issuer.url, issuer.jwks, issuer.jwks_url

@@ -13,7 +13,9 @@ from qkms_client.cli.commands.policy_rules import rule_options, rules_of
 from qkms_client.cli.failure import REFUSED
 from qkms_client.cli.options import GRADES, Settings
 from qkms_client.cli.output import deleted, print_json, print_lines, table
-from qkms_client.types.access import Explanation, Policy, Rule
+from qkms_client.cli.widening.policies import compare_rules, describe_conditions
+from qkms_client.cli.widening.review import report_replay, review, yes_option
+from qkms_client.types.access import Explanation, Policy
 
 
 @click.group()
@@ -51,6 +53,7 @@ def create_policy(
 @policy.command("update")
 @click.argument("policy_id")
 @rule_options
+@yes_option
 @options.etag
 @options.request_id
 @options.common
@@ -58,15 +61,22 @@ def update_policy(
     settings: Settings,
     policy_id: str,
     description: str,
+    yes: bool,
     etag: str | None,
     request_id: UUID | None,
     **given: Any,
 ) -> None:
-    """Replace the rules and the description of a policy."""
-    rules = rules_of(**given)
+    """Replace the rules and the description of a policy.
+
+    A change that may widen access is shown first, and asked about on a terminal.
+    """
+    rules, name = rules_of(**given), f"policies/{policy_id.removeprefix('policies/')}"
+    hint = "the update replaces all rules; repeat the rules and conditions to keep"
     with settings.client() as client:
+        review(name, lambda: client.get_policy(name), lambda old: compare_rules(old.rules, rules), hint, yes=yes)
         made = client.update_policy(policy_id, rules, description=description, etag=etag, request_id=request_id)
     _show_policies(settings, [made], single=True)
+    report_replay(name, made.replayed)
 
 
 @policy.command("delete")
@@ -177,19 +187,9 @@ def _show_policies(settings: Settings, policies: list[Policy], *, single: bool =
             "allow" if r.allow else "deny",
             ",".join(r.actions),
             ",".join(r.keys),
-            _conditions(r),
+            describe_conditions(r),
         )
         for p in policies
         for number, r in enumerate(p.rules)
     ]
     click.echo(table(("policy", "rule", "effect", "actions", "keys", "conditions"), rows))
-
-
-def _conditions(rule: Rule) -> str:
-    parts = ["own keys"] if rule.own_keys else []
-    parts += [f"also those of {','.join(rule.creators)}"] if rule.creators else []
-    parts += [f"context {','.join(rule.context_keys)}"] if rule.context_keys else []
-    parts += [f"grade {','.join(str(grade) for grade in rule.grades)}"] if rule.grades else []
-    if rule.rate_limit:
-        parts.append(f"{rule.rate_limit.per_minute}/min, burst {rule.rate_limit.burst}")
-    return "; ".join(parts)

@@ -11,6 +11,8 @@ from qkms_client.cli import options
 from qkms_client.cli.commands.access_warnings import warn_about_context_keys, warn_about_principals
 from qkms_client.cli.options import Command, Settings
 from qkms_client.cli.output import print_json, table, warn
+from qkms_client.cli.widening.limits import compare_tenant
+from qkms_client.cli.widening.review import report_replay, review, yes_option
 from qkms_client.types.access import Grant, Tenant
 
 
@@ -83,16 +85,22 @@ def create_tenant(settings: Settings, tenant_id: str, request_id: UUID | None, *
 @tenant.command("update")
 @click.argument("tenant_id")
 @_quotas
+@yes_option
 @options.etag
 @options.request_id
 @options.common
-def update_tenant(settings: Settings, tenant_id: str, request_id: UUID | None, **given: Any) -> None:
+def update_tenant(settings: Settings, tenant_id: str, yes: bool, request_id: UUID | None, **given: Any) -> None:
     """Replace the quotas of a tenant.
 
-    Keys, versions and sessions above the new quotas remain.
+    Keys, versions and sessions above the new quotas remain. A quota that is left out or raised is shown first,
+    and asked about on a terminal.
     """
+    name = f"tenants/{tenant_id.removeprefix('tenants/')}"
+    hint = "the update replaces all quotas and principals; repeat those to keep"
     with settings.client() as client:
-        _show_quotas(settings, client.update_tenant(tenant_id, request_id=request_id, **given))
+        review(name, lambda: client.get_tenant(name), lambda old: compare_tenant(old, given), hint, yes=yes)
+        _show_quotas(settings, made := client.update_tenant(tenant_id, request_id=request_id, **given))
+    report_replay(name, made.replayed)
 
 
 @tenant.command("delete")

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
+from functools import partial
 from typing import Any, TypeVar
 
 import click
@@ -11,6 +12,9 @@ from qkms.cli.parameters import Duration
 from qkms_client.cli import options
 from qkms_client.cli.data import pairs
 from qkms_client.cli.options import GRADES
+from qkms_client.cli.widening.limits import KEY_RESTRICTIONS, compare_key
+from qkms_client.cli.widening.review import review
+from qkms_client.types import Key
 
 F = TypeVar("F", bound=Callable[..., Any])
 Option = Callable[[Any], Any]
@@ -51,6 +55,16 @@ def arguments(given: Mapping[str, Any]) -> dict[str, Any]:
                 raise click.UsageError(f"give {option} or --clear-{name.replace('_', '-')}, not both")
             values[name] = {} if name == "labels" else ()
     return {name: value for name, value in values.items() if value is not None}
+
+
+def review_settings(read: Callable[[str], Key], key: str, wanted: Mapping[str, Any], *, yes: bool) -> None:
+    """Shows the restrictions that an update with these `arguments` relaxes. Raises click.UsageError."""
+    if wanted.keys() & KEY_RESTRICTIONS:
+        hint = (
+            "--required-context replaces all names; repeat those to keep" if wanted.get("required_context") else ""
+        )
+        name = f"keys/{key.removeprefix('keys/')}"
+        review(name, lambda: read(key), lambda old: compare_key(old, wanted), hint, yes=yes)
 
 
 def _with(added: list[Option | None], command: F) -> F:
@@ -117,7 +131,12 @@ SETTINGS = (
         _staleness(_STALENESS_HELP),
         _to_timedelta,
     ),
-    Setting("rotation_period", options.rotation_period, options.rotation_period, _to_timedelta),
+    Setting(
+        "rotation_period",
+        options.rotation_period,
+        partial(options.rotation_period, accepted="a relaxed restriction, or a --rotation-period under an hour,"),
+        _to_timedelta,
+    ),
     Setting("lead_time", _lead_time, _lead_time, _to_timedelta),
     _oldest("decrypt"),
     _oldest("encrypt"),

@@ -1,0 +1,44 @@
+"""Finds the quotas of a tenant, and the restrictions of a key, that an update drops or relaxes."""
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from qkms.access_patterns import covers
+from qkms.durations import describe_duration
+from qkms_client.types import Key
+from qkms_client.types.access import Tenant
+
+KEY_RESTRICTIONS = (
+    *("required_context", "required_grade", "max_qber", "max_staleness"),
+    *("min_decrypt_version", "min_encrypt_version"),
+)
+"""Settings whose new value does not show whether it relaxes the key. A flag, such as --allow-leases, does."""
+
+
+def compare_tenant(old: Tenant, given: Mapping[str, Any]) -> Iterator[str]:
+    """`given`: the arguments of `update_tenant`."""
+    for what in ("keys", "versions", "sessions"):
+        was, now = getattr(old, f"max_{what}"), given[f"max_{what}"]
+        if was and not 0 < now <= was:
+            yield f"may have {now or 'any number of'} {what}, in place of {was}"
+    if old.max_sessions and (freed := [each for each in old.principals if not covers(given["principals"], each)]):
+        yield f"no longer limits the sessions of {', '.join(freed)}"
+
+
+def compare_key(old: Key, given: Mapping[str, Any]) -> Iterator[str]:
+    """`given`: the arguments of `update_key`, without those that stay unchanged."""
+    new = {name: given.get(name, getattr(old, name)) for name in KEY_RESTRICTIONS}
+    if dropped := [name for name in old.required_context if name not in new["required_context"]]:
+        yield f"no longer requires {', '.join(dropped)} in the context"
+    if not new["required_grade"].satisfies(old.required_grade):
+        yield f"requires the grade {new['required_grade']}, in place of {old.required_grade}"
+    if old.max_qber and not 0 < new["max_qber"] <= old.max_qber:
+        limit = f"a QBER of {new['max_qber']:g}" if new["max_qber"] else "any QBER"
+        yield f"accepts {limit}, in place of {old.max_qber:g}"
+    if new["max_staleness"] > old.max_staleness:
+        now, was = (describe_duration(each.total_seconds()) for each in (new["max_staleness"], old.max_staleness))
+        yield f"stays usable without a quorum for {now}, in place of {was}"
+    for use in ("decrypt", "encrypt"):
+        oldest = getattr(old, name := f"min_{use}_version")
+        if max(new[name], 1) < oldest:
+            yield f"lets versions before {oldest} {use} again"

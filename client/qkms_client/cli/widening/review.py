@@ -1,0 +1,57 @@
+"""Asks on a terminal before an update widens access, and warns in a script.
+
+The request never depends on what is read here, so a command that is repeated with its --request-id is a replay.
+"""
+
+from collections.abc import Callable, Iterable
+from typing import TypeVar
+
+import click
+
+from qkms_client import errors as e
+from qkms_client.cli import confirmation
+from qkms_client.cli.output import print_lines, warn
+
+R = TypeVar("R")
+
+UNREADABLE = (e.PermissionDenied, e.RateLimited)
+"""Errors of a read that say nothing about the update."""
+_MISSING = (e.IssuerNotFound, e.KeyNotFound, e.PolicyNotFound, e.RoleNotFound, e.TenantNotFound)
+
+yes_option = click.option("--yes", is_flag=True, help="Accept a change that widens access without asking.")
+
+
+def review(
+    name: str, read: Callable[[], R], compare: Callable[[R], Iterable[str]], hint: str, *, yes: bool
+) -> None:
+    """Shows what `compare` finds in the current record. Raises click.UsageError if the user declines.
+
+    `hint`: how to keep what would be dropped. If the record changes while the user decides, asks again.
+    """
+    accepted: list[str] = []
+    while (found := _find_widenings(read, compare)) and found != accepted:
+        if accepted:
+            warn(f"{name} has changed in the meantime")
+        for each in found:
+            warn(f"with this change, {name} {each}")
+        if hint:
+            print_lines(f"  note: {hint}", err=True)
+        if yes or not confirmation.is_interactive():
+            return
+        confirmation.confirm("This may widen access", f"{name} is unchanged")
+        accepted = found
+
+
+def report_replay(name: str, replayed: bool) -> None:
+    """Says that the command has changed nothing, whatever `review` has announced."""
+    if replayed:
+        print_lines(f"qkms: {name} was already updated by this request; nothing changed now", err=True)
+
+
+def _find_widenings(read: Callable[[], R], compare: Callable[[R], Iterable[str]]) -> list[str]:
+    try:
+        return list(dict.fromkeys(compare(read())))
+    except _MISSING:
+        return []  # the update reports that, unless it is a replay
+    except UNREADABLE as error:
+        return [f"may lose restrictions, which cannot be shown: {error.message}"]

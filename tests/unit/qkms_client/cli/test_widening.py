@@ -1,0 +1,218 @@
+"""No update widens access without saying so: it warns in a script, and asks on a terminal."""
+
+import json
+import shlex
+from itertools import product
+from uuid import uuid4
+
+import click
+import pytest
+from click.testing import CliRunner
+from hypothesis import given
+from hypothesis import strategies as st
+from tests.unit.qkms_client.conftest import write_profile
+from tests.unit.qkms_client.test_access import name, server  # noqa: F401
+
+from issuers import Issuer
+from qkms_client import Client, Grade, Rule
+from qkms_client.cli.main import main
+from qkms_client.cli.widening.policies import compare_rules
+from qkms_node.access import policy
+
+# ruff: noqa: F811
+ISSUER = (
+    "issuer create N --url https://localhost:1 --audience qkms --claim owner=4711 --claim 'ref=v*' "
+    "--principal spiffe://qkms.dev/service/N/{sub} --ttl 15m"
+)
+STATIC, PINNED = f"{ISSUER} --jwks old.json", f"{ISSUER} --ca ca.pem"
+ALLOW = "--allow 'crypto.*' --key 'pay.*'"
+STRICT = f"policy create N {ALLOW} --deny crypto.decrypt"
+ROLE = f"{STRICT}; policy create N-2 {ALLOW}; role create N --policy N --policy N-2 --principal a --principal b"
+TENANT = "tenant create N --max-keys 5 --max-sessions 9 --principal a"
+
+# The commands to run first, the update, and a part of its warning. N stands for a new name.
+WIDENING = [
+    (STATIC, "issuer update N --claim environment=prod", "no longer requires owner=4711"),
+    (STATIC, "issuer update N --claim owner=4711 --claim 'ref=*'", "accepts ref=*, where it required ref=v*"),
+    (STATIC, "issuer update N --add-claim owner=1", "accepts owner=1"),
+    (STATIC, "issuer update N --remove-claim owner", "no longer requires owner=4711"),
+    (STATIC, "issuer update N --url https://localhost:2", "tokens of https://localhost:2"),
+    (STATIC, "issuer update N --audience other", "audience other, in place of qkms"),
+    (STATIC, "issuer update N --principal spiffe://qkms.dev/service/N", "roles of spiffe://qkms.dev/service/N,"),
+    (STATIC, "issuer update N --ttl 1h", "last 1 hour, in place of 15 minutes"),
+    (STATIC, "issuer update N --jwks new.json", "trusts the given keys"),
+    (STATIC, "issuer update N --jwks ''", "keys from discovery, in place of its stored keys"),
+    (STATIC, "issuer update N --jwks-url https://localhost:1/k", "keys from https://localhost:1/k"),
+    (PINNED, "issuer update N --ca ''", "all CAs of the system"),
+    (STRICT, f"policy update N {ALLOW}", "drops or narrows its rule: deny crypto.decrypt on pay.*"),
+    (
+        f"policy create N {ALLOW}",
+        "policy update N --allow 'crypto.*'",
+        "on *, in place of: allow crypto.* on pay.*",
+    ),
+    (f"policy create N {ALLOW} --context-key t", f"policy update N {ALLOW}", "(context t)"),
+    (f"policy create N {ALLOW} --rate 60:5", f"policy update N {ALLOW} --rate 60:6", "(60/min, burst 5)"),
+    ("policy create N --allow auth.login --rate 6:1", "policy update N --deny keys.get", "limit on auth.login"),
+    (ROLE, "role update N --policy N-2 --principal a --principal b", "a, b this rule of policies/N: deny"),
+    (ROLE, "role update N --policy N --policy N-2 --principal a", "to b this rule of policies/N: deny"),
+    (ROLE, "role update N --policy N --policy N-2 --principal 'a*' --principal b", "gives policies/N to a*"),
+    (ROLE, "role delete N", "a, b this rule of policies/N: deny"),
+    (TENANT, "tenant update N --max-keys 5", "any number of sessions, in place of 9"),
+    (TENANT, "tenant update N --max-keys 6 --max-sessions 9 --principal a", "6 keys, in place of 5"),
+    (TENANT, "tenant update N --max-keys 5 --max-sessions 9 --principal b", "the sessions of a"),
+]
+NARROWING = [
+    (STATIC, "issuer update N --add-claim environment=prod"),
+    (STATIC, "issuer update N --remove-claim ref --add-claim 'ref=v1.*'"),
+    (STATIC, "issuer update N --claim owner=4711 --claim ref=v1 --audience qkms --ttl 5m --jwks old.json"),
+    (PINNED, "issuer update N --ca ca.pem --jwks '' --revoke-logins"),
+    (STRICT, "policy update N --allow crypto.encrypt --key 'pay.*' --own-keys --deny 'crypto.d*'"),
+    (ROLE, "role update N --policy policies/N --principal a --principal b"),
+    (TENANT, "tenant update N --max-keys 4 --max-versions 7 --max-sessions 9 --principal '*'"),
+]
+
+
+@pytest.fixture
+def qkms(server, tmp_path, monkeypatch, name):
+    """Runs command lines, and returns the last result. With an `answer`, there is a terminal."""
+    monkeypatch.chdir(tmp_path)
+    for file in ("old.json", "new.json"):
+        (tmp_path / file).write_text(json.dumps(Issuer().jwk))
+    (tmp_path / "ca.pem").write_text(server.profile("operator").ca.read_text())
+
+    def run(lines, answer=None, caller="operator", code=0):
+        profile = write_profile(server.profile(caller), tmp_path / "profile.toml")
+        monkeypatch.setattr("qkms_client.cli.confirmation.is_interactive", lambda: answer is not None)
+        for line in lines.replace("N", name).split("; "):
+            done = CliRunner().invoke(main, shlex.split(line), input=answer, env={"QKMS_PROFILE": str(profile)})
+            assert done.exit_code == code, done.output
+        return done
+
+    return run
+
+
+def read_etag(qkms, update):
+    return json.loads(qkms(f"{update.split()[0]} get N --json").stdout)["etag"]
+
+
+@pytest.mark.parametrize(("before", "update", "warning"), WIDENING, ids=[each[1] for each in WIDENING])
+def test_a_widening_update_asks_on_a_terminal_and_warns_in_a_script(qkms, name, before, update, warning):
+    qkms(before)
+    etag, warning = read_etag(qkms, update), warning.replace("N", name)
+    declined = qkms(update, answer="n\n", code=2)
+    assert warning in declined.stderr
+    assert read_etag(qkms, update) == etag
+    repeatable = f"{update} --json --request-id {uuid4()}"
+    first, second = qkms(repeatable), qkms(repeatable, answer="")
+    assert first.stderr.count(warning) == 1
+    assert json.loads(first.stdout) | {"replayed": True} == {"replayed": True} | json.loads(second.stdout)
+    assert "with this change" not in second.stderr
+
+
+@pytest.mark.parametrize(("before", "update"), NARROWING, ids=[each[1] for each in NARROWING])
+def test_other_updates_neither_ask_nor_warn(qkms, before, update):
+    qkms(before)
+    assert not qkms(update, answer="").stderr
+
+
+@pytest.mark.parametrize(("option", "answer"), [("", "y\n"), ("--yes", "")])
+def test_an_accepted_update_replaces_all_claims(qkms, option, answer):
+    qkms(STATIC)
+    assert "--add-claim keeps the others" in qkms(f"issuer update N --claim a=b {option}", answer).stderr
+    assert json.loads(qkms("issuer get N --json").stdout)["claims"] == {"a": ["b"]}
+
+
+def test_a_change_during_the_question_is_asked_about_too(qkms, server, name, monkeypatch):
+    qkms(STATIC)
+    answers = [False, True]
+
+    def answer(*_, **__):
+        with Client(server.profile("operator")) as colleague:
+            colleague.update_issuer(name, add_claims={"environment": "prod"})
+        return answers.pop()
+
+    monkeypatch.setattr(click, "confirm", answer)
+    declined = qkms("issuer update N --claim owner=4711", answer="", code=2)
+    assert "no longer requires environment=prod" in declined.stderr
+    assert len(json.loads(qkms("issuer get N --json").stdout)["claims"]) == 3
+
+
+def test_a_replay_keeps_a_later_change_and_says_so(qkms):
+    update = f"issuer update N --claim a=b --request-id {uuid4()}"
+    qkms(f"{STATIC}; {update}; issuer update N --add-claim c=d")
+    assert "nothing changed now" in qkms(update).stderr
+    assert json.loads(qkms("issuer get N --json").stdout)["claims"] == {"a": ["b"], "c": ["d"]}
+
+
+def test_a_caller_who_cannot_read_is_warned_and_still_updates(qkms):
+    qkms(f"{STATIC}; policy create N --allow issuers.update")
+    qkms("role create N --policy N --principal spiffe://qkms.dev/service/report")
+    assert "cannot be shown" in qkms("issuer update N --claim a=b", caller="report").stderr
+    qkms("issuer update N --add-claim c=d", caller="report")
+    assert json.loads(qkms("issuer get N --json").stdout)["claims"] == {"a": ["b"], "c": ["d"]}
+
+
+def test_a_pattern_that_restricts_nothing_gets_a_warning(qkms):
+    assert "still accepts ref=v*" in qkms(f"{STATIC}; issuer update N --add-claim ref=v1").stderr
+    assert "not both" in qkms("issuer update N --claim a=b --add-claim c=d", code=2).stderr
+
+
+@pytest.mark.parametrize("text", ["[]", '{"keys": 1}', '{"keys": [1]}', '{"n": []}', "[" * 30_000], ids=range(5))
+def test_malformed_keys_are_left_to_the_node(qkms, tmp_path, text):
+    qkms(STATIC)
+    (tmp_path / "new.json").write_text(text)
+    assert "settings.jwks" in qkms("issuer update N --jwks new.json", code=3).stderr
+
+
+def _some(*values, least=0):
+    return st.lists(st.sampled_from(values), min_size=least, max_size=2, unique=True).map(tuple)
+
+
+_ACTIONS = _some("*", "crypto.*", "crypto.encrypt", "crypto.random", "backup.save", least=1)
+_KEYS = _some("*", "**", "a*", "A*", "ab", "a:*", "*b", least=1)
+_RULES = st.lists(
+    st.builds(Rule, _ACTIONS, _KEYS, st.just(False))
+    | st.builds(Rule, _ACTIONS, _KEYS)
+    | st.builds(
+        Rule,
+        _ACTIONS,
+        _KEYS,
+        context_keys=_some("t"),
+        grades=_some(Grade.PQC, Grade.QKD),
+        own_keys=st.booleans(),
+        creators=_some("x", "*"),
+    ),
+    max_size=2,
+)
+_CALLS = [
+    *(policy.Call("p", action) for action in ("crypto.random", "backup.save_to_recovery_key", "auth.login")),
+    *(
+        policy.Call("p", *each)
+        for each in product(
+            ("crypto.encrypt", "crypto.sign"),
+            ("a", "ab", "Ab", "a:b", "c:d"),
+            (frozenset(), frozenset("t")),
+            (1, 2),
+            "pxy",
+        )
+    ),
+]
+
+
+def _list_allowed(rules):
+    stored = policy.Rules(
+        tuple(
+            policy.Rule(
+                "", ("*",), r.actions, r.keys, r.allow, r.context_keys, r.grades, None, r.own_keys, r.creators
+            )
+            for r in rules
+        )
+    )
+    return {call for call in _CALLS if policy.decide(stored, call).allowed}
+
+
+@given(_RULES, _RULES, _RULES)
+def test_a_policy_that_allows_another_call_is_reported(kept, dropped, added):
+    for old, new in ((kept + dropped, kept + added), (dropped, added)):
+        assert list(compare_rules(old, new)) or _list_allowed(new) <= _list_allowed(old)
+    assert not list(compare_rules(kept, kept[::-1]))
