@@ -20,6 +20,7 @@ from qkms_node.consensus.model.replica import Replica, StateMachine
 from qkms_node.errors import QkmsError
 from qkms_node.ledger.commands import AnyCommand, ClientCommand
 from qkms_node.ledger.state import State
+from qkms_node.ledger.store.known_encodings import check_encoding
 from qkms_node.service.audit.anchoring import FOLDER as AUDIT_FOLDER
 from qkms_node.service.audit.audit_key import FILE_NAME as AUDIT_KEY_FILE
 from qkms_node.service.audit.reader import CALLS
@@ -50,9 +51,10 @@ from qkms_node.telemetry.traces import NoSpans, OtlpSpans, Spans
 
 
 class Foundation:
-    """Creates each base part once. Create it on the node's event loop."""
+    """Creates each base part once. Create it on the node's event loop. Raises EncodingChanged."""
 
     def __init__(self, config: Config, make_replica: Callable[[StateMachine], Replica], links: Links) -> None:
+        check_encoding()
         loop = asyncio.get_running_loop()
         self.config = config
         self.links = links

@@ -39,6 +39,7 @@ from qkms_node.consensus.net.identity import PeerRefused, node_id
 from qkms_node.errors import QkmsError
 from qkms_node.frontends.xks.credentials import Credentials
 from qkms_node.ledger.access.patterns import any_matches
+from qkms_node.ledger.store.known_encodings import EncodingChanged, check_encoding
 from qkms_node.pki import tls_files
 from qkms_node.pki.node_ca import NodeCa
 from qkms_node.service.root_store.seals.keyfile import KeyFileSeal
@@ -68,6 +69,10 @@ def command(config_file: Path | None) -> None:
 
 def errors(config: Config) -> Iterator[str]:
     """Yields each problem that would stop this node or cut it off; begins with the field."""
+    try:
+        check_encoding()
+    except EncodingChanged as error:
+        yield str(error)
     yield from _certificate_errors(config)
     try:
         NodeCa(config.tls, config.ca)
