@@ -7,6 +7,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager, nullco
 from pathlib import Path
 from typing import BinaryIO
 
+from qkms.fs.blocking import wrap_source, wrap_target
 from qkms_client.age.armor import ArmorWriter
 from qkms_client.age.header import encode_header, read_header
 from qkms_client.age.payload import Progress, copy_payload, decrypt_payload, encrypt_payload
@@ -112,11 +113,11 @@ def _resolve_regular_file(source: File) -> Path:
 
 
 def _open_source(file: File) -> AbstractContextManager[BinaryIO]:
-    return Path(file).open("rb") if isinstance(file, str | Path) else nullcontext(file)
+    return Path(file).open("rb") if isinstance(file, str | Path) else nullcontext(wrap_source(file))
 
 
 def _open_target(file: File) -> AbstractContextManager[BinaryIO]:
-    return open_replacement(Path(file)) if isinstance(file, str | Path) else nullcontext(file)
+    return open_replacement(Path(file)) if isinstance(file, str | Path) else wrap_target(file)
 
 
 @contextmanager

@@ -52,6 +52,11 @@ def looks_sealed(start: bytes) -> bool:
     return text.startswith((_FORMAT, armor.BEGIN))
 
 
+def has_enough_start(start: bytes) -> bool:
+    """Whether more bytes cannot change the result of `looks_sealed`."""
+    return len(start) >= START_BYTES or len(keep_ascii(start).lstrip()) >= len(armor.BEGIN)
+
+
 def read_header(source: BinaryIO) -> tuple[Header, BinaryIO]:
     """Returns the header of a binary or armored file, and the stream of its payload. Raises FileRejected."""
     first, skipped = source.readline(MAX_LINE), 0

@@ -15,6 +15,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
 from qkms.crypto.hkdf import expand, extract
+from qkms.fs.blocking import wrap_source
 from qkms_client.errors import FileRejected
 
 CHUNK = 64 * 1024
@@ -89,12 +90,7 @@ def _read_chunks(source: BinaryIO, size: int) -> Iterator[tuple[int, bytes, bool
 
 
 def _read_exactly(source: BinaryIO, size: int) -> bytes:
-    """`size` bytes, or fewer only at the end: pipes may return less at a time."""
-    parts = []
-    while size and (part := source.read(size)):
-        parts.append(part)
-        size -= len(part)
-    return b"".join(parts)
+    return wrap_source(source).read(size)
 
 
 def _chunk_nonce(number: int, last: bool) -> bytes:

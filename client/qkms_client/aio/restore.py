@@ -11,7 +11,7 @@ from qkms_client.aio.runner import AsyncRunner
 from qkms_client.errors import UpgradeRequired
 from qkms_client.flows.restore import Restoring
 from qkms_client.formats.audit_tail import read_tail
-from qkms_client.formats.backup_file import OpenedBackup, is_made_before, open_backup
+from qkms_client.formats.backup_file import OpenedBackup, is_made_before, make_seekable, open_backup
 from qkms_client.types.arguments import Octets
 from qkms_client.types.restore import RestoreReport
 from qkms_client.types.roots import RestoreResult
@@ -41,10 +41,11 @@ class AsyncRestoreCalls(AsyncRunner):
         Raises ClusterNotEmpty, BackupInvalid, BackupNotAccepted, RecoveryFailed, ExportInvalid, UpgradeRequired.
         """
         restoring = Restoring(self._rules, self._check_node(node) or node, timeout, progress, dry_run=False)
-        backup = await self._open_backup(file, passphrase, shares, audit, audit_until)
-        head = await self._run(restoring.upload(backup, file))
-        if head is None and not audit and not renew_tokens:
-            return await self._run(restoring.commit_unprepared(backup, file))
+        with await self._compute(make_seekable, file) as source:
+            backup = await self._open_backup(source, passphrase, shares, audit, audit_until)
+            head = await self._run(restoring.upload(backup, source))
+            if head is None and not audit and not renew_tokens:
+                return await self._run(restoring.commit_unprepared(backup, source))
         report = await self._report(restoring, head, audit, audit_until, renew_tokens)
         return await self._run(restoring.commit(report))
 
@@ -67,8 +68,9 @@ class AsyncRestoreCalls(AsyncRunner):
         Raises BackupInvalid, BackupNotAccepted, RecoveryFailed, ExportInvalid, UpgradeRequired.
         """
         restoring = Restoring(self._rules, self._check_node(node) or node, timeout, progress, dry_run=True)
-        backup = await self._open_backup(file, passphrase, shares, audit, audit_until)
-        head = await self._run(restoring.upload(backup, file))
+        with await self._compute(make_seekable, file) as source:
+            backup = await self._open_backup(source, passphrase, shares, audit, audit_until)
+            head = await self._run(restoring.upload(backup, source))
         return await self._report(restoring, head, audit, audit_until, renew_tokens)
 
     async def _open_backup(

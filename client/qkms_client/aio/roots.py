@@ -1,7 +1,10 @@
 """Seals, recovery and backups."""
 
+import io
 from collections.abc import Callable, Sequence
+from typing import BinaryIO, cast
 
+from qkms.fs.blocking import write_all
 from qkms_client.aio.runner import AsyncRunner
 from qkms_client.aio.stream import AsyncStream
 from qkms_client.flows import roots as flows
@@ -73,6 +76,7 @@ class AsyncRootCalls(AsyncRunner):
         `qkms backup check`, if the node has signed the backup. `timeout` limits the wait for each piece, not the
         whole backup; without it, only a lost connection ends the wait.
 
+        The `write` method of a stream may be raw or non-blocking; any other function must take the whole piece.
         If this raises, the data written so far is not a usable backup. Raises RecoveryFailed and other QkmsError.
         """
         source = flows.BackupStream(self._rules, self._check_node(node), passphrase, argon2_memory_kib)
@@ -82,13 +86,22 @@ class AsyncRootCalls(AsyncRunner):
             await self._run(source.begin(timeout), stream)
             while (data := await self._run(source.read(), stream)) is not None:
                 if data:
-                    write(data)
+                    await self._write(write, data)
                 size += len(data)
         finally:
             stream.cancel()
         if write_signature is not None and source.signature:
-            write_signature(source.signature)
+            await self._write(write_signature, source.signature)
         return size
+
+    async def _write(self, write: Callable[[bytes], object], data: bytes) -> None:
+        stream = getattr(write, "__self__", None)
+        if stream is None or write != getattr(stream, "write", None):
+            write(data)
+        elif isinstance(stream, io.RawIOBase | io.BufferedWriter | io.BufferedRWPair):
+            await self._compute(write_all, cast(BinaryIO, stream), data)
+        else:  # such as asyncio's StreamWriter, which no other thread may call
+            write_all(stream, data)
 
     def _require_node(self, node: str) -> str:
         known = self._check_node(node)

@@ -1,7 +1,5 @@
 """Opens a backup file, and asks for what decrypts it."""
 
-import shutil
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import BinaryIO
@@ -11,7 +9,7 @@ import click
 from qkms_client.cli import secrets
 from qkms_client.cli.data import open_input
 from qkms_client.cli.output import warn
-from qkms_client.formats.backup_file import read_info
+from qkms_client.formats.backup_file import make_seekable, read_info
 
 
 def read_backup_secret(
@@ -32,10 +30,5 @@ def read_backup_secret(
 @contextmanager
 def open_seekable(file: str) -> Iterator[BinaryIO]:
     """Opens a backup. Its header is read twice, so a pipe is copied to a temporary file, still encrypted."""
-    with open_input(file) as source:
-        if source.seekable():
-            yield source
-            return
-        with tempfile.TemporaryFile() as copy:
-            shutil.copyfileobj(source, copy)
-            yield copy
+    with open_input(file) as source, make_seekable(source) as seekable:
+        yield seekable

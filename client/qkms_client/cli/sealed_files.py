@@ -1,17 +1,19 @@
 """Finds sealed files among paths and in folders, by their content, and reports those that fail."""
 
+import io
 import os
 import stat
 import time
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any, BinaryIO
 
 import click
 
 from qkms.cli.parameters import STREAM
 from qkms_client.age.files import inspect_file
-from qkms_client.age.header import START_BYTES, looks_sealed
+from qkms_client.age.header import START_BYTES, has_enough_start, looks_sealed
 from qkms_client.age.replacing import TEMPORARY
 from qkms_client.cli.data import open_input
 from qkms_client.cli.output import print_lines, warn
@@ -101,6 +103,33 @@ def is_sealed(path: str) -> bool:
     """Whether a regular file is sealed, or is named like one. Raises OSError."""
     with Path(path).open("rb") as file:
         return looks_sealed(file.read(START_BYTES)) or path.endswith(SUFFIX)
+
+
+def peek_start(file: BinaryIO) -> tuple[bytes, BinaryIO]:
+    """Returns enough of a file for `looks_sealed`, and a stream that still has all of it."""
+    start = b""
+    while not has_enough_start(start) and (part := getattr(file, "read1", file.read)(START_BYTES)):
+        start += part
+    if not file.seekable():
+        return start, io.BufferedReader(_Rewound(start, file))
+    file.seek(-len(start), os.SEEK_CUR)
+    return start, file
+
+
+class _Rewound(io.RawIOBase):
+    """A pipe with what was read from it in front."""
+
+    def __init__(self, start: bytes, rest: BinaryIO) -> None:
+        self._start = io.BytesIO(start)
+        self._read = getattr(rest, "read1", rest.read)
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        part = self._start.read(len(buffer)) or self._read(len(buffer))
+        buffer[: len(part)] = part
+        return len(part)
 
 
 def _read(path: str, named: bool, search: Search) -> None:

@@ -5,8 +5,10 @@ content of the header is authenticated only after `verify` has read the whole
 file with the key.
 """
 
+import shutil
+import tempfile
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from datetime import datetime
 from typing import BinaryIO
@@ -27,6 +29,7 @@ from qkms.crypto.kem import HybridPrivateKey
 from qkms.crypto.passphrase import Argon2Parameters
 from qkms.crypto.recovery import RecoveryKey, join_shares, read_share
 from qkms.errors import BackupRejected, CryptoError, SealedRejected, SharesRejected
+from qkms.fs.blocking import wrap_source
 from qkms.fs.passphrases import (
     cut_first_line,
     list_candidates,
@@ -53,6 +56,21 @@ class OpenedBackup(Redacted):
     before: bytes
     file_key: bytes
     passphrase_truncated: bool = False
+
+
+def make_seekable(file: BinaryIO) -> BinaryIO:
+    """Returns a backup as a stream that can be read twice. Closing it leaves `file` open. Raises OSError.
+
+    `file` needs only `read`. If it cannot seek, it is copied to a temporary file, still encrypted.
+    """
+    source = wrap_source(file)
+    if source.seekable():
+        return source
+    with ExitStack() as stack:
+        copy = stack.enter_context(tempfile.TemporaryFile())
+        shutil.copyfileobj(source, copy)
+        stack.pop_all()
+    return copy
 
 
 def read_info(file: BinaryIO) -> BackupInfo:
@@ -106,14 +124,15 @@ def verify(file: BinaryIO, opened: OpenedBackup) -> BackupCheck:
 
 def _read_chunks(file: BinaryIO, size: int) -> Iterator[bytes]:
     """Yields the rest of a file in pieces of `size` bytes."""
-    while data := file.read(size):
+    source = wrap_source(file)
+    while data := source.read(size):
         yield data
 
 
 def _header(file: BinaryIO) -> tuple[pb.BackupHeader, bytes]:
     file.seek(0)
     try:
-        data, before = read_preamble(file.read(START_BYTES))
+        data, before = read_preamble(wrap_source(file).read(START_BYTES))
         return pb.BackupHeader.FromString(data), before
     except BackupRejected as error:
         raise BackupInvalid(str(error)) from error

@@ -19,7 +19,7 @@ from qkms_client.age.recipients import (
     combine_errors,
 )
 from qkms_client.consistency import linearizable
-from qkms_client.errors import QkmsError, Retryable
+from qkms_client.errors import KeyNotFound, PermissionDenied, QkmsError, Retryable
 from qkms_client.sync.crypto import CryptoCalls
 from qkms_client.types import Encrypted, Key, Rewrapped, RewrappedFile, SealedFile
 from qkms_client.types.names import key_name
@@ -28,7 +28,8 @@ from qkms_client.types.names import key_name
 class FileCalls(CryptoCalls):
     """Encrypts files locally, in the age format. The cluster sees only the file key, which it wraps or unwraps.
 
-    `timeout` limits all calls to the cluster together, but not reading and writing.
+    `timeout` limits all calls to the cluster together, but not reading and writing. A stream needs only `read` or
+    `write`, and may be raw or non-blocking.
     """
 
     def seal_file(
@@ -105,6 +106,8 @@ class FileCalls(CryptoCalls):
             named = {each.key for each in file.recipients}
             recipients = file.select(new if old not in named and new in named else old)  # it was moved before
             deadline = Deadline(self._choose_timeout(timeout))
+            if old not in named and named != {new}:  # one of the file's other keys may be the one that was meant
+                self._require_key(old, deadline)
             results, kept = self._rewrap_stanzas(recipients, new, context, deadline)
             changed = [each for each, result in results.items() if result.ciphertext != each.ciphertext]
             first = (changed or list(results))[0]
@@ -121,6 +124,14 @@ class FileCalls(CryptoCalls):
 
     def _choose_timeout(self, timeout: float | None) -> float:
         return self._rules.timeout if timeout is None else timeout
+
+    def _require_key(self, key: str, deadline: Deadline) -> None:
+        """Raises if the key does not exist, or the caller may not decrypt with it. Needs no other permission."""
+        try:
+            self.decrypt(key, b"\0", timeout=deadline.left)
+        except QkmsError as error:
+            if isinstance(error, KeyNotFound | PermissionDenied | Retryable):
+                raise
 
     def _unwrap_file_key(
         self, recipients: list[Recipient], context: Mapping[str, str] | None, timeout: float | None

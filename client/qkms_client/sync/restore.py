@@ -11,7 +11,7 @@ from qkms.audit import Head
 from qkms_client.errors import UpgradeRequired
 from qkms_client.flows.restore import Restoring
 from qkms_client.formats.audit_tail import read_tail
-from qkms_client.formats.backup_file import OpenedBackup, is_made_before, open_backup
+from qkms_client.formats.backup_file import OpenedBackup, is_made_before, make_seekable, open_backup
 from qkms_client.sync.runner import Runner
 from qkms_client.types.arguments import Octets
 from qkms_client.types.restore import RestoreReport
@@ -42,10 +42,11 @@ class RestoreCalls(Runner):
         Raises ClusterNotEmpty, BackupInvalid, BackupNotAccepted, RecoveryFailed, ExportInvalid, UpgradeRequired.
         """
         restoring = Restoring(self._rules, self._check_node(node) or node, timeout, progress, dry_run=False)
-        backup = self._open_backup(file, passphrase, shares, audit, audit_until)
-        head = self._run(restoring.upload(backup, file))
-        if head is None and not audit and not renew_tokens:
-            return self._run(restoring.commit_unprepared(backup, file))
+        with self._compute(make_seekable, file) as source:
+            backup = self._open_backup(source, passphrase, shares, audit, audit_until)
+            head = self._run(restoring.upload(backup, source))
+            if head is None and not audit and not renew_tokens:
+                return self._run(restoring.commit_unprepared(backup, source))
         report = self._report(restoring, head, audit, audit_until, renew_tokens)
         return self._run(restoring.commit(report))
 
@@ -68,8 +69,9 @@ class RestoreCalls(Runner):
         Raises BackupInvalid, BackupNotAccepted, RecoveryFailed, ExportInvalid, UpgradeRequired.
         """
         restoring = Restoring(self._rules, self._check_node(node) or node, timeout, progress, dry_run=True)
-        backup = self._open_backup(file, passphrase, shares, audit, audit_until)
-        head = self._run(restoring.upload(backup, file))
+        with self._compute(make_seekable, file) as source:
+            backup = self._open_backup(source, passphrase, shares, audit, audit_until)
+            head = self._run(restoring.upload(backup, source))
         return self._report(restoring, head, audit, audit_until, renew_tokens)
 
     def _open_backup(

@@ -1,8 +1,11 @@
 """Seals, recovery and backups."""
 
 # Generated from aio/roots.py by `make sync-client`: edit that file.
+import io
 from collections.abc import Callable, Sequence
+from typing import BinaryIO, cast
 
+from qkms.fs.blocking import write_all
 from qkms_client.flows import roots as flows
 from qkms_client.sync.runner import Runner
 from qkms_client.sync.stream import Stream
@@ -72,6 +75,7 @@ class RootCalls(Runner):
         `qkms backup check`, if the node has signed the backup. `timeout` limits the wait for each piece, not the
         whole backup; without it, only a lost connection ends the wait.
 
+        The `write` method of a stream may be raw or non-blocking; any other function must take the whole piece.
         If this raises, the data written so far is not a usable backup. Raises RecoveryFailed and other QkmsError.
         """
         source = flows.BackupStream(self._rules, self._check_node(node), passphrase, argon2_memory_kib)
@@ -81,13 +85,22 @@ class RootCalls(Runner):
             self._run(source.begin(timeout), stream)
             while (data := self._run(source.read(), stream)) is not None:
                 if data:
-                    write(data)
+                    self._write(write, data)
                 size += len(data)
         finally:
             stream.cancel()
         if write_signature is not None and source.signature:
-            write_signature(source.signature)
+            self._write(write_signature, source.signature)
         return size
+
+    def _write(self, write: Callable[[bytes], object], data: bytes) -> None:
+        stream = getattr(write, "__self__", None)
+        if stream is None or write != getattr(stream, "write", None):
+            write(data)
+        elif isinstance(stream, io.RawIOBase | io.BufferedWriter | io.BufferedRWPair):
+            self._compute(write_all, cast(BinaryIO, stream), data)
+        else:  # such as asyncio's StreamWriter, which no other thread may call
+            write_all(stream, data)
 
     def _require_node(self, node: str) -> str:
         known = self._check_node(node)

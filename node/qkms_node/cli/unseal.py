@@ -15,6 +15,7 @@ import grpc
 
 from qkms.cli.parameters import STREAM
 from qkms.errors import InvalidInput
+from qkms.fs.blocking import read_descriptor
 from qkms.fs.passphrases import MAX_SEAL_INPUT_BYTES, describe_pitfall, list_unseal_attempts
 from qkms.fs.pem import read_pem
 from qkms.fs.redaction import describe_secret_file
@@ -95,8 +96,7 @@ def _read_secret(config: Config, secret_file: str | Path | None, secret_fd: int 
         except OSError as error:
             raise UnsealFailed(f"--secret-file {describe_secret_file(secret_file)}: {error.strerror}") from None
     if secret_fd is not None:
-        with os.fdopen(secret_fd, "rb") as file:
-            return file.read(MAX_SEAL_INPUT_BYTES)
+        return read_descriptor(secret_fd, MAX_SEAL_INPUT_BYTES)
     if config.seal.mode in ("keyfile", "peers"):
         return b""
     what = "Passphrase" if config.seal.mode == "passphrase" else "PIN"

@@ -10,6 +10,7 @@ import sys
 from importlib import import_module
 from typing import NoReturn
 
+from qkms.cli.exits import repair_streams
 from qkms.fs.redaction import is_key_or_share
 
 
@@ -66,6 +67,7 @@ def _run(module: str, program: str = "", extra: str = "") -> NoReturn:
     handles_sigint = signal.getsignal(signal.SIGINT) is signal.default_int_handler
     if handles_sigint:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
+    repair_streams()
     _refuse_secret_arguments()
     try:
         main = import_module(module).main

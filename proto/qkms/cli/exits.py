@@ -15,6 +15,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from qkms.fs.blocking import BlockingFile
+
 FAILED = 1
 INTERRUPTED = 130
 """128 plus the number of SIGINT, as shells report it."""
@@ -64,10 +66,11 @@ def describe_error(error: BaseException) -> str:
 
 
 def repair_streams() -> None:
-    """Replaces stdin, stdout and stderr if the process was started without them (`<&-`).
+    """Makes stdin, stdout and stderr wait even if they are non-blocking, and replaces those that are missing.
 
-    Otherwise the next file or connection would get the free descriptor, and output for the stream would go there.
-    Reading from a replaced stdin fails; output to the other two is discarded (see `stdout_is_closed`).
+    If the process was started without one (`<&-`), the next file or connection would get the free descriptor, and
+    output for the stream would go there. Reading from a replaced stdin fails; output to the other two is discarded
+    (see `stdout_is_closed`).
     """
     for number in range(3):
         try:
@@ -75,6 +78,10 @@ def repair_streams() -> None:
         except OSError:
             os.open(os.devnull, os.O_WRONLY)  # gets the lowest free number, which is this one
     streams: Any = sys
+    for name in ("stdin", "stdout", "stderr"):
+        stream = getattr(streams, name)
+        if stream is not None and stream is getattr(streams, f"__{name}__"):
+            setattr(streams, name, _reopen_blocking(stream))
     if streams.stdin is None:
         streams.stdin = os.fdopen(0, closefd=False)
     for name in ("stdout", "stderr"):
@@ -98,6 +105,23 @@ def discard_output() -> None:
         null = os.open(os.devnull, os.O_WRONLY)
         os.dup2(null, number)
         os.close(null)
+
+
+def _reopen_blocking(stream: io.TextIOWrapper) -> io.TextIOWrapper:
+    """Opens a standard stream again, with the same settings. Another process may make it non-blocking any time."""
+    number, reads = stream.fileno(), stream.readable()
+    if not reads:
+        stream.flush()
+    elif stream.isatty():
+        number = os.dup(number)  # for a terminal at descriptor 0, `input` would bypass this stream
+    file = io.FileIO(number, "r" if reads else "w", closefd=False)
+    file.name = stream.name
+    buffer: Any = BlockingFile(file)
+    if not isinstance(stream.buffer, io.RawIOBase):  # as with PYTHONUNBUFFERED
+        buffer = io.BufferedReader(buffer) if reads else io.BufferedWriter(buffer)
+    return io.TextIOWrapper(
+        buffer, stream.encoding, stream.errors, "\n", stream.line_buffering, stream.write_through
+    )
 
 
 def _report(line: str, status: int) -> int:

@@ -5,7 +5,7 @@ import binascii
 import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from io import BufferedReader, RawIOBase
+from io import RawIOBase
 from itertools import chain
 from pathlib import Path
 from typing import BinaryIO
@@ -13,15 +13,15 @@ from typing import BinaryIO
 import click
 
 from qkms.cli.parameters import STREAM, describe_input
-from qkms_client.age.header import START_BYTES, looks_sealed
+from qkms_client.age.header import looks_sealed
 from qkms_client.cli import options
 from qkms_client.cli.batch_lines import read_lines
-from qkms_client.cli.commands.rewrap_sealed import SealedRewrap
+from qkms_client.cli.commands.rewrap_sealed import SealedRewrap, require_key
 from qkms_client.cli.data import open_input, pairs
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json
 from qkms_client.cli.output_files import Output
-from qkms_client.cli.sealed_files import SUFFIX, Progress
+from qkms_client.cli.sealed_files import SUFFIX, Progress, peek_start
 
 
 @click.command("rewrap-file")
@@ -60,7 +60,7 @@ def rewrap_file(
 
     SOURCE is a sealed file, or a folder to search with its subfolders for files under KEY. Each gets a new header
     and is replaced atomically, unless it is already current. You need crypto.rewrap and crypto.decrypt. The exit
-    code is 7 if some of several files failed.
+    code is 7 if some of several files failed, and 3 if KEY does not exist or all sealed files have other keys.
 
     Or SOURCE has one ciphertext per line, in base64, and needs --out. The output keeps the order; ciphertexts of
     the primary version are copied. If the command is interrupted, run it again with --resume.
@@ -84,8 +84,9 @@ def rewrap_file(
         _refuse_line_options(resume, aad)
         sealed.replace_all(sources)
         return
-    with open_input(source) as file:
-        if looks_sealed(_peek(file)) or (target is None and source.endswith(SUFFIX)):
+    with open_input(source) as opened:
+        start, file = peek_start(opened)
+        if looks_sealed(start) or (source.endswith(SUFFIX) and (target is None or not start)):
             _refuse_line_options(resume, aad)
             if target is None:
                 sealed.replace_file(source)
@@ -107,15 +108,6 @@ def _refuse_line_options(resume: bool, aad: str) -> None:
         raise click.UsageError("sealed files have no --aad; omit it")
 
 
-def _peek(file: BinaryIO) -> bytes:
-    """The start of a file, which stays unread. Of a pipe, what has arrived."""
-    if isinstance(file, BufferedReader):
-        return file.peek(START_BYTES)
-    start = file.read(START_BYTES)
-    file.seek(-len(start), os.SEEK_CUR)
-    return start
-
-
 def _rewrap_lines(
     settings: Settings,
     key: str,
@@ -131,7 +123,7 @@ def _rewrap_lines(
     if STREAM not in (source, target) and Path(target).exists() and Path(target).samefile(source):
         raise click.UsageError(f"{target} is the input itself; choose a new file")
     done = _count_finished_lines(Path(target)) if resume else 0
-    changed, progress = 0, Progress()
+    changed, skipped, progress = 0, done, Progress()
     with _open_output(target, resume) as write, settings.client() as client:
         rewrapped = client.rewrap_all(
             key, ciphertexts(file, source, done), context=context, aad=aad.encode(), in_flight=in_flight
@@ -141,6 +133,8 @@ def _rewrap_lines(
             done += 1
             changed += result.source_version != result.version
             progress.report(f"{done} done" if total is None else f"{done} of {total}")
+        if done == skipped:
+            require_key(client, key, client.rewrap)
     total = done if total is None else total
     if settings.json:
         print_json({"total": total, "done": done, "changed": changed}, err=target == STREAM)
@@ -150,6 +144,7 @@ def _rewrap_lines(
 
 def ciphertexts(file: BinaryIO, source: str, skipped: int) -> Iterator[bytes]:
     """Yields the ciphertexts of the file `source`, without the first `skipped`. Raises click.UsageError."""
+    number = 0
     for number, line in enumerate(chain.from_iterable(read_lines(file)), start=1):
         if number <= skipped:
             continue
@@ -159,6 +154,11 @@ def ciphertexts(file: BinaryIO, source: str, skipped: int) -> Iterator[bytes]:
             yield base64.b64decode(line.strip(), validate=True)
         except (binascii.Error, ValueError):
             raise click.UsageError(f"{describe_input(source)}: line {number} is not base64") from None
+    if number < skipped:
+        raise click.UsageError(
+            f"{describe_input(source)} has {number} lines, but the output already has {skipped}; "
+            "--resume needs the same input as the interrupted run"
+        )
 
 
 def _count_lines(file: BinaryIO) -> int | None:

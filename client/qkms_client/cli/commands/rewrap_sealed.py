@@ -1,6 +1,6 @@
 """`qkms rewrap-file` for sealed files: one into a new file, or any number in place."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, cast
@@ -13,7 +13,7 @@ from qkms_client.cli.options import Settings
 from qkms_client.cli.output import plain_fields, print_json, print_lines, warn
 from qkms_client.cli.output_files import Outputs
 from qkms_client.cli.sealed_files import Found, Progress, Search, find_sealed_files
-from qkms_client.errors import QkmsError, Retryable
+from qkms_client.errors import FileRejected, KeyNotFound, PermissionDenied, QkmsError, Retryable
 from qkms_client.types import RewrappedFile
 from qkms_client.types.names import key_name
 
@@ -21,6 +21,21 @@ if TYPE_CHECKING:
     from qkms_client.sync.client import Client
 
 _MIB = 1024 * 1024
+
+
+def require_key(client: "Client", key: str, use: Callable[[str, bytes], object]) -> None:
+    """Raises KeyNotFound for a mistyped key that no other call would name.
+
+    A caller who may not read the key finds out with `use`, the call that the command needs permission for.
+    """
+    try:
+        client.get_key(key)
+    except PermissionDenied:
+        try:
+            use(key, b"\0")
+        except QkmsError as error:
+            if isinstance(error, KeyNotFound | PermissionDenied | Retryable):
+                raise
 
 
 @dataclass
@@ -42,12 +57,14 @@ class SealedRewrap:
         with Outputs() as outputs:
             stream = cast(BinaryIO, outputs.open(target))
             with self.settings.client() as client:
+                self._check_old_key(client)
                 self._rewrap(client, source, file, stream)
         self._print_summary(err=target == STREAM)
 
     def replace_file(self, path: str) -> None:
         """Rewraps one file in place. An error has its usual exit code."""
         with self.settings.client() as client:
+            self._check_old_key(client)
             self._rewrap(client, path, path, None)
         self._warn_of_links({path: self._results[path].other_links})
         self._print_summary()
@@ -58,11 +75,13 @@ class SealedRewrap:
         wanted = [file.path for file in search.found if file.named or self._has_key(file)]
         search.ignored += len(search.found) - len(wanted)
         self._total = len(wanted) + len(search.failures)
-        if not wanted:
-            warn(f"no file is sealed under {key_name(self.key)}; qkms inspect-file shows the keys of files")
         # By inode: the last name that was replaced, and how many others it had then.
         links: dict[tuple[int, int], tuple[str, int]] = {}
         with self.settings.client() as client:
+            if wanted:
+                self._check_old_key(client)
+            else:
+                self._report_no_match(client)
             try:
                 for path in wanted:
                     self._replace(client, path, links)
@@ -72,6 +91,23 @@ class SealedRewrap:
                 self._print_summary()
         if search.failures:
             raise click.exceptions.Exit(SOME_FAILED)
+
+    def _check_old_key(self, client: "Client") -> None:
+        """Files under the new key count as current, which would hide a mistyped old one."""
+        if self.to is not None:
+            require_key(client, self.key, client.decrypt)
+
+    def _report_no_match(self, client: "Client") -> None:
+        """Fails, unless the key exists and there is no sealed file at all, as before the first backup."""
+        require_key(client, self.key, client.decrypt)
+        problem = f"no file is sealed under {key_name(self.key)}"
+        if not self._search.found:
+            warn(f"{problem}, nor under another key; check the folder")
+            return
+        keys = sorted({each.key for file in self._search.found for each in file.header.recipients})
+        error = FileRejected(f"{problem}, but under {', '.join(keys[:8]) or 'other recipients of age'}")
+        error.advice = "check the key and the folder; qkms inspect-file shows the keys of files"
+        raise error
 
     def _has_key(self, file: Found) -> bool:
         return any(

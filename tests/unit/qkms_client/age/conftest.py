@@ -19,6 +19,7 @@ from qkms_node.config.sections import Rule
 RULES = (
     Rule(principals=("*",), actions=("*",)),
     Rule(principals=("*",), actions=("crypto.decrypt",), keys=("denied-*",), effect="deny"),
+    Rule(principals=("*",), actions=("keys.get",), keys=("unread-*",), effect="deny"),
 )
 
 

@@ -268,7 +268,60 @@ def test_commands_count_and_rewrap_a_folder(kms, key, old, qkms, tmp_path, tmp_p
     assert done.stderr == "qkms: warning: away is a symbolic link to another place; to include it, name it\n"
     assert (count(), versions(kms, outside)) == ({2: 3}, [1])
     assert "3 of 3 files: 0 rewrapped, 3 already current" in qkms(f"rewrap-file {key} .").stderr
-    assert "no file is sealed under keys/typo" in qkms("rewrap-file typo .").stderr
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [".", "empty", ". --to backups", "moved.age --to backups", "moved.age --to backups --out -", "none --out -"],
+)
+def test_a_mistyped_key_fails(kms, old, qkms, tmp_path, arguments):
+    (tmp_path / "empty").mkdir()
+    (tmp_path / "none").touch()
+    (tmp_path / "moved.age").write_bytes(sealed(kms, b""))
+    done = qkms(f"rewrap-file typo {arguments}", code=failure.REFUSED)
+    assert "there is no key keys/typo" in done.stderr
+    assert not done.stdout
+
+
+def test_a_mistyped_key_is_not_taken_for_one_that_the_file_has_left(kms, key, tmp_path):
+    path = tmp_path / "dump.age"
+    path.write_bytes(sealed(kms, b"", [key, "backups", create_key(kms)]))
+    with pytest.raises(e.KeyNotFound):
+        kms.rewrap_file("typo", path, to="backups")
+    assert kms.rewrap_file(key, path, to="backups").changed
+    kms.disable_key(key)
+    assert not kms.rewrap_file(key, path, to="backups").changed
+
+
+def test_a_folder_with_only_other_keys_fails_but_an_empty_one_warns(key, old, qkms):
+    done = qkms("rewrap-file backups .", code=failure.REFUSED)
+    assert f"no file is sealed under keys/backups, but under keys/{key}" in done.stderr
+    old.unlink()
+    assert "warning: no file is sealed under keys/backups" in qkms("rewrap-file backups .").stderr
+
+
+def test_a_key_is_checked_without_permission_to_read_it(kms, qkms):
+    key = create_key(kms, "unread")
+    with pytest.raises(e.PermissionDenied):
+        kms.get_key(key)
+    for arguments in (".", "- --out -"):
+        qkms(f"rewrap-file {key} {arguments}")
+        assert "KEY_NOT_FOUND" in qkms(f"rewrap-file unread-typo {arguments}", code=failure.REFUSED).stderr
+
+
+def test_an_empty_sealed_file_is_not_taken_for_no_lines(key, qkms, tmp_path):
+    (tmp_path / "dump.age").touch()
+    assert "FILE_REJECTED" in qkms(f"rewrap-file {key} dump.age --out new", code=failure.REFUSED).stderr
+    assert not (tmp_path / "new").exists()
+
+
+@pytest.mark.parametrize("source", ["lines", "-"])
+def test_resuming_with_a_shorter_input_fails(key, qkms, tmp_path, source):
+    line = qkms(f"encrypt {key} --base64").stdout_bytes
+    (tmp_path / "lines").write_bytes(line)
+    (tmp_path / "new").write_bytes(2 * line)
+    done = qkms(f"rewrap-file {key} {source} --out new --resume", data=line, code=failure.USAGE)
+    assert "has 1 lines, but the output already has 2" in done.stderr
 
 
 def test_a_file_that_is_renamed_during_the_search_is_not_passed_over(key, old, qkms, monkeypatch):

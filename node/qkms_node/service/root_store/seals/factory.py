@@ -1,11 +1,11 @@
 """Creates the seal configured in [seal], and reads its secret."""
 
-import os
 import threading
 from contextlib import suppress
 from pathlib import Path
 
 from qkms.errors import InvalidInput
+from qkms.fs.blocking import read_descriptor
 from qkms.fs.passphrases import (
     MAX_SEAL_INPUT_BYTES,
     list_unseal_attempts,
@@ -146,7 +146,6 @@ def _from_file(path: Path) -> bytes:
 
 def _from_descriptor(number: int) -> bytes:
     try:
-        with os.fdopen(number, "rb") as file:
-            return file.read(MAX_SEAL_INPUT_BYTES)
+        return read_descriptor(number, MAX_SEAL_INPUT_BYTES)
     except OSError as error:
         raise SealError(f"seal.secret_fd {number}: cannot read the secret: {error.strerror}") from error
