@@ -14,11 +14,17 @@ import re
 
 LINEAGE_BYTES = 6
 NONCE_BYTES = 5
+MAX_SERIAL_DIGITS = 40
+"""Hexadecimal digits: RFC 5280 allows 20 bytes."""
 
 _MARK = b"qkm"
 _TIME_BYTES = 6
 _LAYOUT = re.compile(f"{_MARK.hex().upper()}(?P<lineage>.{{12}})(?P<time>.{{12}}).{{10}}")
-_WRITTEN = re.compile(r"(?:serial=)?(?:0x)?([0-9a-f]{1,80})", re.IGNORECASE)
+_WRITTEN = re.compile(r"(?:serial=-?)?(?:0x)?([0-9a-f]{1,80})|[0-9]+ \(0x([0-9a-f]{1,80})\)", re.IGNORECASE)
+_SEPARATED = re.compile(r"[0-9a-f]{2}(?:[-\s][0-9a-f]{2})+", re.IGNORECASE)
+_DECIMAL = re.compile(r"[1-9][0-9]{1,79}")
+_INVISIBLE = dict.fromkeys(map(ord, "\u200e\u200f\ufeff"))
+"""Windows copies these with a serial number."""
 
 
 def build_serial(lineage: bytes, first_issue_ms: int, nonce: bytes) -> int:
@@ -34,11 +40,18 @@ def format_serial(number: int) -> str:
 
 
 def parse_serial(text: str) -> str:
-    """Normalises a hexadecimal serial number, with or without colons. Raises ValueError."""
-    match = _WRITTEN.fullmatch(text.strip().replace(":", ""))
+    """Normalises a hexadecimal serial number, as OpenSSL, Vault or Windows writes it. Raises ValueError."""
+    text = text.translate(_INVISIBLE).strip()
+    match = _WRITTEN.fullmatch(re.sub(r"[-\s]", "", text) if _SEPARATED.fullmatch(text) else text.replace(":", ""))
     if match is None:
         raise ValueError("is not a serial number in hexadecimal")
-    return format_serial(int(match[1], 16))
+    return format_serial(int(match[1] or match[2], 16))
+
+
+def parse_decimal_serial(text: str) -> str:
+    """Normalises a serial number that could be decimal, as if it were. Empty if it can only be hexadecimal."""
+    text = text.translate(_INVISIBLE).strip()
+    return format_serial(int(text)) if _DECIMAL.fullmatch(text) else ""
 
 
 def has_lineage(serial: str) -> bool:

@@ -23,5 +23,10 @@ def install(folder: Path, commit: str = "c338fb7") -> Path:
 
 
 def command_of(python: Path, process: Process) -> tuple[str, ...]:
-    """The command that runs the released program for this member, with the same configuration."""
+    """The command that runs the released program for this member, with the same configuration.
+
+    Removes from it what only new clusters have.
+    """
+    config = Path(process.command[process.command.index("--config") + 1])
+    config.write_text(config.read_text().replace("refuse_weak_certificates = true\n", ""))
     return (str(python), *process.command[process.command.index("-m") :])

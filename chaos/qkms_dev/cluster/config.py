@@ -50,7 +50,7 @@ def node_table(layout: Layout, network: Network, node: str, tls: Material) -> Ta
             "dial": {other: network.raft(node, other) for other in layout.nodes if other != node},
         },
         "rpc": {"listen": f"{host}:{ports.rpc}"},
-        "tls": tls.table(),
+        "tls": tls.table() | ({"refuse_weak_certificates": True} if _refuses_weak(layout, node) else {}),
         "seal": {"mode": "keyfile", "key_file": str(home / "seal.key")},
         "access": {
             "admin": [OPERATOR_IDENTITY.uri],
@@ -89,6 +89,14 @@ def node_table(layout: Layout, network: Network, node: str, tls: Material) -> Ta
     if node in signing_nodes(layout):
         table["ca"] = {"key_file": str(home / "ca.key"), "passphrase_file": str(home / "ca.passphrase")}
     return table
+
+
+def _refuses_weak(layout: Layout, node: str) -> bool:
+    """A cluster that an earlier release has created goes on accepting weak certificates."""
+    try:
+        return bool(tomllib.loads(layout.config(node).read_text())["tls"].get("refuse_weak_certificates"))
+    except (OSError, KeyError, ValueError):
+        return True
 
 
 def _cluster_table(layout: Layout, network: Network) -> Table:

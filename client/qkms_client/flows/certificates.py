@@ -6,6 +6,7 @@ from typing import Any, TypeVar
 from google.protobuf.message import Message
 from google.protobuf.timestamp_pb2 import Timestamp
 
+from qkms.pki.hierarchy import parse_certificates
 from qkms.v1 import certificate_pb2 as pb
 from qkms_client.codec.decode import header
 from qkms_client.codec.mapping import record
@@ -19,13 +20,14 @@ Response = TypeVar("Response", bound=Message)
 
 
 def encode_selector(selector: CertificateSelector) -> pb.CertificateSelector:
-    """Raises ValueError for a time without a time zone."""
+    """Raises ValueError for a time without a time zone, and for unreadable certificates."""
     return pb.CertificateSelector(
         serial=selector.serial,
         principal=selector.principal,
         issued_before=_encode_time("issued_before", selector.issued_before),
         issuer=selector.issuer,
         keep_known_before=_encode_time("keep_known_before", selector.keep_known_before),
+        certificates=_strip_keys(selector.certificates),
     )
 
 
@@ -71,6 +73,19 @@ def _call(
         raise UpgradeRequired(
             f"the cluster must be upgraded: {error.endpoint} runs a release without revocations"
         ) from error
+
+
+def _strip_keys(content: bytes) -> bytes:
+    """Leaves only the certificates: their file may also hold a private key."""
+    if not content:
+        return b""
+    try:
+        found = parse_certificates(content)
+    except ValueError:
+        found = []
+    if not found:
+        raise ValueError("certificates must be certificates in PEM or DER")
+    return b"".join(each.der for each in found)
 
 
 def _encode_time(field: str, time: datetime | None) -> Timestamp | None:

@@ -28,10 +28,14 @@ class CertificateSource(IntEnum):
 class CertificateSelector:
     """The certificates that a revocation covers, in one of three ways.
 
-    `serial` (hexadecimal): the lineage of that certificate; with `principal`, only under that name.
+    `serial` (hexadecimal): the lineage of that certificate; with `principal`, only under that name; with `issuer`,
+    only what that CA has signed itself. Begin it with `0x` if it has no letters, and so could be decimal.
     `principal`: its lineages that began before `issued_before`, by default now.
     `issuer` (SHA-256 of a CA's public key, in hexadecimal): all with that CA in their chain, except those that the
     inventory had before `keep_known_before`.
+
+    `certificates` (PEM or DER) begins with the certificate that `serial`, or else `issuer`, names. Give it if you
+    have it: with its chain, it spares other CAs' equal serial numbers; a CA may be followed by the CAs under it.
     """
 
     serial: str = ""
@@ -39,6 +43,7 @@ class CertificateSelector:
     issued_before: datetime | None = None
     issuer: str = ""
     keep_known_before: datetime | None = None
+    certificates: bytes = field(default=b"", repr=False)
 
 
 @dataclass(frozen=True)
@@ -78,7 +83,8 @@ class RevocationImpact:
 
     `remaining`: valid certificates of the same principals, or from the revoked CA. `leftovers`: the names of
     tokens, grants and members that those have created, and of all join tokens; they stay. `risks`: why it needs
-    `force`.
+    `force`. `warnings`: where it may cover more or less than was named. `is_recognised`: false if the cluster
+    knows nothing by that name, which is then probably a mistake; None from a node of 0.2.0.
     """
 
     revoked: tuple[KnownCertificate, ...]
@@ -88,14 +94,20 @@ class RevocationImpact:
     ended_logins: int
     leftovers: tuple[str, ...]
     risks: tuple[str, ...]
+    warnings: tuple[str, ...] = ()
+    is_recognised: bool | None = None
 
 
 @dataclass(frozen=True)
 class RevocationResult:
-    """`changed` is false after a dry run, and if `revocation` is an earlier one that covers as much."""
+    """`changed` is false after a dry run, and if `revocation` is an earlier one that covers as much.
+
+    `also_revoked`: further revocations that the selector needed, such as those of the CAs under an issuer.
+    """
 
     revocation: Revocation
     impact: RevocationImpact
     changed: bool
     replayed: bool = False
     header: Header | None = field(default=None, compare=False, repr=False)
+    also_revoked: tuple[Revocation, ...] = ()

@@ -131,5 +131,5 @@ def explain_peer_refusal(view: View, chain: Chain, principal: str) -> str:
 
 def _describe(certificate: CertificateId, record: RevocationRecord) -> str:
     when = f"{datetime.fromtimestamp(record.revoke_ms / 1000, UTC):%Y-%m-%d %H:%M} UTC"
-    what = "the CA of certificate" if record.selector.issuer else "certificate"
+    what = "the CA of certificate" if record.selector.issuer and not record.selector.serial else "certificate"
     return f"{what} {certificate.serial} of {certificate.principal or 'this client'} was revoked on {when}"

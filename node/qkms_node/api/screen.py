@@ -6,8 +6,10 @@ from dataclasses import replace
 from msgspec import UNSET, structs
 
 from qkms.tls import Chain
+from qkms_node.access.ca_files import KnownCas
 from qkms_node.access.revocations import RevocationCheck, describe_refusal, identify_chain
 from qkms_node.access.trust_domains import read_platform
+from qkms_node.access.weak_certificates import WeakCertificates
 from qkms_node.api.caller import Caller
 from qkms_node.ledger.certificates.records import CertificateId
 
@@ -15,7 +17,7 @@ from qkms_node.ledger.certificates.records import CertificateId
 class Screen:
     """`note_use` gets each valid certificate with its expiry. The pipeline checks every call again.
 
-    `nodes`: how the principals of this cluster's nodes begin.
+    `nodes`: how the principals of this cluster's nodes begin. `get_cas` returns the CAs of this node's files.
     """
 
     def __init__(
@@ -23,7 +25,11 @@ class Screen:
         revocations: RevocationCheck | None = None,
         note_use: Callable[[CertificateId, float], None] = lambda *_: None,
         nodes: tuple[str, ...] = (),
+        get_cas: Callable[[], KnownCas] = KnownCas,
+        weak: WeakCertificates | None = None,
     ) -> None:
+        self._get_cas = get_cas
+        self._weak = weak or WeakCertificates()
         self._nodes = nodes
         self._revocations = revocations or RevocationCheck()
         self._note_use = note_use
@@ -38,6 +44,9 @@ class Screen:
             certificate = structs.replace(certificate, platform=platform, generation=UNSET)
         if certificate.platform and caller.principal.startswith(self._nodes):
             return replace(caller, principal="", problem="a platform identity cannot have the name of a node")
+        certificate = self._get_cas().complete(certificate, caller.issuer)
+        if caller.listener == "rpc" and (problem := self._weak.admit(certificate, chain)):
+            return replace(caller, principal="", problem=problem, credential=f"certificates/{certificate.serial}")
         if certificate.platform:  # not for the inventory: such certificates are many, and short-lived
             return replace(caller, certificate_id=certificate, platform=certificate.platform)
         if caller.principal and self._revocations.find(certificate) is None:
@@ -51,7 +60,10 @@ class Screen:
     def check(self, caller: Caller) -> Caller:
         """Returns the caller; if it is revoked, without the principal, whose share it would use up."""
         certificate = caller.certificate_id
-        if certificate is None or (record := self._revocations.find(certificate)) is None:
+        if certificate is None:
+            return caller
+        if (record := self._revocations.find(certificate)) is None:
+            self._weak.note_call(certificate)
             return caller
         problem, name = describe_refusal(certificate, record), f"certificates/{certificate.serial}"
         return replace(caller, principal="", problem=problem, credential=name)

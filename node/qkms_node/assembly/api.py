@@ -1,9 +1,13 @@
 """Builds the pipeline, the use cases, and the handlers between them."""
 
+from functools import partial
+
 from qkms_node.access.ca_bundles import read_bundle
+from qkms_node.access.ca_files import CaFiles
 from qkms_node.access.rule_warnings import RuleWarnings
 from qkms_node.access.trust_domains import TRUST_DOMAINS
-from qkms_node.access.trusted_cas import TrustedCas
+from qkms_node.access.trusted_cas import RECHECK_S, TrustedCas
+from qkms_node.access.weak_certificates import WeakCertificates
 from qkms_node.api.catalog import Api
 from qkms_node.api.convert.header import Headers
 from qkms_node.api.handlers.audit import AuditHandlers
@@ -42,6 +46,8 @@ from qkms_node.api.reporting import Reporter
 from qkms_node.api.screen import Screen
 from qkms_node.assembly.background import Background
 from qkms_node.assembly.foundation import Foundation, now_ms
+from qkms_node.config.listeners import list_own_listeners
+from qkms_node.config.node import Config
 from qkms_node.config.trust_domains import find_bundle_errors, find_bundle_warnings
 from qkms_node.pki.csr import node_uri
 from qkms_node.service.access.policies import Access
@@ -138,10 +144,13 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
         TRUST_DOMAINS + domain.name: TrustedCas(domain.ca, lambda path: read_bundle(path).pem)
         for domain in config.tls.trust_domains
     }
-    tokens = Tokens(guard, store, proposer, freshness, now_ms, TrustedCas(config.tls.ca), client_cas, domain_cas)
+    ca_files, weak = _follow_ca_files(config), WeakCertificates(refuses=config.tls.refuse_weak_certificates)
+    token_cas = TrustedCas(config.tls.ca), client_cas, domain_cas, partial(ca_files.get_current, RECHECK_S)
+    tokens = Tokens(guard, store, proposer, freshness, now_ms, *token_cas)
+    nodes = (node_uri(config.tls.trust_domain, ""),)
 
     revocations = Revocations(
-        config.access.admin, guard, base.inventory, store, proposer, base.versions, freshness, now_ms
+        config.access.admin, guard, base.inventory, ca_files, store, proposer, base.versions, freshness, now_ms
     )
     recovery = AdministratorRecovery(config, base.members, revocations, base.inventory, store, proposer, freshness)
 
@@ -149,7 +158,7 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
 
     return Api(
         pipeline,
-        Screen(base.revocations, base.inventory.note_use, (node_uri(config.tls.trust_domain, ""),)),
+        Screen(base.revocations, base.inventory.note_use, nodes, ca_files.get_current, weak),
         keys=key_handlers,
         staging=StagingHandlers(staging, keys, headers),
         import_export=import_handlers,
@@ -162,7 +171,7 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
         issuers=IssuerHandlers(access, headers, config.tls.trust_domain),
         audit=AuditHandlers(audit, headers),
         status=StatusHandlers(
-            *(config, _build_status(base, background, archiving), roster, sealing, headers),
+            *(config, _build_status(base, background, archiving, weak), roster, sealing, headers),
             base.metrics.call_counts,
             background.read_backups,
         ),
@@ -202,7 +211,18 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
     )
 
 
-def _build_status(base: Foundation, background: Background, archiving: Archiver) -> StatusReporter:
+def _follow_ca_files(config: Config) -> CaFiles:
+    own = (listener.tls for listener in list_own_listeners(config).values())
+    return CaFiles(
+        config.tls.ca,
+        [(tls.external, tls.ca) for tls in own if tls and tls.external],
+        {TRUST_DOMAINS + domain.name: domain.ca for domain in config.tls.trust_domains},
+    )
+
+
+def _build_status(
+    base: Foundation, background: Background, archiving: Archiver, weak: WeakCertificates
+) -> StatusReporter:
     config = base.config
     rules = RuleWarnings(config.access.rules, config.access.admin, base.store.view)
 
@@ -218,6 +238,7 @@ def _build_status(base: Foundation, background: Background, archiving: Archiver)
             *rules.collect(),
             *background.issuer_keys.list_warnings(),
             *base.inventory.warnings,
+            *weak.list_warnings(lambda certificate: base.revocations.find(certificate) is not None),
             *find_bundle_errors(config.tls),
             *find_bundle_warnings(config.tls, config.access.admin),
             *filter(None, [base.rejoining.warning]),

@@ -23,6 +23,7 @@ from qkms.pki.authority import Authority, Subject
 from qkms.pki.chains import to_pem
 from qkms.pki.development import MAX_COMMON_NAME
 from qkms.pki.identifiers import read_identifiers, split_certificates
+from qkms.pki.revocation_files import FileRefused, select_ca
 from qkms.tls.node_identity import DIRECT, NotANode, node_certificate
 from qkms.v1 import certificate_pb2 as pb
 from qkms.v1.certificate_pb2_grpc import CertificateServiceStub
@@ -121,11 +122,13 @@ def _select_ca(issuer: Path | None, keep: str | None) -> pb.CertificateSelector 
             raise click.UsageError("--keep-known-before needs --revoke-issuer")
         return None
     try:
-        selector = pb.CertificateSelector(
-            issuer=read_identifiers(split_certificates(read_pem(issuer))[0]).key_hash
-        )
-    except (OSError, IndexError, ValueError):
-        raise click.UsageError(f"--revoke-issuer: {issuer} is not a readable PEM certificate") from None
+        named = select_ca(issuer.read_bytes())
+    except (OSError, FileRefused) as error:
+        problem = f"({error.strerror})" if isinstance(error, OSError) else f"of one CA: it {error}"
+        raise click.UsageError(f"--revoke-issuer: {issuer} is not a readable PEM certificate {problem}") from None
+    for ca in named.spared:
+        click.echo(f"only the first CA of {issuer} counts; {ca.name}, which is above it, stays valid", err=True)
+    selector = pb.CertificateSelector(issuer=named.certificate.key_hash, certificates=named.pem)
     try:
         if keep is not None:
             moment = datetime.fromisoformat(keep)
@@ -138,8 +141,13 @@ def _select_ca(issuer: Path | None, keep: str | None) -> pb.CertificateSelector 
 def _prepare_issue(config: Config, principal: str, folder: Path) -> Authority:
     """Opens the CA and creates the folder, before anything is revoked."""
     authority = NodeCa(config.tls, config.ca).get_current()
-    if authority is None or not principal.startswith("spiffe://"):
-        problem = f"{config.node.id} cannot sign" if authority is None else f"{principal} is no SPIFFE id"
+    if authority is None:
+        problem = f"{config.node.id} cannot sign"
+    elif invalidity := authority.explain_invalidity():
+        problem = f"{config.node.id} cannot sign: its CA {invalidity}"
+    else:
+        problem = "" if principal.startswith("spiffe://") else f"{principal} is no SPIFFE id"
+    if authority is None or problem:
         raise click.UsageError(
             f"--dir: {problem}, and nothing was revoked; use a node that can sign, or leave out --dir and issue "
             "the certificate where the CA is"

@@ -288,6 +288,7 @@ def _build_config(spec: ClusterSpec, node: InitialNode, *, signs: bool) -> dict[
             "certificate": "node.pem",
             "private_key": "node.key",
             "trust_domain": spec.trust_domain,
+            "refuse_weak_certificates": True,
         },
         "seal": {"mode": "keyfile", "key_file": "seal.key"},
         "root": {"policy": "require_qkd" if spec.kmes else "pqc_only"},

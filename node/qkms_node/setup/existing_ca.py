@@ -31,6 +31,7 @@ def open_existing_ca(folder: Path, passphrase: Path | None) -> ExistingCa:
     named = _CA_NAME.fullmatch(common_name_of(authority.certificate))
     if has_expired(authority.certificate):
         raise AuthorityUnusable(f"the CA in {folder} has expired; leave the option out to create a new one")
+    authority.require_valid()
     return ExistingCa(folder, authority, named and named[1], _find_trust_domain(folder, authority))
 
 

@@ -82,7 +82,7 @@ class Authority:
     """Signs certificates, as a root or an intermediate.
 
     `trusted`: the certificates in `ca.pem`. `issuers`: the CAs above this one. `chain`: the intermediates that
-    belong after each certificate that it signs.
+    belong after each certificate that it signs. Outside its validity, signing raises AuthorityUnusable.
     """
 
     def __init__(
@@ -94,8 +94,10 @@ class Authority:
         """Raises AuthorityUnusable unless the key belongs to one of the certificates."""
         try:
             below = [each for each in intermediates if not is_root(each)]
-            self.certificate = next(each for each in (*below, *trusted) if each.public_key() == key.public_key())
-            self.issuers = find_issuers(self.certificate, [*trusted, *below])
+            # A CA that was issued again for the same key may be listed with both certificates.
+            own = (each for each in (*below, *trusted) if each.public_key() == key.public_key())
+            self.certificate = next(iter(sorted(own, key=has_expired)))
+            self.issuers = find_issuers(self.certificate, sorted([*trusted, *below], key=has_expired))
             self.chain = [each for each in (self.certificate, *self.issuers) if not is_root(each)]
         except (StopIteration, *UNREADABLE):
             raise AuthorityUnusable("the key belongs to none of the CA's certificates") from None
@@ -185,11 +187,28 @@ class Authority:
             .sign(self._key, hashes.SHA256())
         )
 
+    def explain_invalidity(self) -> str:
+        """Why TLS would refuse now what this CA signs, such as "has expired on ..."; empty if it would not."""
+        for each in (self.certificate, *self.issuers):
+            whose = "" if each is self.certificate else f"is under {common_name_of(each)}, which "
+            if has_expired(each):
+                return f"{whose}has expired on {each.not_valid_after_utc:%Y-%m-%d %H:%M} UTC"
+            if each.not_valid_before_utc > datetime.now(UTC):
+                return f"{whose}is valid only from {each.not_valid_before_utc:%Y-%m-%d %H:%M} UTC"
+        return ""
+
+    def require_valid(self) -> None:
+        """Raises AuthorityUnusable unless this CA and those above it are valid now."""
+        if problem := self.explain_invalidity():
+            remedy = "replace it (docs/operate/certificates.md#replace-the-ca)"
+            if not any(map(has_expired, (self.certificate, *self.issuers))):
+                remedy = "check this machine's clock, or wait until then"
+            raise AuthorityUnusable(f"{common_name_of(self.certificate)} {problem}; {remedy}")
+
     def require_intermediates(self) -> None:
         """Raises AuthorityUnusable unless this CA can sign intermediates."""
         name = common_name_of(self.certificate)
-        if has_expired(self.certificate):
-            raise AuthorityUnusable(f"{name} has expired; replace it (docs/operate/certificates.md)")
+        self.require_valid()
         if not self.allows_intermediates:
             raise AuthorityUnusable(
                 f"{name} has the path length 0, like every CA of 0.1.0, so it cannot sign intermediates; "
@@ -235,6 +254,7 @@ class Authority:
 
     def _plan_period(self, lifetime: timedelta) -> tuple[datetime, datetime]:
         now = datetime.now(UTC)
+        self.require_valid()
         return now - min(CLOCK_SLACK, lifetime / 10), min(now + lifetime, self.certificate.not_valid_after_utc)
 
 

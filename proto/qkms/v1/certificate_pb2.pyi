@@ -58,14 +58,22 @@ class CertificateSelector(_message.Message):
     ISSUED_BEFORE_FIELD_NUMBER: _builtins.int
     ISSUER_FIELD_NUMBER: _builtins.int
     KEEP_KNOWN_BEFORE_FIELD_NUMBER: _builtins.int
+    CERTIFICATES_FIELD_NUMBER: _builtins.int
     serial: _builtins.str
-    """Hexadecimal. Covers the whole lineage of this certificate; with `principal`, only under that name."""
+    """Hexadecimal. Covers the whole lineage of this certificate; with `principal`, only under that name; with `issuer`,
+    only what that CA has signed itself. Digits alone could be decimal: from 16 digits on, both readings are revoked,
+    and a shorter number is refused if a known certificate has its decimal reading. The prefix `0x` rules that out.
+    """
     principal: _builtins.str
     """Covers the principal's lineages that began before `issued_before`. No wildcards, but the revocation of a
     removed member has `spiffe://*/node/{id}`.
     """
     issuer: _builtins.str
-    """SHA-256, in hexadecimal, of a CA's public key (SubjectPublicKeyInfo). Covers every chain that has this CA."""
+    """SHA-256, in hexadecimal, of a CA's public key (SubjectPublicKeyInfo). Alone, it covers all under this CA."""
+    certificates: _builtins.bytes
+    """Only in requests; PEM or DER, at most 100. With `serial`: that certificate, then any CAs above it; equal serial
+    numbers of other CAs then stay valid. With `issuer` alone: that CA, then any CAs under it.
+    """
     @_builtins.property
     def issued_before(self) -> _timestamp_pb2.Timestamp:
         """Only with `principal` alone. Not in the future; default: now."""
@@ -84,10 +92,11 @@ class CertificateSelector(_message.Message):
         issued_before: _timestamp_pb2.Timestamp | None = ...,
         issuer: _builtins.str = ...,
         keep_known_before: _timestamp_pb2.Timestamp | None = ...,
+        certificates: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["issued_before", b"issued_before", "keep_known_before", b"keep_known_before"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["issued_before", b"issued_before", "issuer", b"issuer", "keep_known_before", b"keep_known_before", "principal", b"principal", "serial", b"serial"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificates", b"certificates", "issued_before", b"issued_before", "issuer", b"issuer", "keep_known_before", b"keep_known_before", "principal", b"principal", "serial", b"serial"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -202,10 +211,16 @@ class RevocationImpact(_message.Message):
     ENDED_LOGINS_FIELD_NUMBER: _builtins.int
     LEFTOVERS_FIELD_NUMBER: _builtins.int
     RISKS_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
+    IS_RECOGNISED_FIELD_NUMBER: _builtins.int
     revoked_count: _builtins.int
     remaining_count: _builtins.int
     ended_logins: _builtins.int
     """The number of login tokens that end."""
+    is_recognised: _builtins.bool
+    """False if the cluster knows nothing by that name, and it cannot be a platform identity's: probably a mistake.
+    It is revoked all the same. Nodes of 0.2.0 do not set it.
+    """
     @_builtins.property
     def revoked(self) -> _containers.RepeatedCompositeFieldContainer[Global___KnownCertificate]:
         """The certificates of the inventory that it covers."""
@@ -222,7 +237,11 @@ class RevocationImpact(_message.Message):
 
     @_builtins.property
     def risks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Why it needs `force`: it covers the caller, the last administrator, or a member."""
+        """Why it needs `force`: it covers the caller, the last administrator, a member, or more or less than was named."""
+
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Where it may cover more or less than was named, without a known certificate that this affects."""
 
     def __init__(
         self,
@@ -234,12 +253,16 @@ class RevocationImpact(_message.Message):
         ended_logins: _builtins.int = ...,
         leftovers: _abc.Iterable[_builtins.str] | None = ...,
         risks: _abc.Iterable[_builtins.str] | None = ...,
+        warnings: _abc.Iterable[_builtins.str] | None = ...,
+        is_recognised: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_is_recognised", b"_is_recognised", "is_recognised", b"is_recognised"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ended_logins", b"ended_logins", "leftovers", b"leftovers", "remaining", b"remaining", "remaining_count", b"remaining_count", "revoked", b"revoked", "revoked_count", b"revoked_count", "risks", b"risks"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_is_recognised", b"_is_recognised", "ended_logins", b"ended_logins", "is_recognised", b"is_recognised", "leftovers", b"leftovers", "remaining", b"remaining", "remaining_count", b"remaining_count", "revoked", b"revoked", "revoked_count", b"revoked_count", "risks", b"risks", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__is_recognised: _TypeAlias = _typing.Literal["is_recognised"]  # noqa: Y015
+    _WhichOneofArgType__is_recognised: _TypeAlias = _typing.Literal["_is_recognised", b"_is_recognised"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__is_recognised) -> _WhichOneofReturnType__is_recognised | None: ...
 
 Global___RevocationImpact: _TypeAlias = RevocationImpact  # noqa: Y015
 
@@ -287,6 +310,7 @@ class RevokeCertificatesResponse(_message.Message):
     IMPACT_FIELD_NUMBER: _builtins.int
     CHANGED_FIELD_NUMBER: _builtins.int
     REPLAYED_FIELD_NUMBER: _builtins.int
+    ALSO_REVOKED_FIELD_NUMBER: _builtins.int
     changed: _builtins.bool
     replayed: _builtins.bool
     @_builtins.property
@@ -299,6 +323,10 @@ class RevokeCertificatesResponse(_message.Message):
     def impact(self) -> Global___RevocationImpact:
         """Assessed again for a retry."""
 
+    @_builtins.property
+    def also_revoked(self) -> _containers.RepeatedCompositeFieldContainer[Global___Revocation]:
+        """Further revocations that the selector needs, such as those of the CAs under `issuer` in a `client_ca`."""
+
     def __init__(
         self,
         *,
@@ -307,10 +335,11 @@ class RevokeCertificatesResponse(_message.Message):
         impact: Global___RevocationImpact | None = ...,
         changed: _builtins.bool = ...,
         replayed: _builtins.bool = ...,
+        also_revoked: _abc.Iterable[Global___Revocation] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "impact", b"impact", "revocation", b"revocation"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed", b"changed", "header", b"header", "impact", b"impact", "replayed", b"replayed", "revocation", b"revocation"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["also_revoked", b"also_revoked", "changed", b"changed", "header", b"header", "impact", b"impact", "replayed", b"replayed", "revocation", b"revocation"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -10,11 +10,13 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from qkms.pki.identifiers import generate_renewal_serial, generate_serial, read_identifiers, split_certificates
-from qkms.serials import format_serial, parse_serial, read_first_issue_ms, read_lineage
+from qkms.serials import format_serial, parse_decimal_serial, parse_serial, read_first_issue_ms, read_lineage
 from vendor_pki import Vendor
 
+FROM_OTHER_TOOLS = ["2587 (0xa1b)", "serial=-0A1B", "0a-1b", "\u200e00 0a 1b"]
 
-@pytest.mark.parametrize("text", ["0a1b", "A1B", "0x0A1B", "00:0a:1b", "serial=0A1B\n"])
+
+@pytest.mark.parametrize("text", ["0a1b", "A1B", "0x0A1B", "00:0a:1b", "serial=0A1B\n", *FROM_OTHER_TOOLS])
 def test_spellings_of_a_serial_are_equal(text):
     assert parse_serial(text) == "0A1B"
 
@@ -23,6 +25,13 @@ def test_spellings_of_a_serial_are_equal(text):
 def test_other_text_is_no_serial(text):
     with pytest.raises(ValueError, match="hexadecimal"):
         parse_serial(text)
+
+
+@pytest.mark.parametrize(
+    ("text", "other"), [("2587", "0A1B"), ("0x2587", ""), ("0587", ""), ("25:87", ""), ("7", "")]
+)
+def test_only_a_bare_number_may_be_decimal(text, other):
+    assert parse_decimal_serial(text) == other
 
 
 def test_new_serial_fits_and_tells_its_time():

@@ -127,12 +127,14 @@ def make_signing_node(settings: Settings, node: str, folder: Path, passphrase_fi
 
 
 def open_authority(folder: Path, passphrase: str | None) -> Authority:
-    """Opens the CA of the options --ca and --passphrase-file. Raises click.UsageError."""
+    """Opens the CA of the options --ca and --passphrase-file, which must be valid now. Raises click.UsageError."""
     file = None if passphrase is None else Path("/dev/stdin" if passphrase == STREAM else passphrase)
     try:
-        return Authority.open(folder, file)
+        authority = Authority.open(folder, file)
+        authority.require_valid()
     except AuthorityUnusable as error:
         raise click.UsageError(f"--ca: {error}") from None
+    return authority
 
 
 class _Root:

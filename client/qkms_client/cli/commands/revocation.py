@@ -2,20 +2,21 @@
 
 import re
 import ssl
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 from uuid import UUID
 
 import click
-from cryptography import x509
 
 from qkms.cli.parameters import describe_input
-from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.pem import normalize_pem
-from qkms.pki.identifiers import read_identifiers, split_certificates
-from qkms.serials import parse_serial
+from qkms.pki.hierarchy import parse_certificates
+from qkms.pki.identifiers import split_certificates
+from qkms.pki.revocation_files import FileRefused, select_ca, select_leaf
+from qkms.serials import has_lineage, parse_decimal_serial, parse_serial
 from qkms.tls.node_identity import NotANode, node_certificate
 from qkms_client.cli import options
 from qkms_client.cli.commands.audit import TimeType
@@ -24,7 +25,7 @@ from qkms_client.cli.data import read_data
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, table, warn
 from qkms_client.consistency import Consistency
-from qkms_client.errors import QkmsError
+from qkms_client.errors import QkmsError, RevocationUnsafe
 from qkms_client.profile import Profile
 from qkms_client.sync.client import Client
 from qkms_client.types.certificates import CertificateSelector, KnownCertificate, RevocationResult
@@ -34,6 +35,10 @@ REGISTER_S = 2.0
 
 _KEY_HASH = re.compile(r"[0-9a-fA-F]{64}")
 _NOW_AT_THE_NODE = datetime(9999, 1, 1, tzinfo=UTC)
+_OLDER_NODE = (
+    "the node runs 0.2.0, which goes on serving the clients of an intermediate that a client_ca or a trust domain "
+    "lists; revoke each such intermediate too"
+)
 _LEFTOVERS = {
     "joinTokens": "a join token; to cancel it, add the node again, or remove it",
     "members": "qkms cluster remove {}",
@@ -44,7 +49,11 @@ _LEFTOVERS = {
 
 @click.command()
 @click.argument("path", metavar="[FILE]", required=False, type=options.FileName())
-@click.option("--serial", metavar="HEX", help="The serial number of the certificate, in place of FILE.")
+@click.option(
+    "--serial",
+    metavar="HEX",
+    help="The serial number of the certificate, in place of FILE. With --issuer: only that CA's.",
+)
 @click.option(
     "--principal", help="All certificates of this principal. With FILE or --serial: only under this name."
 )
@@ -68,7 +77,9 @@ _LEFTOVERS = {
 @click.option("--reason", default="", help="A note for the list of revocations.")
 @click.option("--dry-run", is_flag=True, help="Show what it would revoke, and change nothing.")
 @click.option(
-    "--yes", is_flag=True, help="Revoke even your own certificate, the last administrator's or a member's."
+    "--yes",
+    is_flag=True,
+    help="Revoke even your own certificate, the last administrator's, a member's, or a name that is unknown.",
 )
 @options.request_id
 @options.common
@@ -95,45 +106,89 @@ def revoke(
     \b
     Examples:
       qkms cert revoke payments/payments.pem --reason "laptop stolen"
-      qkms cert revoke --serial 716B6D0A1B2C
+      qkms cert revoke --serial 0x1000 --issuer vendor-ca.pem
       qkms cert revoke --principal spiffe://example/service/payments --dry-run
     """
-    if (
-        sum(map(bool, (path, serial, issuer))) > 1
-        or (issuer and principal)
-        or not (path or serial or issuer or principal)
-    ):
+    is_ca = bool(issuer and not serial)
+    if (path and (serial or issuer)) or (is_ca and principal) or not (path or serial or issuer or principal):
         raise click.UsageError("name one of FILE, --serial, --principal and --issuer; see qkms cert revoke --help")
     if issued_before and (path or serial or issuer):
         raise click.UsageError("--issued-before goes only with --principal alone")
-    if (keep_known or keep_known_before) and (not issuer or (keep_known and keep_known_before)):
-        raise click.UsageError("use one of --keep-known and --keep-known-before, with --issuer")
-    selector = CertificateSelector(
-        serial=_read_serial(path) if path else _parse_serial(serial) if serial else "",
+    if (keep_known or keep_known_before) and (not is_ca or (keep_known and keep_known_before)):
+        raise click.UsageError("use one of --keep-known and --keep-known-before, with --issuer alone")
+    selector = replace(
+        _select_file(path) if path else _select_issuer(issuer, is_ca=is_ca) if issuer else CertificateSelector(),
         principal=principal or "",
         issued_before=issued_before,
-        issuer=_read_issuer(issuer) if issuer else "",
         keep_known_before=_NOW_AT_THE_NODE if keep_known else keep_known_before,
     )
+    if serial:
+        selector = replace(selector, serial=_parse_serial(serial))
     with settings.client() as client:
-        if not (yes or dry_run) and is_interactive():
-            risks = client.revoke_certificates(selector, reason=reason, dry_run=True).impact.risks
-            if yes := bool(risks):
-                confirm(f"A revocation is permanent, and {'; '.join(risks)}", "see what it covers with --dry-run")
-        result = client.revoke_certificates(
-            selector, reason=reason, force=yes, dry_run=dry_run, request_id=request_id
-        )
+        result = client.revoke_certificates(selector, reason=reason, dry_run=True)
+        _require_one_reading(selector, result)
+        doubt = _describe_doubt(selector, result)
+        if not (yes or dry_run):
+            concerns = [*result.impact.risks, *filter(None, [doubt])]
+            if yes := bool(concerns) and is_interactive():
+                confirm(
+                    f"A revocation is permanent, and {'; '.join(concerns)}", "see what it covers with --dry-run"
+                )
+            elif doubt and not result.impact.risks:
+                raise RevocationUnsafe(f"nothing was revoked: {doubt}. To revoke it anyway, use --yes")
+        if not dry_run:
+            result = client.revoke_certificates(selector, reason=reason, force=yes, request_id=request_id)
     if settings.json:
         print_json(result)
     else:
         _show_result(result, dry_run)
-    for risk in result.impact.risks:
-        warn(risk)
-    if not (result.impact.revoked_count or result.impact.remaining or path):
-        warn(
+    for warning in (*result.impact.risks, *result.impact.warnings, *_list_warnings(selector, result, doubt)):
+        warn(warning)
+
+
+def _require_one_reading(selector: CertificateSelector, result: RevocationResult) -> None:
+    """Refuses a serial number that may be decimal, unless a known certificate or the node has settled that."""
+    decimal = parse_decimal_serial(selector.serial)
+    if decimal and not (
+        result.impact.revoked or result.also_revoked or result.revocation.selector.serial == decimal
+    ):
+        raise click.UsageError(
+            f"--serial: no known certificate has {selector.serial} in hexadecimal, so nothing was revoked; write "
+            f"0x{decimal} if you mean a decimal number, or else 0x{selector.serial}"
+        )
+
+
+def _describe_doubt(selector: CertificateSelector, result: RevocationResult) -> str:
+    """Why the revocation would probably miss whom it is meant for; empty if nothing suggests that."""
+    impact = result.impact
+    if impact.is_recognised is None and selector.issuer and not selector.serial:  # a node of 0.2.0
+        cas = parse_certificates(selector.certificates)
+        if not (impact.revoked or impact.remaining or (cas and cas[0].signs_only_leaves)):
+            return f"the inventory has no such certificate, and {_OLDER_NODE}"
+    if impact.is_recognised is not False:
+        return ""
+    if selector.issuer and not selector.serial:
+        return (
+            "the inventory has no such certificate, and the node's CA files do not lead to that CA; if only other "
+            "nodes trust it, give its certificate followed by those under it in their files"
+        )
+    return "the inventory has no such certificate; check the name with qkms cert inventory"
+
+
+def _list_warnings(selector: CertificateSelector, result: RevocationResult, doubt: str) -> Iterator[str]:
+    impact = result.impact
+    if doubt:
+        yield doubt
+    elif not (impact.revoked_count or impact.remaining or selector.certificates):
+        yield (
             "the inventory has no such certificate, and none of platform identities; check the name with "
             "qkms cert inventory"
         )
+    if impact.is_recognised is None and not doubt:
+        if selector.issuer and not selector.serial:
+            yield _OLDER_NODE
+        elif selector.certificates and not has_lineage(parse_serial(selector.serial)):
+            yield "the node runs 0.2.0, so this covers that serial number of every CA"
 
 
 def _show_result(result: RevocationResult, dry_run: bool) -> None:
@@ -141,6 +196,7 @@ def _show_result(result: RevocationResult, dry_run: bool) -> None:
     verb = "would revoke" if dry_run else "revoked" if result.changed else "already revoked"
     print_lines(
         f"{verb}: {_describe_selector(result.revocation.selector)}",
+        *(f"and: {_describe_selector(each.selector)}" for each in result.also_revoked),
         f"known certificates: {impact.revoked_count}; login tokens: {impact.ended_logins}",
     )
     if impact.revoked:
@@ -157,9 +213,9 @@ def _show_result(result: RevocationResult, dry_run: bool) -> None:
 
 def _describe_selector(selector: CertificateSelector) -> str:
     if selector.serial:
-        return (
-            f"serial {selector.serial}{f' of {selector.principal}' if selector.principal else ''} and its lineage"
-        )
+        owner = f" of {selector.principal}" if selector.principal else ""
+        scope = f"from CA {selector.issuer}" if selector.issuer else "and its lineage"
+        return f"serial {selector.serial}{owner} {scope}"
     if selector.issuer:
         kept = selector.keep_known_before
         return f"all under CA {selector.issuer}{f', except those known before {_time(kept)}' if kept else ''}"
@@ -179,47 +235,34 @@ def _format_certificates(certificates: Iterable[KnownCertificate], count: int = 
     return table(("principal", "serial", "first issued", "expires", "source"), rows) + more
 
 
-def _read_first(path: str, option: str = "") -> bytes:
-    """The first certificate (DER) of a file in PEM or DER."""
-    content = read_data(path, encoded=False)
-    try:
-        first = next(iter(split_certificates(normalize_pem(content))), content)
-        read_identifiers(first)
-    except ValueError:
-        raise click.UsageError(f"{option}{describe_input(path)} holds no certificate") from None
-    return first
-
-
-def _is_ca(der: bytes) -> bool | None:
-    """None if the certificate does not tell."""
-    try:
-        extensions = x509.load_der_x509_certificate(der).extensions
-        return extensions.get_extension_for_class(x509.BasicConstraints).value.ca
-    except UNREADABLE:
-        return None
-
-
 def _parse_serial(text: str) -> str:
+    """Keeps a number that may be decimal as it is, for the node to decide. Older nodes know fewer spellings."""
     try:
-        return parse_serial(text)
+        serial = parse_serial(text)
     except ValueError as error:
         raise click.UsageError(f"--serial: {text!r} {error}") from None
+    return serial.lstrip("0") if parse_decimal_serial(text) else f"0x{serial}"
 
 
-def _read_serial(path: str) -> str:
-    der = _read_first(path)
-    if _is_ca(der):
-        raise click.UsageError(f"{describe_input(path)} is the certificate of a CA; revoke it with --issuer")
-    return read_identifiers(der).serial
+def _select_file(path: str) -> CertificateSelector:
+    try:
+        named = select_leaf(read_data(path, encoded=False))
+    except FileRefused as error:
+        raise click.UsageError(f"{describe_input(path)} {error}") from None
+    return CertificateSelector(serial=f"0x{named.certificate.serial}", certificates=named.pem)
 
 
-def _read_issuer(issuer: str) -> str:
+def _select_issuer(issuer: str, *, is_ca: bool) -> CertificateSelector:
+    """`is_ca`: the CA itself is to be revoked, and not one of its serial numbers."""
     if _KEY_HASH.fullmatch(issuer) and not Path(issuer).exists():
-        return issuer.lower()
-    der = _read_first(issuer, "--issuer: ")
-    if _is_ca(der) is False:
-        raise click.UsageError(f"--issuer: {describe_input(issuer)} is not the certificate of a CA")
-    return read_identifiers(der).key_hash
+        return CertificateSelector(issuer=issuer.lower())
+    try:
+        named = select_ca(read_data(issuer, encoded=False))
+    except FileRefused as error:
+        raise click.UsageError(f"--issuer: {describe_input(issuer)} {error}") from None
+    for ca in named.spared if is_ca else ():
+        warn(f"only the first CA of {describe_input(issuer)} counts; {ca.name}, which is above it, stays valid")
+    return CertificateSelector(issuer=named.certificate.key_hash, certificates=named.pem if is_ca else b"")
 
 
 @click.command()

@@ -1,9 +1,12 @@
 """Implements CertificateService: revocations, the inventory, and recovering an administrator."""
 
 from google.protobuf.timestamp_pb2 import Timestamp
+from msgspec.structs import replace
 
+from qkms.pki.hierarchy import parse_certificates
 from qkms.pki.identifiers import split_certificates
-from qkms.serials import parse_serial, read_lineage
+from qkms.pki.revocation_files import MAX_CERTIFICATES
+from qkms.serials import parse_decimal_serial, parse_serial, read_lineage
 from qkms.v1 import certificate_pb2 as pb
 from qkms_node.api.caller import Caller
 from qkms_node.api.convert import access_fields, fields, paging
@@ -13,9 +16,9 @@ from qkms_node.api.operations import Handlers, read, write
 from qkms_node.errors import InvalidField
 from qkms_node.ledger.certificates.matching import format_name, is_well_formed
 from qkms_node.ledger.certificates.records import CertificateRecord, RevocationRecord, Selector
-from qkms_node.ledger.commands import RevokeCertificates
 from qkms_node.service.certificates.administrator import AdministratorRecovery
 from qkms_node.service.certificates.impact import Impact
+from qkms_node.service.certificates.resolution import Target
 from qkms_node.service.certificates.use_cases import Revocations
 from qkms_node.service.ledger.freshness import LINEARIZABLE
 
@@ -23,6 +26,7 @@ MAX_REASON = 200
 MAX_SHOWN = 200
 MAX_ALSO_REVOKED = 32
 MAX_CHAIN_BYTES = 16 * 1024
+MAX_SUPPLIED_BYTES = 256 * 1024
 _LAST_SECOND = 253_402_300_799  # of the year 9999
 
 
@@ -44,17 +48,22 @@ class CertificateHandlers(Handlers):
         if len(request.reason) > MAX_REASON or not request.reason.isprintable():
             raise InvalidField("reason", f"must be one line of at most {MAX_REASON} characters")
         identity = mutation_request(caller.principal, request)
-        command = RevokeCertificates(identity, _parse_selector(request.selector), request.reason)
-        outcome, impact = await self._revocations.revoke(
-            command, caller.certificate_id, force=request.force, dry_run=request.dry_run
+        (outcome, *others), impact = await self._revocations.revoke(
+            identity,
+            _parse_target(request.selector),
+            request.reason,
+            caller.certificate_id,
+            force=request.force,
+            dry_run=request.dry_run,
         )
         assert outcome.revocation is not None
         return pb.RevokeCertificatesResponse(
             header=self._headers.make(),
             revocation=_encode_revocation(outcome.revocation),
             impact=_encode_impact(impact, format_name(outcome.revocation.selector)),
-            changed=outcome.changed,
+            changed=any(each.changed for each in (outcome, *others)),
             replayed=outcome.replayed,
+            also_revoked=[_encode_revocation(each.revocation) for each in others if each.revocation],
         )
 
     @read("certificates.list", cost=fields.estimate_page)
@@ -105,8 +114,8 @@ class CertificateHandlers(Handlers):
     ) -> pb.RecoverAdministratorResponse:
         if len(request.also_revoke) > MAX_ALSO_REVOKED:
             raise InvalidField("also_revoke", f"has more than {MAX_ALSO_REVOKED} principals")
-        stolen_ca = _parse_selector(request.stolen_ca) if request.HasField("stolen_ca") else None
-        if stolen_ca is not None and not stolen_ca.issuer:
+        stolen_ca = _parse_target(request.stolen_ca) if request.HasField("stolen_ca") else None
+        if stolen_ca is not None and (stolen_ca.selector.serial or not stolen_ca.selector.issuer):
             raise InvalidField("stolen_ca", "must name an issuer")
         records = await self._recovery.recover(
             caller.principal,
@@ -119,6 +128,25 @@ class CertificateHandlers(Handlers):
         return pb.RecoverAdministratorResponse(
             header=self._headers.make(), revocations=map(_encode_revocation, records)
         )
+
+
+def _parse_target(message: pb.CertificateSelector) -> Target:
+    selector = _parse_selector(message)
+    if not message.certificates:
+        return Target(selector, parse_decimal_serial(message.serial))
+    try:
+        is_short = len(message.certificates) <= MAX_SUPPLIED_BYTES
+        found = parse_certificates(message.certificates) if is_short else []
+    except ValueError:
+        found = []
+    if not 0 < len(found) <= MAX_CERTIFICATES:
+        limits = f"at most {MAX_CERTIFICATES} certificates in {MAX_SUPPLIED_BYTES} bytes"
+        raise InvalidField("selector.certificates", f"must be PEM or DER, with {limits}")
+    if selector.serial and parse_decimal_serial(message.serial) == found[0].serial:
+        selector = replace(selector, serial=found[0].serial)
+    if not (found[0].serial == selector.serial if selector.serial else found[0].key_hash == selector.issuer):
+        raise InvalidField("selector.certificates", "must begin with the one that serial, or else issuer, names")
+    return Target(selector, certificates=found)
 
 
 def _parse_selector(message: pb.CertificateSelector) -> Selector:
@@ -137,7 +165,7 @@ def _parse_selector(message: pb.CertificateSelector) -> Selector:
     if selector != Selector(principal=selector.principal or "-") and not is_well_formed(selector):
         raise InvalidField(
             "selector",
-            "needs a serial, perhaps with a principal; or a principal, perhaps with issued_before; "
+            "needs a serial, perhaps with a principal or an issuer; or a principal, perhaps with issued_before; "
             "or an issuer of 64 hexadecimal digits, perhaps with keep_known_before",
         )
     return selector
@@ -194,4 +222,6 @@ def _encode_impact(impact: Impact, revocation: str) -> pb.RevocationImpact:
         ended_logins=impact.ended_logins,
         leftovers=impact.leftovers[:MAX_SHOWN],
         risks=impact.risks,
+        warnings=impact.warnings,
+        is_recognised=impact.is_recognised,
     )

@@ -23,6 +23,8 @@ _KEY_HASH = re.compile(r"[0-9a-f]{64}")
 _FORMS = (
     {"serial"},
     {"serial", "principal"},
+    {"serial", "issuer"},
+    {"serial", "issuer", "principal"},
     {"principal", "issued_before_ms"},
     {"issuer"},
     {"issuer", "keep_known_before_ms"},
@@ -42,6 +44,8 @@ def read_node_id(principal: str) -> str:
 
 def key_of(selector: Selector) -> str:
     """The key of a revocation in the table. Of two with the same key, one covers all that the other does."""
+    if selector.serial and selector.issuer:
+        return f"signed/{selector.issuer}/{read_lineage(selector.serial)}/{selector.principal}"
     if selector.serial:
         return f"lineage/{read_lineage(selector.serial)}/{selector.principal}"
     return f"issuer/{selector.issuer}" if selector.issuer else f"principal/{selector.principal}"
@@ -111,6 +115,7 @@ def _list_keys(certificate: CertificateId) -> list[str]:
     lineage, principal = read_lineage(certificate.serial), certificate.principal
     keys = [f"lineage/{lineage}/{principal}", f"lineage/{lineage}/", f"principal/{principal}"]
     keys += [f"issuer/{issuer}" for issuer in certificate.issuers]
+    keys += [f"signed/{issuer}/{lineage}/{name}" for issuer in certificate.issuers[:1] for name in (principal, "")]
     if not certificate.platform and (node_id := read_node_id(principal)):
         keys.append(f"principal/{node_principal(node_id)}")
     return keys

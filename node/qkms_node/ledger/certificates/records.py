@@ -28,8 +28,8 @@ class CertificateId(Record, frozen=True):
 class Selector(Record, frozen=True, omit_defaults=True):
     """The certificates that a revocation covers, in one of three ways.
 
-    `serial`: the lineage of that certificate; with `principal`, only under that name, because the serial numbers
-    of different CAs may be equal.
+    `serial`: the lineage of that certificate. The serial numbers of different CAs may be equal: with `principal`,
+    only under that name; with `issuer`, which needs cluster version 11, only what that CA key has signed itself.
     `principal` and `issued_before_ms`: the principal's lineages that began before that time.
     `issuer`: all with that CA key in their chain, except those in the inventory before `keep_known_before_ms`.
     """

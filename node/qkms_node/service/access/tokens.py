@@ -18,6 +18,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from qkms.access_patterns import EXTERNAL
+from qkms_node.access.ca_files import KnownCas
 from qkms_node.access.guard import Guard
 from qkms_node.access.trust_domains import TRUST_DOMAINS
 from qkms_node.audit.trail import trail
@@ -78,10 +79,12 @@ class Tokens:
         cluster_cas: Container[str],
         client_cas: Container[str],
         domain_cas: Mapping[str, Container[str]] | None = None,
+        get_cas: Callable[[], KnownCas] = KnownCas,
     ) -> None:
-        """The last three hold the fingerprints of CAs: in `tls.ca`, in the `client_ca` of the listener for tokens,
-        and of each foreign trust domain by `trustDomains/NAME`.
+        """The three containers hold the fingerprints of CAs: in `tls.ca`, in the `client_ca` of the listener for
+        tokens, and of each foreign trust domain by `trustDomains/NAME`. `get_cas` returns the CAs of all files.
         """
+        self._get_cas = get_cas
         self._guard = guard
         self._store = store
         self._proposer = proposer
@@ -210,12 +213,15 @@ class Tokens:
             )
         with self._store.view() as state:
             record = state.tokens.get(token_id(hash_token(token)))
-            # A revocation deletes its logins, but a restore may bring one back.
-            if record and record.is_login and record.certificate and find_revocation(state, record.certificate):
-                return None
-            if record is None or not is_live(state, record, self._now_ms()):
+            if record is None or self._is_revoked(state, record) or not is_live(state, record, self._now_ms()):
                 return None
         return record if not record.ca or record.ca in self._select_cas(record) else None
+
+    def _is_revoked(self, state: State, token: TokenRecord) -> bool:
+        """A revocation deletes its logins. But a restore may bring one back, and one may not name all its CAs."""
+        if not (token.is_login and token.certificate):
+            return False
+        return find_revocation(state, self._get_cas().complete(token.certificate, token.ca or "")) is not None
 
     def _select_cas(self, login: TokenRecord) -> Container[str]:
         """The CAs that may vouch for a login."""

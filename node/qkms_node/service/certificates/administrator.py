@@ -12,7 +12,6 @@ import hmac
 import time
 from collections.abc import Sequence
 from pathlib import Path
-from uuid import uuid4
 
 import structlog
 
@@ -23,11 +22,12 @@ from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.ledger.access.patterns import any_matches
 from qkms_node.ledger.certificates.matching import find_revoked_issuer, read_node_id
 from qkms_node.ledger.certificates.records import RevocationRecord, Selector
-from qkms_node.ledger.commands import Request, RevokeCertificates
+from qkms_node.ledger.commands import RevokeCertificates
 from qkms_node.pki.csr import node_uri
 from qkms_node.service.certificates.impact import assess
 from qkms_node.service.certificates.inventory import Inventory
-from qkms_node.service.certificates.use_cases import Revocations
+from qkms_node.service.certificates.resolution import Target
+from qkms_node.service.certificates.use_cases import Revocations, make_single_request
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger.proposer import Proposer
@@ -71,7 +71,7 @@ class AdministratorRecovery:
         secret: bytes,
         principal: str,
         others: Sequence[str],
-        stolen_ca: Selector | None,
+        stolen_ca: Target | None,
         new_issuers: Sequence[str],
     ) -> list[RevocationRecord]:
         """Revokes a stolen CA, the certificates of `others`, and then the administrator's. Raises QkmsError."""
@@ -91,11 +91,19 @@ class AdministratorRecovery:
         with self._store.view() as state:
             if node_id not in self._members.custodians(state):
                 raise QkmsError("NOT_A_MEMBER", f"{node_id} is removed, a learner or a witness; use another node")
-            selectors = [stolen_ca] if stolen_ca else []
-            for each in selectors:
-                if obstacle := assess(state, self._revocations.fix_times(state, each), None, ()).obstacle:
+            selectors = []
+            if stolen_ca is not None:
+                resolution = self._revocations.resolve(state, stolen_ca)
+                selectors += resolution.selectors
+                if obstacle := assess(state, resolution, None, ()).obstacle:
                     raise QkmsError("REVOCATION_UNSAFE", f"nothing was revoked: {obstacle}")
-            if find_revoked_issuer(state, new_issuers) or (stolen_ca and stolen_ca.issuer in new_issuers):
+                if resolution.risks:
+                    raise QkmsError(
+                        "REVOCATION_UNSAFE",
+                        f"nothing was revoked: {'; '.join(resolution.risks)}. Or leave out --revoke-issuer, and "
+                        "use qkms cert revoke afterwards",
+                    )
+            if find_revoked_issuer(state, new_issuers) or any(each.issuer in new_issuers for each in selectors):
                 raise QkmsError(
                     "REVOCATION_UNSAFE",
                     f"nothing was revoked: the new certificate would come from the revoked CA of {node_id}; "
@@ -109,8 +117,7 @@ class AdministratorRecovery:
     async def _revoke(self, caller: str, selector: Selector) -> RevocationRecord:
         with self._store.view() as state:
             selector = self._revocations.fix_times(state, selector)
-        request = Request(str(uuid4()), bytes(32), caller, forget=True)
-        outcome = await self._proposer.execute(RevokeCertificates(request, selector, REASON))
+        outcome = await self._proposer.execute(RevokeCertificates(make_single_request(caller), selector, REASON))
         assert outcome.revocation is not None
         return outcome.revocation
 

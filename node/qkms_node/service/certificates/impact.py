@@ -7,9 +7,10 @@ from qkms.access_patterns import EXTERNAL
 from qkms_node.ledger.access.patterns import any_matches
 from qkms_node.ledger.certificates.inventory import find_member_certificate
 from qkms_node.ledger.certificates.matching import any_covers, find_revocation, read_node_id
-from qkms_node.ledger.certificates.records import CertificateId, CertificateRecord, Selector
+from qkms_node.ledger.certificates.records import CertificateId, CertificateRecord
 from qkms_node.ledger.certificates.revocations import find_selectors, list_ended_invitations, list_ended_logins
 from qkms_node.ledger.state import State, voters
+from qkms_node.service.certificates.resolution import Resolution
 
 
 @dataclass(frozen=True)
@@ -22,11 +23,15 @@ class Impact:
     leftovers: list[str]
     risks: list[str]
     obstacle: str
+    warnings: list[str]
+    is_recognised: bool
 
 
-def assess(state: State, selector: Selector, caller: CertificateId | None, admins: tuple[str, ...]) -> Impact:
+def assess(state: State, resolution: Resolution, caller: CertificateId | None, admins: tuple[str, ...]) -> Impact:
     """The impact of a revocation that `caller` requests. `admins`: the patterns of `access.admin`."""
-    selectors = find_selectors(state, selector)
+    selector = resolution.selectors[0]
+    selectors = {key: each for named in resolution.selectors for key, each in find_selectors(state, named).items()}
+    cas = {each.issuer for each in resolution.selectors if not each.serial} - {""}
 
     def is_covered(certificate: CertificateId | None) -> bool:
         return certificate is not None and any_covers(state, selectors, certificate)
@@ -42,19 +47,17 @@ def assess(state: State, selector: Selector, caller: CertificateId | None, admin
 
     in_use = {node_id: _find_in_use(state, node_id) for node_id in state.members}
     # Of the members that have not reported their certificate, assume the worst.
-    suspected = voters(state) if selector.issuer else {read_node_id(selector.principal)}
+    suspected = voters(state) if cas else {read_node_id(selector.principal)}
     members = sorted(n for n, own in in_use.items() if (is_covered(own) if own else n in suspected))
     lost = {*members, *(n for n, own in in_use.items() if own and find_revocation(state, own))}
 
-    risks = []
+    risks = list(resolution.risks)
     if is_covered(caller):
         risks.append("it covers your own certificate")
     if _has_admin(admins, principals) and not _has_admin(admins, (record.id.principal for record in valid)):
         risks.append("no administrator of the configuration has another known certificate")
     if members:
         risks.append(f"it cuts {', '.join(members)} off from the cluster")
-    if selector.serial and len(principals) > 1:
-        risks.append(f"{len(principals)} principals have that serial number; name the principal too")
 
     ended = set(list_ended_logins(state, selectors))
     invited = state.join_tokens.keys() - list_ended_invitations(state, selectors)
@@ -66,11 +69,13 @@ def assess(state: State, selector: Selector, caller: CertificateId | None, admin
     ]
     return Impact(
         revoked=revoked,
-        remaining=[r for r in valid if r.id.principal in principals or selector.issuer in _list_issuers(r)],
+        remaining=[r for r in valid if r.id.principal in principals or not cas.isdisjoint(_list_issuers(r))],
         ended_logins=len(ended),
         leftovers=[*_list_leftovers(state, principals, invited), *sorted(created)],
         risks=risks,
         obstacle=_explain_lost_quorum(voters(state), members, lost),
+        warnings=resolution.warnings,
+        is_recognised=resolution.is_recognised,
     )
 
 

@@ -1,11 +1,15 @@
 """Revokes certificates, and lists revocations and the inventory."""
 
+import asyncio
+import dataclasses
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import islice
+from uuid import uuid4
 
 from msgspec.structs import replace
 
+from qkms_node.access.ca_files import CaFiles
 from qkms_node.access.guard import Guard
 from qkms_node.audit.trail import trail
 from qkms_node.errors import InvalidField, QkmsError
@@ -17,14 +21,15 @@ from qkms_node.ledger.certificates.records import (
     Selector,
     Source,
 )
-from qkms_node.ledger.commands import Outcome, RevokeCertificates
+from qkms_node.ledger.commands import Outcome, Request, RevokeCertificates
 from qkms_node.ledger.state import State
 from qkms_node.service.access.authorization import admit
 from qkms_node.service.certificates.impact import Impact, assess
 from qkms_node.service.certificates.inventory import Inventory
+from qkms_node.service.certificates.resolution import Resolution, Target, resolve
 from qkms_node.service.cluster.versions import ClusterVersions
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Consistency, Freshness
-from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.proposer import RETRY_AFTER_S, Proposer
 from qkms_node.service.ledger.store import LedgerStore
 
 
@@ -44,6 +49,7 @@ class Revocations:
         admins: tuple[str, ...],
         guard: Guard,
         inventory: Inventory,
+        ca_files: CaFiles,
         store: LedgerStore,
         proposer: Proposer,
         versions: ClusterVersions,
@@ -53,6 +59,7 @@ class Revocations:
         self._admins = admins
         self._guard = guard
         self._inventory = inventory
+        self._ca_files = ca_files
         self._store = store
         self._proposer = proposer
         self._versions = versions
@@ -60,29 +67,60 @@ class Revocations:
         self._now_ms = now_ms
 
     async def revoke(
-        self, command: RevokeCertificates, caller: CertificateId | None, *, force: bool, dry_run: bool
-    ) -> tuple[Outcome, Impact]:
-        """Revokes, or only assesses the revocation. Raises QkmsError, such as REVOCATION_UNSAFE."""
-        await admit(self._guard, self._freshness, LINEARIZABLE, command.request.principal, "certificates.revoke")
-        self._versions.check(command)  # a dry run too
+        self,
+        request: Request,
+        target: Target,
+        reason: str,
+        caller: CertificateId | None,
+        *,
+        force: bool,
+        dry_run: bool,
+    ) -> tuple[list[Outcome], Impact]:
+        """Revokes, or only assesses. Returns an outcome for each revocation, first that of the request itself.
+
+        Raises QkmsError, such as REVOCATION_UNSAFE.
+        """
+        await admit(self._guard, self._freshness, LINEARIZABLE, request.principal, "certificates.revoke")
+        self._versions.check(RevokeCertificates(request, Selector()))  # a dry run too
         await self._inventory.flush()
         with self._store.view() as state:
-            selector = self.fix_times(state, command.selector)
-            impact = assess(state, selector, caller, self._admins)
-            is_retry = command.request.request_id in state.requests
+            earlier = state.requests.get(request.request_id)
+            is_retry = earlier is not None and earlier.fingerprint == request.fingerprint
+            try:
+                resolution = self.resolve(state, target)
+            except InvalidField:
+                if not is_retry:
+                    raise
+                resolution = Resolution([replace(target.selector, issuer="")], True)  # the ledger only replays
+            impact = assess(state, resolution, caller, self._admins)
+        selectors = resolution.selectors
         if (call := trail.get()) is not None and not dry_run:
-            call.resource = format_name(selector)
-        if impact.obstacle and not is_retry:
+            call.resource = format_name(selectors[0])
+        if impact.obstacle and earlier is None:
             raise QkmsError("REVOCATION_UNSAFE", f"nothing was revoked: {impact.obstacle}")
         if dry_run:
-            record = RevocationRecord(selector, command.reason, command.request.principal, 0)
-            return Outcome(self._store.revision, revocation=record), impact
-        if impact.risks and not (force or is_retry):
+            records = (RevocationRecord(each, reason, request.principal, 0) for each in selectors)
+            return [Outcome(self._store.revision, revocation=record) for record in records], impact
+        if impact.risks and not force and earlier is None:
             raise QkmsError(
                 "REVOCATION_UNSAFE",
                 f"nothing was revoked: {'; '.join(impact.risks)}. To revoke anyway, use force (--yes)",
             )
-        return await self._proposer.execute(replace(command, selector=selector)), impact
+        # A retry proposes the others again, because only the first may have been committed. A reused id does not.
+        is_safe = not impact.obstacle and (force or not resolution.risks)
+        others = selectors[1:] if earlier is None or (is_retry and is_safe) else []
+        commands = [RevokeCertificates(request, selectors[0], reason)]
+        commands += [RevokeCertificates(make_single_request(request.principal), each, reason) for each in others]
+        # All at once: one of them may cover the caller, who can then propose no more.
+        outcomes = await asyncio.gather(*map(self._proposer.execute, commands), return_exceptions=True)
+        return _require_all(outcomes), impact
+
+    def resolve(self, state: State, target: Target) -> Resolution:
+        """Returns the revocations that a target needs. Raises InvalidField."""
+        selector = self.fix_times(state, target.selector)
+        resolution = resolve(state, self._ca_files.get_current(), dataclasses.replace(target, selector=selector))
+        is_repeated = key_of(resolution.selectors[0]) in state.revocations  # the inventory may have dropped it
+        return dataclasses.replace(resolution, is_recognised=resolution.is_recognised or is_repeated)
 
     def fix_times(self, state: State, selector: Selector) -> Selector:
         """Replaces "now" by a time, which the audit record then has. Raises InvalidField."""
@@ -130,6 +168,22 @@ class Revocations:
             if record is None:
                 raise InvalidField("certificate", "has expired by the leader's clock, or the inventory is full")
             return _view(state, record)
+
+
+def make_single_request(principal: str) -> Request:
+    """A request that the ledger need not remember: repeating a revocation changes nothing."""
+    return Request(str(uuid4()), bytes(32), principal, forget=True)
+
+
+def _require_all(results: Sequence[Outcome | BaseException]) -> list[Outcome]:
+    """Raises the first error. If other revocations went through, it must not claim that nothing was written."""
+    outcomes = [each for each in results if isinstance(each, Outcome)]
+    for error in (each for each in results if isinstance(each, BaseException)):
+        if isinstance(error, QkmsError) and any(each.changed for each in outcomes):
+            message = "only some of the revocations are known to have taken effect; retry with the same request_id"
+            raise QkmsError("OUTCOME_UNKNOWN", message, RETRY_AFTER_S) from error
+        raise error
+    return outcomes
 
 
 def _view(state: State, record: CertificateRecord) -> CertificateView:

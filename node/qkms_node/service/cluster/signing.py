@@ -13,7 +13,7 @@ from datetime import UTC, datetime, timedelta
 import structlog
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from qkms.pki.authority import LEAF_LIFETIME, Authority, AuthorityUnusable, Subject
+from qkms.pki.authority import LEAF_LIFETIME, Authority, AuthorityUnusable, Subject, has_expired
 from qkms.pki.leaf import common_name_of
 from qkms.pki.renewal import is_expiring
 from qkms_node.access.guard import Guard
@@ -77,7 +77,7 @@ class Signing:
         if (authority := self._ca.get_current()) is None:
             return []
         if problem := self._find_problem(authority):
-            return [f"{self._node_id} cannot sign: its CA {problem}; {self._remedy}"]
+            return [f"{self._node_id} cannot sign: its CA {problem}; {self._choose_remedy(authority)}"]
         end = self._find_last_signature(authority)
         if not is_expiring(authority.certificate.not_valid_before_utc, end, self._now()):
             return []
@@ -116,12 +116,18 @@ class Signing:
         if node_id != self._node_id:
             raise InvalidField("node_id", f"is {node_id[:80]!r}, but this is {self._node_id}; check its address")
 
+    def _choose_remedy(self, authority: Authority) -> str:
+        root = [authority.certificate, *authority.issuers][-1]
+        return "replace the root CA (docs/operate/certificates.md)" if has_expired(root) else self._remedy
+
     def _find_problem(self, authority: Authority) -> str:
         path = [authority.certificate, *authority.issuers]
         if path[-1] not in authority.trusted:
             return "is under no root in tls.ca"
         if self._is_revoked([each.public_bytes(Encoding.DER) for each in path]):
             return "is revoked"
+        if invalidity := authority.explain_invalidity():
+            return invalidity
         if self._find_last_signature(authority) <= self._now():
             end = min(each.not_valid_after_utc for each in path)
             return f"ends on {end:%Y-%m-%d %H:%M} UTC, before a certificate of ca.leaf_lifetime_s would"

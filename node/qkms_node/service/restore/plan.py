@@ -14,9 +14,10 @@ from qkms_node.config.node import Config
 from qkms_node.ledger.access.tokens import expiry_after
 from qkms_node.ledger.certificates.matching import any_covers, find_revocation, format_name, key_of
 from qkms_node.ledger.certificates.records import CertificateId, Selector
+from qkms_node.ledger.certificates.revocations import add_revocation
 from qkms_node.ledger.keys.internal import count_keys
 from qkms_node.ledger.keys.records import VersionState
-from qkms_node.ledger.members.cluster_version import RECOVERY
+from qkms_node.ledger.members.cluster_version import RECOVERY, RELEASE_0_3
 from qkms_node.ledger.roots.recovery import present_set
 from qkms_node.ledger.state import Refusal, State
 from qkms_node.pki.csr import node_uri
@@ -54,6 +55,8 @@ def plan_restore(
 ) -> pb.RestoreReport:
     """Changes `backup` into what will be restored. Raises AuditBroken."""
     findings = Findings() if tail is None else replay(backup, tail.kept, target.now_ms)
+    if target.version < RELEASE_0_3:
+        _widen_revocations(backup, findings)
     if target.version >= RECOVERY:
         _settle_tokens(backup, target.now_ms, findings, renews=renew_tokens)
         _stage_again(backup, target.voters)
@@ -90,6 +93,16 @@ def require_no_lockout(backup: State, target: Target) -> None:
                 f"the restore would lock {certificate.principal} out by {format_name(revocation.selector)}; "
                 "give it a new certificate, or create the cluster with another CA if this one is revoked",
             )
+
+
+def _widen_revocations(backup: State, findings: Findings) -> None:
+    """Nodes of 0.2.0 cannot apply a replayed revocation by issuer and serial, so it covers every CA's serial."""
+    for key, record in sorted(backup.revocations.items(), key=lambda item: item[0]):
+        if record.selector.serial and record.selector.issuer:
+            del backup.revocations[key]
+            add_revocation(backup, replace(record, selector=replace(record.selector, issuer="")))
+            text = f"covers that serial number of every CA, because the cluster is below version {RELEASE_0_3}"
+            findings.applied.append(Finding(format_name(record.selector), text, record.revoke_ms))
 
 
 def _settle_tokens(backup: State, now_ms: int, findings: Findings, *, renews: bool) -> None:
