@@ -11,10 +11,13 @@ import pytest
 from tests.unit.qkms_client.test_access import Line, all_of, name, operator, payments, server  # noqa: F401
 from tests.unit.qkms_node.access.test_jwks import KEYS, to_jwk, to_pem
 
+from qkms.v1 import policy_pb2 as pb
 from qkms_client import AsyncClient
 from qkms_client import errors as e
 from qkms_client.cli.commands.issuer_overlap import may_overlap
 from qkms_node.access.claims import ClaimRefused, render_principal, require_claims
+from qkms_node.api.convert.issuers import parse_edits, parse_settings
+from qkms_node.errors import InvalidField
 
 # ruff: noqa: F811
 SERVICES = "spiffe://qkms.dev/service/"
@@ -131,6 +134,15 @@ async def test_bad_edits_change_nothing(operator, name, edits, error, problem):
     with pytest.raises(error, match=problem):
         await operator("update_issuer", name, audience="other", **edits)
     await operator("delete_issuer", name, etag=made.etag)
+
+
+def test_a_node_refuses_edits_that_it_would_have_to_ignore():
+    edit, whole = {"name": "a", "edit": {"add": ["b"]}}, {"name": "c", "patterns": ["d"]}
+    for claims, problem in (([edit, whole], "cannot be combined"), ([{"name": "a", "edit": {}}], "is empty")):
+        with pytest.raises(InvalidField, match=problem):
+            parse_edits(pb.IssuerSettings(claims=claims))
+    with pytest.raises(InvalidField, match="only for updates"):
+        parse_settings(pb.IssuerSettings(claims=[edit | whole]), "qkms.dev")
 
 
 async def test_concurrent_edits_are_all_kept(server, name):
