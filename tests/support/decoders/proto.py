@@ -22,8 +22,8 @@ from qkms.errors import (
     SessionRejected,
     SharesRejected,
 )
-from qkms.pki import identifiers
-from qkms.pki.authority import Authority
+from qkms.pki import identifiers, revocation_files
+from qkms.pki.authority import Authority, Subject
 from qkms.tls.psk import parse_psks
 
 KEY = bytes(range(32))
@@ -271,6 +271,23 @@ DECODERS = (
         text(lambda written: serials.read_lineage(serials.parse_serial(written))),
         b"71:6b:6d" + b":01" * 17,
         (ValueError,),
+    ),
+    *(
+        Decoder(
+            f"file of a revoked {what}",
+            ("qkms.pki.hierarchy", "qkms.pki.revocation_files"),
+            select,
+            sample,
+            (revocation_files.FileRefused,),
+        )
+        for what, select, sample in (
+            ("CA", revocation_files.select_ca, Authority.generate("a CA").certificate_pem),
+            (
+                "client",
+                revocation_files.select_leaf,
+                Authority.generate("a CA").issue(Subject("spiffe://a/b", "b"))[0],
+            ),
+        )
     ),
     Decoder(
         "identifiers of a certificate",

@@ -19,6 +19,7 @@ INVARIANTS = {
     "witness-holds-nothing": "a witness never has a root or a QKD key, and serves no key",
     "sealed-holds-nothing": "a sealed node holds no root, key version or QKD key, and does not open by itself",
     "no-secret-on-disk": "no root or key version is on a disk or in a log in clear",
+    "revoked-exactly": "a node that has a revocation refuses the certificates that it names, and no others",
     "audited": "the record of a served call is durable before its response, and the chains verify",
     "no-crash": "no program has an internal error, or stops by itself unless its disk is full",
     "recovers": "after the last fault every node serves every key, the root meets the policy, and all is idle",
