@@ -83,14 +83,16 @@ ELSEWHERE = {
     "addresses in a topology file: test_reading": {"qkms_qkd.topology.addresses"},
     "tables of a topology file: test_topology": {"qkms_node.setup.topology"},
     "certificates that OpenSSL has verified: test_tls": {"qkms.tls"},
+    "certificates that a revocation names: test_cert_revoke_exactly": {"qkms.pki.hierarchy"},
+    "certificates that grpcio has verified: test_weak_certificates": {"qkms_node.access.weak_certificates"},
     "the operator's files: test_cert_revoke": {
-        "qkms_client.cli.commands.revocation",
         "qkms_node.cli.recover_admin",
     },
     "bundles and certificates of foreign trust domains: test_trust_domains": {
         *("qkms_node.access.ca_bundles", "qkms_node.access.trust_domains", "qkms_node.config.trust_domains"),
     },
     "certificates that a node has refused: test_foreign_clients": {"qkms.pki.refusals"},
+    "keys that an operator gives an issuer: test_widening": {"qkms_client.cli.widening.issuers"},
     "settings of issuers: test_issuers": {"qkms_node.api.convert.issuers", "qkms_client.cli.commands.issuer"},
     "CA files of a node: test_shared": {"qkms_node.config.shared"},
     "certificates of a profile: verdict/test_credentials": {"qkms_client.verdict.credentials"},
