@@ -3,6 +3,7 @@
 import asyncio
 
 from qkms_chaos.simulation.cluster.episodes.context import EpisodeContext
+from qkms_chaos.simulation.cluster.workload.jobs import Job
 from qkms_chaos.simulation.cluster.workload.sessions import establish_session
 from qkms_chaos.simulation.cluster.workload.signing_key import change_signing_key
 from qkms_chaos.simulation.cluster.workload.workload import KEYS
@@ -47,6 +48,15 @@ async def contend(episode: EpisodeContext) -> None:
 async def stage_version(episode: EpisodeContext) -> None:
     """Stages a version, and validates, activates or aborts it."""
     await episode.run.workload.histories.stage(episode.rng)
+
+
+async def restart_job(episode: EpisodeContext) -> None:
+    """Runs a provisioning job again and again, with the same request ids."""
+    await episode.run.workload.is_ready.wait()
+    job = Job(episode.cluster, episode.rng)
+    while not episode.is_over:
+        await job.run()
+        await asyncio.sleep(episode.rng.uniform(0, episode.seconds / 4))
 
 
 async def rotate_gradually(episode: EpisodeContext) -> None:
