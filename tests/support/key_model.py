@@ -84,10 +84,12 @@ class Key:
             version.state, self.staged = "DESTROYED", 0
         return ""
 
-    def validate(self, number: int) -> str:
+    def validate(self, number: int, *, repeatable: bool) -> str:
         version = self.numbered(number)
         if version is None:
             return "VERSION_NOT_FOUND"
+        if repeatable and version.validated and version.state in ("ACTIVE", "DEACTIVATED", "SUSPENDED"):
+            return ""
         if version.state != "PRE_ACTIVATION":
             return "ILLEGAL_TRANSITION"
         if not version.validated and len(version.confirmed) < QUORUM:

@@ -16,7 +16,7 @@ class RequestIdReused(QkmsError):
 
     default_reason = "REQUEST_ID_REUSED"
     category = Category.INVALID
-    advice = "retry the original request unchanged, or use a new request_id for a new request"
+    advice = "to get the earlier response, repeat that request unchanged; a new request_id makes a second change"
 
 
 class CiphertextMalformed(QkmsError):

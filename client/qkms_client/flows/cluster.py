@@ -7,6 +7,7 @@ from qkms.v1 import cluster_pb2 as pb
 from qkms.v1 import qkd_pb2
 from qkms_client.codec import decode
 from qkms_client.errors import OutcomeUnknown, QkmsError
+from qkms_client.flows.repeats import call_or_replay
 from qkms_client.transport.call import Rules, call, ensure_login, learn_members
 from qkms_client.transport.flow import Flow, Pause
 from qkms_client.transport.status import NotSent
@@ -81,14 +82,15 @@ def rotate_root(
     rules: Rules, request_id: str, expected_epoch: int | None, timeout: float | None
 ) -> Flow[RootRotation]:
     """RotateRoot. Without an expected epoch, reads the active one first."""
+    own_field = "expected_epoch" if expected_epoch is None else None
     if expected_epoch is None:
         known = yield from status(rules, None, timeout)
         expected_epoch = known.active_root.epoch if known.active_root else 0
     request = pb.RotateRootRequest(request_id=request_id, expected_epoch=expected_epoch)
     try:
-        response = yield from call(rules, request, pb.RotateRootResponse, timeout=timeout)
+        response = yield from call_or_replay(rules, request, pb.RotateRootResponse, own_field, timeout)
     except OutcomeUnknown as error:
-        error.metadata["expected_epoch"] = str(expected_epoch)
-        error.message += f" and expected_epoch {expected_epoch}"
+        error.metadata["expected_epoch"] = str(request.expected_epoch)
+        error.message += f" and expected_epoch {request.expected_epoch}"
         raise
-    return RootRotation(expected_epoch, response.replayed, request_id, decode.header(response.header))
+    return RootRotation(request.expected_epoch, response.replayed, request_id, decode.header(response.header))

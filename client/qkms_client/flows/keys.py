@@ -10,11 +10,22 @@ from qkms.v1 import key_pb2 as pb
 from qkms_client.codec import decode
 from qkms_client.codec.mapping import fill
 from qkms_client.consistency import Consistency
-from qkms_client.errors import AnswerNotUnderstood, OutcomeUnknown, QkmsError, UpgradeRequired, VersionConflict
+from qkms_client.errors import (
+    AnswerNotUnderstood,
+    KeyDeleted,
+    KeyNotFound,
+    OutcomeUnknown,
+    QkmsError,
+    UpgradeRequired,
+    VersionConflict,
+)
+from qkms_client.flows.repeats import call_or_replay
 from qkms_client.transport.call import Rules, call
 from qkms_client.transport.flow import Flow, Pause
 from qkms_client.types import Activation, Algorithm, Key, KeyState, KeyVersion, Rotation, VersionState
 from qkms_client.types.names import key_name, version_name
+
+_EXPECTED = "expected_primary_version"
 
 
 def create_key(
@@ -153,20 +164,22 @@ def rotate_key(
     """
     start = (yield Pause(0)).time
     budget, now = rules.timeout if timeout is None else timeout, start
+    own_field = _EXPECTED if expected_primary_version is None else None
     while True:
         expected = expected_primary_version
         if expected is None:
-            known = yield from get_key(rules, key, None, budget - (now - start))
-            expected = known.primary_version
+            expected = yield from _read_primary(rules, key, budget - (now - start))
         request = pb.RotateKeyRequest(
             request_id=request_id, name=key_name(key), expected_primary_version=expected, immediately=immediately
         )
         now = (yield Pause(0)).time
         try:
-            response = yield from call(rules, request, pb.RotateKeyResponse, timeout=budget - (now - start))
+            response = yield from call_or_replay(
+                rules, request, pb.RotateKeyResponse, own_field, budget - (now - start)
+            )
         except OutcomeUnknown as error:
-            error.metadata["expected_primary_version"] = str(expected)
-            error.message += f" and expected_primary_version {expected}"
+            error.metadata[_EXPECTED] = str(request.expected_primary_version)
+            error.message += f" and {_EXPECTED} {request.expected_primary_version}"
             raise
         except VersionConflict:
             now = (yield Pause(0)).time
@@ -211,17 +224,19 @@ def activate_version(
 ) -> Flow[Activation]:
     """ActivateVersion. Without an expected version, reads it first."""
     name = version_name(key, version)
-    expected = expected_primary_version
+    expected, own_field = expected_primary_version, None
     if expected is None:
-        known = yield from get_key(rules, name.partition("/versions/")[0], None, timeout)
-        expected = known.primary_version
+        expected, own_field = (
+            (yield from _read_primary(rules, name.partition("/versions/")[0], timeout)),
+            _EXPECTED,
+        )
     request = pb.ActivateVersionRequest(
         request_id=request_id, name=name, expected_primary_version=expected, immediately=immediately
     )
     try:
-        response = yield from call(rules, request, pb.ActivateVersionResponse, timeout=timeout)
+        response = yield from call_or_replay(rules, request, pb.ActivateVersionResponse, own_field, timeout)
     except OutcomeUnknown as error:
-        error.metadata["expected_primary_version"] = str(expected)
+        error.metadata[_EXPECTED] = str(request.expected_primary_version)
         raise
     rules.token.saw(response.key.revision)
     head = decode.header(response.header)
@@ -233,6 +248,14 @@ def activate_version(
         request_id=request_id,
         header=head,
     )
+
+
+def _read_primary(rules: Rules, key: str | Key, timeout: float | None) -> Flow[int]:
+    """Returns 1 for a missing key, so that the node can still replay a request from before its deletion."""
+    try:
+        return (yield from get_key(rules, key, None, timeout)).primary_version
+    except (KeyNotFound, KeyDeleted):
+        return 1
 
 
 def change_version(

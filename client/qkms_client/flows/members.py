@@ -9,6 +9,7 @@ from qkms.v1 import cluster_pb2 as pb
 from qkms_client.codec import decode
 from qkms_client.errors import QkmsError, UpgradeRequired
 from qkms_client.flows.cluster import status
+from qkms_client.flows.repeats import call_or_replay
 from qkms_client.flows.sites import require_sites
 from qkms_client.transport.call import Rules, call
 from qkms_client.transport.flow import Flow
@@ -60,10 +61,11 @@ def add_member(
         witness=witness,
         replaces=replaces,
     )
-    response = yield from call(rules, request, pb.AddMemberResponse, timeout=timeout)
+    response = yield from call_or_replay(rules, request, pb.AddMemberResponse, "token_hash", timeout)
+    is_valid = request.token_hash == invitation.hash_token(token)
     return invitation.Invitation(
         member=decode.member(response.member),
-        token=invitation.format_token(node_id, token),
+        token=invitation.format_token(node_id, token) if is_valid else "",
         ttl=ttl,
         ca_fingerprint=ca_fingerprint,
         replayed=response.replayed,

@@ -192,8 +192,8 @@ class KeyCalls(Runner):
 
         Without `expected_primary_version`, the client reads it first, and again after a VersionConflict, so that
         there is one more version even if others rotate too. With it, a conflict is raised. Raises KeyNotFound,
-        VersionConflict, RotationPending, GradeTooLow, RelaysRefused, QberTooHigh, OutcomeUnknown. After
-        OutcomeUnknown, retry the call with the request_id and expected_primary_version in its metadata.
+        VersionConflict, RotationPending, GradeTooLow, RelaysRefused, QberTooHigh, OutcomeUnknown. A call that
+        repeats a `request_id` does not rotate again: it returns the first result, with `replayed` set.
 
         While a key with a `lead_time` can sign, raises ActivationTooEarly unless its next version has been
         published for that long: use `begin_rotation`, or `immediately` in an emergency.

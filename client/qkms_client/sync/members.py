@@ -46,7 +46,8 @@ class MemberCalls(Runner):
         whose settings it inherits, see `plan_replacement`; needs `cluster.members`.
 
         Raises MemberExists, MemberLimit, TopologyInvalid, UpgradeRequired, OutcomeUnknown. After OutcomeUnknown,
-        call again without a request_id: the member is added once, and the last token is valid.
+        call again without a request_id: the member is added once, and the last token is valid. A call that
+        repeats a request_id changes nothing, and returns an empty token.
         """
         return self._run(
             flows.add_member(

@@ -3,7 +3,7 @@
 # Generated from aio/tenants.py by `make sync-client`: edit that file.
 from collections.abc import Iterable, Iterator
 from datetime import timedelta
-from uuid import UUID, uuid4
+from uuid import UUID
 
 from qkms.v1 import policy_pb2 as pb
 from qkms_client.codec.validation import validate_principal, validate_principals
@@ -118,11 +118,12 @@ class TenantCalls(Runner):
         """Delegates permissions on keys that the caller has through policies. The grant never allows more than the
         rules do when it is used.
 
-        After OutcomeUnknown, retry the call with the same grant_id. Raises PermissionDenied, GrantExists.
+        `grant_id` defaults to the request id. Raises PermissionDenied, GrantExists.
         """
+        identifier = new_request_id(request_id)
         request = pb.CreateGrantRequest(
-            request_id=new_request_id(request_id),
-            grant_id=names.request_id(grant_id if grant_id is not None else uuid4()),
+            request_id=identifier,
+            grant_id=names.request_id(grant_id if grant_id is not None else identifier),
             grantee=validate_principal("grantee", grantee),
             actions=actions,
             keys=map(names.key_name, keys),

@@ -11,7 +11,7 @@ from uuid import UUID
 from qkms.v1 import policy_pb2 as pb
 from qkms_client.codec.validation import validate_principal
 from qkms_client.consistency import Consistency, duration
-from qkms_client.errors import NotCommitted, QkmsError
+from qkms_client.errors import NotCommitted, QkmsError, RequestIdReused
 from qkms_client.flows import policy as flows
 from qkms_client.sync.runner import Runner
 from qkms_client.transport.client_state import new_request_id
@@ -38,9 +38,10 @@ class TokenCalls(Runner):
         Renewals can extend its total lifetime to `max_ttl`; without that, indefinitely. A token for the caller
         itself also ends with the caller's certificate or CA.
 
-        After OutcomeUnknown, retry the call with the same `token` and request_id. Raises PermissionDenied,
-        TokenExists.
+        To make the call repeatable, pass your own `token` with the request_id: the cluster cannot return a secret
+        that it never had. Raises PermissionDenied, TokenExists.
         """
+        is_drawn = not token
         token = token or f"qkms.{secrets.token_urlsafe(32)}"
         request = pb.CreateTokenRequest(
             request_id=new_request_id(request_id),
@@ -50,7 +51,12 @@ class TokenCalls(Runner):
             max_ttl=None if max_ttl is None else duration(max_ttl),
         )
         change = flows.change(self._rules, flows.TOKENS, request, pb.CreateTokenResponse, timeout)
-        record = self._run(change)
+        try:
+            record = self._run(change)
+        except RequestIdReused as error:
+            if is_drawn:
+                error.message += ". A token is returned only once: pass `token` to make this call repeatable"
+            raise
         if max_ttl is not None and record.max_expire_time is None:
             with suppress(QkmsError):  # if the caller may not revoke it, it expires unused
                 self.revoke_token(record, timeout=timeout)

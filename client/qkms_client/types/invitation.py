@@ -21,7 +21,8 @@ class Invitation(_Redacted):
     """The recorded member, and the secret token with which its node can join within `ttl`.
 
     `ca_fingerprint`: SHA-256 of the cluster's CA (DER) in hexadecimal, by which the new node recognises the
-    cluster. `replayed`: this request had already taken effect.
+    cluster. `replayed`: this request had already taken effect. If that was in an earlier call, `token` is
+    empty: only that call had it.
     """
 
     member: Member

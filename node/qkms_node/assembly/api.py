@@ -42,6 +42,7 @@ from qkms_node.api.handlers.whole_keys import WholeKeyHandlers
 from qkms_node.api.handlers.xks import XksHandlers
 from qkms_node.api.limiter import Limiter
 from qkms_node.api.pipeline import Pipeline
+from qkms_node.api.repeats import Repeats
 from qkms_node.api.reporting import Reporter
 from qkms_node.api.screen import Screen
 from qkms_node.assembly.background import Background
@@ -125,7 +126,8 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
     voters = Voters(config.node.id, replica, store)
     staging = Staging(guard, voters, store, proposer, freshness, materials)
     import_export = ImportExport(guard, voters, store, roots, background.versions, materials, base.work)
-    key_handlers = KeyHandlers(keys, watch, headers, config.limits)
+    repeats = Repeats(store)
+    key_handlers = KeyHandlers(keys, watch, headers, repeats, config.limits)
     import_handlers = ImportExportHandlers(import_export, keys, headers)
     factory = VersionFactory(store, roots, base.work)
     key_imports = KeyImports(guard, voters, store, freshness, materials, factory, base.work)
@@ -160,7 +162,7 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
         pipeline,
         Screen(base.revocations, base.inventory.note_use, nodes, ca_files.get_current, weak),
         keys=key_handlers,
-        staging=StagingHandlers(staging, keys, headers),
+        staging=StagingHandlers(staging, keys, headers, repeats),
         import_export=import_handlers,
         whole_keys=WholeKeyHandlers(key_imports, wrapping_keys, headers, config.limits),
         crypto=crypto,
@@ -175,9 +177,11 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
             base.metrics.call_counts,
             background.read_backups,
         ),
-        members=MemberHandlers(config.cluster.id, roster, endpoints, headers),
+        members=MemberHandlers(config.cluster.id, roster, endpoints, headers, repeats),
         sites=SiteHandlers(Sites(guard, base.members, store, proposer, freshness), headers),
-        roots=RootHandlers(RootRotation(background.attachment.get_settings, guard, store, proposer), headers),
+        roots=RootHandlers(
+            RootRotation(background.attachment.get_settings, guard, store, proposer), headers, repeats
+        ),
         seal=SealHandlers(sealing, headers),
         recovery=RecoveryHandlers(config.cluster.id, background.recovery, headers),
         backup=BackupHandlers(background.backup, headers),

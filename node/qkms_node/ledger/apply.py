@@ -138,7 +138,8 @@ def replay(state: State, request: c.Request) -> c.Outcome | None:
     if known.fingerprint != request.fingerprint:
         raise Refusal(
             "REQUEST_ID_REUSED",
-            f"request_id {request.request_id} was used for another request; make a new one",
+            f"request_id {request.request_id} belongs to an earlier request with other arguments or another "
+            "caller, which has taken effect; this one changed nothing",
             request_id=request.request_id,
         )
     try:

@@ -19,7 +19,7 @@ from qkms_client.errors import PermissionDenied, QkmsError
 from qkms_client.flows.sites import require_sites
 from qkms_client.replacement import SIGNING, describe_retired_signer
 from qkms_client.sync.client import Client
-from qkms_client.types import Member, MemberRole
+from qkms_client.types import Member, MemberChange, MemberRole
 
 no_wait = click.option("--no-wait", is_flag=True, help="Return once the change is recorded, before it is applied.")
 
@@ -74,6 +74,19 @@ def _confirm_loss_of_roots(node_id: str, members: list[Member]) -> None:
             f"key versions under it without {', '.join(absent)}"
         )
     confirm(consequence, "qkms status says why the other members lack it")
+
+
+def _follow_replay(client: Client, settings: Settings, change: MemberChange, verb: str, no_wait: bool) -> None:
+    """Waits only until no change of the member is pending: later requests may have undone the replayed one."""
+    node_id = change.node_id
+    if not no_wait:
+        _wait(
+            client,
+            settings,
+            f"the change of {node_id}",
+            lambda seen: node_id not in seen or _has_role(seen, node_id, seen[node_id].role),
+        )
+    _show_change(settings, change, f"{node_id} was already {verb} by this request")
 
 
 def _has_role(seen: dict[str, Member], node_id: str, *roles: MemberRole) -> bool:
@@ -135,6 +148,9 @@ def promote(settings: Settings, node_id: str, no_wait: bool, request_id: UUID | 
         if not no_wait:
             _wait_for_root(client, settings, node_id)
         change = client.promote_member(node_id, request_id=request_id)
+        if change.replayed:
+            _follow_replay(client, settings, change, "promoted", no_wait)
+            return
         if not no_wait:
             _wait(
                 client,
@@ -163,6 +179,9 @@ def remove(settings: Settings, node_id: str, no_wait: bool, yes: bool, request_i
         change = client.remove_member(node_id, request_id=request_id)
         if any(member.id == node_id and SIGNING in member.duties for member in found):
             warn(describe_retired_signer(node_id))
+        if change.replayed:
+            _follow_replay(client, settings, change, "removed", no_wait)
+            return
         if not no_wait:
             _wait(client, settings, f"{node_id} to be removed", lambda seen: node_id not in seen)
     _show_change(settings, change, f"{node_id} {'will be removed' if no_wait else 'is no longer a member'}")
@@ -183,6 +202,8 @@ def transfer(settings: Settings, target: str | None, no_wait: bool, request_id: 
             leader = _fetch_leader(client)
             if leader in seen and seen[leader].witness:
                 return False  # It hands leadership on.
+            if change.replayed:
+                return bool(leader)  # Leadership may have moved long ago, and moved on since.
             return leader == target if target else leader not in ("", before)
 
         if not no_wait:
@@ -286,6 +307,8 @@ def add(
             print_json(invitations.encode_invitation(invitation, enroller))
         else:
             click.echo(invitations.describe_invitation(invitation, enroller))
+        if not invitation.token:
+            return
         effects().retry_advice = "the token above is valid; see qkms cluster members for the admission"
         if not settings.json:
             print_lines(*list_join_steps(client, invitation.member, enroller.statuses), err=True)

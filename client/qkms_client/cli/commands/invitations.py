@@ -81,10 +81,10 @@ def find_enroller(
 
 
 def encode_invitation(invitation: Invitation, enroller: Enroller) -> dict[str, Json]:
-    """Returns the fields for --json. A replayed request has the same token: the cluster refuses another."""
+    """Returns the fields for --json. The token is null if an earlier run with this request id has shown it."""
     return {
         "member": plain(invitation.member),
-        "token": invitation.token,
+        "token": invitation.token or None,
         "token_ttl": int(invitation.ttl.total_seconds()),
         "ca_fingerprint": enroller.fingerprint or invitation.ca_fingerprint,
         "server": enroller.server,
@@ -96,6 +96,11 @@ def encode_invitation(invitation: Invitation, enroller: Enroller) -> dict[str, J
 def describe_invitation(invitation: Invitation, enroller: Enroller) -> str:
     """Returns the command for the new node, and its token."""
     node_id = invitation.member.id
+    if not invitation.token:
+        return (
+            f"{node_id} was already added by this request, and its token was shown then. "
+            "For a new token, run the command without --request-id."
+        )
     return (
         f"{node_id} can join within {describe_duration(invitation.ttl.total_seconds())}. "
         "Run this there, and paste the token when prompted:\n"

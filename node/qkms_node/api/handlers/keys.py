@@ -8,6 +8,7 @@ from qkms_node.api.caller import Caller
 from qkms_node.api.convert import fields, key_fields, key_settings, messages, paging
 from qkms_node.api.convert.header import Headers, mutation_request
 from qkms_node.api.operations import Handlers, read, write
+from qkms_node.api.repeats import Repeats, list_primaries
 from qkms_node.config.sections import LimitsSection
 from qkms_node.errors import InvalidField
 from qkms_node.ledger.commands import Outcome
@@ -23,10 +24,13 @@ class KeyHandlers(Handlers):
 
     SERVICE = "KeyService"
 
-    def __init__(self, keys: Keys, watch: Watch, headers: Headers, limits: LimitsSection) -> None:
+    def __init__(
+        self, keys: Keys, watch: Watch, headers: Headers, repeats: Repeats, limits: LimitsSection
+    ) -> None:
         self._keys = keys
         self._watch = watch
         self._headers = headers
+        self._repeats = repeats
         self._limits = limits
 
     @write("keys.create")
@@ -119,12 +123,13 @@ class KeyHandlers(Handlers):
         key_id = fields.key_name("name", request.name)
         if not request.expected_primary_version:
             raise InvalidField("expected_primary_version", "is required; set the current primary version")
-        outcome = await self._keys.rotate(
-            mutation_request(caller.principal, request),
-            key_id,
-            request.expected_primary_version,
-            immediately=request.immediately,
-        )
+        with self._repeats.recognise(caller.principal, request, "expected_primary_version", list_primaries):
+            outcome = await self._keys.rotate(
+                mutation_request(caller.principal, request),
+                key_id,
+                request.expected_primary_version,
+                immediately=request.immediately,
+            )
         assert outcome.key is not None
         return pb.RotateKeyResponse(
             header=self._headers.make(),

@@ -10,6 +10,7 @@ from qkms_node.api.convert import fields, messages
 from qkms_node.api.convert.header import Headers, mutation_request
 from qkms_node.api.convert.sites import site_id
 from qkms_node.api.operations import Audited, Handlers, read, write
+from qkms_node.api.repeats import Repeats, list_join_tokens
 from qkms_node.ledger.commands import AddMember
 from qkms_node.service.cluster.endpoints import Endpoints
 from qkms_node.service.cluster.roster import Roster
@@ -28,11 +29,14 @@ class MemberHandlers(Handlers):
     SERVICE = "ClusterService"
     ADMINISTERS = True
 
-    def __init__(self, cluster_id: str, roster: Roster, endpoints: Endpoints, headers: Headers) -> None:
+    def __init__(
+        self, cluster_id: str, roster: Roster, endpoints: Endpoints, headers: Headers, repeats: Repeats
+    ) -> None:
         self._cluster_id = cluster_id
         self._endpoints = endpoints
         self._roster = roster
         self._headers = headers
+        self._repeats = repeats
 
     @read("cluster.members")
     async def ListMembers(self, caller: Caller, request: pb.ListMembersRequest) -> pb.ListMembersResponse:
@@ -72,7 +76,8 @@ class MemberHandlers(Handlers):
             witness=request.witness or UNSET,
             replaces=fields.node_id("replaces", request.replaces) if request.replaces else UNSET,
         )
-        outcome = await self._roster.add(command)
+        with self._repeats.recognise(caller.principal, request, "token_hash", list_join_tokens):
+            outcome = await self._roster.add(command)
         member = messages.member_record(outcome.member)
         member.site, member.witness = request.site, request.witness
         return pb.AddMemberResponse(header=self._headers.make(), member=member, replayed=outcome.replayed)

@@ -5,6 +5,7 @@ from qkms_node.api.caller import Caller
 from qkms_node.api.convert.header import Headers, mutation_request
 from qkms_node.api.convert.mapping import timestamp
 from qkms_node.api.operations import Handlers, read, write
+from qkms_node.api.repeats import Repeats, list_epochs
 from qkms_node.errors import InvalidField
 from qkms_node.ledger.commands import SetRecovery
 from qkms_node.service.ledger.freshness import STALE_OK
@@ -21,14 +22,16 @@ class RootHandlers(Handlers):
     SERVICE = "ClusterService"
     ADMINISTERS = True
 
-    def __init__(self, rotation: RootRotation, headers: Headers) -> None:
+    def __init__(self, rotation: RootRotation, headers: Headers, repeats: Repeats) -> None:
         self._rotation = rotation
         self._headers = headers
+        self._repeats = repeats
 
     @write("root.rotate")
     async def RotateRoot(self, caller: Caller, request: pb.RotateRootRequest) -> pb.RotateRootResponse:
         identity = mutation_request(caller.principal, request)
-        outcome = await self._rotation.request(identity, request.expected_epoch)
+        with self._repeats.recognise(caller.principal, request, "expected_epoch", list_epochs):
+            outcome = await self._rotation.request(identity, request.expected_epoch)
         return pb.RotateRootResponse(header=self._headers.make(), replayed=outcome.replayed)
 
 

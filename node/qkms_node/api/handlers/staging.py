@@ -6,6 +6,7 @@ from qkms_node.api.convert import fields, key_fields, messages
 from qkms_node.api.convert.header import Headers, mutation_request
 from qkms_node.api.handlers.keys import convert_version
 from qkms_node.api.operations import Handlers, write
+from qkms_node.api.repeats import Repeats, list_primaries
 from qkms_node.errors import InvalidField
 from qkms_node.service.keys.lifecycle import Keys
 from qkms_node.service.keys.staging import Staging
@@ -16,10 +17,11 @@ class StagingHandlers(Handlers):
 
     SERVICE = "KeyService"
 
-    def __init__(self, staging: Staging, keys: Keys, headers: Headers) -> None:
+    def __init__(self, staging: Staging, keys: Keys, headers: Headers, repeats: Repeats) -> None:
         self._staging = staging
         self._keys = keys
         self._headers = headers
+        self._repeats = repeats
 
     @write("keys.stage")
     async def StageVersion(self, caller: Caller, request: pb.StageVersionRequest) -> pb.StageVersionResponse:
@@ -50,13 +52,14 @@ class StagingHandlers(Handlers):
         key_id, number = fields.version_name("name", request.name)
         if not request.HasField("expected_primary_version"):
             raise InvalidField("expected_primary_version", "is required; set the current primary version, or 0")
-        outcome = await self._staging.activate(
-            mutation_request(caller.principal, request),
-            key_id,
-            number,
-            request.expected_primary_version,
-            immediately=request.immediately,
-        )
+        with self._repeats.recognise(caller.principal, request, "expected_primary_version", list_primaries):
+            outcome = await self._staging.activate(
+                mutation_request(caller.principal, request),
+                key_id,
+                number,
+                request.expected_primary_version,
+                immediately=request.immediately,
+            )
         assert outcome.key is not None
         return pb.ActivateVersionResponse(
             header=self._headers.make(),

@@ -44,6 +44,7 @@ from qkms_node.ledger.keys.records import KeyRecord, StagingRecord, VersionRecor
 from qkms_node.ledger.keys.rules import EXPIRE_IMPORT, drop_wrapping, make_primary
 from qkms_node.ledger.keys.transitions import Step
 from qkms_node.ledger.keys.versions import end_staging, erase, require_transition, store
+from qkms_node.ledger.members.cluster_version import RELEASE_0_3, cluster_version
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.roots.provenance import (
     provenance_of,
@@ -55,6 +56,8 @@ from qkms_node.ledger.roots.provenance import (
 from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.ledger.sites.topology import get_declaration
 from qkms_node.ledger.state import Refusal, State, voters
+
+_ACTIVATED = (VersionState.ACTIVE, VersionState.DEACTIVATED, VersionState.SUSPENDED)
 
 
 @applies(StageVersion)
@@ -198,10 +201,12 @@ def awaits_only_removed_voters(state: State, key_id: str, number: int) -> bool:
 @applies(ValidateVersion)
 def validate_version(state: State, command: ValidateVersion) -> Outcome:
     """Marks a staged version as valid if a quorum of its voters unwrapped it and it meets the key's
-    requirements."""
+    requirements. Repeating it changes nothing, also after the activation."""
     key = state.key(command.key_id)
     version = state.version(key.key_id, command.version)
-    require_transition(key, version, Step.ACTIVATE)
+    was_validated = version.state in _ACTIVATED and version.staging is not None and version.staging.validate_ms
+    if not (was_validated and cluster_version(state) >= RELEASE_0_3):
+        require_transition(key, version, Step.ACTIVATE)
     staging = version.staging
     assert staging is not None
     if staging.validate_ms:

@@ -84,7 +84,7 @@ class ImportExport:
                 request, key_id, bound.import_id, method, private.public, root.epoch, sealed, IMPORT_TTL_MS
             )
 
-        return await self._materials.submit(propose)
+        return await self._materials.submit(propose, request)
 
     async def import_version(self, request: Request, key_id: str, import_id: str, wrapped: bytes) -> Outcome:
         """Stages material wrapped with the key of `import_id`. Raises QkmsError."""
@@ -94,7 +94,7 @@ class ImportExport:
             new = await self._unwrap_import(request.principal, key_id, import_id, wrapped)
             return ImportVersion(request, key_id, import_id, new, self._voters.list_asked())
 
-        return await self._materials.submit(propose)
+        return await self._materials.submit(propose, request)
 
     async def export(
         self, principal: str, key_id: str, number: int, recipient: Recipient, wanted: Consistency

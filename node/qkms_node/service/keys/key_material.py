@@ -12,7 +12,8 @@ from qkms_node.errors import QkmsError
 from qkms_node.keys.algorithms import ALGORITHMS
 from qkms_node.keys.secret import VersionSecret
 from qkms_node.keys.version import CheckValueMismatch, VersionBinding, check_version, unwrap_version
-from qkms_node.ledger.commands import AnyCommand, CreateKey, NewVersion, Outcome
+from qkms_node.ledger.apply import replay
+from qkms_node.ledger.commands import AnyCommand, CreateKey, NewVersion, Outcome, Request
 from qkms_node.ledger.keys.conditions import PROPOSAL_STALE
 from qkms_node.ledger.keys.numbers import initial_number, next_number
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
@@ -91,13 +92,20 @@ class Materials:
             raise
         return material
 
-    async def submit(self, propose: Callable[[], Awaitable[AnyCommand]]) -> Outcome:
-        """Submits the command that `propose` makes, and makes it again if it is stale. Raises QkmsError."""
+    async def submit(
+        self, propose: Callable[[], Awaitable[AnyCommand]], request: Request | None = None
+    ) -> Outcome:
+        """Submits the command that `propose` makes, and makes it again if it is stale. Raises QkmsError.
+
+        A `request` that has taken effect is replayed first: making material again may be slow, or impossible.
+        """
         for attempt in range(STALE_ATTEMPTS):
             # New material must fit the current state. That of this node is rarely behind, and asking the leader
             # costs as much as the write itself.
             if attempt or not self._freshness.within(RECENT_S):
                 await self._freshness.ensure(LINEARIZABLE)
+            if request is not None and (remembered := self._recall(request)):
+                return remembered
             try:
                 command = await propose()
             except QkmsError:
@@ -112,3 +120,7 @@ class Materials:
             "nothing was written: the key changed during every attempt; retry",
             retry_after_s=0.2,
         )
+
+    def _recall(self, request: Request) -> Outcome | None:
+        with self._store.view() as state:
+            return replay(state, request)

@@ -81,7 +81,7 @@ class Keys:
             )
             return replace(command, new=new)
 
-        return await self._materials.submit(propose)
+        return await self._materials.submit(propose, command.request)
 
     async def rotate(
         self, request: Request, key_id: str, expected_primary: int, *, immediately: bool = False
@@ -95,7 +95,7 @@ class Keys:
                 key, overrides = state.key(key_id), immediately and cluster_version(state) >= SERVICES
             return await self.build_rotation(request, key, expected_primary, immediately=overrides)
 
-        return await self._materials.submit(propose)
+        return await self._materials.submit(propose, request)
 
     async def build_rotation(
         self, request: Request, key: KeyRecord, expected_primary: int, *, immediately: bool = False

@@ -50,7 +50,7 @@ class Staging:
             new = await self._materials.generate(request.principal, key_id, key.algorithm)
             return StageVersion(request, key_id, new, self._voters.list_asked())
 
-        return await self._materials.submit(propose)
+        return await self._materials.submit(propose, request)
 
     async def validate(self, request: Request, key_id: str, version: int) -> Outcome:
         """Declares a staged version valid, after a quorum has supplied its evidence. Raises QkmsError."""

@@ -143,6 +143,23 @@ def test_the_suggested_command_has_no_second_effect(
     assert again.exit_code == failure.DONE, again.output
 
 
+@pytest.mark.parametrize("command", CASES)
+def test_the_same_command_twice_has_one_effect(qkms, monkeypatch, tmp_path, command):
+    monkeypatch.chdir(tmp_path)
+    name = f"k{uuid4().hex[:12]}"
+    before, arguments = (text.replace("K", name) for text in CASES[command])
+    for line in filter(None, before.split("; ")):
+        assert qkms(line).exit_code == failure.DONE, line
+    request = str(uuid4())
+    wait = "--wait" if command == "root rotate" else ""
+    for _ in range(2):
+        result = qkms(f"{command} {arguments} {wait} --request-id {request}")
+        assert result.exit_code == failure.DONE, result.output
+        (tmp_path / f"{name}.pub").unlink(missing_ok=True)
+    effects = qkms(f"audit query mutations --of-request {request} --json")
+    assert len(effects.stdout.splitlines()) == 1, effects.output
+
+
 @pytest.mark.parametrize("interrupt", [None, KeyboardInterrupt], ids=["lost", "interrupted"])
 def test_an_import_is_retried_with_the_same_wrapped_material(
     qkms: Run,

@@ -177,8 +177,8 @@ def rotate(
 ) -> None:
     """Create a new primary version; older ones still decrypt.
 
-    A key with a lead time needs --gradual or --immediately, unless its primary version cannot sign. To retry a
-    rotation whose outcome is unknown, pass both options that the error shows.
+    A key with a lead time needs --gradual or --immediately, unless its primary version cannot sign. With the
+    same --request-id, the command rotates only once, however often it runs within 24 hours.
     """
     if gradual and immediately:
         raise click.UsageError("give --gradual or --immediately, not both")

@@ -58,7 +58,9 @@ def test_adding_prints_the_command_to_run_on_the_new_machine(qkms: Line) -> None
     assert result["token"] not in text.output, "each call creates a new token"
     assert result["member"]["role"] == "LEARNER"
     repeated = qkms("add", "node-4", *where, "--request-id", result["request_id"])
-    assert repeated.exit_code == 3, "a new token needs a new request"
+    assert repeated.exit_code == 0
+    assert "already added by this request" in repeated.output
+    assert "node-4." not in repeated.output, "a new token needs a new request"
     listed = qkms("members")
     assert [line.split()[:3] for line in listed.output.splitlines()[1:]] == [
         ["memory-1", "voter", "voter"],

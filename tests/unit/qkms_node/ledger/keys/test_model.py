@@ -11,6 +11,7 @@ from ledger_machine import FEW_AND_MANY, run_alike
 from ledger_world import NODES, World, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.usage import Use, version_for
+from qkms_node.ledger.members.cluster_version import RELEASE_0_3
 from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.ledger.state import Refusal
 from qkms_node.ledger.store.snapshot import digest, restore, snapshot
@@ -80,7 +81,7 @@ class KeysInAnyOrder(RuleBasedStateMachine):
         """The key in the model; changes to a missing key do not affect the model."""
         return self.keys.get(key_id) or Key()
 
-    @initialize(version=st.sampled_from((5, 6)))
+    @initialize(version=st.sampled_from((5, 6, RELEASE_0_3)))
     def raise_cluster_version(self, version: int) -> None:
         self.world.do(c.RaiseVersion(version), 0)
 
@@ -156,9 +157,8 @@ class KeysInAnyOrder(RuleBasedStateMachine):
 
     @rule(key_id=names, number=numbers)
     def validate(self, key_id: str, number: int) -> None:
-        self.do(
-            c.ValidateVersion(request(), key_id, number), self.expect(key_id, self.key(key_id).validate(number))
-        )
+        code = self.key(key_id).validate(number, repeatable=RELEASE_0_3 in self.world.state.cluster_versions)
+        self.do(c.ValidateVersion(request(), key_id, number), self.expect(key_id, code))
 
     @rule(key_id=names, number=numbers, wrong=st.integers(0, 1), later_ms=delays)
     def activate(self, key_id: str, number: int, wrong: int, later_ms: int) -> None:
