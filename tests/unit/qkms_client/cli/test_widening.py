@@ -2,6 +2,7 @@
 
 import json
 import shlex
+from dataclasses import replace
 from itertools import product
 from uuid import uuid4
 
@@ -16,6 +17,7 @@ from tests.unit.qkms_client.test_access import name, server  # noqa: F401
 from issuers import Issuer
 from qkms_client import Client, Grade, Rule
 from qkms_client.cli.main import main
+from qkms_client.cli.widening.limits import compare_key
 from qkms_client.cli.widening.policies import compare_rules
 from qkms_node.access import policy
 
@@ -29,6 +31,8 @@ ALLOW = "--allow 'crypto.*' --key 'pay.*'"
 STRICT = f"policy create N {ALLOW} --deny crypto.decrypt"
 ROLE = f"{STRICT}; policy create N-2 {ALLOW}; role create N --policy N --policy N-2 --principal a --principal b"
 TENANT = "tenant create N --max-keys 5 --max-sessions 9 --principal a"
+KEY = "keys create N --required-context tenant --max-staleness 10s"
+TRIMMED = "keys create N; keys rotate N; keys update N --min-decrypt-version 2"
 
 # The commands to run first, the update, and a part of its warning. N stands for a new name.
 WIDENING = [
@@ -60,6 +64,10 @@ WIDENING = [
     (TENANT, "tenant update N --max-keys 5", "any number of sessions, in place of 9"),
     (TENANT, "tenant update N --max-keys 6 --max-sessions 9 --principal a", "6 keys, in place of 5"),
     (TENANT, "tenant update N --max-keys 5 --max-sessions 9 --principal b", "the sessions of a"),
+    (KEY, "keys update N --required-context table", "no longer requires tenant in the context"),
+    (KEY, "keys update N --clear-required-context", "no longer requires tenant in the context"),
+    (KEY, "keys update N --max-staleness 1m", "without a quorum for 1 minute, in place of 10 seconds"),
+    (TRIMMED, "keys update N --min-decrypt-version 0", "lets versions before 2 decrypt again"),
 ]
 NARROWING = [
     (STATIC, "issuer update N --add-claim environment=prod"),
@@ -69,6 +77,7 @@ NARROWING = [
     (STRICT, "policy update N --allow crypto.encrypt --key 'pay.*' --own-keys --deny 'crypto.d*'"),
     (ROLE, "role update N --policy policies/N --principal a --principal b"),
     (TENANT, "tenant update N --max-keys 4 --max-versions 7 --max-sessions 9 --principal '*'"),
+    (KEY, "keys update N --required-context tenant --required-context table --max-staleness 0"),
 ]
 
 
@@ -162,6 +171,16 @@ def test_malformed_keys_are_left_to_the_node(qkms, tmp_path, text):
     qkms(STATIC)
     (tmp_path / "new.json").write_text(text)
     assert "settings.jwks" in qkms("issuer update N --jwks new.json", code=3).stderr
+
+
+def test_a_weaker_grade_or_qber_limit_is_reported(server, name):
+    with Client(server.profile("operator")) as client:
+        key = replace(client.create_key(name), required_grade=Grade.QKD, max_qber=0.05)
+    assert not list(compare_key(key, {"required_grade": Grade.QKD_PQC, "max_qber": 0.04}))
+    assert list(compare_key(key, {"required_grade": Grade.PQC, "max_qber": 0})) == [
+        "requires the grade PQC, in place of QKD",
+        "accepts any QBER, in place of 0.05",
+    ]
 
 
 def _some(*values, least=0):

@@ -6,11 +6,12 @@ from uuid import UUID
 import click
 
 from qkms_client.cli import options
-from qkms_client.cli.commands.keys.settings import arguments, update_options
+from qkms_client.cli.commands.keys.settings import arguments, review_settings, update_options
 from qkms_client.cli.commands.keys.tables import show_keys, show_versions
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json
 from qkms_client.cli.periods import confirm_period
+from qkms_client.cli.widening.review import report_replay
 
 _version = click.argument("version", type=click.IntRange(1))
 _reason = click.option("--reason", default="", help="Reason to store with the version; up to 256 characters.")
@@ -25,6 +26,8 @@ _reason = click.option("--reason", default="", help="Reason to store with the ve
 def update(settings: Settings, key: str, etag: str, yes: bool, request_id: UUID | None, **given: Any) -> None:
     """Change the given settings of a key.
 
+    A value that relaxes a restriction is shown first, and asked about on a terminal.
+
     \b
     Example:
       qkms keys update payments --rotation-period 90d --deletion-protection
@@ -32,11 +35,13 @@ def update(settings: Settings, key: str, etag: str, yes: bool, request_id: UUID 
     wanted = arguments(given)
     confirm_period(given["rotation_period"], yes=yes)
     with settings.client() as client:
+        review_settings(client.get_key, key, wanted, yes=yes)
         try:
             changed = client.update_key(key, etag=etag, request_id=request_id, **wanted)
         except ValueError as error:
             raise click.UsageError(str(error)) from error
     show_keys(settings, [changed], single=True)
+    report_replay(changed.name, changed.replayed)
 
 
 @click.command()
