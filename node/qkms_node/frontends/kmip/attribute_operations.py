@@ -32,7 +32,7 @@ _UNDECODABLE = (
 )
 _UNDECODABLE_IN_2 = (
     *(Tag.ALWAYS_SENSITIVE, Tag.EXTRACTABLE, Tag.NEVER_EXTRACTABLE),
-    *(Tag.KEY_FORMAT_TYPE, Tag.ORIGINAL_CREATION_DATE),
+    *(Tag.KEY_FORMAT_TYPE, Tag.NIST_KEY_TYPE, Tag.ORIGINAL_CREATION_DATE),
 )
 """PyKMIP fails on a response with any of these."""
 _POSITIONS = {Tag.ATTRIBUTE: "counts instances by position, so deleting one renumbers those after it"}

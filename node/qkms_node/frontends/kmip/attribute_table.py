@@ -68,39 +68,61 @@ DEFINITIONS: dict[int, Definition] = {
     Tag.COMMENT: Definition(Type.TEXT, Setter.METADATA, (1, 4)),
     Tag.CONTACT_INFORMATION: Definition(Type.TEXT, Setter.METADATA),
     Tag.DESCRIPTION: Definition(Type.TEXT, Setter.METADATA, (1, 4)),
+    Tag.NIST_KEY_TYPE: Definition(Type.ENUMERATION, Setter.METADATA, (2, 0), many=True),
     Tag.OPERATION_POLICY_NAME: Definition(Type.TEXT, Setter.METADATA),
     Tag.ORIGINAL_CREATION_DATE: Definition(Type.TIME, Setter.METADATA, (1, 2)),
     Tag.CUSTOM_ATTRIBUTE: Definition(Type.STRUCTURE, Setter.METADATA, many=True),
 }
 
-_ABSENT = {
-    "is not supported: nodes keep no certificates": (
-        Tag.CERTIFICATE_TYPE,
-        Tag.CERTIFICATE_LENGTH,
-        Tag.DIGITAL_SIGNATURE_ALGORITHM,
+_DERIVED = (
+    *(Tag.UNIQUE_IDENTIFIER, Tag.SHORT_UNIQUE_IDENTIFIER, Tag.INITIAL_DATE, Tag.LAST_CHANGE_DATE, Tag.LEASE_TIME),
+    *(Tag.DIGEST, Tag.RANDOM_NUMBER_GENERATOR, Tag.KEY_VALUE_PRESENT),
+)
+_OF_OTHER_OBJECTS = (
+    *(Tag.CERTIFICATE_TYPE, Tag.CERTIFICATE_LENGTH, Tag.DIGITAL_SIGNATURE_ALGORITHM),
+    *(Tag.CRYPTOGRAPHIC_DOMAIN_PARAMETERS, Tag.PKCS12_FRIENDLY_NAME),
+    *(Tag.CERTIFICATE_IDENTIFIER, Tag.CERTIFICATE_ISSUER, Tag.CERTIFICATE_SUBJECT),
+    *(Tag.X_509_CERTIFICATE_IDENTIFIER, Tag.X_509_CERTIFICATE_ISSUER, Tag.X_509_CERTIFICATE_SUBJECT),
+)
+_OF_CERTIFICATE_NAMES = range(Tag.CERTIFICATE_SUBJECT_CN, Tag.CERTIFICATE_ISSUER_DN_QUALIFIER + 1)
+SKIPPED = frozenset({*_DERIVED, *_OF_OTHER_OBJECTS, *_OF_CERTIFICATE_NAMES})
+"""Attributes that cannot change a new object. Clients send them when they copy an object of another server."""
+CLAIMS = (Tag.STATE, Tag.ALWAYS_SENSITIVE, Tag.NEVER_EXTRACTABLE, Tag.PROTECTION_STORAGE_MASK)
+"""Attributes of the server by which a client can mean a requirement, which a new object must then meet."""
+PROTECTIONS = (Tag.PROTECTION_LEVEL, Tag.PROTECTION_PERIOD, Tag.QUANTUM_SAFE)
+_ENDINGS = (
+    *(Tag.COMPROMISE_DATE, Tag.COMPROMISE_OCCURRENCE_DATE, Tag.REVOCATION_REASON),
+    *(Tag.DESTROY_DATE, Tag.ARCHIVE_DATE),
+)
+REFUSED = {
+    **dict.fromkeys(
+        _ENDINGS, "says that the object is out of use; leave it out, and revoke the object afterwards"
     ),
-    "is not supported: nodes archive nothing": (Tag.ARCHIVE_DATE,),
-    "is not supported: leave it out": (
-        Tag.NIST_KEY_TYPE,
-        Tag.PROTECTION_LEVEL,
-        Tag.PROTECTION_PERIOD,
-        Tag.PROTECTION_STORAGE_MASK,
-        Tag.QUANTUM_SAFE,
-    ),
+    **dict.fromkeys(PROTECTIONS, "is not supported: leave it out"),
 }
+
 SETTABLE = declare(
     "Attributes that clients set",
     *(Tag(tag) for tag, each in DEFINITIONS.items() if each.setter is not Setter.SERVER),
-    refused={
-        **{Tag(tag): "is set by the server" for tag, each in DEFINITIONS.items() if each.setter is Setter.SERVER},
-        **{tag: problem for problem, tags in _ABSENT.items() for tag in tags},
-    },
+    refused=REFUSED,
     notes={
         Tag.SENSITIVE: "cannot become false again",
         Tag.EXTRACTABLE: "cannot become true again",
         Tag.OPERATION_POLICY_NAME: "is only stored: the cluster's policies decide about access",
     },
 )
+_INITIAL = declare(
+    "Further attributes of a new object",
+    *(*CLAIMS, *_DERIVED, *_OF_OTHER_OBJECTS),
+    notes={
+        Tag.STATE: "is Pre-Active, or Active, which activates the object unless it has an Activation Date",
+        Tag.ALWAYS_SENSITIVE: "can be true only if Sensitive is",
+        Tag.NEVER_EXTRACTABLE: "can be true only if Extractable is false",
+        Tag.PROTECTION_STORAGE_MASK: "must allow Software",
+        _DERIVED[0]: f"and the next {len(_DERIVED) - 1} give way to the node's own values",
+        _OF_OTHER_OBJECTS[0]: "and all after it have no effect: they describe objects that nodes do not keep",
+    },
+)
 USAGE_LIMITS = declare("Usage Limits", Tag.USAGE_LIMITS_TOTAL, Tag.USAGE_LIMITS_COUNT, Tag.USAGE_LIMITS_UNIT)
 NAME = declare("Name", Tag.NAME_VALUE, Tag.NAME_TYPE)
-STRUCTURES: tuple[Declaration, ...] = (SETTABLE, NAME, USAGE_LIMITS)
+STRUCTURES: tuple[Declaration, ...] = (SETTABLE, _INITIAL, NAME, USAGE_LIMITS)

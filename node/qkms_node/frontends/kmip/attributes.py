@@ -9,14 +9,18 @@ from dataclasses import replace
 
 from qkms_node.api.convert.kmip_objects import KmipRecord
 from qkms_node.errors import InvalidField
-from qkms_node.frontends.kmip.attribute_table import DEFINITIONS, NAME
-from qkms_node.frontends.kmip.fields import check_fields, format_tag
+from qkms_node.frontends.kmip.attribute_table import CLAIMS, DEFINITIONS, NAME, REFUSED, SKIPPED, Setter
+from qkms_node.frontends.kmip.fields import EXTENSIONS, check_fields, format_tag, is_empty
 from qkms_node.frontends.kmip.names import NAME_TYPES, TEXT_NAME, Tag, Version
 from qkms_node.frontends.kmip.ttlv import Item, Malformed, Type, decode, structure
 
 MAX_NAMED = 512
 """Attributes that one operation asks or searches for."""
-_TAGS = {format_tag(tag): tag for tag in Tag if tag not in (Tag.ATTRIBUTE, Tag.CUSTOM_ATTRIBUTE)}
+_TAGS = {format_tag(tag): tag for tag in {*DEFINITIONS, *SKIPPED, *CLAIMS, *REFUSED} - {Tag.CUSTOM_ATTRIBUTE}}
+_NUMBERS = (Type.INTEGER, Type.LONG, Type.ENUMERATION)
+_ANY_NUMBER = (Tag.OBJECT_TYPE, Tag.CRYPTOGRAPHIC_ALGORITHM, Tag.CRYPTOGRAPHIC_LENGTH)
+"""Release 0.1.0 took these in every type of number."""
+_EMPTY_MEANS_NONE = (Tag.USAGE_LIMITS, Tag.KEY_FORMAT_TYPE)
 
 Id = int | tuple[str, str]
 """Identifies an attribute: its tag, or its vendor and name. An unknown name of KMIP 1 has no vendor."""
@@ -49,6 +53,16 @@ def identify(item: Item) -> Id:
     return _read_name(item) if item.tag == Tag.ATTRIBUTE else item.tag
 
 
+def is_custom(key: Id) -> bool:
+    """Whether KMIP leaves the meaning of an attribute to its client."""
+    return isinstance(key, tuple) or int(key) in EXTENSIONS
+
+
+def is_metadata(key: Id) -> bool:
+    """Whether an attribute only describes an object."""
+    return is_custom(key) or (key in DEFINITIONS and DEFINITIONS[key].setter is Setter.METADATA)
+
+
 def format_id(key: Id) -> str:
     """Returns the name of an attribute in KMIP 1."""
     return "-".join(filter(None, key)) if isinstance(key, tuple) else format_tag(key)
@@ -73,7 +87,9 @@ def list_stored(record: KmipRecord, key: Id) -> list[Item]:
 def is_defined(key: Id, version: Version) -> bool:
     """Whether a version has the attribute. Clients fail on others."""
     if isinstance(key, tuple):
-        return version >= (2, 0) or key[0] == "x"
+        return bool(key[0]) if version >= (2, 0) else key[0] in ("x", "X", "")
+    if is_custom(key):
+        return version >= (2, 0)
     if key == Tag.OPERATION_POLICY_NAME:
         return version < (2, 0)
     return key in DEFINITIONS and version >= DEFINITIONS[key].since
@@ -104,8 +120,8 @@ def build_reference(key: Id, version: Version) -> Item:
 
 def parse_references(payload: Item) -> list[Id]:
     """The attributes that a request names."""
-    names = [structure(Tag.ATTRIBUTE_REFERENCE, [name]) for name in payload.all(Tag.ATTRIBUTE_NAME)]
-    references = (*names, *payload.all(Tag.ATTRIBUTE_REFERENCE))
+    names = [structure(Tag.ATTRIBUTE_REFERENCE, [name]) for name in payload.all(Tag.ATTRIBUTE_NAME) if name.value]
+    references = (*names, *(each for each in payload.all(Tag.ATTRIBUTE_REFERENCE) if not is_empty(each)))
     check_count(references)
     return list(
         dict.fromkeys(each.value if each.kind is Type.ENUMERATION else _read_name(each) for each in references)
@@ -118,20 +134,32 @@ def check_count(named: Sequence[Item]) -> None:
         raise InvalidField("attributes", f"are {len(named)}; an operation can name {MAX_NAMED}")
 
 
-def parse(payload: Item) -> Iterator[Item]:
-    """Yields the attributes of a request. Raises InvalidField, Malformed."""
+def parse(payload: Item, *, is_new: bool = False) -> Iterator[Item]:
+    """Yields the attributes of a request, as `parse_container` does."""
     for field in payload.members():
         if field.tag == Tag.ATTRIBUTE:
-            yield validate(field)
+            yield from parse_container(structure(Tag.ATTRIBUTES, [field]), is_new=is_new)
         elif field.tag in (Tag.ATTRIBUTES, Tag.TEMPLATE_ATTRIBUTE):
-            yield from parse_container(field)
+            yield from parse_container(field, is_new=is_new)
 
 
-def parse_container(container: Item) -> list[Item]:
-    """Returns the attributes in a Template-Attribute of KMIP 1, or in its counterpart of KMIP 2."""
+def parse_container(container: Item, *, is_new: bool = False) -> list[Item]:
+    """Returns the attributes in a Template-Attribute of KMIP 1, or in its counterpart of KMIP 2.
+
+    `is_new`: leaves out those that cannot change a new object. Raises InvalidField, Malformed.
+    """
     if container.tag < Tag.ATTRIBUTES and container.get(Tag.NAME):
         raise InvalidField(format_tag(container.tag), "names a template, and there are none; give its attributes")
-    return list(map(validate, container.members()))
+    return [validate(item) for item in container.members() if not (is_new and _is_inert(item))]
+
+
+def _is_inert(item: Item) -> bool:
+    value = item.get(Tag.ATTRIBUTE_VALUE) if item.tag == Tag.ATTRIBUTE else item
+    if (key := identify(item)) in SKIPPED or value is None:
+        return key in SKIPPED
+    if key in REFUSED:
+        return not value.value
+    return is_empty(value) and not is_custom(key) and (key not in DEFINITIONS or key in _EMPTY_MEANS_NONE)
 
 
 def validate(item: Item) -> Item:
@@ -141,11 +169,13 @@ def validate(item: Item) -> Item:
         if value is None:
             raise Malformed("an Attribute needs an Attribute Value")
         item = build_custom(*key, value) if isinstance(key, tuple) else replace(value, tag=key)
+    if item.tag in _ANY_NUMBER and item.kind in _NUMBERS and 0 <= item.value < 2**31:
+        item = replace(item, kind=DEFINITIONS[item.tag].kind)
     if item.tag in DEFINITIONS and item.kind is not (expected := DEFINITIONS[item.tag].kind):
         raise Malformed(f"{format_tag(item.tag)} has type {item.kind.name}, not {expected.name}")
     if item.tag == Tag.NAME:
         check_fields(NAME, item)
-        kind = item.read(Tag.NAME_TYPE, Type.ENUMERATION, TEXT_NAME)
+        kind = item.read(Tag.NAME_TYPE, Type.ENUMERATION) or TEXT_NAME
         if item.read(Tag.NAME_VALUE, Type.TEXT) is None or kind not in NAME_TYPES:
             raise Malformed("a Name needs a Name Value, and its Name Type must be text or URI")
     return item
@@ -158,4 +188,4 @@ def _read_name(item: Item) -> Id:
         return vendor, name
     if not name:
         raise Malformed("an attribute needs an Attribute Name")
-    return ("x", name[2:]) if name.startswith("x-") else _TAGS.get(name, ("", name))
+    return (name[0], name[2:]) if name.startswith(("x-", "X-")) else _TAGS.get(name, ("", name))

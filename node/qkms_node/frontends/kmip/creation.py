@@ -10,16 +10,17 @@ from qkms_node.api.convert.kmip_objects import KmipRecord, Restrictions, Shape, 
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.kmip import attributes
 from qkms_node.frontends.kmip.description import list_labelled
-from qkms_node.frontends.kmip.enumerations import Algorithm, ObjectType
+from qkms_node.frontends.kmip.enumerations import Algorithm, KeyFormat, ObjectType
 from qkms_node.frontends.kmip.fields import Failure
 from qkms_node.frontends.kmip.names import Operation, Reason, Tag
+from qkms_node.frontends.kmip.new_records import STORAGE_NOTE, build_record, check_storage, fill_record
 from qkms_node.frontends.kmip.objects import require_undestroyed
 from qkms_node.frontends.kmip.operations import Payload, Request, build_uid, serve
-from qkms_node.frontends.kmip.templates import DATES, build_record, fill_record, read_value, set_instances
+from qkms_node.frontends.kmip.templates import DATES, read_value
 from qkms_node.frontends.kmip.ttlv import Item, Type, encode
 
-_ATTRIBUTES = (Tag.TEMPLATE_ATTRIBUTE, Tag.ATTRIBUTES)
-_STORAGE = {Tag.PROTECTION_STORAGE_MASKS: "is not supported: all objects are stored alike"}
+_ATTRIBUTES = (Tag.TEMPLATE_ATTRIBUTE, Tag.ATTRIBUTES, Tag.PROTECTION_STORAGE_MASKS)
+_STORAGE = {Tag.PROTECTION_STORAGE_MASKS: STORAGE_NOTE}
 _GENERATED: dict[tuple[int, int], str] = {
     (Algorithm.AES, 256): "AES_256_GCM",
     (Algorithm.AES, 192): "AES_192_GCM",
@@ -34,25 +35,26 @@ _GENERATED: dict[tuple[int, int], str] = {
     Operation.CREATE,
     Tag.OBJECT_TYPE,
     *_ATTRIBUTES,
-    refused=_STORAGE,
-    notes={Tag.OBJECT_TYPE: "is Symmetric Key: AES of 128, 192 or 256 bits, HMAC-SHA256 or HMAC-SHA512"},
+    notes=_STORAGE
+    | {Tag.OBJECT_TYPE: "is Symmetric Key: AES of 128, 192 or 256 bits, HMAC-SHA256 or HMAC-SHA512"},
 )
 async def create(request: Request) -> Payload:
     """Creates a symmetric key."""
     if request.payload.read(Tag.OBJECT_TYPE, Type.ENUMERATION) != ObjectType.SYMMETRIC_KEY:
         raise InvalidField("Object Type", "must be Symmetric Key")
-    items = list(attributes.parse(request.payload))
+    items = _read_attributes(request.payload)
     algorithm = read_value(items, Tag.CRYPTOGRAPHIC_ALGORITHM, Algorithm.AES)
     usual = next((bits for each, bits in _GENERATED if each == algorithm), 0)
-    shape = Shape(algorithm=int(algorithm), bits=read_value(items, Tag.CRYPTOGRAPHIC_LENGTH, usual))
+    bits = read_value(items, Tag.CRYPTOGRAPHIC_LENGTH, usual)
+    shape = Shape(algorithm=int(algorithm), bits=bits, key_format=_choose_format(items))
     uid = await request.objects.create(request.caller, _choose_algorithm(shape), build_record(shape, items))
     return [Item(Tag.OBJECT_TYPE, Type.ENUMERATION, ObjectType.SYMMETRIC_KEY), build_uid(uid)]
 
 
-@serve(Operation.REKEY, Tag.UNIQUE_IDENTIFIER, Tag.OFFSET, *_ATTRIBUTES, refused=_STORAGE)
+@serve(Operation.REKEY, Tag.UNIQUE_IDENTIFIER, Tag.OFFSET, *_ATTRIBUTES, notes=_STORAGE)
 async def rekey(request: Request) -> Payload:
     """Creates the successor of a symmetric key, which takes its names, and copies its attributes and its owner."""
-    items, offset_s = list(attributes.parse(request.payload)), request.payload.read(Tag.OFFSET, Type.INTERVAL)
+    items, offset_s = _read_attributes(request.payload), request.payload.read(Tag.OFFSET, Type.INTERVAL)
     if offset_s is not None and any(item.tag in DATES for item in items):
         raise Failure(Reason.INVALID_MESSAGE, "an Offset and dates cannot be given together")
     old = await request.objects.find(request.caller, request.uid)
@@ -60,7 +62,7 @@ async def rekey(request: Request) -> Payload:
         raise Failure(Reason.INVALID_OBJECT_TYPE, f"{old.uid} is not a symmetric key")
     require_undestroyed(old)
     inherited = KmipRecord(
-        replace(old.record.shape, key_format=Shape().key_format),
+        replace(old.record.shape, key_format=_choose_format(items)),
         old.record.names,
         _inherit(old.record.restrictions, offset_s),
         (*old.record.attributes, *map(encode, list_labelled(old))),
@@ -68,9 +70,20 @@ async def rekey(request: Request) -> Payload:
         fresh=True,
         replaces=old.uid if is_object(old.key) else "",
     )
-    record = fill_record(set_instances(inherited, Tag.ORIGINAL_CREATION_DATE, []), items)
+    record = fill_record(inherited, items)
     uid = join_object_id(tenant, new_id()) if (tenant := tenant_of(old.uid)) and record.replaces else ""
     return [build_uid(await request.objects.create(request.caller, _choose_algorithm(record.shape), record, uid))]
+
+
+def _read_attributes(payload: Item) -> list[Item]:
+    check_storage(payload, Tag.PROTECTION_STORAGE_MASKS)
+    return list(attributes.parse(payload, is_new=True))
+
+
+def _choose_format(items: list[Item]) -> int:
+    """Returns the default format of Get. Any but these two then contradicts the object."""
+    is_transparent = read_value(items, Tag.KEY_FORMAT_TYPE) == KeyFormat.TRANSPARENT_SYMMETRIC_KEY
+    return int(KeyFormat.TRANSPARENT_SYMMETRIC_KEY if is_transparent else KeyFormat.RAW)
 
 
 def _choose_algorithm(shape: Shape) -> str:

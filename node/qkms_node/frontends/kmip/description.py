@@ -5,8 +5,16 @@ from typing import Any
 
 from qkms_node.api.convert.kmip_objects import CUSTOM, DEFAULT_USAGE, GROUP, ManagedObject, compute_state
 from qkms_node.errors import InvalidField
-from qkms_node.frontends.kmip.attribute_table import DEFINITIONS, Setter
-from qkms_node.frontends.kmip.attributes import Id, build_custom, build_link, build_name, group, list_stored
+from qkms_node.frontends.kmip.attribute_table import DEFINITIONS
+from qkms_node.frontends.kmip.attributes import (
+    Id,
+    build_custom,
+    build_link,
+    build_name,
+    group,
+    is_metadata,
+    list_stored,
+)
 from qkms_node.frontends.kmip.enumerations import LinkType, ObjectType
 from qkms_node.frontends.kmip.names import State, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Malformed, Type, decode
@@ -37,7 +45,7 @@ def list_instances(one: ManagedObject, key: Id, now_s: float) -> list[Item]:
     if not isinstance(key, tuple) and key in _VALUES:
         value = _VALUES[key](one)
         return [] if value is None else [Item(key, DEFINITIONS[key].kind, value)]
-    if not isinstance(key, tuple) and (key not in DEFINITIONS or DEFINITIONS[key].setter is not Setter.METADATA):
+    if not is_metadata(key):
         return []
     try:
         stored = list_stored(one.record, key)

@@ -20,6 +20,14 @@ _CODES = {
     Reason.USAGE_LIMIT_EXCEEDED: "QUOTA_EXCEEDED",
 }
 """For the audit record of a call that fails in this way."""
+EXTENSIONS = range(0x540000, 0x550000)
+"""The tags that KMIP leaves to vendors. Nodes define none."""
+_INERT = frozenset(
+    {Tag.TIME_STAMP, Tag.CLIENT_CORRELATION_VALUE, Tag.SERVER_CORRELATION_VALUE, Tag.UNIQUE_BATCH_ITEM_ID}
+    | {Tag.ATTESTATION_CAPABLE_INDICATOR, Tag.BATCH_ORDER_OPTION, Tag.VENDOR_IDENTIFICATION, Tag.VENDOR_EXTENSION}
+    | {Tag.KEY_COMPRESSION_TYPE}
+)
+"""Fields that cannot change a result, wherever they stand."""
 
 
 class Failure(QkmsError):
@@ -51,16 +59,21 @@ def declare(
     return Declaration(name, tuple(map(format_tag, honoured)), *texts)
 
 
+def is_empty(item: Item) -> bool:
+    """Whether a field says nothing. Some encoders write unused fields in this way; no enumeration defines 0."""
+    return not item.value and item.kind in (Type.STRUCTURE, Type.ENUMERATION, Type.TEXT, Type.BYTES)
+
+
 def check_fields(declared: Declaration, item: Item) -> None:
-    """Raises InvalidField for a refused field, unless it is a false Boolean, and for an undefined one."""
-    members = item.members()
-    unset = {format_tag(one.tag) for one in members if one.kind is Type.BOOLEAN and not one.value}
-    for name in declared.check((format_tag(one.tag) for one in members), lambda name: name not in unset):
+    """Raises InvalidField for a refused or undefined field, unless it cannot change the result."""
+    members = [one for one in item.members() if not (is_empty(one) or one.tag in _INERT or one.tag in EXTENSIONS)]
+    are_set = {format_tag(one.tag) for one in members if one.value}
+    for name in declared.check((format_tag(one.tag) for one in members), are_set.__contains__):
         raise InvalidField(name, f"is not a field of {declared.name}")
 
 
 def refuse_repeats(item: Item) -> None:
     """Raises InvalidField for a field with several values, of which only the first would be read."""
     for tag, count in Counter(one.tag for one in dict.fromkeys(item.members())).items():
-        if count > 1:
+        if count > 1 and tag not in EXTENSIONS:
             raise InvalidField(format_tag(tag), "is repeated with another value; send it once")

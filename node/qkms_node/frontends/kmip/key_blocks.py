@@ -9,10 +9,11 @@ from qkms_node.errors import InvalidField
 from qkms_node.frontends.kmip import attributes, key_formats, wrapping
 from qkms_node.frontends.kmip.description import describe
 from qkms_node.frontends.kmip.enumerations import ObjectType, Operation, Reason
-from qkms_node.frontends.kmip.fields import Failure, check_fields, declare, format_name, format_tag
+from qkms_node.frontends.kmip.fields import Failure, check_fields, declare, format_name, format_tag, is_empty
+from qkms_node.frontends.kmip.new_records import STORAGE_NOTE, build_record, check_storage, was_registered_wrapped
 from qkms_node.frontends.kmip.operations import Payload, Request, build_uid, serve
 from qkms_node.frontends.kmip.tags import Tag
-from qkms_node.frontends.kmip.templates import build_record, read_value
+from qkms_node.frontends.kmip.templates import read_value
 from qkms_node.frontends.kmip.ttlv import Item, Type, structure
 
 OBJECT_TYPES = (
@@ -25,41 +26,42 @@ _OBJECTS = {
     Tag.SECRET_DATA: declare("Secret Data", Tag.SECRET_DATA_TYPE, Tag.KEY_BLOCK),
     Tag.OPAQUE_OBJECT: declare("Opaque Object", Tag.OPAQUE_DATA_TYPE, Tag.OPAQUE_DATA_VALUE),
 }
-_NO_COMPRESSION = {Tag.KEY_COMPRESSION_TYPE: "is not supported: it applies to elliptic curves only"}
+_COMPRESSION = {Tag.KEY_COMPRESSION_TYPE: "has no effect: it applies to elliptic curves only"}
 _KEY_BLOCK = declare(
     "Key Block",
     *(Tag.KEY_FORMAT_TYPE, Tag.KEY_VALUE, Tag.CRYPTOGRAPHIC_ALGORITHM, Tag.CRYPTOGRAPHIC_LENGTH),
-    Tag.KEY_WRAPPING_DATA,
-    refused=_NO_COMPRESSION,
+    *(Tag.KEY_WRAPPING_DATA, Tag.KEY_COMPRESSION_TYPE),
     notes={
+        **_COMPRESSION,
         Tag.KEY_FORMAT_TYPE: "Raw, Opaque, Transparent Symmetric Key; for RSA, PKCS #1, PKCS #8 and X.509",
         Tag.KEY_VALUE: "up to 4,095 bytes of material; without it, Register stores only the attributes",
     },
 )
 _KEY_VALUE = declare("Key Value", Tag.KEY_MATERIAL, Tag.ATTRIBUTE, Tag.ATTRIBUTES)
 _UNSUPPORTED = (Tag.CERTIFICATE, Tag.CERTIFICATE_REQUEST, Tag.PGP_KEY, Tag.SPLIT_KEY, Tag.TEMPLATE)
-_NOT_WRAPPED = 1
+_NOT_WRAPPED, _AS_REGISTERED = 1, 2
 _PLACEHOLDER = b"no Key Value"
 
 
 @serve(
     Operation.REGISTER,
     *(Tag.OBJECT_TYPE, Tag.TEMPLATE_ATTRIBUTE, Tag.ATTRIBUTES, *_TAGS.values()),
-    refused={
-        **dict.fromkeys(_UNSUPPORTED, "is not supported: register it as Secret Data or an Opaque Object"),
-        Tag.PROTECTION_STORAGE_MASKS: "is not supported: all objects are stored in the same way",
-    },
+    Tag.PROTECTION_STORAGE_MASKS,
+    refused=dict.fromkeys(_UNSUPPORTED, "is not supported: register it as Secret Data or an Opaque Object"),
+    notes={Tag.PROTECTION_STORAGE_MASKS: STORAGE_NOTE},
 )
 async def register(request: Request) -> Payload:
     """Imports an object."""
-    payload, items = request.payload, list(attributes.parse(request.payload))
+    payload, items = request.payload, list(attributes.parse(request.payload, is_new=True))
+    check_storage(payload, Tag.PROTECTION_STORAGE_MASKS)
     object_type = payload.read(Tag.OBJECT_TYPE, Type.ENUMERATION)
     if object_type not in _TAGS:
         raise InvalidField("Object Type", f"must be one of {', '.join(map(format_name, OBJECT_TYPES))}")
-    given = [one for one in payload.members() if one.tag in _OBJECTS]
+    given = [one for one in payload.members() if one.tag in _OBJECTS and not is_empty(one)]
     if [one.tag for one in given] != [_TAGS[object_type]]:
         raise InvalidField(format_tag(_TAGS[object_type]), "must be the one object of the request")
     check_fields(_OBJECTS[_TAGS[object_type]], given[0])
+    wrapped = None
     if object_type == ObjectType.OPAQUE_OBJECT:
         data_type = _require(given[0], Tag.OPAQUE_DATA_TYPE, Type.ENUMERATION).value
         shape, algorithm = Shape(object_type, data_type=data_type), key_formats.STORED
@@ -67,23 +69,25 @@ async def register(request: Request) -> Payload:
     else:
         block = _require(given[0], Tag.KEY_BLOCK, Type.STRUCTURE)
         check_fields(_KEY_BLOCK, block)
-        if not block.get(Tag.KEY_VALUE) and not block.get(Tag.KEY_WRAPPING_DATA):
+        wrapped = next((each for each in block.all(Tag.KEY_WRAPPING_DATA) if not is_empty(each)), None)
+        if not block.get(Tag.KEY_VALUE) and not wrapped:
             return await _register_attributes(request, _read_shape(object_type, given[0], block, items), items)
-        value = await _read_key_value(request, block)
-        items += attributes.parse(value)
+        value = await _read_key_value(request, block, wrapped)
+        items += attributes.parse(value, is_new=True)
         claimed = _read_shape(object_type, given[0], block, items)
         shape, algorithm, material = key_formats.parse_material(claimed, _require(value, Tag.KEY_MATERIAL))
-    record = build_record(shape, items)
+    record = build_record(shape, items, was_wrapped=wrapped is not None)
     return [build_uid(await request.objects.create(request.caller, algorithm, record, material=material))]
 
 
 @serve(
     Operation.GET,
     *(Tag.UNIQUE_IDENTIFIER, Tag.KEY_FORMAT_TYPE, Tag.KEY_WRAP_TYPE, Tag.KEY_WRAPPING_SPECIFICATION),
-    refused=_NO_COMPRESSION,
+    Tag.KEY_COMPRESSION_TYPE,
     notes={
+        **_COMPRESSION,
         Tag.KEY_FORMAT_TYPE: "by default as registered; Raw or PKCS #1 for a key that the cluster has created",
-        Tag.KEY_WRAP_TYPE: "Not Wrapped",
+        Tag.KEY_WRAP_TYPE: "Not Wrapped; As Registered, unless Register has unwrapped the key",
     },
 )
 async def get(request: Request) -> Payload:
@@ -92,11 +96,15 @@ async def get(request: Request) -> Payload:
     asked = payload.read(Tag.KEY_FORMAT_TYPE, Type.ENUMERATION, 0)
     specification = payload.get(Tag.KEY_WRAPPING_SPECIFICATION)
     how = specification and wrapping.parse_wrapping(wrapping.SPECIFICATION, specification)
-    if payload.read(Tag.KEY_WRAP_TYPE, Type.ENUMERATION) not in ((None,) if how else (None, _NOT_WRAPPED)):
-        problem = "can only be Not Wrapped, without a Key Wrapping Specification: Register keeps no wrapped form"
+    wrap_type = payload.read(Tag.KEY_WRAP_TYPE, Type.ENUMERATION)
+    if wrap_type and (how or wrap_type not in (_NOT_WRAPPED, _AS_REGISTERED)):
+        problem = "must be Not Wrapped or As Registered, without a Key Wrapping Specification"
         raise Failure(Reason.KEY_WRAP_TYPE_NOT_SUPPORTED, f"Key Wrap Type: {problem}")
     exported = await objects.material(request.caller, uid, wrapped=how is not None)
     shape = objects.peek(uid).shape
+    if wrap_type == _AS_REGISTERED and was_registered_wrapped(objects.peek(uid)):
+        problem = f"cannot be As Registered: Register has kept only the unwrapped form of {uid}"
+        raise Failure(Reason.KEY_WRAP_TYPE_NOT_SUPPORTED, f"Key Wrap Type: {problem}")
     if shape.object_type == ObjectType.OPAQUE_OBJECT:
         if asked or how:
             raise InvalidField("Opaque Object", "has no Key Block, and so neither a format nor a wrapped form")
@@ -140,9 +148,9 @@ async def _register_attributes(request: Request, shape: Shape, items: list[Item]
     return [build_uid(uid)]
 
 
-async def _read_key_value(request: Request, block: Item) -> Item:
+async def _read_key_value(request: Request, block: Item, data: Item | None) -> Item:
     value = _require(block, Tag.KEY_VALUE)
-    if data := block.get(Tag.KEY_WRAPPING_DATA):
+    if data:
         value = await wrapping.unwrap(request, wrapping.parse_wrapping(wrapping.DATA, data), value)
     check_fields(_KEY_VALUE, value)
     return value

@@ -44,7 +44,8 @@ def parse_material(claimed: Shape, item: Item) -> tuple[Shape, str, bytes]:
         return _parse_rsa(claimed, data)
     if claimed.object_type == ObjectType.SECRET_DATA or claimed.key_format == KeyFormat.OPAQUE:
         return claimed, STORED, data
-    shape = replace(claimed, algorithm=int(claimed.algorithm or Algorithm.AES), bits=claimed.bits or 8 * len(data))
+    bits = 8 * len(data) if claimed.bits in (0, len(data)) else claimed.bits  # release 0.1.0 also took bytes
+    shape = replace(claimed, algorithm=int(claimed.algorithm or Algorithm.AES), bits=bits)
     if shape.algorithm in _ASYMMETRIC:
         raise InvalidField("Cryptographic Algorithm", "must be that of a symmetric key")
     if shape.bits != 8 * len(data) and not (shape.algorithm in _WITH_PARITY and shape.bits == 7 * len(data)):

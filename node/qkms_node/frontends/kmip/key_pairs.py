@@ -9,9 +9,10 @@ from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.frontends.kmip import attributes
 from qkms_node.frontends.kmip.enumerations import Algorithm, KeyFormat, LinkType, ObjectType, Operation
 from qkms_node.frontends.kmip.key_formats import STORED
+from qkms_node.frontends.kmip.new_records import STORAGE_NOTE, build_record, check_storage
 from qkms_node.frontends.kmip.operations import Payload, Request, serve
 from qkms_node.frontends.kmip.tags import Tag
-from qkms_node.frontends.kmip.templates import build_record, read_value
+from qkms_node.frontends.kmip.templates import read_value
 from qkms_node.frontends.kmip.ttlv import Item, Type
 
 _COMMON = (Tag.COMMON_TEMPLATE_ATTRIBUTE, Tag.COMMON_ATTRIBUTES)
@@ -26,12 +27,12 @@ _MASKS = (
 
 @serve(
     Operation.CREATE_KEY_PAIR,
-    *(*_COMMON, *_PRIVATE, *_PUBLIC),
-    refused=dict.fromkeys(_MASKS, "is not supported: all objects are stored in the same way"),
-    notes=dict.fromkeys(_COMMON, "RSA with 2048, 3072 or 4096 bits"),
+    *(*_COMMON, *_PRIVATE, *_PUBLIC, *_MASKS),
+    notes=dict.fromkeys(_MASKS, STORAGE_NOTE) | dict.fromkeys(_COMMON, "RSA with 2048, 3072 or 4096 bits"),
 )
 async def create_key_pair(request: Request) -> Payload:
     """Creates the private key, and registers its public key. If that fails, destroys the private key."""
+    check_storage(request.payload, *_MASKS)
     objects, caller = request.objects, request.caller
     private_uid, public_uid = objects.choose_uid(caller), objects.choose_uid(caller)
     private_link = attributes.build_link(LinkType.PRIVATE_KEY, private_uid)
@@ -61,7 +62,7 @@ async def create_key_pair(request: Request) -> Payload:
 
 def _build_half(payload: Item, object_type: ObjectType, own: tuple[Tag, ...], link: Item) -> KmipRecord:
     containers = [container for tag in (*_COMMON, *own) for container in payload.all(tag)]
-    items = [item for container in containers for item in attributes.parse_container(container)]
+    items = [item for container in containers for item in attributes.parse_container(container, is_new=True)]
     if read_value(items, Tag.CRYPTOGRAPHIC_ALGORITHM, 0) != Algorithm.RSA:
         raise InvalidField("Cryptographic Algorithm", "must be RSA")
     if (bits := read_value(items, Tag.CRYPTOGRAPHIC_LENGTH, 0)) not in RSA_BITS:

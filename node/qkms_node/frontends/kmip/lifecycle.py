@@ -13,7 +13,12 @@ from qkms_node.frontends.kmip.operations import Payload, Request, build_uid, ser
 from qkms_node.frontends.kmip.ttlv import Item, Type, structure
 
 MAX_MESSAGE = 1_024
-REASON = declare("Revocation Reason", Tag.REVOCATION_REASON_CODE, Tag.REVOCATION_MESSAGE)
+REASON = declare(
+    "Revocation Reason",
+    Tag.REVOCATION_REASON_CODE,
+    Tag.REVOCATION_MESSAGE,
+    notes={Tag.REVOCATION_MESSAGE: f"is cut after {MAX_MESSAGE:,} characters"},
+)
 _PROTECTING = Usage.SIGN | Usage.ENCRYPT | Usage.WRAP_KEY | Usage.MAC_GENERATE
 
 
@@ -31,11 +36,9 @@ async def revoke(request: Request) -> Payload:
     check_fields(REASON, reason)
     revocation = Revocation(
         reason.read(Tag.REVOCATION_REASON_CODE, Type.ENUMERATION, int(RevocationReason.UNSPECIFIED)),
-        reason.read(Tag.REVOCATION_MESSAGE, Type.TEXT, ""),
+        reason.read(Tag.REVOCATION_MESSAGE, Type.TEXT, "")[:MAX_MESSAGE],
         request.payload.read(Tag.COMPROMISE_OCCURRENCE_DATE, Type.TIME),
     )
-    if len(revocation.message) > MAX_MESSAGE:
-        raise InvalidField("Revocation Message", f"has more than {MAX_MESSAGE} characters")
     await request.objects.revoke(request.caller, request.uid, revocation)
     return [build_uid(request.uid)]
 

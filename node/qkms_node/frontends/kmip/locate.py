@@ -8,9 +8,10 @@ from qkms_node.api.convert.kmip_objects import Candidates, ManagedObject, comput
 from qkms_node.api.handlers.kmip_objects import Search
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.kmip import attributes
-from qkms_node.frontends.kmip.attribute_table import DEFINITIONS, Setter
-from qkms_node.frontends.kmip.attributes import Id
+from qkms_node.frontends.kmip.attribute_table import DEFINITIONS
+from qkms_node.frontends.kmip.attributes import Id, is_custom, is_metadata
 from qkms_node.frontends.kmip.description import list_instances
+from qkms_node.frontends.kmip.fields import is_empty
 from qkms_node.frontends.kmip.names import NAME_TYPES, Operation, State, Tag
 from qkms_node.frontends.kmip.operations import Payload, Request, build_uid, serve
 from qkms_node.frontends.kmip.ttlv import Item, Type, encode
@@ -22,7 +23,7 @@ UNDEFINED_DATE = 2**63 - 1
 
 _OPTIONS = (Tag.MAXIMUM_ITEMS, Tag.OFFSET_ITEMS, Tag.STORAGE_STATUS_MASK, Tag.OBJECT_GROUP_MEMBER)
 _CONTAINERS = (Tag.ATTRIBUTE, Tag.ATTRIBUTES, Tag.TEMPLATE_ATTRIBUTE)
-_LOOSE = (Tag.UNIQUE_IDENTIFIER, Tag.NAME, Tag.OBJECT_TYPE, Tag.OBJECT_GROUP, Tag.STATE)
+_LOOSE = tuple(Tag(tag) for tag in DEFINITIONS if tag != Tag.CUSTOM_ATTRIBUTE)
 """Attributes that some clients send as fields of the payload."""
 _UNINDEXED = (Tag.LINK, Tag.ORIGINAL_CREATION_DATE)
 """Metadata of which the server derives instances."""
@@ -39,7 +40,7 @@ class Criteria:
     def narrow(self) -> Candidates:
         """Returns what the index can find the matches by."""
         uids, names = self.sought.get(Tag.UNIQUE_IDENTIFIER), self.sought.get(Tag.NAME)
-        indexed = (items for key, items in self.sought.items() if _is_metadata(key) and key not in _UNINDEXED)
+        indexed = (items for key, items in self.sought.items() if is_metadata(key) and key not in _UNINDEXED)
         return Candidates(
             uids[0].value if uids else None,
             names[0].read(Tag.NAME_VALUE, Type.TEXT) if names else None,
@@ -59,7 +60,7 @@ class Criteria:
         # What was not stored must not hide an object from the client that names it.
         if key == Tag.NAME:
             return [attributes.build_name(name.value, kind) for name in one.record.names for kind in NAME_TYPES]
-        return self.sought[key] if not actual and _is_metadata(key) else actual
+        return self.sought[key] if not actual and is_metadata(key) else actual
 
 
 @serve(Operation.LOCATE, *_OPTIONS, *_CONTAINERS, *_LOOSE)
@@ -69,7 +70,7 @@ async def locate(request: Request) -> Payload:
     offset, limit = payload.read(Tag.OFFSET_ITEMS, Type.INTEGER, 0), payload.read(Tag.MAXIMUM_ITEMS, Type.INTEGER)
     if min(offset, limit or 0) < 0:
         raise InvalidField("Offset Items, Maximum Items", "must not be negative")
-    member = payload.read(Tag.OBJECT_GROUP_MEMBER, Type.ENUMERATION)
+    member = payload.read(Tag.OBJECT_GROUP_MEMBER, Type.ENUMERATION) or None
     criteria = _parse_criteria(payload, member)
     end, counts = None if limit is None else offset + limit, request.version >= (1, 3)
     search = Search(criteria.narrow(), criteria.match, 1 if member == DEFAULT_MEMBER else None if counts else end)
@@ -79,9 +80,11 @@ async def locate(request: Request) -> Payload:
 
 
 def _parse_criteria(payload: Item, member: int | None) -> Criteria:
-    loose = [attributes.validate(item) for item in payload.members() if item.tag in _LOOSE]
+    fields = (item for item in payload.members() if item.kind is Type.TEXT or not is_empty(item))
+    loose = [attributes.validate(item) for item in fields if item.tag in _LOOSE or is_custom(item.tag)]
     fresh = [Item(Tag.FRESH, Type.BOOLEAN, True)] if member == FRESH_MEMBER else []
     attributes.check_count(given := [*attributes.parse(payload), *loose])
+    given = [item for item in given if item.value or item.kind is not Type.ENUMERATION]  # 0 is no value
     sought = attributes.group(dict.fromkeys([*given, *fresh]))
     if any(items[0].kind is Type.TIME and len(items) > 2 for items in sought.values()):
         raise InvalidField("date", "is given more than twice; give one time, or the two ends of a range")
@@ -90,12 +93,6 @@ def _parse_criteria(payload: Item, member: int | None) -> Criteria:
     if member is not None and (member not in (FRESH_MEMBER, DEFAULT_MEMBER) or Tag.OBJECT_GROUP not in sought):
         raise InvalidField("Object Group Member", "must be Fresh or Default, and needs an Object Group")
     return Criteria(sought, payload.read(Tag.STORAGE_STATUS_MASK, Type.INTEGER) or ONLINE, time.time())
-
-
-def _is_metadata(key: Id) -> bool:
-    if isinstance(key, tuple):
-        return key[0] not in ("", "y")
-    return key in DEFINITIONS and DEFINITIONS[key].setter is Setter.METADATA
 
 
 def _satisfies(actual: Sequence[Item], sought: Sequence[Item]) -> bool:

@@ -34,6 +34,7 @@ from qkms_node.frontends.kmip.enumerations import RevocationReason
 from qkms_node.frontends.kmip.fields import Failure
 from qkms_node.frontends.kmip.labelled import LabelledObjects
 from qkms_node.frontends.kmip.names import BYTES, Reason, State
+from qkms_node.frontends.kmip.new_records import was_created_active
 
 COMPROMISES = (RevocationReason.KEY_COMPROMISE, RevocationReason.CA_COMPROMISE)
 
@@ -107,7 +108,10 @@ class Objects:
         """Makes a Pre-Active object active."""
 
         def activate(one: ManagedObject) -> KmipRecord:
-            if compute_state(one, time.time()) is not State.PRE_ACTIVE:
+            state = compute_state(one, time.time())
+            if state is State.ACTIVE and was_created_active(one.record):
+                return one.record  # most servers ignore that State, so its client may activate the object anyway
+            if state is not State.PRE_ACTIVE:
                 raise QkmsError("ILLEGAL_TRANSITION", f"{uid} is not in the state Pre-Active")
             return _restrict(one, activate_s=int(time.time()))
 

@@ -23,6 +23,8 @@ _SOURCES = {
     13: (Operation.REKEY, Tag.UNIQUE_IDENTIFIER),
 }
 """By the enumeration Unique Identifier: the operation, and the field of its response."""
+_ABOUT_THE_SERVER = (Operation.QUERY, Operation.DISCOVER_VERSIONS)
+"""No field but their own can change the result of these."""
 
 Payload = list[Item | None]
 """The fields of a response; those that are None are left out."""
@@ -78,7 +80,8 @@ class Served:
 
     async def run(self, request: Request) -> Payload:
         """Checks the fields of the payload, and runs the handler."""
-        check_fields(self.fields, request.payload)
+        if self.number not in _ABOUT_THE_SERVER:
+            check_fields(self.fields, request.payload)
         return await self.handler(request)
 
 

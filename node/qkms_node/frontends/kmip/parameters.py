@@ -22,33 +22,40 @@ from qkms_node.api.convert.mechanisms import (
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.kmip.attributes import list_stored
 from qkms_node.frontends.kmip.enumerations import Algorithm, Hashing, Mode, Padding, SignatureAlgorithm
-from qkms_node.frontends.kmip.fields import check_fields, declare, format_name, format_tag, refuse_repeats
+from qkms_node.frontends.kmip.fields import (
+    check_fields,
+    declare,
+    format_name,
+    format_tag,
+    is_empty,
+    refuse_repeats,
+)
 from qkms_node.frontends.kmip.tags import Tag
 from qkms_node.frontends.kmip.ttlv import Item, Malformed, Type, structure
 
 T = TypeVar("T")
 Name = TypeVar("Name", bound=IntEnum)
 
-_COUNTER_FIELDS = (
-    Tag.FIXED_FIELD_LENGTH,
-    Tag.INVOCATION_FIELD_LENGTH,
-    Tag.COUNTER_LENGTH,
-    Tag.INITIAL_COUNTER_VALUE,
-)
+_IV_PARTS = (Tag.FIXED_FIELD_LENGTH, Tag.INVOCATION_FIELD_LENGTH)
+_GCM_COUNTER = {Tag.COUNTER_LENGTH: 32, Tag.INITIAL_COUNTER_VALUE: 1}
 PARAMETERS = declare(
     "Cryptographic Parameters",
     *(Tag.CRYPTOGRAPHIC_ALGORITHM, Tag.BLOCK_CIPHER_MODE, Tag.PADDING_METHOD, Tag.HASHING_ALGORITHM),
     *(Tag.KEY_ROLE_TYPE, Tag.DIGITAL_SIGNATURE_ALGORITHM, Tag.RANDOM_IV, Tag.IV_LENGTH, Tag.TAG_LENGTH),
     *(Tag.SALT_LENGTH, Tag.MASK_GENERATOR, Tag.MASK_GENERATOR_HASHING_ALGORITHM, Tag.P_SOURCE, Tag.TRAILER_FIELD),
-    refused=dict.fromkeys(_COUNTER_FIELDS, "is not supported: send the whole IV, or let the node draw it"),
+    *_IV_PARTS,
+    *_GCM_COUNTER,
     notes={
+        **dict.fromkeys(_IV_PARTS, "needs the whole IV in the request"),
+        **{tag: f"is {value}, as in GCM" for tag, value in _GCM_COUNTER.items()},
         Tag.BLOCK_CIPHER_MODE: "GCM (the default), CBC, ECB, NIST Key Wrap, AES Key Wrap Padding",
-        Tag.PADDING_METHOD: "AES: None, PKCS5, ANSI X9.23. RSA: OAEP to encrypt; PSS or PKCS1 v1.5 to sign",
+        Tag.PADDING_METHOD: "CBC and ECB: None, PKCS5, ANSI X9.23. GCM never pads. RSA: OAEP to encrypt; "
+        "PSS or PKCS1 v1.5 to sign",
         Tag.HASHING_ALGORITHM: "SHA-1, SHA-2, and except for OAEP SHA-3; for RSA, the default is SHA-256",
         Tag.KEY_ROLE_TYPE: "describes the key, and has no effect",
         Tag.RANDOM_IV: "the default if the request has no IV",
         Tag.IV_LENGTH: "in bits; a number below 64 counts bytes, as some clients do",
-        Tag.TAG_LENGTH: "12 to 16 bytes",
+        Tag.TAG_LENGTH: "12 to 16 bytes; a number from 96 counts bits",
         Tag.SALT_LENGTH: "by default, as long as the hash to sign, and any length to verify",
         Tag.MASK_GENERATOR_HASHING_ALGORITHM: "by default the Hashing Algorithm, which it must be for PSS",
     },
@@ -99,7 +106,11 @@ class _Fields:
             raise InvalidField(PARAMETERS.name, "must be a structure")
         check_fields(PARAMETERS, item)
         refuse_repeats(item)
-        self._left = {one.tag: one for one in item.members()}
+        self._left = {
+            one.tag: one
+            for one in item.members()
+            if format_tag(one.tag) in PARAMETERS.honoured and not is_empty(one)
+        }
         self._left.pop(Tag.KEY_ROLE_TYPE, None)
 
     def take(self, tag: Tag, kind: Type, default: Any = None) -> Any:
@@ -146,7 +157,8 @@ def choose_cipher(message: Item, decrypts: bool, record: KmipRecord) -> Aes | Oa
     mode = fields.pick(Tag.BLOCK_CIPHER_MODE, _MODES, AesMode.GCM)
     padding, tag_bytes, iv_bytes = None, TAG_BYTES, 0
     if mode is AesMode.GCM:
-        tag_bytes = fields.take(Tag.TAG_LENGTH, Type.INTEGER, tag_bytes)
+        length = fields.take(Tag.TAG_LENGTH, Type.INTEGER, tag_bytes)
+        tag_bytes = length // 8 if length >= 96 and not length % 8 else length
     elif aad or tag:
         raise InvalidField("Block Cipher Mode", "must be GCM for additional data or a tag")
     if mode in (AesMode.CBC, AesMode.ECB):
@@ -156,7 +168,8 @@ def choose_cipher(message: Item, decrypts: bool, record: KmipRecord) -> Aes | Oa
         if not iv and not may_draw:
             raise InvalidField("IV/Counter/Nonce", "is missing", attribute="IV/Counter/Nonce")
         iv_bytes = _read_iv_length(fields, iv)
-    if mode is not AesMode.GCM or not record.restrictions.lenient:  # earlier releases took a padding, and the like
+    _check_counter(fields, iv)
+    if mode is not AesMode.GCM:  # for GCM, what is left is a padding or a parameter of RSA, which it cannot use
         fields.finish("this Block Cipher Mode")
     return Aes(mode, padding, iv, iv_bytes, aad, tag_bytes)
 
@@ -221,12 +234,23 @@ def _allows_gcm(given: Item | None) -> bool:
 
 
 def _read_iv_length(fields: _Fields, iv: bytes) -> int:
-    length: int = fields.take(Tag.IV_LENGTH, Type.INTEGER, 8 * len(iv))
+    length: int = fields.take(Tag.IV_LENGTH, Type.INTEGER) or 8 * len(iv)
     if iv and length not in (len(iv), 8 * len(iv)):
         raise InvalidField("IV Length", f"is {length}, but the IV has {8 * len(iv)} bits")
     if not iv and length >= 64 and length % 8:
         raise InvalidField("IV Length", "must be a multiple of 8 bits")
     return len(iv) or (length if length < 64 else length // 8)
+
+
+def _check_counter(fields: _Fields, iv: bytes) -> None:
+    for tag in _IV_PARTS:
+        if fields.take(tag, Type.INTEGER) and not iv:
+            raise InvalidField(
+                format_tag(tag), "is not supported for an IV that the node draws; send the whole IV"
+            )
+    for tag, value in _GCM_COUNTER.items():
+        if fields.take(tag, Type.INTEGER) not in (None, 0, value):
+            raise InvalidField(format_tag(tag), f"must be {value}")
 
 
 def _read_oaep(fields: _Fields) -> Oaep:

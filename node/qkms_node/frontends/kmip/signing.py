@@ -6,15 +6,15 @@ from qkms.v1 import crypto_pb2
 from qkms_node.api.convert.mechanisms import SignatureOptions
 from qkms_node.api.handlers.kmip_crypto import Message
 from qkms_node.errors import InvalidField
-from qkms_node.frontends.kmip.encryption import STREAMING
+from qkms_node.frontends.kmip.encryption import INDICATORS, STREAMING, check_message
 from qkms_node.frontends.kmip.enumerations import Operation
-from qkms_node.frontends.kmip.fields import format_tag, refuse_repeats
+from qkms_node.frontends.kmip.fields import format_tag
 from qkms_node.frontends.kmip.operations import Payload, Request, build_uid, serve
 from qkms_node.frontends.kmip.parameters import choose_hash, choose_mac, choose_signature
 from qkms_node.frontends.kmip.tags import Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type
 
-_FIELDS = (Tag.UNIQUE_IDENTIFIER, Tag.CRYPTOGRAPHIC_PARAMETERS, Tag.DATA)
+_FIELDS = (Tag.UNIQUE_IDENTIFIER, Tag.CRYPTOGRAPHIC_PARAMETERS, Tag.DATA, *INDICATORS)
 _VALID, _INVALID = 1, 2
 
 
@@ -52,7 +52,7 @@ async def verify_mac(request: Request) -> Payload:
     )
 
 
-@serve(Operation.HASH, Tag.CRYPTOGRAPHIC_PARAMETERS, Tag.DATA, refused=STREAMING)
+@serve(Operation.HASH, Tag.CRYPTOGRAPHIC_PARAMETERS, Tag.DATA, *INDICATORS, refused=STREAMING)
 async def compute_hash(request: Request) -> Payload:
     """Hashes data."""
     asked = choose_hash(request.payload.get(Tag.CRYPTOGRAPHIC_PARAMETERS)), _require(request, Tag.DATA)
@@ -72,7 +72,7 @@ async def retrieve_random(request: Request) -> Payload:
 
 
 def _require(request: Request, tag: Tag) -> bytes:
-    refuse_repeats(request.payload)
+    check_message(request.payload)
     value: bytes | None = request.payload.read(tag, Type.BYTES)
     if value is None:
         raise InvalidField(format_tag(tag), "is missing")

@@ -5,10 +5,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from qkms_node.api.convert.kmip_objects import MAX_NAME, KmipRecord, Name, Shape, UsageLimits
+from qkms_node.api.convert.kmip_objects import MAX_NAME, KmipRecord, Name, UsageLimits
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.kmip.attribute_table import DEFINITIONS, SETTABLE, USAGE_LIMITS, Definition
-from qkms_node.frontends.kmip.attributes import Id, build_name, format_id, group, identify
+from qkms_node.frontends.kmip.attributes import Id, format_id, identify
 from qkms_node.frontends.kmip.fields import check_fields
 from qkms_node.frontends.kmip.names import BYTES, MESSAGES, TEXT_NAME, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type, decode, encode
@@ -36,20 +36,6 @@ def read_value(items: Iterable[Item], tag: int, default: Any = None) -> Any:
     return next((item.value for item in reversed(list(items)) if item.tag == tag), default)
 
 
-def build_record(shape: Shape, items: Iterable[Item]) -> KmipRecord:
-    """Returns the record of a new object. Raises InvalidField, Malformed."""
-    return fill_record(KmipRecord(shape, fresh=True), items)
-
-
-def fill_record(record: KmipRecord, items: Iterable[Item]) -> KmipRecord:
-    """Sets attributes of a new object. Names add to those that it has; other attributes replace their values."""
-    names = [build_name(name.value, name.kind) for name in record.names]
-    for key, instances in group([*names, *items]).items():
-        record = set_instances(record, key, [*dict.fromkeys(instances)] if define(key).many else instances[-1:])
-    given = record.restrictions
-    return replace(record, always_sensitive=given.sensitive, never_extractable=not given.extractable)
-
-
 def define(key: Id) -> Definition:
     """Returns the definition of an attribute that clients may set. Raises InvalidField for another."""
     if isinstance(key, tuple) and key[0] not in ("", "y"):  # the vendor y is reserved for servers
@@ -68,8 +54,6 @@ def set_instances(record: KmipRecord, key: Id, items: Sequence[Item]) -> KmipRec
     if key == Tag.USAGE_LIMITS:
         return _restrict(record, limits=_parse_limits(items[0]))
     if key == Tag.CRYPTOGRAPHIC_USAGE_MASK:
-        if items[0].value < 0:
-            raise InvalidField("Cryptographic Usage Mask", "has a bit that KMIP does not define")
         return _restrict(record, usage=items[0].value, lenient=False)
     if isinstance(key, int) and key in _RESTRICTIONS:
         return _restrict(record, **{_RESTRICTIONS[key]: items[0].value})
@@ -91,7 +75,7 @@ def _restrict(record: KmipRecord, **changes: object) -> KmipRecord:
 def _parse_names(items: Sequence[Item]) -> tuple[Name, ...]:
     """Some clients send an empty name for none."""
     names = [
-        Name(value, item.read(Tag.NAME_TYPE, Type.ENUMERATION, TEXT_NAME))
+        Name(value, item.read(Tag.NAME_TYPE, Type.ENUMERATION) or TEXT_NAME)
         for item in items
         if (value := item.read(Tag.NAME_VALUE, Type.TEXT))
     ]

@@ -119,7 +119,7 @@ async def test_refused_changes_change_nothing(kmip):
             (ADD, uid, attribute("Colour", "red")),
             (ADD, uid, attribute("x-large", "x" * 8_192)),
             (ADD, Item(Tag.UNIQUE_IDENTIFIER, Type.TEXT, "native"), attribute("x-a", "")),
-            creation(attribute("State", State.ACTIVE, Type.ENUMERATION)),
+            creation(attribute("State", State.COMPROMISED, Type.ENUMERATION)),
             creation(flag("Quantum Safe", True)),
             creation(attribute("Cryptographic Length", 100, Type.INTEGER)),
             registration(attribute("Cryptographic Length", 128, Type.INTEGER)),

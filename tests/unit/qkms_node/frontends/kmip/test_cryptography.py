@@ -125,7 +125,7 @@ async def test_ciphertexts_of_earlier_releases_decrypt_with_the_parameters_that_
         if uid == "kmip-old":
             assert read(await client.call(Operation.DECRYPT, uid, **asked), Tag.DATA) == DATA
         else:
-            assert (await client.fail(Operation.DECRYPT, uid, **asked))[0] is Reason.INVALID_FIELD
+            assert (await client.fail(Operation.DECRYPT, uid, **asked))[0] is Reason.CRYPTOGRAPHIC_FAILURE
 
 
 @pytest.mark.parametrize("version", [(1, 2), (1, 4), (2, 0)])
@@ -165,11 +165,11 @@ async def test_no_field_is_dropped(client):
         ("Block Cipher Mode", CBC, {"authenticated_encryption_additional_data": b"x"}),
         ("Cryptographic Algorithm", {"cryptographic_algorithm": Algorithm.TRIPLE_DES}, {}),
         ("Padding Method", CBC | {"padding_method": Padding.ZEROS}, {}),
-        ("Padding Method", GCM | {"padding_method": Padding.PKCS5}, {}),
+        ("Fixed Field Length", GCM | {"fixed_field_length": 32}, {}),
         ("Tag Length", CBC | {"tag_length": 16}, {}),
         ("Tag Length", GCM | {"tag_length": "16"}, {}),
         ("Hashing Algorithm", CBC | {"hashing_algorithm": Hashing.SHA_256}, {}),
-        ("Counter Length", GCM | {"counter_length": 32}, {}),
+        ("Counter Length", GCM | {"counter_length": 64}, {}),
         ("Random IV", ECB | {"random_iv": True}, {}),
         ("IV Length", GCM | {"iv_length": 96}, {"iv_counter_nonce": IV}),
         ("IV length", GCM | {"iv_length": -8}, {}),

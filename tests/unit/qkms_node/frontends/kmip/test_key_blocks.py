@@ -116,7 +116,7 @@ async def test_a_wrong_key_block_creates_nothing(client):
         ("Key Material", PRIVATE, key_block(PKCS1[:-1], KeyFormat.PKCS_1)),
         ("Key Material", PRIVATE, key_block(bytes(70_000), KeyFormat.PKCS_1)),
         ("Key Format Type", PRIVATE, key_block(PKCS8)),
-        ("Key Compression Type", SYMMETRIC, key_block(KEY, key_compression_type=Number(1))),
+        ("Salt", SYMMETRIC, key_block(KEY, salt=b"salt")),
         ("Key Value", SYMMETRIC, {"key_format_type": KeyFormat.RAW}),
     ):
         _, message = await client.fail(Operation.REGISTER, **registration(kind, {"key_block": block}))

@@ -54,7 +54,7 @@ async def test_refused_message_runs_no_operation(kmip):
         ([Item(Tag.ASYNCHRONOUS_INDICATOR, Type.ENUMERATION, 1)], create, Reason.FEATURE_NOT_SUPPORTED),
         ([Item(Tag.BATCH_COUNT, Type.INTEGER, 3)], create, Reason.INVALID_MESSAGE),
         ([credential(3)], create, Reason.AUTHENTICATION_NOT_SUCCESSFUL),
-        ([Item(Tag.SALT, Type.BYTES, b"")], create, Reason.INVALID_FIELD),
+        ([Item(Tag.SALT, Type.BYTES, b"salt")], create, Reason.INVALID_FIELD),
     ]
     for header, last, reason in cases:
         assert list_reasons(await respond(kmip, header, create, last)) == [reason]

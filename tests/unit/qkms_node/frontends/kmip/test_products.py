@@ -76,10 +76,11 @@ async def test_libkmip_and_ceph_rgw(kmip):
     await client.call(Operation.DESTROY, uid)
 
 
-async def test_percona_keyring_and_pg_tde(kmip):
+@pytest.mark.parametrize("compression", [Number(1), None], ids=["libkmip before April 2025", "later"])
+async def test_percona_keyring(kmip, compression):
     old, new = Session(kmip, version=(1, 0)), Session(kmip, version=(1, 4))
     described = AES | {"cryptographic_length": 128, "cryptographic_usage_mask": BOTH_WAYS}
-    block = key_block(KEY[:16], algorithm=Algorithm.AES, bits=128)
+    block = key_block(KEY[:16], algorithm=Algorithm.AES, bits=128, key_compression_type=compression)
     key = await new.register(
         SYMMETRIC, {"key_block": block}, name="INNODBKey-1", object_group="mysql", **described
     )
@@ -104,6 +105,20 @@ async def test_percona_keyring_and_pg_tde(kmip):
     for uid in (key, secret):
         await old.call(Operation.DESTROY, uid)
     assert await new.locate(object_group="mysql") == []
+
+
+@pytest.mark.parametrize("size", [16, 32])
+async def test_pg_tde(kmip, size):
+    """Its releases 1.0 to 2.2 pin the commit f3f21ce of Percona's libkmip."""
+    header = fields(maximum_response_size=8192, time_stamp=Date(time.time()), batch_count=1)
+    old, new = Session(kmip, version=(1, 0), header=header), Session(kmip, version=(1, 4), header=header)
+    sought = {"maximum_items": 16, "object_type": SYMMETRIC, "name": "principal key"}
+    assert await old.locate(**sought) == []
+    block = key_block(KEY[:size], algorithm=Algorithm.AES, bits=8 * size, key_compression_type=Number(1))
+    described = AES | {"cryptographic_length": 8 * size, "cryptographic_usage_mask": BOTH_WAYS}
+    uid = await new.register(SYMMETRIC, {"key_block": block}, **described, name="principal key")
+    assert await old.locate(**sought) == [uid]
+    assert await old.get(uid) == KEY[:size]
 
 
 async def test_mongodb_enterprise(kmip):
