@@ -87,6 +87,10 @@ ACCEPTED = (
         Accepted(name, lambda e, name=name: e.vault.ok and e.vault_says(name) and e.node_says(name))
         for name in ("padding_scheme", "associated_data")
     ),
+    *(
+        Accepted(name, lambda e, name=name: "oaep" in e.values(name) and e.vault_says("unsupported key type"))
+        for name in ("padding_scheme", "decrypt_padding_scheme", "encrypt_padding_scheme")
+    ),
     Accepted("associated_data", lambda e: is_shared(e.path) and e.node_says("would reuse a nonce")),
     Accepted("associated_data", lambda e: binds_unlike_vault(e) and any(e.values("associated_data"))),
     Accepted("context", binds_context),

@@ -44,6 +44,7 @@ MOUNT = ("accessor", "uuid", "running_plugin_version")
 ACCEPTED = (
     Accepted("type", lambda e: e.node.ok and e.body.get("type") in ("ml-dsa", "", None) and not e.vault.ok),
     Accepted("key_size", lambda e: e.node.ok and e.vault_says("invalid key size for HMAC")),
+    Accepted("key_size", lambda e: e.node.ok and not e.vault.ok and e.body.get("key_size") == 32),
     Accepted("auto_rotate_period", lambda e: e.node.ok and e.vault_says("at least an hour")),
     Accepted("keys", lambda e: e.node.ok and e.vault.ok and _differs_by_versions(e), "`keys` lists its versions"),
     Accepted(

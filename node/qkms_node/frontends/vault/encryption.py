@@ -50,7 +50,7 @@ async def decrypt(call: VaultRequest) -> Envelope:
     """Decrypts."""
 
     def encode(result: Result) -> dict[str, Any]:
-        _report_context(call, result)
+        _report_ignored(call, result)
         return {"plaintext": fields.encode_base64(result.plaintext)}
 
     _check_contexts(call, _DECRYPTED)
@@ -131,16 +131,18 @@ def _check_contexts(call: VaultRequest, items: Items) -> None:
 
 
 def _encode_ciphertext(call: VaultRequest, result: Result) -> dict[str, Any]:
-    _report_context(call, result)
+    _report_ignored(call, result)
     return {
         "ciphertext": fields.encode_versioned(result.version, result.ciphertext),
         "key_version": result.version,
     }
 
 
-def _report_context(call: VaultRequest, result: Result) -> None:
+def _report_ignored(call: VaultRequest, result: Result) -> None:
     if result.ignored_context:
         _warn(call, "context is ignored, because the key is from Vault and not derived; use associated_data")
+    if result.ignored_padding:
+        _warn(call, "padding_scheme is ignored, because only RSA keys pad")
 
 
 def _warn(call: VaultRequest, warning: str) -> None:
@@ -160,13 +162,14 @@ _BINDING = {
     "associated_data": "has up to 64 KiB. A convergent version from Vault refuses to encrypt with it. With an RSA "
     "key, it causes status 400 in a batch too",
 }
-_PADDING = f"{_ONLY_OAEP}. Empty means oaep"
+_SCHEME = f"{_ONLY_OAEP}. An existing key that is not RSA ignores it with a warning, where Vault refuses"
+_PADDING = f"{_SCHEME}. Empty means oaep"
 _BATCH = {
     "batch_input": "has up to 1,000 items, with the weak types of other fields. Where Vault answers 500 for one "
     "item, that item fails alone. A malformed item fails before its key is looked up. If only some items have a "
     "context, there is a warning where Vault refuses"
 }
-_FAILED_PADDING = f"{_ONLY_OAEP}. An item that fails for it causes status 400, not 200"
+_FAILED_PADDING = f"{_SCHEME}. An item that fails for it causes status 400, not 200"
 _NO_IV = {"iv": "has no effect, as in Vault with these key types"}
 _NO_NONCE = {"nonce": "has no effect, as in Vault with keys made since 0.6.2"}
 
@@ -222,8 +225,8 @@ ROUTES = (
             **_AS_IN_ENCRYPT,
             "ciphertext": "is returned unchanged if it has the target version already",
             "associated_data": "is bound as in encrypt; Vault ignores it, and cannot rewrap such data",
-            "decrypt_padding_scheme": _ONLY_OAEP,
-            "encrypt_padding_scheme": _ONLY_OAEP,
+            "decrypt_padding_scheme": _SCHEME,
+            "encrypt_padding_scheme": _SCHEME,
             **_BATCH,
             PARTIAL_STATUS: "is not in Vault; without it, failed items leave the status 200",
         },

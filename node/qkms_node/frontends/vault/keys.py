@@ -20,6 +20,7 @@ _MANAGED = dict.fromkeys(
     ("managed_key_id", "managed_key_name", "external_key_ref"),
     "is not supported: the cluster holds every key itself",
 )
+_FIXED_SIZES = {pb.AES_128_GCM: 16, pb.AES_256_GCM: 32, pb.CHACHA20_POLY1305: 32}
 _PERMANENT = ("exportable", "allow_plaintext_backup")
 _PERIOD = {"auto_rotate_period": "may be under an hour, down to `limits.min_rotation_period_ms`"}
 
@@ -35,11 +36,12 @@ def read_new_key(call: VaultRequest, body: Body) -> NewKey:
     )
     if period := fields.duration(body, "auto_rotate_period"):
         general.rotation_period.FromTimedelta(period)
+    key_size = fields.number(body, "key_size")
     settings = TransitRecord(
         derived=fields.flag(body, "derived"),
         convergent=fields.flag(body, "convergent_encryption"),
         allow_plaintext_backup=fields.flag(body, "allow_plaintext_backup"),
-        key_size=fields.number(body, "key_size"),
+        key_size=0 if key_size == _FIXED_SIZES.get(general.algorithm) else key_size,
     )
     return NewKey(general.key_id, general.request_id, general, settings)
 
@@ -140,7 +142,7 @@ ROUTES = (
         {
             "type": ", ".join(f"`{name}`" for name in TYPES),
             "parameter_set": "`44`, `65` (default), `87`; `slh-dsa-sha2-128f` (default), `slh-dsa-sha2-192f`",
-            "key_size": "32 if it is left out",
+            "key_size": "for `hmac`, 32 by default. Unlike in Vault, AES and ChaCha20 accept their own size",
             "context": "without effect, as in Vault",
             **_PERIOD,
         },

@@ -38,7 +38,7 @@ class Item:
     """What a request says about a message. `context`: empty, or the one pair `formats.VAULT_PAIR`.
 
     `source`: the version of the ciphertext. `target`: the version that encrypts; 0: the primary one.
-    `oaep`: the caller has named this padding, which needs an RSA key.
+    `oaep`: the caller has named this padding, which only RSA keys use.
     """
 
     context: Context
@@ -50,13 +50,17 @@ class Item:
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Result:
-    """`ignored_context`: the caller has sent a context that the ciphertext is not bound to."""
+    """`ignored_context`: the caller has sent a context that the ciphertext is not bound to.
+
+    `ignored_padding`: it has named a padding, and the key has none.
+    """
 
     plaintext: bytes
     ciphertext: bytes
     version: int
     ignored_context: bool
     is_convergent: bool
+    ignored_padding: bool
 
 
 class TransitEncryption(Encryption):
@@ -179,15 +183,20 @@ def _choose_context(selection: Selection, given: Context) -> Context:
 
 def _check_options(used: Usable[Scheme], item: Item) -> None:
     key = used.key
-    is_rsa = key.algorithm in PUBLIC_KEY_ENCRYPTION
-    if item.aad if is_rsa else item.oaep:
-        field = "associated_data" if is_rsa else "padding_scheme"
-        raise InvalidField(field, f"is not supported by {key.key_id}, which has algorithm {key.algorithm}")
+    if item.aad and key.algorithm in PUBLIC_KEY_ENCRYPTION:
+        raise InvalidField(
+            "associated_data", f"is not supported by {key.key_id}, which has algorithm {key.algorithm}"
+        )
 
 
 def _build_result(
     used: Usable[Scheme], item: Item, bound: Context, plaintext: bytes = b"", ciphertext: bytes = b""
 ) -> Result:
     return Result(
-        plaintext, ciphertext, used.version.version, bound != item.context, formats.is_convergent(used.key)
+        plaintext,
+        ciphertext,
+        used.version.version,
+        bound != item.context,
+        formats.is_convergent(used.key),
+        item.oaep and used.key.algorithm not in PUBLIC_KEY_ENCRYPTION,
     )

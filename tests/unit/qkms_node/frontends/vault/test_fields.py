@@ -1,7 +1,9 @@
-"""Values as Vault 2.0.1 reads them."""
+"""Values as Vault 2.0.1 reads them, and fields that release 0.1.0 accepted besides."""
 
 import pytest
 
+from frontend_node import frontend_node
+from local_node import ANYTHING
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.vault import fields
 
@@ -49,3 +51,13 @@ def test_wrong_values_are_refused(read, values):
     for value in values:
         with pytest.raises(InvalidField, match=r"^ciphertext: "):
             read({"ciphertext": value}, "ciphertext")
+
+
+async def test_fields_that_cannot_change_an_aes_key_are_accepted(tmp_path):
+    async with frontend_node(tmp_path, (ANYTHING,)) as node:
+        assert (await node.vault("transit/keys/k", key_size=64)).status_code == 400
+        await node.transit("keys/k", key_size=32)
+        made = (await node.vault("transit/encrypt/k", plaintext="aGk=", padding_scheme="oaep")).json()
+        assert made["warnings"] == ["padding_scheme is ignored, because only RSA keys pad"]
+        asked = {"ciphertext": made["data"]["ciphertext"], "padding_scheme": "oaep"}
+        assert await node.transit("decrypt/k", **asked) == {"plaintext": "aGk="}
