@@ -28,7 +28,8 @@ PROTOCOLS: dict[str, tuple[str, Iterable[Declaration]]] = {
         vault.DECLARATIONS,
     ),
     "KMIP": (
-        "A refused Boolean may be false. As the specification says, an undefined field fails with Invalid Field.",
+        "A refused field may be false or zero. An undefined field fails with Invalid Field, unless it "
+        "[cannot change the result](../integrations/kmip.md#fields-without-effect).",
         kmip.DECLARATIONS,
     ),
     "AWS KMS external key store": (

@@ -109,7 +109,7 @@ async def test_percona_keyring(kmip, compression):
 
 @pytest.mark.parametrize("size", [16, 32])
 async def test_pg_tde(kmip, size):
-    """Its releases 1.0 to 2.2 pin the commit f3f21ce of Percona's libkmip."""
+    """Its releases from 1.0.0-beta2 to 2.2.0 pin the commit f3f21ce of Percona's libkmip."""
     header = fields(maximum_response_size=8192, time_stamp=Date(time.time()), batch_count=1)
     old, new = Session(kmip, version=(1, 0), header=header), Session(kmip, version=(1, 4), header=header)
     sought = {"maximum_items": 16, "object_type": SYMMETRIC, "name": "principal key"}
@@ -119,6 +119,16 @@ async def test_pg_tde(kmip, size):
     uid = await new.register(SYMMETRIC, {"key_block": block}, **described, name="principal key")
     assert await old.locate(**sought) == [uid]
     assert await old.get(uid) == KEY[:size]
+
+
+async def test_percona_server_for_mongodb(kmip):
+    client = Session(kmip, version=(1, 0), header=fields(maximum_response_size=8192, batch_count=1))
+    described = AES | {"cryptographic_length": 256, "cryptographic_usage_mask": BOTH_WAYS}
+    block = key_block(KEY, algorithm=Algorithm.AES, bits=256)
+    uid = await client.register(SYMMETRIC, {"key_block": block}, **described)
+    await client.call(Operation.ACTIVATE, uid)
+    assert (await client.describe(uid, "State"), await client.get(uid)) == ({"State": State.ACTIVE}, KEY)
+    assert (await client.fail(Operation.GET, "kmip-absent"))[0] is Reason.ITEM_NOT_FOUND
 
 
 async def test_mongodb_enterprise(kmip):
