@@ -106,6 +106,12 @@ def _resolve_ca(state: State, cas: KnownCas, selector: Selector, supplied: Seque
             "would go on serving its clients (give the CA's certificate followed by those under it)"
         )
         (warnings if is_known else risks).append(doubt)
+    ends = {record.id.issuers[-1] for record in state.certificates.values()}
+    if not (is_clusters or is_lowest) and (unseen := sorted(ends - keys - {ca.key_hash for ca in every})):
+        warnings.append(
+            f"the inventory has certificates of CAs that this node's files lack ({', '.join(unseen[:5])}); revoke "
+            "those that are under this CA too"
+        )
     is_trusted = any(ca in cas.all for top in tops for ca in list_above(top, every))
     return Resolution(list(dict.fromkeys(selectors)), is_known or is_trusted, risks, warnings)
 
@@ -240,7 +246,8 @@ def _widen(
     """Falls back to the serial number under every CA, which all nodes can apply."""
     wide = [replace(each, issuer="") for each in selectors]
     bystanders = [each for each in _list_covered(state, wide) if each not in meant]
-    warning = f"it covers the serial number {wide[0].serial} of every CA, because {why}"
+    owner = f" for {wide[0].principal}" if wide[0].principal else ""
+    warning = f"it covers the serial number {wide[0].serial} of every CA{owner}, because {why}"
     risks = _describe_bystanders(bystanders, f"{why} (naming the principal too can spare them)")
     return Resolution(wide, is_recognised, risks, [] if risks else [warning])
 
