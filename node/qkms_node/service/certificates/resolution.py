@@ -135,7 +135,11 @@ def _resolve_serial(state: State, cas: KnownCas, selector: Selector, decimal: st
             "selector.issuer",
             "is not a CA in this node's files or the inventory; give the certificate followed by its CA instead",
         )
-    selectors = _choose_readings(state, selector, decimal)
+    selectors = [
+        widened
+        for each in _choose_readings(state, selector, decimal)
+        for widened in _include_renewals(state, cas, each)
+    ]
     known = _list_covered(state, selectors)
     may_be_unlisted = not selector.principal or _may_be_principal(state, cas, selector.principal)
     is_recognised = bool(known) or (
@@ -153,6 +157,28 @@ def _resolve_serial(state: State, cas: KnownCas, selector: Selector, decimal: st
     elif len(issuers) > 1:
         risks.append(f"{len(issuers)} CAs have given that serial number; name the issuer too")
     return Resolution(selectors, is_recognised, risks)
+
+
+def _include_renewals(state: State, cas: KnownCas, selector: Selector) -> list[Selector]:
+    """Nodes renew the certificates of the cluster's CAs with other CAs, under the same principal."""
+    cluster_keys = {ca.key_hash for ca in cas.cluster}
+    chains = (record.id.issuers for record in state.certificates.values())
+    if not selector.issuer or not (
+        selector.issuer in cluster_keys
+        or any(selector.issuer in chain and not cluster_keys.isdisjoint(chain) for chain in chains)
+    ):
+        return [selector]
+    wide = replace(selector, issuer="")
+    if has_lineage(selector.serial):
+        return [wide]
+    principals = sorted({each.principal for each in _list_covered(state, [selector])})
+    if not principals and not selector.principal:
+        raise InvalidField(
+            "selector.serial",
+            "is not in the inventory under that CA, so its renewals cannot be found; give the certificate or its "
+            "principal too",
+        )
+    return [selector, *(replace(wide, principal=each) for each in principals or [selector.principal])]
 
 
 def _choose_readings(state: State, selector: Selector, decimal: str) -> list[Selector]:

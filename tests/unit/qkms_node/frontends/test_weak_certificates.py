@@ -5,7 +5,9 @@ from functools import partial
 
 import grpc.aio
 import pytest
+from tests.unit.qkms_dev.cluster.test_layout import written
 from tests.unit.qkms_node.frontends.test_foreign_clients import draw
+from tests.unit.qkms_node.setup.test_join_inherit import render  # noqa: F401
 
 import local_node
 from openssl_pki import CA, OpensslPki, rsa_key
@@ -13,8 +15,11 @@ from qkms.pki.development import DevelopmentPki
 from qkms.tls import Chain
 from qkms_client import AsyncClient, CertificateSelector
 from qkms_node.access import weak_certificates
+from qkms_node.config.inheritance import select_inherited
+from qkms_node.config.node import load
 from qkms_node.config.sections import TlsSection
 from qkms_node.ledger.certificates.records import CertificateId
+from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
 
 PSS = ["-sha1", "-sigopt", "rsa_padding_mode:pss"]
 
@@ -73,3 +78,20 @@ def test_warning_ends_a_day_after_the_last_call(tmp_path, monkeypatch):
     assert weak.list_warnings(lambda _: False) == []
     weak.note_call(certificate)
     assert "that of a is signed with SHA-1" in weak.list_warnings(lambda _: False)[0]
+
+
+def test_new_cluster_refuses_them_and_passes_that_on_to_nodes_that_join(tmp_path):
+    bootstrap_cluster(tmp_path / "new", ClusterSpec("example", [InitialNode("node-1", "127.0.0.1")], "example"))
+    assert select_inherited(load(tmp_path / "new/node-1/node.toml"))["tls"] == {"refuse_weak_certificates": True}
+
+
+@pytest.mark.parametrize("tls", [{"refuse_weak_certificates": True}, {}])
+def test_joining_node_follows_its_cluster(render, tls):  # noqa: F811
+    config, _ = render({"seal": {"mode": "peers"}, "tls": tls}, sent={"replaces": ""})
+    assert config.tls.refuse_weak_certificates == bool(tls)
+
+
+def test_development_cluster_refuses_them_unless_an_earlier_release_made_it(tmp_path):
+    for overrides, refuses in (({}, True), ({}, True), ({"refuse_weak_certificates": None}, False), ({}, False)):
+        layout = written(tmp_path, {"node": {"tls": overrides}})
+        assert load(layout.config("node-1")).tls.refuse_weak_certificates == refuses

@@ -21,7 +21,7 @@ from qkms_client import CertificateSelector, errors
 from qkms_client.cli.main import main
 from qkms_client.flows.certificates import encode_selector
 from qkms_node.ledger import commands
-from qkms_node.ledger.certificates.records import CertificateId, Selector
+from qkms_node.ledger.certificates.records import CertificateId, Selector, Source
 from qkms_node.ledger.members.cluster_version import SERVICES, SUPPORTED
 from qkms_node.service.access.tokens import generate_token, hash_token, token_id
 
@@ -238,7 +238,8 @@ async def test_copy_of_a_cluster_serial_is_another_certificate(site):
     assert (await site.serves(copy), await is_served(own)) == ([False], True)
 
 
-async def test_file_of_a_company_ca_covers_its_renewals_and_no_twin(node, tmp_path):  # noqa: F811
+@pytest.mark.parametrize("by_file", [True, False])
+async def test_certificate_of_a_company_ca_covers_its_renewals_and_no_twin(node, tmp_path, by_file):  # noqa: F811
     pki = OpensslPki(tmp_path / "openssl")
     cas = [pki.make(name, None, CA) for name in ("first", "second")]
     with node.config.tls.ca.open("ab") as trusted:
@@ -251,7 +252,8 @@ async def test_file_of_a_company_ca_covers_its_renewals_and_no_twin(node, tmp_pa
     original = Pair(pki.join(leaves[0]), leaves[0].private_key)
     for profile in (stolen, twin):
         await renew(profile)
-    done = await run_revoke(node, tmp_path, str(original.certificate))
+    line = str(original.certificate) if by_file else f"--serial 1 --issuer {cas[0].certificate}"
+    done = await run_revoke(node, tmp_path, line)
     assert "known certificates: 2" in done.stdout, done.output
     assert (await is_served(stolen), await is_served(twin)) == (False, True)
 
@@ -264,3 +266,12 @@ async def test_sdk_sends_no_private_key_and_the_node_checks_the_certificate(site
     for fields in ({"serial": "02"}, {"issuer": site.root.parsed.key_hash}, {"principal": "a"}):
         with pytest.raises(errors.InvalidField, match="must begin with"):
             await site.sdk.revoke_certificates(CertificateSelector(**fields, certificates=both))
+
+
+async def test_ca_that_only_another_node_trusts_gets_a_warning(site):
+    await site.start(site.root)
+    elsewhere = CertificateId("f" * 64, "01", "external:kmip/array", 1, (site.issuing.parsed.key_hash,))
+    await site.base.inventory.record(commands.ReportedCertificate(elsewhere, 2**46, Source.FIRST_USE))
+    assert site.issuing.parsed.key_hash in (await site.revoke(f"--issuer {site.root.certificate}")).stderr
+    done = await site.revoke(f"--issuer {site.pki.join(site.root, site.issuing)}")
+    assert (done.stderr, "known certificates: 1" in done.stdout) == ("", True)
