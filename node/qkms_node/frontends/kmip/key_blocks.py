@@ -76,6 +76,9 @@ async def register(request: Request) -> Payload:
         items += attributes.parse(value, is_new=True)
         claimed = _read_shape(object_type, given[0], block, items)
         shape, algorithm, material = key_formats.parse_material(claimed, _require(value, Tag.KEY_MATERIAL))
+        shape = replace(
+            shape, key_format=key_formats.choose_format(shape, read_value(items, Tag.KEY_FORMAT_TYPE, 0))
+        )
     record = build_record(shape, items, was_wrapped=wrapped is not None)
     return [build_uid(await request.objects.create(request.caller, algorithm, record, material=material))]
 

@@ -55,7 +55,7 @@ def serve_public(path: str, request: Request, node: NodeStatus) -> Response:
 
 
 def _report_health(node: NodeStatus, request: Request) -> Response:
-    codes = {name: _read_code(request, name) for name in (*_CODES, *_STANDBY_CODES) if name in request.query}
+    codes = {name: _read_code(request, name) for name in (*_CODES, *_STANDBY_CODES) if request.query.get(name)}
     for name in _STANDBY_FLAGS:
         fields.flag(request.query, name)
     if node.sealed:

@@ -56,6 +56,13 @@ async def test_all_attributes_of_one_object_can_register_another(client, version
     assert (await client.get(second), await client.describe(second, "State")) == (KEY, {"State": State.ACTIVE})
 
 
+async def test_key_format_type_is_the_default_of_get(client):
+    given = {"key_format_type": KeyFormat.TRANSPARENT_SYMMETRIC_KEY}
+    for uid in (await client.create(**given), await client.add_key(key_block(KEY), **given)):
+        transparent = read(await client.call(Operation.GET, uid), Tag.KEY)
+        assert transparent == await client.get(uid, key_format_type=KeyFormat.RAW)
+
+
 async def test_state_active_activates_and_allows_activate(client):
     uid = await client.create(state=State.ACTIVE)
     await client.call(Operation.ENCRYPT, uid, data=b"disk")

@@ -48,6 +48,10 @@ def test_health_refuses_invalid_parameters(query):
         ask_health(NodeStatus("c", False, True, True), **query)
 
 
+def test_empty_status_code_means_the_default():
+    assert ask_health(NodeStatus("c", False, True, True), activecode="", standbycode="") == 200
+
+
 async def test_probes_of_clients(tmp_path):
     async with frontend_node(tmp_path, RULES) as front:
         for path in PUBLIC:
