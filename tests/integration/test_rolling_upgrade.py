@@ -4,7 +4,9 @@ import json
 import subprocess
 from contextlib import contextmanager
 from dataclasses import replace
+from datetime import timedelta
 from pathlib import Path
+from uuid import uuid4
 
 import pytest
 from tests.integration.conftest import MakeWorld
@@ -95,6 +97,29 @@ def test_a_cluster_is_upgraded_under_load(make_world: MakeWorld, tmp_path: Path)
 
         wait_for("the older node to stop", stopped, 30)
         assert "upgrade this node" in cluster.layout.log(returned).read_text()
+
+
+def test_the_last_release_is_upgraded_under_load(make_world, tmp_path):
+    release = Release(released.install(tmp_path, "58ca61e"))
+    with make_world(prepared=release.prepare) as world:
+        kms, request = world.payments, uuid4()
+        world.observer.wait_root(1)
+        kms.create_key("job", max_staleness=timedelta())
+        kms.rotate_key("job", request_id=request)
+        kms.activate_version(kms.validate_version(kms.stage_version("job")))
+        *upgraded, last = world.nodes
+        with release.load(world):
+            for node in upgraded:
+                release.upgrade(world, node)
+            # Both releases apply this command, and must give the same outcome.
+            with pytest.raises(errors.IllegalTransition):
+                kms.validate_version("job", 3)
+            release.upgrade(world, last)
+            wait_version(world)
+        assert kms.validate_version("job", 3).version == 3
+        again = kms.rotate_key("job", request_id=request)
+        assert (again.replayed, again.version.version) == (True, 2)
+        world.observer.wait_agreement()
 
 
 @pytest.fixture(scope="module")
