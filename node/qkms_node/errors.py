@@ -4,9 +4,13 @@ Each has a stable `code` (the ErrorInfo reason in gRPC), metadata, and a message
 and what to do next. `api.errors` maps codes to gRPC statuses. No error contains a secret.
 """
 
+import asyncio
 from pathlib import Path
+from typing import Any, Self, TypeVar
 
 from qkms.crypto.limits import FieldRefused
+
+E = TypeVar("E", bound=BaseException)
 
 
 class QkmsError(Exception):
@@ -21,6 +25,34 @@ class QkmsError(Exception):
         self.message = message
         self.retry_after_s = retry_after_s
         self.metadata = {name: str(value) for name, value in metadata.items()}
+
+    def copy(self) -> Self:
+        """Returns the same error without a traceback. Raise a copy of an error that is stored; see `detach`."""
+        copied = self.__class__.__new__(self.__class__, *self.args)
+        vars(copied).update(vars(self))
+        return copied
+
+
+def detach(error: E) -> E:
+    """Drops the traceback and the causes of an exception that is about to be stored, and returns it.
+
+    A traceback holds the variables of its frames: the request, its plaintext, and usually whatever stores the
+    exception. Such a cycle would stay in memory until the next garbage collection.
+    """
+    causes = error.__cause__, error.__context__
+    error.__traceback__ = error.__cause__ = error.__context__ = None
+    for cause in causes:
+        if cause is not None:
+            detach(cause)
+    return error
+
+
+def discard_outcome(future: asyncio.Future[Any]) -> None:
+    """Detaches the exception or cancellation of a finished future, and drops the future's own traceback."""
+    try:
+        future.result()  # unlike `exception`, this hands the traceback over
+    except (Exception, asyncio.CancelledError) as error:
+        detach(error)
 
 
 def fault(error: BaseException) -> dict[str, str]:

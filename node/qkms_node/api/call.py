@@ -10,7 +10,7 @@ from qkms_node.api.caller import Caller
 from qkms_node.api.limiter import Budget
 from qkms_node.api.operations import Operation, Request, Response
 from qkms_node.audit.trail import Trail
-from qkms_node.errors import QkmsError
+from qkms_node.errors import QkmsError, detach
 
 CALL_BYTES = 2_048
 """The memory of a call besides its request and response."""
@@ -40,7 +40,7 @@ class Call(Trail, Generic[Request, Response]):
 
     response: Response
     error: QkmsError | None = None
-    """A frontend that cannot decode the request sets this; the call is then refused, and audited."""
+    """It has no traceback, which would hold this call. To keep it so, raise only its `copy`."""
     traceparent = ""
     timeout_s: float | None = None
     """Time after which a call that waits fails with DEADLINE_EXCEEDED."""
@@ -67,6 +67,10 @@ class Call(Trail, Generic[Request, Response]):
         self.cost = operation.cost(request) if operation.cost is not None and request is not None else 0
         self.bytes = CALL_BYTES + 2 * (size + self.cost)
         """The memory that the call may take: its data, and that again in the encoded response."""
+
+    def refuse(self, error: QkmsError) -> None:
+        """Makes the pipeline audit and refuse this call instead of running it, as for an undecodable request."""
+        self.error = detach(error)
 
     def cancel(self) -> None:
         """Ends the call if it waits; it may have had an effect. `done` is then not called."""

@@ -13,6 +13,7 @@ import uuid
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import aclosing, contextmanager, suppress
+from contextvars import copy_context
 from functools import partial
 from typing import Any
 from weakref import WeakValueDictionary
@@ -28,7 +29,7 @@ from qkms_node.api.operations import Audited, Operation, Request, Response
 from qkms_node.api.reporting import Reporter
 from qkms_node.audit.call_log import CallLog
 from qkms_node.audit.trail import trail
-from qkms_node.errors import QkmsError, Unidentified, fault
+from qkms_node.errors import QkmsError, Unidentified, detach, discard_outcome, fault
 from qkms_node.service.ledger.refusals import RefusalCheck, is_revisable
 from qkms_node.service.restore.gate import RestoreGate
 from qkms_node.service.work.waiting import MustWait
@@ -74,6 +75,7 @@ class Pipeline:
         self._revocations = revocations
         self._restore = restore
         self._loop = asyncio.get_running_loop()
+        self._context = copy_context()  # has no call, which would live as long as any callback that inherits it
         self._ended: list[AnyCall] = []
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
@@ -95,11 +97,11 @@ class Pipeline:
                 self._require_authorized(call)
                 return self._end(call)
         except MustWait as wait:
-            interruption, call.is_work = wait, wait.is_work
+            interruption, call.is_work = detach(wait), wait.is_work
         except Exception as error:
             if error is call.error or not (isinstance(error, QkmsError) and is_revisable(error)):
                 return self._end(call, error)
-            interruption = error  # type: ignore[assignment]
+            interruption = detach(error)  # type: ignore[assignment]
         finally:
             trail.reset(context)
         call.task = self._loop.create_task(self._continue(call, interruption, revision))
@@ -115,7 +117,7 @@ class Pipeline:
         finally:
             call.cancel()
         if call.error is not None:
-            raise call.error
+            raise call.error.copy()
         return call.response
 
     async def call(
@@ -142,7 +144,7 @@ class Pipeline:
         except QkmsError as error:
             if holds_slot:
                 raise
-            first.error = error
+            first.refuse(error)
             await self.run(first)  # audits the refusal, and raises it
 
         def count_down(_: AnyCall) -> None:
@@ -183,10 +185,12 @@ class Pipeline:
                     self._require_unrevoked(call)
                     if first is not None:
                         await send(first)
+                    del first
                     async for response in responses:
                         if self._revocations.find(call.caller.certificate_id) is not None:
                             break  # without an error: the client may have a new certificate to continue with
                         await send(response)
+                        del response  # the next one may take days
         except asyncio.CancelledError:
             self._abandon(call)
             raise
@@ -196,14 +200,15 @@ class Pipeline:
             self._end(call)
         await delivered
         if call.error is not None:
-            raise call.error
+            raise call.error.copy()
 
     async def refuse(
         self, caller: Caller, method: str, error: QkmsError, metadata: Mapping[str, str] | None = None
     ) -> QkmsError:
         """Audits a request that names no operation, or has no credential. Returns the error to send."""
         call: AnyCall = Call(caller, Operation(print, (), writes=False, is_async=False, name=method), None)
-        call.error, call.metadata = error, metadata
+        call.metadata = metadata
+        call.refuse(error)
         try:
             await self.run(call)
         except QkmsError as refusal:
@@ -301,13 +306,15 @@ class Pipeline:
 
     def _task_ended(self, call: AnyCall, task: asyncio.Task[None]) -> None:
         call.task = None
-        for future in (call.results or {}).values():
-            if not future.cancel() and not future.cancelled():
-                future.exception()  # or asyncio would log one that the call did not come back for
+        results, call.results = call.results or {}, None  # a task among them has the call in its context
+        for future in results.values():
+            future.cancel()
+            future.add_done_callback(discard_outcome)  # or asyncio would log an error that nobody came back for
         if task.cancelled():
             self._abandon(call)
         else:
             self._end(call, task.exception())
+        discard_outcome(task)
 
     def _require_authorized(self, call: AnyCall) -> None:
         if call.confirm is not None and not call.operation.writes:
@@ -323,8 +330,9 @@ class Pipeline:
         """Queues a call for its audit record. It keeps its slot and bytes until it is delivered."""
         if error is not None:
             call.error = error if isinstance(error, QkmsError) else _report_incident(call, error)
+            detach(error)
         if not self._ended:
-            self._loop.call_soon(self._record)
+            self._loop.call_soon(self._record, context=self._context)
         self._ended.append(call)
 
     def _abandon(self, call: AnyCall) -> None:
@@ -332,6 +340,7 @@ class Pipeline:
         self._release(call)
         self._reporter.in_flight -= 1
         self._audit.write([call.build_record(_now_ms(), "CANCELLED")], wait=False)
+        del call.done
 
     def _record(self) -> None:
         ended, self._ended, now_ms = self._ended, [], _now_ms()
@@ -363,6 +372,7 @@ class Pipeline:
         for call in calls:
             self._release(call)
             call.done(call)
+            del call.done  # it may hold the call's task, whose context holds the call
 
     def _release(self, call: AnyCall) -> None:
         if call.slot is not None:

@@ -305,6 +305,8 @@ class Connection(asyncio.Transport):
             self._protocol.resume_writing()
 
     def _linger(self) -> None:
+        if self._closed:
+            return
         self._release_protocol(None)
         with suppress(OSError):
             self._socket.shutdown(socket.SHUT_WR)
@@ -323,7 +325,8 @@ class Connection(asyncio.Transport):
         self._socket.close()
         self._release_protocol(error)
         self._owner.closed(self)
-        self.session = None  # frees OpenSSL's buffers without waiting for the garbage collector
+        self.session = None  # frees OpenSSL's buffers, whoever still has this connection
+        del self._on_readable  # a cycle, which only the garbage collector would free
 
     def _release_protocol(self, error: Exception | None) -> None:
         if self._protocol is not None:

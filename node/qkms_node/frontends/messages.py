@@ -28,5 +28,5 @@ def decode_call(caller: Caller, operation: Operation[Any, Any], kind: Any, body:
         return Call(caller, operation, decode(kind, body) if caller.principal else None, len(body))
     except InvalidField as error:
         call = Call(caller, operation, None)
-        call.error = error
+        call.refuse(error)
         return call

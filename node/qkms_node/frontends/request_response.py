@@ -9,7 +9,7 @@ import structlog
 
 from qkms_node.api.caller import Caller
 from qkms_node.api.limiter import Budget
-from qkms_node.errors import fault
+from qkms_node.errors import discard_outcome, fault
 from qkms_node.frontends.connection import Connection, ListenerProtocol
 
 log = structlog.get_logger(__name__)
@@ -99,6 +99,7 @@ class RequestResponseProtocol(ListenerProtocol, ABC):
         self._task = self._loop.create_task(self._run())
         _tasks.add(self._task)
         self._task.add_done_callback(_tasks.discard)
+        self._task.add_done_callback(discard_outcome)
 
     def data_received(self, data: bytes) -> None:
         """Buffers input; pauses if nobody waits for it."""

@@ -18,7 +18,7 @@ from itertools import product
 from urllib.parse import quote
 
 from qkms_node.access.guard import Guard
-from qkms_node.errors import QkmsError
+from qkms_node.errors import QkmsError, detach
 from qkms_node.keys.grade import Grade, satisfies
 from qkms_node.keys.sae_key import SaeKeyBinding, unwrap_sae_key, wrap_sae_key
 from qkms_node.ledger.commands import CollectSaeKeys, DrawSaeKeys, NewSaeKey
@@ -244,7 +244,7 @@ class SaeKeys:
             try:
                 await self._proposer.execute(command)
             except QkmsError as error:
-                unknown = error if error.code == "OUTCOME_UNKNOWN" else unknown
+                unknown = detach(error) if error.code == "OUTCOME_UNKNOWN" else unknown
                 retries = error.code in UNDECIDED or (error.code == "NO_QUORUM" and unknown is not None)
                 if not retries:
                     raise

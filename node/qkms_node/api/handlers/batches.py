@@ -21,7 +21,7 @@ from qkms_node.api.handlers.crypto import CryptoHandlers
 from qkms_node.api.operations import Handlers, Operation, read
 from qkms_node.api.pipeline import AnyCall, Pipeline
 from qkms_node.audit.trail import trail
-from qkms_node.errors import InvalidField, QkmsError
+from qkms_node.errors import InvalidField, QkmsError, discard_outcome
 from qkms_node.service.ledger.freshness import STALE_OK
 
 MAX_STREAM_CALLS = 64
@@ -99,6 +99,7 @@ class BatchHandlers(Handlers):
                     call.is_item, call.bytes = True, call.bytes + 2 * request.ByteSize()
                     running.add(call)
                     self._pipeline.submit(call, partial(answer, request.id, field))
+                    del request, call  # an idle stream holds no plaintext
                     await free.acquire()
 
         reader = asyncio.create_task(read_calls())
@@ -110,13 +111,15 @@ class BatchHandlers(Handlers):
             while not reader.done() or running or unsent:
                 if (response := await unsent.get()) is not None:
                     yield response
+                    del response
                     free.release()
         finally:
             self._readers.discard(reader)
             reader.cancel()
+            reader.add_done_callback(discard_outcome)
             unsent.close()
-            for call in running:
-                call.cancel()
+            while running:
+                running.pop().cancel()
         if self._closing:
             raise QkmsError("SHUTTING_DOWN", "this node is shutting down; continue on another node", 0.1)
         reader.result()

@@ -21,7 +21,7 @@ from qkms_node.api.errors import DETAILS_KEY, rich_status, status_code
 from qkms_node.api.limiter import Budget
 from qkms_node.api.operations import Operation
 from qkms_node.api.pipeline import AnyCall, Pipeline
-from qkms_node.errors import InvalidField, QkmsError
+from qkms_node.errors import InvalidField, QkmsError, detach
 from qkms_node.frontends.grpc.callers import Callers, Context
 from qkms_node.frontends.messages import decode, decode_call
 
@@ -175,7 +175,15 @@ def _bind(method: Callable[..., Awaitable[Any]], *arguments: object) -> Any:
         try:
             return await method(*arguments, context)
         except QkmsError as error:
-            await context.abort(status_code(error), error.message, ((DETAILS_KEY, rich_status(error)),))
+            status = status_code(error), error.message, ((DETAILS_KEY, rich_status(error)),)
+        except asyncio.CancelledError as cancelled:
+            detach(cancelled)  # the task keeps it
+            raise
+        try:
+            await context.abort(*status)
+        except grpc.aio.AbortError as aborted:
+            detach(aborted)  # the context keeps it
+            raise
 
     return handle
 

@@ -79,7 +79,7 @@ class Items:
                 calls.append(Call(call.caller, operation, decode(self._admit(call, item))))
             except QkmsError as error:
                 calls.append(Call(call.caller, operation, None))
-                calls[-1].error = error
+                calls[-1].refuse(error)
         await call.api.pipeline.run_all(calls)
         return [each.error or encode(each.response) for each in calls]
 
@@ -89,12 +89,12 @@ class Items:
         errors = [result for result in results if isinstance(result, QkmsError)]
         if items is None:
             if isinstance(results[0], QkmsError):
-                raise results[0]
+                raise results[0].copy()
             return Envelope(results[0])
         if len(errors) == len(results):
             valid = [error for error in errors if error.code != "INVALID_FIELD"]
             if valid and all(error.code in _OF_THE_REQUEST for error in valid):
-                raise valid[0]
+                raise valid[0].copy()
         if beside := [name for name in self.declared.honoured if call.body.get(name) not in (None, "", 0, "0")]:
             call.warnings.append(f"Ignored beside batch_input, whose items have their own: [{' '.join(beside)}]")
         shown = [

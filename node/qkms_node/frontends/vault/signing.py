@@ -161,7 +161,7 @@ def _refuse_whole(results: Results, codes: tuple[str, ...]) -> Results:
     """Raises the first error with one of these codes, because no item could succeed."""
     for result in results:
         if isinstance(result, QkmsError) and result.code in codes:
-            raise result
+            raise result.copy()
     return results
 
 

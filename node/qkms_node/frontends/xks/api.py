@@ -119,7 +119,7 @@ class XksApi:
                 call.resource = f"keys/{key_id}"
             call.request = decode(key_id, request.body)
         except XksError as error:
-            call.error = error
+            call.refuse(error)
         try:
             return Response(200, msgspec.json.encode(encode(await self._pipeline.run(call))))
         except QkmsError as error:

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 
 from qkms_node.consensus.model.replica import NoQuorum, Replica
-from qkms_node.errors import QkmsError
+from qkms_node.errors import QkmsError, detach
 from qkms_node.service.ledger.store import LedgerStore
 
 RETRY_AFTER_S = 0.2
@@ -91,7 +91,8 @@ class Freshness:
             return False
         try:
             await self._replica.read_barrier(self._timeout_s)
-        except NoQuorum:
+        except NoQuorum as error:
+            detach(error)  # the barrier's future keeps it
             return False
         return True
 

@@ -19,7 +19,7 @@ from qkms_node.access.guard import Guard
 from qkms_node.access.jwts import LoginRefused, Token, find_signers, quote, read_token
 from qkms_node.audit.trail import Trail, trail
 from qkms_node.config.node import Config
-from qkms_node.errors import QkmsError
+from qkms_node.errors import QkmsError, detach
 from qkms_node.ledger.access.patterns import any_matches
 from qkms_node.ledger.certificates.matching import find_revocation
 from qkms_node.ledger.certificates.records import CertificateId
@@ -222,7 +222,7 @@ def _name_principal(issuer: IssuerRecord, token: Token) -> str | LoginRefused:
     except ClaimRefused as refusal:
         return LoginRefused("claims", f"{refusal}; an operator can compare it with `qkms issuer list`")
     except LoginRefused as refusal:
-        return refusal
+        return detach(refusal)
 
 
 def _is_other_audience(outcome: str | LoginRefused) -> bool:

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
-from qkms_node.errors import QkmsError
+from qkms_node.errors import QkmsError, detach
 from qkms_node.keys.secret import Secret
 from qkms_node.service.work.fair_queue import FairQueue
 from qkms_node.service.work.process import WorkerLost, WorkerProcesses
@@ -141,6 +141,8 @@ def _deliver(job: _Job, value: object, error: Exception | None) -> None:
     if not job.wanted():
         if isinstance(value, Secret):
             value.wipe()
+        if error is not None:
+            detach(error)
     elif error is not None:
         job.future.set_exception(error)
     else:
