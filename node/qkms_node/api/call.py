@@ -36,7 +36,11 @@ _DESCRIBED: dict[type, tuple[list[tuple[str, str]], str]] = {}
 
 
 class Call(Trail, Generic[Request, Response]):
-    """A request, and then its `response` or `error`. `size`: the bytes of the request as it was received."""
+    """A request, and then its `response` or `error`. `size`: the bytes of the request as it was received.
+
+    A finished call gives up its request and response, because timers and tasks that it has started may keep it in
+    their context.
+    """
 
     response: Response
     error: QkmsError | None = None
@@ -64,6 +68,7 @@ class Call(Trail, Generic[Request, Response]):
         self.platform = caller.platform
         self.operation = operation
         self.request = request
+        self.size = size
         self.cost = operation.cost(request) if operation.cost is not None and request is not None else 0
         self.bytes = CALL_BYTES + 2 * (size + self.cost)
         """The memory that the call may take: its data, and that again in the encoded response."""
@@ -71,6 +76,12 @@ class Call(Trail, Generic[Request, Response]):
     def refuse(self, error: QkmsError) -> None:
         """Makes the pipeline audit and refuse this call instead of running it, as for an undecodable request."""
         self.error = detach(error)
+
+    def take_response(self) -> Response:
+        """Hands over the response of a call without an error, once."""
+        response = self.response
+        del self.response
+        return response
 
     def cancel(self) -> None:
         """Ends the call if it waits; it may have had an effect. `done` is then not called."""

@@ -1,5 +1,6 @@
-"""Shares a node's concurrent calls and its memory for requests between principals, across all listeners."""
+"""Shares a node's concurrent calls, memory and event loop between principals, across all listeners."""
 
+from qkms_node.api.turns import Turns
 from qkms_node.errors import QkmsError
 
 RETRY_AFTER_S = 1.0
@@ -45,6 +46,7 @@ class Limiter:
         """For urgent operations that do not fit otherwise. These need no bytes."""
         self.bytes = Budget(max_buffered_mib * MIB, max_buffered_mib * MIB // 4, "bytes of requests and responses")
         """Frontends count unfinished requests and unread responses here, and the pipeline calls in progress."""
+        self.turns = Turns()
 
 
 def _exhausted(why: str) -> QkmsError:

@@ -10,13 +10,11 @@ a task, and all calls that end in one turn of the event loop share one write of 
 import asyncio
 import time
 import uuid
-from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import aclosing, contextmanager, suppress
 from contextvars import copy_context
 from functools import partial
 from typing import Any
-from weakref import WeakValueDictionary
 
 import structlog
 
@@ -27,6 +25,7 @@ from qkms_node.api.convert.fields import duration_text
 from qkms_node.api.limiter import Limiter
 from qkms_node.api.operations import Audited, Operation, Request, Response
 from qkms_node.api.reporting import Reporter
+from qkms_node.api.turns import Account, choose_account
 from qkms_node.audit.call_log import CallLog
 from qkms_node.audit.trail import trail
 from qkms_node.errors import QkmsError, Unidentified, detach, discard_outcome, fault
@@ -37,8 +36,6 @@ from qkms_node.telemetry.traces import NoSpans, Spans, read_trace_id
 
 log = structlog.get_logger(__name__)
 
-TURN_S = 0.004
-"""How long the batches of one principal keep the event loop before others get their turn."""
 QUEUED_ITEMS = 16
 """How many items of a batch wait in the work queue at once."""
 WITNESS_RETRY_S = 2.0
@@ -77,7 +74,7 @@ class Pipeline:
         self._loop = asyncio.get_running_loop()
         self._context = copy_context()  # has no call, which would live as long as any callback that inherits it
         self._ended: list[AnyCall] = []
-        self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._turns = limiter.turns
 
     def serve_as_witness(self, node_id: str) -> None:
         """From now on, refuses every operation that involves keys or roots."""
@@ -118,7 +115,7 @@ class Pipeline:
             call.cancel()
         if call.error is not None:
             raise call.error.copy()
-        return call.response
+        return call.take_response()
 
     async def call(
         self, caller: Caller, operation: Operation[Request, Response], request: Request, size: int = 0
@@ -154,7 +151,7 @@ class Pipeline:
                 delivered.set_result(None)
 
         try:
-            await self._submit_items(deque(calls), count_down)
+            await self._turns.run((first.caller.principal, "large"), self._submit_items(calls, count_down))
             await delivered
         finally:
             self._release(batch)
@@ -217,24 +214,17 @@ class Pipeline:
 
     # The stages.
 
-    async def _submit_items(self, calls: deque[AnyCall], done: Callable[[AnyCall], None]) -> None:
-        """The batches of a principal take turns, so together they get no more of the event loop than one."""
-        turn = self._turns.setdefault(calls[0].caller.principal, asyncio.Lock())
+    async def _submit_items(self, calls: Sequence[AnyCall], done: Callable[[AnyCall], None]) -> None:
         queued: set[asyncio.Task[None]] = set()
-        while calls:
-            async with turn:
-                ends_s = time.perf_counter() + TURN_S
-                while calls and len(queued) < QUEUED_ITEMS:
-                    call = calls.popleft()
-                    call.is_item, call.bytes = True, 0
-                    self.submit(call, done)
-                    if call.task is not None and (call.is_work or self._is_tracing):
-                        queued.add(call.task)
-                    if call.begun_s > ends_s:
-                        break
-                await asyncio.sleep(0)
+        for call in calls:
+            call.is_item, call.bytes = True, 0
+            self.submit(call, done)
+            if call.task is not None and (call.is_work or self._is_tracing):
+                queued.add(call.task)
             if len(queued) >= QUEUED_ITEMS:
                 _, queued = await asyncio.wait(queued, return_when=asyncio.FIRST_COMPLETED)
+            elif self._turns.is_over():
+                await asyncio.sleep(0)
 
     def _admit(self, call: AnyCall) -> None:
         """Raises QkmsError unless the handler may run."""
@@ -278,6 +268,8 @@ class Pipeline:
     async def _continue(self, call: AnyCall, interruption: Exception | None, revision: int) -> None:
         """Runs a call that waits. `interruption`: what its first run has raised, if it had one."""
         operation, interruptions = call.operation, [interruption] if interruption else []
+        principal = call.caller.principal
+        account: Account = (principal, "large") if call.is_item else choose_account(principal, call.size)
 
         async def attempt() -> Any:
             while True:
@@ -292,7 +284,9 @@ class Pipeline:
         with _bind(call, self._spans):
             try:
                 async with asyncio.timeout(call.timeout_s) as deadline:
-                    call.response = await self._refusals.run(attempt, revision)
+                    call.response = await self._turns.run(
+                        account, self._refusals.run(attempt, revision), first=call.is_item or bool(interruptions)
+                    )
             except TimeoutError:
                 if call.timeout_s is None or not deadline.expired():
                     raise
@@ -340,7 +334,8 @@ class Pipeline:
         self._release(call)
         self._reporter.in_flight -= 1
         self._audit.write([call.build_record(_now_ms(), "CANCELLED")], wait=False)
-        del call.done
+        del call.done, call.request
+        vars(call).pop("response", None)
 
     def _record(self) -> None:
         ended, self._ended, now_ms = self._ended, [], _now_ms()
@@ -367,12 +362,13 @@ class Pipeline:
                 call.error = _unaudited(call, audit_failure)
             if call.error is not None:
                 call.error.metadata |= self._hint(call.error)
+                vars(call).pop("response", None)  # one that is withheld
         with suppress(OSError):  # a full disk or a broken pipe under the log
             self._reporter.report(calls)
         for call in calls:
             self._release(call)
             call.done(call)
-            del call.done  # it may hold the call's task, whose context holds the call
+            del call.done, call.request  # `done` may hold the call's task, whose context holds the call
 
     def _release(self, call: AnyCall) -> None:
         if call.slot is not None:

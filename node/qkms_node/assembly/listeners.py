@@ -112,12 +112,12 @@ class Listeners:
             await self.own["metrics_local"].stop(0)
 
     def _build_protocol(self, name: str) -> Callable[[], ListenerProtocol]:
+        budget, turns = self.api.pipeline.limiter.bytes, self.api.pipeline.limiter.turns
         if name == "crypto":
-            return partial(http2.Connection, CryptoCalls(self.api))
-        budget = self.api.pipeline.limiter.bytes
+            return partial(http2.Connection, CryptoCalls(self.api), turns)
         if name == "kmip":
-            return partial(KmipConnection, KmipApi(Objects(self.api)), budget)
-        return partial(HttpConnection, self._build_http_frontend(name), budget)
+            return partial(KmipConnection, KmipApi(Objects(self.api)), budget, turns)
+        return partial(HttpConnection, self._build_http_frontend(name), budget, turns)
 
     def _build_http_frontend(self, name: str) -> Frontend:
         api, metrics, xks = self.api, self._base.metrics, self._base.config.integrations.xks

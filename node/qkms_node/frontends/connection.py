@@ -14,6 +14,7 @@ import structlog
 
 from qkms.tls import Chain, Context, Session, TlsError
 from qkms_node.api.caller import Caller
+from qkms_node.api.turns import Account, Turns
 from qkms_node.errors import fault
 
 log = structlog.get_logger(__name__)
@@ -29,6 +30,9 @@ UNAUTHENTICATED_READ_BYTES, READ_BYTES = 4 << 10, 64 << 10
 
 class ListenerProtocol(asyncio.Protocol):
     """The protocol of a listener. `connection_lost` gets ConnectionAbortedError if this node cut it."""
+
+    turns: Turns | None = None
+    """Reading from the socket, with `data_received`, takes the principal's turn here."""
 
     def drain(self) -> None:
         """Accepts no further requests, and closes the transport once those in progress are answered."""
@@ -75,6 +79,8 @@ class Connection(asyncio.Transport):
         self._protocol: ListenerProtocol | None = None
         self._on_readable = self._handshake_readable
         self._read_bytes = UNAUTHENTICATED_READ_BYTES
+        self._account: Account = "", "input"
+        self._awaited_turn: asyncio.Task[None] | None = None
         self._unsent = bytearray()
         self._authenticated = self._reading = self._paused = self._ended = False
         self._draining = self._closing = self._closed = False
@@ -154,6 +160,7 @@ class Connection(asyncio.Transport):
         """Protects the connection from being dropped for new ones. False if `principal` has too many already."""
         if not self._authenticated and self._owner.authenticate(self, principal):
             self._authenticated, self._read_bytes = True, READ_BYTES
+            self._account = principal, "input"
         return self._authenticated
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
@@ -212,6 +219,26 @@ class Connection(asyncio.Transport):
             self._owner.handshake_failed(self, reason)
 
     def _read(self) -> None:
+        turns = self._protocol.turns if self._protocol is not None else None
+        if turns is None:
+            self._read_now()
+        elif turns.is_free(self._account):
+            begun_s = time.perf_counter()
+            self._read_now()
+            turns.charge(self._account, begun_s)
+        else:
+            self._awaited_turn = self._loop.create_task(self._read_later(turns))
+            self._update_reader()
+
+    async def _read_later(self, turns: Turns) -> None:
+        await turns.wait(self._account)
+        begun_s, self._awaited_turn = time.perf_counter(), None
+        self._update_reader()
+        if self.is_reading():
+            self._read_now()
+            turns.charge(self._account, begun_s)
+
+    def _read_now(self) -> None:
         data, session = self._receive(), self.session
         if data is None:
             return
@@ -259,7 +286,8 @@ class Connection(asyncio.Transport):
             self._close_socket(None)
 
     def _update_reader(self) -> None:
-        if not self._closed and not self._unsent and (self._closing or not (self._paused or self._ended)):
+        is_held = self._paused or self._ended or self._awaited_turn is not None
+        if not self._closed and not self._unsent and (self._closing or not is_held):
             self._loop.add_reader(self._fd, self._on_readable)
             self._reading = True
         elif self._reading:

@@ -19,6 +19,7 @@ from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 from qkms.tls import Chain
 from qkms_node.api.caller import Caller
 from qkms_node.api.limiter import Budget
+from qkms_node.api.turns import SMALL_BYTES, Account, Turns, choose_account
 from qkms_node.errors import QkmsError, fault
 from qkms_node.frontends.request_response import ARRIVAL_S, UNAUTHENTICATED_BYTES, RequestResponseProtocol
 
@@ -97,8 +98,8 @@ class HttpConnection(RequestResponseProtocol):
 
     filler = b"\r\n"
 
-    def __init__(self, frontend: Frontend, budget: Budget) -> None:
-        super().__init__(budget)
+    def __init__(self, frontend: Frontend, budget: Budget, turns: Turns | None = None) -> None:
+        super().__init__(budget, turns)
         self._frontend = frontend
         self._length: int | None = 0  # of the current body; None: it is chunked
         self._body: bytes | None = None
@@ -108,19 +109,22 @@ class HttpConnection(RequestResponseProtocol):
         """Answers one request."""
         frontend, caller, request = self._frontend, self.caller, None
         try:
-            request = self._parse(await self._read_head())
+            head = await self._read_head()
+            is_small = len(head) <= SMALL_BYTES
+            request = self._parse(head) if is_small else await self.turns.parse(self.payer, self._parse, head)
             caller = await frontend.authenticate(request)
             if caller.principal:
                 self._claim_connection(caller.principal)
                 request.body = await self._receive_body(frontend.max_body)
             elif self._length is not None and self._length <= UNAUTHENTICATED_BYTES:
                 await self._receive_body(frontend.max_body)  # and discard it, so that the connection can go on
-            response = await frontend.serve(caller, request)
+            response = await self.turns.run(_choose_account(caller, request), frontend.serve(caller, request))
         except EOFError:
             raise
         except Exception as error:
             request = request or Request("", "", {}, {}, b"", caller, "", self.transport.get_extra_info("chain"))
-            response = await frontend.refuse(caller, request, _as_refusal(error, request))
+            refusing = frontend.refuse(caller, request, _as_refusal(error, request))
+            response = await self.turns.run(_choose_account(caller, request), refusing)
         continues = self._keep_alive and self._body is not None and not self.draining
         self._body, self._keep_alive = None, False
         self.transport.write(_encode(response, with_body=request.method != "HEAD", last=not continues))
@@ -191,30 +195,36 @@ class HttpConnection(RequestResponseProtocol):
         return self._body
 
     async def _read_chunks(self, limit: int) -> bytes:
-        """A chunked body ends with a blank line. The parser is fed up to each, so it sees no next request."""
-        buffer, chunks, fed = self.buffer, _Chunks(), 0
+        chunks = _Chunks()
         parser = HttpRequestParser(chunks)
         parser.feed_data(_CHUNKED_HEAD)
-        while not chunks.complete:
+        while not await self.turns.parse(self.payer, self._feed_chunks, parser, chunks, limit):
+            if not self.payer:
+                self.charge(len(chunks.body))
+            await self.receive()
+        return bytes(chunks.body)
+
+    def _feed_chunks(self, parser: HttpRequestParser, chunks: "_Chunks", limit: int) -> bool:
+        """Parses what has arrived, and returns whether the body is complete.
+
+        A chunked body ends with a blank line. The parser is fed up to each, so it sees no next request.
+        """
+        buffer = self.buffer
+        while not chunks.complete and len(buffer) >= len(_BLANK_LINE):
             found = buffer.find(_BLANK_LINE)
             size = found + len(_BLANK_LINE) if found >= 0 else len(buffer) - len(_BLANK_LINE) + 1
-            if size <= 0:
-                if not self.payer:
-                    self.charge(len(chunks.body))
-                await self.receive()
-                continue
             try:
                 parser.feed_data(buffer[:size])
             except HttpParserError as error:
                 raise HttpError(400, f"the chunks of the body are not valid: {error}") from None
             del buffer[:size]
-            fed += size
+            chunks.fed += size
             # Sizes, extensions and trailers count as soon as they exceed what a head may have.
-            _check_size(max(len(chunks.body), fed - MAX_HEAD_BYTES - 8 * chunks.count), limit)
+            _check_size(max(len(chunks.body), chunks.fed - MAX_HEAD_BYTES - 8 * chunks.count), limit)
             if chunks.count > MAX_CHUNKS:
                 raise HttpError(413, f"the body has more than {MAX_CHUNKS} chunks; send larger ones")
             chunks.count += found >= 0
-        return bytes(chunks.body)
+        return chunks.complete
 
 
 class _Head:
@@ -236,7 +246,7 @@ class _Chunks:
 
     def __init__(self) -> None:
         self.body = bytearray()
-        self.count = 0
+        self.count = self.fed = 0
         self.complete = False
 
     def on_chunk_header(self) -> None:
@@ -247,6 +257,10 @@ class _Chunks:
 
     def on_message_complete(self) -> None:
         self.complete = True
+
+
+def _choose_account(caller: Caller, request: Request) -> Account:
+    return choose_account(caller.principal, len(request.target) + len(request.body))
 
 
 def _check_size(size: int, limit: int) -> None:

@@ -9,6 +9,7 @@ import structlog
 
 from qkms_node.api.caller import Caller
 from qkms_node.api.limiter import Budget
+from qkms_node.api.turns import Turns
 from qkms_node.errors import discard_outcome, fault
 from qkms_node.frontends.connection import Connection, ListenerProtocol
 
@@ -38,7 +39,8 @@ class RequestResponseProtocol(ListenerProtocol, ABC):
     caller: Caller
     """The owner of the client certificate."""
 
-    def __init__(self, budget: Budget) -> None:
+    def __init__(self, budget: Budget, turns: Turns | None = None) -> None:
+        self.turns: Turns = turns or Turns()
         self.payer = ""
         self._budget = budget
         self._charged = self._received = 0

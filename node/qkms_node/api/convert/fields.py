@@ -110,8 +110,10 @@ def context(value: Mapping[str, str]) -> dict[str, str]:
     """An encryption context within its limits."""
     if not value:
         return {}
-    pairs = {name: value[name] for name in value}  # faster than `items` of a protobuf map
     try:
+        if len(value) > limits.MAX_CONTEXT_PAIRS:
+            limits.check_context(value)  # refuses it before the copy, whose time no limit would bound
+        pairs = {name: value[name] for name in value}  # faster than `items` of a protobuf map
         limits.check_context(pairs)
     except limits.FieldRefused as error:
         raise InvalidField.of(error) from None

@@ -176,7 +176,7 @@ def _fill(answer: pb.CryptoAnswer, field: str, call: AnyCall) -> None:
     if call.error is not None:
         answer.status.CopyFrom(status_message(call.error))
     else:
-        getattr(answer, BY_FIELD[field].answer_field).CopyFrom(call.response)
+        getattr(answer, BY_FIELD[field].answer_field).CopyFrom(call.take_response())
 
 
 def _full() -> QkmsError:

@@ -7,7 +7,7 @@ and parse a message before any code here could authenticate or limit its sender.
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
 import grpc
@@ -21,9 +21,12 @@ from qkms_node.api.errors import DETAILS_KEY, rich_status, status_code
 from qkms_node.api.limiter import Budget
 from qkms_node.api.operations import Operation
 from qkms_node.api.pipeline import AnyCall, Pipeline
+from qkms_node.api.turns import SMALL_BYTES
 from qkms_node.errors import InvalidField, QkmsError, detach
 from qkms_node.frontends.grpc.callers import Callers, Context
 from qkms_node.frontends.messages import decode, decode_call
+
+T = TypeVar("T")
 
 STREAM_WINDOW = 32 * 1024
 """What a client can send of a request before the node reads it."""
@@ -47,6 +50,7 @@ class Methods:
         self._pipeline = pipeline
         self._callers = callers
         self._bytes = pipeline.limiter.bytes
+        self._turns = pipeline.limiter.turns
         self._reads: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
         self._standard_calls = Budget(
             MAX_STANDARD_CALLS, MAX_STANDARD_CALLS * 3 // 4, "health and reflection calls"
@@ -114,7 +118,7 @@ class Methods:
         try:
             request: Any = self._receive_all(caller, kind, context)
             if not method.client_streaming:
-                request = decode(kind, await self._receive(caller, context))
+                request = await self._receive(caller, context, partial(decode, kind))
             async with self._callers.while_valid(caller):
                 async for response in handler(request, context):
                     await _write(context, response)
@@ -123,16 +127,20 @@ class Methods:
 
     async def _receive_call(self, operation: Operation[Any, Any], kind: Any, context: Context) -> AnyCall:
         caller = self._callers.identify(context)
+        build = partial(decode_call, caller, operation, kind)
         try:
-            body = await self._receive(caller, context, operation.urgent) if caller.principal else b""
+            call = (
+                await self._receive(caller, context, build, operation.urgent) if caller.principal else build(b"")
+            )
         except QkmsError as error:
             raise await self._pipeline.refuse(caller, operation.name, error) from None
-        call = decode_call(caller, operation, kind, body)
         call.traceparent = _read_traceparent(context)
         return call
 
-    async def _receive(self, caller: Caller, context: Context, urgent: bool = False) -> bytes:
-        """Reads the one request of a call. Its size is unknown until then, so few are read at once."""
+    async def _receive(
+        self, caller: Caller, context: Context, parse: Callable[[bytes], T], urgent: bool = False
+    ) -> T:
+        """Reads and decodes the one request of a call. Its size is unknown until then, so few are read at once."""
         principal, budget, amount = caller.principal, self._bytes, STREAM_WINDOW
         reads = self._reads.setdefault(principal, asyncio.Semaphore(self._max_reads))
         try:
@@ -143,15 +151,18 @@ class Methods:
             budget, amount, reads = self._pipeline.limiter.urgent_calls, 1, asyncio.Semaphore()
             budget.take(principal)
         try:
-            async with asyncio.timeout(ARRIVAL_S), reads:
+            async with asyncio.timeout(ARRIVAL_S) as arrival, reads:
                 body = await context.read()
+                if not isinstance(body, bytes):
+                    raise InvalidField("request", "is missing; a call begins with one message")
+                if len(body) <= SMALL_BYTES:
+                    return parse(body)
+                arrival.reschedule(None)
+                return await self._turns.parse(principal, parse, body)
         except TimeoutError:
             raise QkmsError("DEADLINE_EXCEEDED", f"the request did not arrive within {ARRIVAL_S:g} s") from None
         finally:
             budget.add(principal, -amount)
-        if not isinstance(body, bytes):
-            raise InvalidField("request", "is missing; a call begins with one message")
-        return body
 
     async def _receive_all(self, caller: Caller, kind: Any, context: Context) -> AsyncGenerator[Any]:
         """Yields the requests of a stream that arrive while the caller's certificate is valid."""
@@ -163,7 +174,7 @@ class Methods:
                     body = await context.read()
                 if not isinstance(body, bytes) or not self._callers.is_trusted(caller):
                     return
-                yield decode(kind, body)
+                yield await self._turns.parse(caller.principal, decode, kind, body)
         finally:
             self._bytes.add(caller.principal, -OPEN_STREAM_BYTES)
 

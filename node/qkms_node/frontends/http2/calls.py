@@ -1,6 +1,7 @@
 """Passes the calls of all HTTP/2 connections to the pipeline. Responses of one turn share one write."""
 
 import asyncio
+import time
 from functools import partial
 from typing import Any
 
@@ -11,6 +12,7 @@ from qkms.v1.crypto_pb2 import BatchRequest
 from qkms_node.api.catalog import Api
 from qkms_node.api.operations import Operation
 from qkms_node.api.pipeline import AnyCall
+from qkms_node.api.turns import SMALL_BYTES, TURN_S
 from qkms_node.frontends.http2.connection import Connection, Stream
 from qkms_node.frontends.messages import decode_call
 
@@ -41,31 +43,36 @@ class CryptoCalls:
         if not self._begun:
             asyncio.get_running_loop().call_soon(self._next_turn)
         principal = connection.caller.principal
-        begun = self._begun[principal] = self._begun.get(principal, 0) + 1
-        if begun > CALLS_PER_TURN:
+        if (begun := self._begun.get(principal, 0)) >= CALLS_PER_TURN:
             self._deferred.setdefault(principal, {})[connection] = None
-        return begun <= CALLS_PER_TURN
+            return False
+        self._begun[principal] = begun + 1
+        return True
 
     def _next_turn(self) -> None:
-        self._begun.clear()
+        self._begun = {who: n - CALLS_PER_TURN for who, n in self._begun.items() if n > CALLS_PER_TURN}
+        if self._begun:
+            asyncio.get_running_loop().call_soon(self._next_turn)
         for principal, connections in list(self._deferred.items()):
-            while connections and self._begun.get(principal, 0) <= CALLS_PER_TURN:
+            while connections and self._begun.get(principal, 0) < CALLS_PER_TURN:
                 del connections[first := next(iter(connections))]
                 first.resume_calls()
             if not connections:
                 del self._deferred[principal]
 
     def begin(self, connection: Connection, stream: Stream, body: bytes) -> None:
-        """Starts a call."""
-        head = stream.head
+        """Starts a call. A large one counts by its time, even against later turns; small ones are not timed."""
+        head, begun_s = stream.head, time.perf_counter() if len(body) > SMALL_BYTES else None
         call = decode_call(connection.caller, *self._methods[head.path], body)
         call.traceparent, call.timeout_s = head.traceparent, head.timeout_s
         self._pipeline.submit(call, partial(self._respond, connection, stream))
         stream.task = call.task
+        if begun_s is not None:
+            self._begun[call.caller.principal] += int((time.perf_counter() - begun_s) / TURN_S * CALLS_PER_TURN)
 
     def _respond(self, connection: Connection, stream: Stream, call: AnyCall) -> None:
         if call.error is None:
-            frames = connection.respond(stream, call.response.SerializeToString())
+            frames = connection.respond(stream, call.take_response().SerializeToString())
         elif self._screen.is_revoked(call.caller):
             # This sends the SDK to the main listener. Earlier releases look for a new certificate only there.
             frames = connection.refuse(stream, grpc.StatusCode.UNAVAILABLE, call.error.message)

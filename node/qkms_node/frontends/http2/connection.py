@@ -15,6 +15,7 @@ import grpc
 from qkms_node.api.caller import Caller
 from qkms_node.api.errors import rich_status, status_code
 from qkms_node.api.limiter import Budget
+from qkms_node.api.turns import Turns
 from qkms_node.errors import QkmsError
 from qkms_node.frontends.connection import ListenerProtocol
 from qkms_node.frontends.http2.frames import (
@@ -93,7 +94,8 @@ class Calls(Protocol):
 class Connection(ListenerProtocol):
     """Speaks HTTP/2 over one transport."""
 
-    def __init__(self, calls: Calls) -> None:
+    def __init__(self, calls: Calls, turns: Turns | None = None) -> None:
+        self.turns = turns
         self._calls = calls
         self._headers = Headers()
         self._sender = Sender()

@@ -5,6 +5,7 @@ import time
 import structlog
 
 from qkms_node.api.limiter import Budget
+from qkms_node.api.turns import Turns, choose_account
 from qkms_node.errors import QkmsError
 from qkms_node.frontends.kmip.api import KmipApi
 from qkms_node.frontends.request_response import UNAUTHENTICATED_BYTES, RequestResponseProtocol
@@ -17,8 +18,8 @@ HEAD_BYTES, MAX_BYTES = 8, 1 << 20
 class KmipConnection(RequestResponseProtocol):
     """One connection carries any number of messages, one after the other."""
 
-    def __init__(self, api: KmipApi, budget: Budget) -> None:
-        super().__init__(budget)
+    def __init__(self, api: KmipApi, budget: Budget, turns: Turns | None = None) -> None:
+        super().__init__(budget, turns)
         self._api = api
 
     async def exchange(self) -> bool:
@@ -37,5 +38,8 @@ class KmipConnection(RequestResponseProtocol):
         except QkmsError as error:
             self.transport.write(await self._api.refuse(caller, error))
             return False
-        self.transport.write(await self._api.respond(caller, message))
+        await self.turns.run(choose_account(caller.principal, size), self._answer(message))
         return authenticated
+
+    async def _answer(self, message: bytes) -> None:
+        self.transport.write(await self._api.respond(self.caller, message))

@@ -35,6 +35,8 @@ class Type(IntEnum):
     PRECISE_TIME = 11
 
 
+_HEADER = struct.Struct(">II")
+_TYPES = {kind.value: kind for kind in Type}
 _FIXED = {
     Type.INTEGER: struct.Struct(">i"),
     Type.LONG: struct.Struct(">q"),
@@ -46,7 +48,7 @@ _FIXED = {
 }
 
 
-@dataclass(frozen=True, repr=False)
+@dataclass(frozen=True, slots=True, repr=False)
 class Item:
     """A value with its tag. That of a structure is a tuple of items."""
 
@@ -118,14 +120,10 @@ class _Reader:
             raise Malformed("the message is nested too deeply, or has too many items")
         if end - at < HEADER_BYTES:
             raise Malformed("truncated TTLV item")
-        tag, size = (
-            int.from_bytes(self._data[at : at + 3], "big"),
-            int.from_bytes(self._data[at + 4 : at + 8], "big"),
-        )
-        try:
-            kind = Type(self._data[at + 3])
-        except ValueError:
-            raise Malformed(f"{tag:#08x} has the unknown type {self._data[at + 3]}") from None
+        tag_and_type, size = _HEADER.unpack_from(self._data, at)
+        tag, kind = tag_and_type >> 8, _TYPES.get(tag_and_type & 0xFF)
+        if kind is None:
+            raise Malformed(f"{tag:#08x} has the unknown type {tag_and_type & 0xFF}")
         begin = at + HEADER_BYTES
         after = begin + size + -size % 8
         if after > end:

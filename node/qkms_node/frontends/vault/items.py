@@ -81,7 +81,7 @@ class Items:
                 calls.append(Call(call.caller, operation, None))
                 calls[-1].refuse(error)
         await call.api.pipeline.run_all(calls)
-        return [each.error or encode(each.response) for each in calls]
+        return [each.error or encode(each.take_response()) for each in calls]
 
     def respond(self, call: VaultRequest, results: Results) -> Envelope:
         """The second half of `serve`."""

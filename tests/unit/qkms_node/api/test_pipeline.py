@@ -18,7 +18,7 @@ from local_node import ALICE, BOB
 from qkms.v1 import crypto_pb2 as pb
 from qkms.v1 import crypto_pb2_grpc
 from qkms_client import Rule
-from qkms_node.api import pipeline
+from qkms_node.api import turns
 from qkms_node.api.call import Call
 from qkms_node.api.caller import Caller
 from qkms_node.config import sections
@@ -77,8 +77,9 @@ async def test_a_queued_signature_is_checked_again(node, monkeypatch, meanwhile,
 
 
 async def test_the_batches_of_one_principal_share_one_turn(node, monkeypatch):
-    monkeypatch.setattr(pipeline, "TURN_S", -1.0)  # one item in each turn
     order = []
+    monkeypatch.setattr(turns, "TURN_S", 1.0)
+    monkeypatch.setattr(turns, "time", SimpleNamespace(perf_counter=order.__len__))  # one item in each turn
     submit = node.api.pipeline.submit
     monkeypatch.setattr(
         node.api.pipeline, "submit", lambda call, done: order.append(call.caller) or submit(call, done)

@@ -1,0 +1,156 @@
+"""Shares the event loop's time between principals (deficit round robin).
+
+Work is charged to an account, which earns TURN_S in each turn of the event loop. Once that is used up, further
+work of the account waits, the oldest first. A step cannot be interrupted, so after a long one the account sits out
+as many turns as it has overdrawn. An idle loop runs through these in microseconds.
+"""
+
+import asyncio
+import time
+import types
+from collections.abc import Callable, Coroutine, Generator
+from contextvars import copy_context
+from dataclasses import dataclass, field
+from heapq import heappop, heappush
+from itertools import count
+from typing import Any, Literal, TypeVar
+
+T = TypeVar("T")
+
+TURN_S = 0.004
+SMALL_BYTES = 4 << 10
+
+Account = tuple[str, Literal["input", "small", "large"]]
+"""A principal has three, so that reading its input and its small requests do not wait for its large requests."""
+
+
+def choose_account(principal: str, size: int) -> Account:
+    """Returns the account for a request of `size` bytes."""
+    return principal, "small" if size <= SMALL_BYTES else "large"
+
+
+@dataclass(slots=True)
+class _Queue:
+    """`members` includes those that were woken, but have not run yet. `served`: how many ran in this turn."""
+
+    sleeping: list[tuple[int, int, asyncio.Future[None]]] = field(default_factory=list)
+    members: int = 0
+    served: int = 0
+
+    def wake(self) -> None:
+        """Wakes somewhat more than the last turn had time for; those that come too late sleep again."""
+        left, self.served = 2 * self.served + 2, 0
+        while self.sleeping and left:
+            if not (future := heappop(self.sleeping)[2]).cancelled():
+                future.set_result(None)
+                left -= 1
+
+
+class Turns:
+    """The accounts of one node. Use it on the event loop."""
+
+    def __init__(self) -> None:
+        self._used_s: dict[Account, float] = {}
+        self._queues: dict[Account, _Queue] = {}
+        self._unsettled_s = 0.0
+        self._is_scheduled = False
+        self._step_end_s: float | None = None
+        self._numbers = count(1)
+        self._context = copy_context()
+
+    def is_free(self, account: Account) -> bool:
+        """Whether work of this account may run now."""
+        return self._used_s.get(account, 0.0) < TURN_S and account not in self._queues
+
+    def charge(self, account: Account, begun_s: float) -> None:
+        """Charges the time since `begun_s`, a value of `perf_counter`."""
+        seconds = time.perf_counter() - begun_s
+        self._used_s[account] = self._used_s.get(account, 0.0) + seconds
+        self._unsettled_s += seconds
+        if self._unsettled_s >= TURN_S:  # not sooner: a callback for every small call would slow it
+            self._schedule()
+
+    async def wait(self, account: Account, place: int | None = None) -> None:
+        """Returns once it is the account's turn. Do the work before the next `await`, and `charge` it."""
+        if self.is_free(account):
+            return
+        place = next(self._numbers) if place is None else place
+        queue = self._queues.get(account) or self._queues.setdefault(account, _Queue())
+        queue.members += 1
+        try:
+            while True:
+                woken = asyncio.get_running_loop().create_future()
+                heappush(queue.sleeping, (place, next(self._numbers), woken))
+                self._schedule()
+                await woken
+                if self._used_s.get(account, 0.0) < TURN_S:
+                    queue.served += 1
+                    return
+        finally:
+            queue.members -= 1
+            if not queue.members:
+                del self._queues[account]
+
+    async def parse(self, principal: str, function: Callable[..., T], *arguments: object) -> T:
+        """Calls a function that parses input, whose cost the peer chooses, when it is the principal's turn."""
+        account: Account = principal, "input"
+        await self.wait(account)
+        begun_s = time.perf_counter()
+        try:
+            return function(*arguments)
+        finally:
+            self.charge(account, begun_s)
+
+    @types.coroutine
+    def run(
+        self, account: Account, coroutine: Coroutine[Any, Any, T], *, first: bool = False
+    ) -> Generator[Any, None, T]:
+        """Awaits a coroutine. Each step, from one suspension to the next, waits for its turn and is charged.
+
+        `first`: it continues earlier work, so it goes ahead of what waits. Within another `run`, that one counts.
+        """
+        if self._step_end_s is not None:
+            return (yield from coroutine.__await__())
+        place = 0 if first else next(self._numbers)
+        awaited: Any = None
+        has_begun = False
+        while True:
+            thrown: BaseException | None = None
+            try:
+                if has_begun:
+                    yield awaited
+                if not self.is_free(account):
+                    yield from self.wait(account, place).__await__()
+            except GeneratorExit:
+                coroutine.close()
+                raise
+            except BaseException as error:  # a cancellation, or the failure of what the coroutine awaits
+                thrown, awaited = error, None
+            has_begun, begun_s = True, time.perf_counter()
+            self._step_end_s = begun_s + TURN_S - self._used_s.get(account, 0.0)
+            try:
+                awaited = coroutine.send(None) if thrown is None else coroutine.throw(thrown)
+            except StopIteration as stop:
+                result: T = stop.value
+                return result
+            finally:
+                self._step_end_s = thrown = None  # a traceback that passes this frame must not find itself
+                self.charge(account, begun_s)
+
+    def is_over(self) -> bool:
+        """Whether the current step of `run` has used up its turn, and should suspend."""
+        return self._step_end_s is not None and time.perf_counter() >= self._step_end_s
+
+    def _schedule(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            asyncio.get_running_loop().call_soon(self._begin_turn, context=self._context)
+
+    def _begin_turn(self) -> None:
+        self._is_scheduled, self._unsettled_s = False, 0.0
+        self._used_s = {account: used - TURN_S for account, used in self._used_s.items() if used > TURN_S}
+        for account, queue in self._queues.items():
+            if self._used_s.get(account, 0.0) < TURN_S:
+                queue.wake()
+        if self._used_s or self._queues:
+            self._schedule()
