@@ -107,12 +107,7 @@ class Pipeline:
 
     async def run(self, call: Call[Any, Response]) -> Response:
         """Returns the response to a call. Raises only QkmsError."""
-        delivered = self._loop.create_future()
-        self.submit(call, lambda _: None if delivered.done() else delivered.set_result(None))
-        try:
-            await delivered
-        finally:
-            call.cancel()
+        await self._finish(call)
         if call.error is not None:
             raise call.error.copy()
         return call.take_response()
@@ -130,8 +125,7 @@ class Pipeline:
         `holds_slot`: the batch is a call itself.
         """
         if len(calls) == 1 and not holds_slot:
-            with suppress(QkmsError):
-                await self.run(calls[0])
+            await self._finish(calls[0])
             return
         first, delivered, left = calls[0], self._loop.create_future(), len(calls)
         batch: AnyCall = Call(first.caller, first.operation, None)
@@ -213,6 +207,15 @@ class Pipeline:
         raise AssertionError("a refused call was served")
 
     # The stages.
+
+    async def _finish(self, call: AnyCall) -> None:
+        """Runs a call until it has its response or error."""
+        delivered = self._loop.create_future()
+        self.submit(call, lambda _: None if delivered.done() else delivered.set_result(None))
+        try:
+            await delivered
+        finally:
+            call.cancel()
 
     async def _submit_items(self, calls: Sequence[AnyCall], done: Callable[[AnyCall], None]) -> None:
         queued: set[asyncio.Task[None]] = set()
