@@ -23,8 +23,8 @@ UNDO = 3
 MANDATORY = 1
 """The Asynchronous Indicator of KMIP 2 that forbids a synchronous response."""
 _EPHEMERAL = Item(Tag.EPHEMERAL, Type.BOOLEAN, True)
-_NAMING_CREDENTIALS = (1, 2)
-"""Username and Password, and Device. Some clients cannot be configured without them."""
+_TICKET = 6
+"""The only type of credential that would change a client's rights. Some clients always send another."""
 _SETTING_PLACEHOLDER = frozenset(
     {Operation.CREATE, Operation.CREATE_KEY_PAIR, Operation.REGISTER, Operation.REKEY, Operation.LOCATE}
 )
@@ -53,8 +53,8 @@ HEADER = declare(
         "effect",
         Tag.ASYNCHRONOUS_INDICATOR: "permits what nodes never do; Mandatory is refused",
         Tag.ATTESTATION_CAPABLE_INDICATOR: "offers what nodes never ask for",
-        Tag.AUTHENTICATION: "may hold a username or a device, whose password is not verified and grants nothing: "
-        "the TLS certificate alone identifies the client. Other credentials are refused",
+        Tag.AUTHENTICATION: "is not verified and grants nothing: the TLS certificate alone identifies the client. "
+        "A Ticket is refused",
         Tag.BATCH_ERROR_CONTINUATION_OPTION: "Undo stops too, but cannot take a change back: "
         "earlier results stay Success, and the failure says so",
         Tag.BATCH_ORDER_OPTION: "always holds",
@@ -136,15 +136,15 @@ def _check_message(header: Item, items: Sequence[Item]) -> None:
     if not 1 <= len(items) <= MAX_OPERATIONS:
         raise Malformed(f"a message has 1 to {MAX_OPERATIONS} operations, not {len(items)}")
     check_fields(HEADER, header)
-    if (count := header.read(Tag.BATCH_COUNT, Type.INTEGER, len(items))) != len(items):
+    if (count := header.read(Tag.BATCH_COUNT, Type.INTEGER, 0)) not in (0, len(items)):
         raise Malformed(f"the Batch Count is {count}, but the message has {len(items)} operations")
     if header.read(Tag.MAXIMUM_RESPONSE_SIZE, Type.INTEGER, 0) < 0:
         raise InvalidField("Maximum Response Size", "must not be negative")
-    if header.read(Tag.BATCH_ERROR_CONTINUATION_OPTION, Type.ENUMERATION, STOP) not in (STOP, CONTINUE, UNDO):
+    if header.read(Tag.BATCH_ERROR_CONTINUATION_OPTION, Type.ENUMERATION, 0) not in (0, STOP, CONTINUE, UNDO):
         raise InvalidField("Batch Error Continuation Option", "must be Continue, Stop or Undo")
     credentials = (each for given in header.all(Tag.AUTHENTICATION) for each in given.members())
-    if any(each.read(Tag.CREDENTIAL_TYPE, Type.ENUMERATION) not in _NAMING_CREDENTIALS for each in credentials):
-        message = "this type of credential is not supported: the TLS certificate identifies the client"
+    if any(each.read(Tag.CREDENTIAL_TYPE, Type.ENUMERATION) == _TICKET for each in credentials):
+        message = "a Ticket is not supported: the TLS certificate identifies the client"
         raise Failure(Reason.AUTHENTICATION_NOT_SUCCESSFUL, message)
     if header.get(Tag.ASYNCHRONOUS_INDICATOR) == Item(Tag.ASYNCHRONOUS_INDICATOR, Type.ENUMERATION, MANDATORY):
         raise Failure(Reason.FEATURE_NOT_SUPPORTED, "responses are always synchronous")
@@ -158,19 +158,30 @@ def _check_message(header: Item, items: Sequence[Item]) -> None:
 async def _run_item(request: Request, item: Item) -> tuple[Item, str]:
     """Returns the result, and the ID Placeholder after it. Locate clears that unless it finds one object.
 
-    Beyond the specification, any operation fills an empty placeholder, because earlier releases did.
+    Where the specification leaves it empty, it is the object of the latest operation, as in release 0.1.0.
     """
     number = item.read(Tag.OPERATION, Type.ENUMERATION, 0)
     if number not in SERVED:
         raise Failure(Reason.OPERATION_NOT_SUPPORTED, f"operation {number} is not supported")
     given = item.get(Tag.REQUEST_PAYLOAD) or structure(Tag.REQUEST_PAYLOAD, [])
     payload = structure(Tag.RESPONSE_PAYLOAD, await SERVED[number].run(replace(request, payload=given)))
+    result = structure(Tag.BATCH_ITEM, [*_echo(item), Item(Tag.RESULT_STATUS, Type.ENUMERATION, 0), payload])
+    if number in _SETTING_PLACEHOLDER:
+        return result, _find_uid(result)
+    if _is_placeholder_set(request):
+        return result, request.placeholder
+    return result, _find_uid(result) or request.placeholder
+
+
+def _find_uid(result: Item) -> str:
+    payload = result.get(Tag.RESPONSE_PAYLOAD) or structure(Tag.RESPONSE_PAYLOAD, [])
     uids = [*payload.all(Tag.UNIQUE_IDENTIFIER), *payload.all(Tag.PRIVATE_KEY_UNIQUE_IDENTIFIER)]
-    placeholder = request.placeholder
-    if number in _SETTING_PLACEHOLDER or not placeholder:
-        placeholder = uids[0].value if len(uids) == 1 else ""
-    success = Item(Tag.RESULT_STATUS, Type.ENUMERATION, 0)
-    return structure(Tag.BATCH_ITEM, [*_echo(item), success, payload]), placeholder
+    return uids[0].value if len(uids) == 1 else ""
+
+
+def _is_placeholder_set(request: Request) -> bool:
+    setters = [one for one in request.earlier if one.read(Tag.OPERATION, Type.ENUMERATION) in _SETTING_PLACEHOLDER]
+    return bool(request.placeholder and setters) and _find_uid(setters[-1]) == request.placeholder
 
 
 def _drop_payload(result: Item) -> Item:

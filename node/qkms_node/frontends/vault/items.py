@@ -10,7 +10,7 @@ from qkms_node.frontends.declarations import Declaration
 from qkms_node.frontends.vault import fields
 from qkms_node.frontends.vault.fields import Body
 from qkms_node.frontends.vault.responses import Envelope, status_of
-from qkms_node.frontends.vault.routes import VaultRequest
+from qkms_node.frontends.vault.routes import VaultRequest, is_set
 
 MAX_ITEMS = 1_000
 PARTIAL_STATUS = "partial_failure_response_code"
@@ -108,7 +108,7 @@ class Items:
         """Returns the declared fields of an item; Vault ignores others without a warning."""
         if item is call.body:
             return item
-        undefined = self.declared.check(item, lambda name: bool(item[name]))
+        undefined = self.declared.check(item, lambda name: is_set(item[name]))
         return {name: item[name] for name in item.keys() - undefined} if undefined else item
 
     def _choose_status(self, call: VaultRequest, errors: Sequence[QkmsError], count: int) -> int:

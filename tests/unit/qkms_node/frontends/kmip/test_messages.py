@@ -53,7 +53,7 @@ async def test_refused_message_runs_no_operation(kmip):
         ([Item(UNDO.tag, UNDO.kind, 4)], create, Reason.INVALID_FIELD),
         ([Item(Tag.ASYNCHRONOUS_INDICATOR, Type.ENUMERATION, 1)], create, Reason.FEATURE_NOT_SUPPORTED),
         ([Item(Tag.BATCH_COUNT, Type.INTEGER, 3)], create, Reason.INVALID_MESSAGE),
-        ([credential(3)], create, Reason.AUTHENTICATION_NOT_SUCCESSFUL),
+        ([credential(6)], create, Reason.AUTHENTICATION_NOT_SUCCESSFUL),
         ([Item(Tag.SALT, Type.BYTES, b"salt")], create, Reason.INVALID_FIELD),
     ]
     for header, last, reason in cases:
