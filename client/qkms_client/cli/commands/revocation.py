@@ -79,7 +79,7 @@ _LEFTOVERS = {
 @click.option(
     "--yes",
     is_flag=True,
-    help="Revoke even your own certificate, the last administrator's, a member's, or a name that is unknown.",
+    help="Revoke even your own certificate, the last administrator's, a member's, or an unknown CA.",
 )
 @options.request_id
 @options.common
@@ -134,7 +134,7 @@ def revoke(
                 confirm(
                     f"A revocation is permanent, and {'; '.join(concerns)}", "see what it covers with --dry-run"
                 )
-            elif doubt and not result.impact.risks:
+            elif doubt and _may_miss(selector) and not result.impact.risks:
                 raise RevocationUnsafe(f"nothing was revoked: {doubt}. To revoke it anyway, use --yes")
         if not dry_run:
             result = client.revoke_certificates(selector, reason=reason, force=yes, request_id=request_id)
@@ -173,6 +173,12 @@ def _describe_doubt(selector: CertificateSelector, result: RevocationResult) -> 
             "nodes trust it, give its certificate followed by those under it in their files"
         )
     return "the inventory has no such certificate; check the name with qkms cert inventory"
+
+
+def _may_miss(selector: CertificateSelector) -> bool:
+    """An unknown principal or serial number is revoked all the same, unless the number is a fingerprint."""
+    is_fingerprint = _KEY_HASH.fullmatch(selector.serial.removeprefix("0x"))
+    return bool(selector.issuer or selector.certificates or is_fingerprint)
 
 
 def _list_warnings(selector: CertificateSelector, result: RevocationResult, doubt: str) -> Iterator[str]:

@@ -165,12 +165,13 @@ async def test_files_and_names_that_would_leave_clients_served_are_refused(site)
         "--serial 4097 --yes": "0x1001 if you mean a decimal",
         f"--serial {hashlib.sha256(first.parsed.der).hexdigest()}": "no such certificate",
         f"--serial 0x1000 --issuer {site.other.certificate}": "no such certificate",
-        "--principal external:vault/typo": "no such certificate",
     }.items():
         await site.require_refusal(line, problem)
     with pytest.raises(errors.InvalidField, match="write 0x1000"):
         await site.sdk.revoke_certificates(CertificateSelector(serial="4096"), force=True)
-    assert (await site.revoke("--principal external:vault/later --yes")).exit_code == 0
+    for unused in ("--principal external:vault/later", "--serial AB1234"):
+        done = await site.revoke(unused)
+        assert (done.exit_code, "no such certificate" in done.stderr) == (0, True), done.output
 
 
 async def test_spellings_of_a_serial_revoke_its_certificate(site):
