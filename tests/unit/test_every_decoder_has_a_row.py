@@ -102,6 +102,7 @@ ELSEWHERE = {
         *("qkms_node.service.logins.fetching", "qkms_node.service.logins.issuer_keys"),
     },
     "the response of another node to a login: test_logins": {"qkms_node.service.logins.certificates"},
+    "a number or hash in a refusal: test_restarted_jobs": {"qkms_client.flows.repeats"},
     "the site file: test_site_file": {"qkms_node.service.cluster.site_file"},
     "the member file: test_member_file": {"qkms_node.service.cluster.member_file"},
     "ledger rows, checked by the snapshot": {"qkms_node.ledger.roots.restore"},

@@ -1,5 +1,9 @@
 """Mutations with a field that the client looks up or draws, so that it differs when a caller repeats the call."""
 
+from collections.abc import Mapping
+
+from google.protobuf.message import Message
+
 from qkms_client.errors import RequestIdReused
 from qkms_client.transport.call import Rules, call
 from qkms_client.transport.flow import Flow, Pause
@@ -17,10 +21,18 @@ def call_or_replay(
     try:
         return (yield from call(rules, request, response, timeout=timeout))
     except RequestIdReused as error:
-        if own_field is None or (first := error.metadata.get(own_field)) is None:
+        if not (own_field and _set_first_value(request, own_field, error.metadata)):
             raise
-    is_bytes = isinstance(getattr(request, own_field), bytes)
-    setattr(request, own_field, bytes.fromhex(first) if is_bytes else int(first))
     spent = (yield Pause(0)).time - start
     left = (rules.timeout if timeout is None else timeout) - spent
     return (yield from call(rules, request, response, timeout=left))
+
+
+def _set_first_value(request: Message, field: str, metadata: Mapping[str, str]) -> bool:
+    """Returns False if the refusal has no valid one: the requests differ in more, or the node runs 0.2.0."""
+    try:
+        text = metadata[field]
+        setattr(request, field, bytes.fromhex(text) if isinstance(getattr(request, field), bytes) else int(text))
+    except (KeyError, ValueError):
+        return False
+    return True
