@@ -110,3 +110,16 @@ async def test_query_names_the_documented_profiles(kmip, minor):
     servers = "SYMMETRIC_KEY_LIFECYCLE", "ASYMMETRIC_KEY_LIFECYCLE", "OPAQUE_MANAGED_OBJECT_STORE"
     expected = "BASELINE_SERVER_TLSv12", *(f"{each}_SERVER" for each in servers)
     assert names == [f"{each}_KMIPv1{minor}" for each in expected]
+
+
+async def test_placeholder_that_no_operation_has_set_follows_the_latest_object(kmip):
+    first, second = await kmip.create(), await kmip.create()
+    steps = (Operation.GET, first), (Operation.GET, second), (Operation.QUERY,), (Operation.DESTROY,)
+    assert await kmip.attempt(*steps) == [None] * 4
+    assert await kmip.locate() == [first]
+
+
+async def test_unset_header_fields_and_unverified_credentials_are_accepted(kmip):
+    unset = [Item(Tag.BATCH_COUNT, Type.INTEGER, 0), Item(UNDO.tag, UNDO.kind, 0)]
+    for header in (unset, *([credential(kind)] for kind in range(1, 6))):
+        assert list_reasons(await respond(kmip, header, item(Operation.LOCATE))) == [None]
