@@ -4,23 +4,24 @@
     index = 0xB1 || CRC-32 of the MAC key's name (4) || its version (4) || MAC[:23]
     MAC   over LP(label, name, SHA-256(value))
 
-The index is part of the cell, so no statement can write one without the other. Its first nine bytes tell
-`reencrypt` whether it is current.
+The index is part of the cell, so no statement can write one without the other.
 """
 
 import zlib
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
 from typing import TypeVar
 
 from qkms.crypto import labels
-from qkms.crypto.ciphertext import FORMAT
+from qkms.crypto.ciphertext import FORMAT, OVERHEAD
+from qkms.crypto.limits import MAX_CIPHERTEXT_BYTES
 from qkms_client import batch
 from qkms_client import errors as e
 from qkms_client.consistency import linearizable
 from qkms_client.sync.client import Client
 from qkms_client.types import Mac
+from qkms_client.types.secret import Decrypted
 
 INDEX_BYTES = 32
 MAX_INDEXES = 30_000
@@ -32,7 +33,18 @@ _UNREADABLE = (
     *(e.VersionDisabled, e.VersionCompromised, e.VersionDestroyed, e.VersionTooOld),
 )
 
+_RENAMING = (
+    "if the column, its table or its schema was renamed, or its key was changed, pass the former name as name=, "
+    "or move the values with reencrypt(from_name=..., from_key=...)"
+)
+
 T = TypeVar("T")
+
+
+def explain(error: e.QkmsError) -> str:
+    """Returns the message of an error in decrypting a cell, with advice if another key or name can cause it."""
+    is_foreign = isinstance(error, e.CiphertextRejected | e.VersionNotFound)
+    return f"{error.message}; {_RENAMING}" if is_foreign else error.message
 
 
 @dataclass(frozen=True)
@@ -52,6 +64,8 @@ class Cells:
 
     def decrypt(self, cell: bytes) -> bytes:
         """Returns the value of a cell."""
+        if not is_cell(cell):
+            raise self._refuse_plaintext()
         index, ciphertext = _split(cell)
         return self._connect().leased_key(self.key).decrypt(ciphertext, context=self._context, aad=index).plaintext
 
@@ -73,44 +87,49 @@ class Cells:
             )
         return indexes
 
-    def build_current_test(self) -> Callable[[bytes], bool]:
-        """Returns a test of whether a cell has the versions that are primary now."""
+    def fetch_version(self) -> int:
+        """Returns the primary version of the key. Later calls see the newest versions of both keys."""
         kms = self._connect()
-        version = kms.encrypt(self.key, b"", context=self._context, consistency=linearizable()).version
-        head = b""
         if self.index_key:
-            head = self._build_head(kms.mac(self.index_key, b"", consistency=linearizable()).version)
+            kms.mac(self.index_key, b"", consistency=linearizable())
+        return kms.encrypt(self.key, b"", context=self._context, consistency=linearizable()).version
 
-        def is_current(cell: bytes) -> bool:
-            index, ciphertext = _split(cell)
-            return index[:9] == head and ciphertext.startswith(FORMAT + version.to_bytes(4, "big"))
-
-        return is_current
-
-    def reencrypt(self, cells: Iterable[bytes]) -> list[bytes | e.QkmsError]:
-        """Returns each cell under the primary versions, or why it cannot be decrypted.
-
-        Uses no lease, which may lag behind a rotation.
-        """
-        kms, context = self._connect(), self._context
-        results = kms.batch(
-            batch.decrypt(self.key, ciphertext, context=context, aad=index)
-            for index, ciphertext in map(_split, cells)
+    def decrypt_all(self, cells: Sequence[bytes]) -> list[Decrypted | e.QkmsError]:
+        """Returns the value of each cell, or why it cannot be decrypted. Sends only what may be a ciphertext."""
+        results = iter(
+            self._connect().batch(
+                batch.decrypt(self.key, ciphertext, context=self._context, aad=index)
+                for index, ciphertext in map(_split, filter(is_cell, cells))
+            )
         )
-        for result in results:
-            if isinstance(result, e.QkmsError) and not isinstance(result, _UNREADABLE):
-                raise result
-        values = [result.plaintext for result in results if not isinstance(result, e.QkmsError)]
-        indexes = [b""] * len(values)
-        if self.index_key:
-            macs = kms.batch(batch.mac(self.index_key, self._hash(value)) for value in values)
-            indexes = [self._build_index(_require(mac)) for mac in macs]
-        encrypted = kms.batch(
-            batch.encrypt(self.key, value, context=context, aad=index)
+        values = [next(results) if is_cell(cell) else self._refuse_plaintext() for cell in cells]
+        for value in values:
+            if isinstance(value, e.QkmsError) and not isinstance(value, _UNREADABLE):
+                raise value
+        return values
+
+    def index_all(self, values: Sequence[bytes]) -> list[bytes]:
+        """Returns the index that each value has now; empty ones if the column has no index."""
+        if not self.index_key:
+            return [b""] * len(values)
+        macs = self._connect().batch(batch.mac(self.index_key, self._hash(value)) for value in values)
+        return [self._build_index(_require(mac)) for mac in macs]
+
+    def encrypt_all(self, values: Sequence[bytes]) -> list[bytes]:
+        """Returns the cell for each value. Uses no lease, which may lag behind a rotation."""
+        indexes = self.index_all(values)
+        encrypted = self._connect().batch(
+            batch.encrypt(self.key, value, context=self._context, aad=index)
             for value, index in zip(values, indexes, strict=True)
         )
-        renewed = (index + _require(each).ciphertext for index, each in zip(indexes, encrypted, strict=True))
-        return [result if isinstance(result, e.QkmsError) else next(renewed) for result in results]
+        return [index + _require(each).ciphertext for index, each in zip(indexes, encrypted, strict=True)]
+
+    def _refuse_plaintext(self) -> e.QkmsError:
+        """Unlike the errors of `decrypt`, this one gives neither the first byte nor the length."""
+        return e.CiphertextMalformed(
+            f"a value of {self.name} is not encrypted, or is damaged; reencrypt(from_plaintext=True) encrypts "
+            "the values of a column that was not encrypted before"
+        )
 
     @property
     def _context(self) -> dict[str, str]:
@@ -125,12 +144,26 @@ class Cells:
     def _hash(self, value: bytes) -> bytes:
         return labels.lp(labels.BLIND_INDEX, self.name, sha256(value).digest())
 
-    def _build_head(self, version: int) -> bytes:
-        assert self.index_key
-        return _INDEXED + zlib.crc32(self.index_key.encode()).to_bytes(4, "big") + version.to_bytes(4, "big")
-
     def _build_index(self, mac: Mac) -> bytes:
-        return (self._build_head(mac.version) + mac.mac)[:INDEX_BYTES]
+        assert self.index_key
+        head = _INDEXED + zlib.crc32(self.index_key.encode()).to_bytes(4, "big") + mac.version.to_bytes(4, "big")
+        return (head + mac.mac)[:INDEX_BYTES]
+
+
+def is_cell(data: bytes) -> bool:
+    """Whether bytes have the form of a cell. Only decrypting them tells whether they are one."""
+    ciphertext = _split(data)[1]
+    return ciphertext.startswith(FORMAT) and OVERHEAD <= len(ciphertext) <= MAX_CIPHERTEXT_BYTES
+
+
+def read_version(cell: bytes) -> int:
+    """Returns the version of the key that a cell names."""
+    return int.from_bytes(_split(cell)[1][1:5], "big")
+
+
+def read_index(cell: bytes) -> bytes:
+    """Returns the index of a cell, which is empty if it has none."""
+    return _split(cell)[0]
 
 
 def _split(cell: bytes) -> tuple[bytes, bytes]:

@@ -5,6 +5,7 @@ from typing import Any, ClassVar, Literal, TypeVar, final
 from uuid import uuid4
 
 from sqlalchemy import (
+    BindParameter,
     ColumnElement,
     Dialect,
     LargeBinary,
@@ -14,18 +15,21 @@ from sqlalchemy import (
     text,
     type_coerce,
 )
-from sqlalchemy.exc import InvalidRequestError
+from sqlalchemy.exc import ArgumentError, InvalidRequestError
 from sqlalchemy.sql import ClauseElement, ColumnExpressionArgument, operators
 from sqlalchemy.sql.lambdas import PyWrapper
+from sqlalchemy.types import TypeEngine
 
 from qkms_client.errors import QkmsError
-from qkms_client.sqlalchemy.cells import INDEX_BYTES, Cells
+from qkms_client.sqlalchemy.cells import INDEX_BYTES, Cells, explain
 from qkms_client.sync.client import Client
 from qkms_client.types import Key
 from qkms_client.types.arguments import checked
 from qkms_client.types.names import key_name
 
 T = TypeVar("T")
+
+BINARY = (bytes, bytearray, memoryview)
 
 
 class Stored(LargeBinary):
@@ -37,14 +41,15 @@ class Stored(LargeBinary):
         return lambda value: template.format(value.hex())
 
 
-class _Indexes:
+class Indexes:
     """The list of an IN, computed at each execution, so that a statement that is kept follows rotations.
 
     A `callable_` would not do: the ORM loses it when it reuses the cached criteria of a loader.
     """
 
-    def __init__(self, cells: Cells, values: Sequence[bytes | None]) -> None:
-        self._cells = cells
+    def __init__(self, kind: "EncryptedType[Any]", values: Sequence[bytes | None]) -> None:
+        self.kind = kind
+        self._cells = kind._get_cells()
         self._values = values
 
     def __bool__(self) -> bool:
@@ -57,6 +62,22 @@ class _Indexes:
     def __repr__(self) -> str:
         """Never the same twice, because caches of results take it as their key."""
         return f"<indexes of {self._cells.name} {uuid4()}>"
+
+
+class _Parameter(ColumnElement[Any]):
+    """A parameter that encrypts its own literal, because SQLAlchemy quotes the value if a type fails to."""
+
+    inherit_cache = False
+
+    def __init__(self, bind: BindParameter[Any]) -> None:
+        self.bind = bind
+
+    def _compiler_dispatch(self, visitor: Any, **options: Any) -> Any:
+        kind = self.bind.type.dialect_impl(visitor.dialect)
+        value = self.bind.effective_value if options.get("literal_binds") else None
+        if value is None or self.bind.expanding or not isinstance(kind, EncryptedType):
+            return visitor.process(self.bind, **options)
+        return kind.literal_processor(visitor.dialect)(value)
 
 
 class EncryptedType(TypeDecorator[T]):
@@ -104,7 +125,9 @@ class EncryptedType(TypeDecorator[T]):
 
     def _get_cells(self) -> Cells:
         if self._cells is None:
-            raise InvalidRequestError(f"{self!r} is not the type of a table's column; pass name='table.column'")
+            raise InvalidRequestError(
+                f"{self!r} is not itself the type of a table's column, so it has no name; pass name='table.column'"
+            )
         return self._cells
 
     def _encode(self, value: Any) -> bytes:
@@ -127,16 +150,24 @@ class EncryptedType(TypeDecorator[T]):
 
     def process_result_value(self, value: Any, dialect: Dialect) -> T | None:
         """Decrypts a value."""
+        if value is None:
+            return None
         try:
-            return None if value is None else self._decode(self._get_cells().decrypt(bytes(value)))
+            return self._decode(self._get_cells().decrypt(bytes(value) if isinstance(value, BINARY) else b""))
         except QkmsError as error:
+            error.message = explain(error)
+            error.args = (error.message,)
             error.add_note(f"while decrypting a value of {self.name}")
             raise
 
     def literal_processor(self, dialect: Dialect) -> Callable[[Any], str]:
         """Encrypts a value for `literal_binds`, as in Alembic's offline mode."""
-        render = Stored().literal_processor(dialect)
-        return lambda value: render(self._get_cells().encrypt(self._encode(value)))
+        render, cells = Stored().literal_processor(dialect), self._get_cells()
+        return lambda value: render(cells.encrypt(self._encode(value)))
+
+    def bind_expression(self, bindparam: BindParameter[T]) -> ColumnElement[T]:
+        """Keeps a value out of the errors of `literal_binds`."""
+        return _Parameter(bindparam)
 
     class Comparator(TypeDecorator.Comparator[Any]):
         """Turns comparisons with values into look-ups in the blind index, and refuses other operators."""
@@ -168,7 +199,7 @@ class EncryptedType(TypeDecorator[T]):
             if not kind.index_key:
                 raise refuse_use(kind)
             encoded = [None if value is None else kind._encode(value) for value in values]
-            indexes = bindparam(None, _Indexes(kind._get_cells(), encoded), type_=Stored(), expanding=True)
+            indexes = bindparam(None, Indexes(kind, encoded), type_=Stored(), expanding=True)
             index = blind_index(self.expr)
             return index.not_in(indexes) if negated else index.in_(indexes)
 
@@ -180,7 +211,7 @@ class EncryptedBytes(EncryptedType[bytes]):
     """A column of up to 65,536 bytes, encrypted by the cluster or under a lease. NULL stays NULL."""
 
     cache_ok = True
-    _accepted = (bytes, bytearray, memoryview)
+    _accepted = BINARY
 
     @property
     def python_type(self) -> type[bytes]:
@@ -214,6 +245,8 @@ class EncryptedString(EncryptedType[str]):
 def blind_index(column: ColumnExpressionArgument[Any]) -> ColumnElement[bytes]:
     """Returns the blind index of a column as an SQL expression, for an `Index` of several columns."""
     stored = type_coerce(column, Stored())
+    if isinstance(kind := stored.clause.type, EncryptedType) and not kind.index_key:
+        raise ArgumentError(f"{kind.name} is encrypted without a blind index; give it an index_key")
     # A database uses an index on an expression only if the constants are part of the statement.
     return func.substr(stored, text("1"), text(str(INDEX_BYTES)), type_=Stored())
 
@@ -223,6 +256,26 @@ def render_item(kind: str, item: Any, context: Any) -> str | Literal[False]:
     if kind == "type" and isinstance(item, EncryptedType):
         return f"{context.opts['sqlalchemy_module_prefix'] or ''}LargeBinary()"
     return False
+
+
+def find_encrypted(kind: Any, dialect: Dialect | None = None) -> EncryptedType[Any] | None:
+    """Returns the encrypted type that a type is or contains: as a variant, an item of an array, or an `impl`.
+
+    Without a `dialect`, the variants of all dialects count.
+    """
+    if not isinstance(kind, TypeEngine):
+        return None
+    variants = kind._variant_mapping
+    if dialect and dialect.name in variants:
+        return find_encrypted(variants[dialect.name], dialect)
+    if isinstance(kind, EncryptedType):
+        return kind
+    inner: list[Any] = [] if dialect else list(variants.values())
+    if isinstance(kind, TypeDecorator):
+        inner.append(kind.load_dialect_impl(dialect) if dialect else kind.impl_instance)
+    else:
+        inner += [getattr(kind, "item_type", None), getattr(kind, "data_type", None)]
+    return next(filter(None, (find_encrypted(each, dialect) for each in inner)), None)
 
 
 def refuse_use(kind: EncryptedType[Any]) -> InvalidRequestError:

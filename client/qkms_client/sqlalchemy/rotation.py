@@ -1,28 +1,39 @@
-"""Moves the values of a column to the primary versions of its keys, while the service keeps running."""
+"""Moves the values of a column to its name and the primary versions of its keys, while the service runs."""
 
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
 from typing import Any
 
 import sqlalchemy as sa
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.sql import ColumnExpressionArgument
 
-from qkms_client.errors import QkmsError
-from qkms_client.sqlalchemy.columns import EncryptedType, Stored
+from qkms.crypto.limits import MAX_DATA_BYTES
+from qkms_client import errors as e
+from qkms_client.sqlalchemy.cells import Cells, explain, is_cell, read_index, read_version
+from qkms_client.sqlalchemy.columns import BINARY, EncryptedString, EncryptedType, Stored
+from qkms_client.types import Key
+from qkms_client.types.names import key_name
 
 PAGE_ROWS = 256
 MAX_FAILURES = 1_000
 
+_MAX_LIKELY_VERSION = 0xFFFF
+"""Tells ciphertexts from binary plaintexts that begin with the same byte."""
+
 RowKey = tuple[Any, ...]
+Page = dict[RowKey, Any]
+"""What the database holds, by primary key. SQLite can hold text and numbers in any column."""
+Values = dict[RowKey, bytes | e.QkmsError]
+"""Plaintexts, or why they cannot be read."""
 
 
 @dataclass(frozen=True)
 class Reencryption:
     """The result of `reencrypt`.
 
-    `remaining`: values that a second scan still found under another version. `failed`: by primary key, why a
-    value could not be rewritten; at most 1,000.
+    `remaining`: values that a second scan could not read or search for, or found under another version. `failed`:
+    by primary key, why a value could not be rewritten; at most 1,000.
     """
 
     rewritten: int
@@ -30,61 +41,187 @@ class Reencryption:
     failed: dict[RowKey, str]
 
 
-def reencrypt(engine: sa.Engine, column: ColumnExpressionArgument[Any]) -> Reencryption:
+class _Unconverted(Stored):
+    """Passes values to and from the driver as they are."""
+
+    def bind_processor(self, dialect: sa.Dialect) -> None:
+        return None
+
+    def result_processor(self, dialect: sa.Dialect, coltype: object) -> None:
+        return None
+
+
+class _HiddenBytes(bytes):
+    """A parameter that may be a plaintext, which logs and errors must not show."""
+
+    def __repr__(self) -> str:
+        return "<hidden>"
+
+
+class _HiddenText(str):
+    __slots__ = ()
+
+    def __repr__(self) -> str:
+        return "<hidden>"
+
+
+def reencrypt(
+    engine: sa.Engine,
+    column: ColumnExpressionArgument[Any],
+    *,
+    from_key: str | Key | None = None,
+    from_name: str | None = None,
+    from_plaintext: bool = False,
+) -> Reencryption:
     """Encrypts and indexes every value of a column again that is not under the primary versions of its keys.
+
+    `from_key` and `from_name` also move the values that were written with that key or name; each defaults to the
+    column's own. `from_plaintext` also encrypts the values that are not encrypted.
 
     Each row is a transaction of its own, which changes nothing if the value has changed since it was read. So it
     neither overwrites nor deadlocks with other writers, and you can interrupt it and run it again. Raises
     ValueError for a column that is not encrypted, or whose table has no primary key.
     """
+    target, kind = _find_column(column, engine.dialect)
+    if from_name is not None and not (isinstance(from_name, str) and from_name):
+        raise ValueError("from_name must be the former name of the column, such as 'users.email'")
+    if not isinstance(from_plaintext, bool):
+        raise TypeError(f"from_plaintext must be True or False, not {type(from_plaintext).__name__}")
+    cells = kind._get_cells()
+    former = replace(
+        cells, key=cells.key if from_key is None else key_name(from_key), name=from_name or cells.name
+    )
+    rewritten, failed = 0, dict[RowKey, str]()
+    with engine.connect() as connection:
+        for page, values in _scan(connection, target, cells):
+            if former != cells:
+                values |= _read_former(former, page, values)
+            if from_plaintext:
+                values |= _read_plaintexts(kind, page, values)
+            readable = {key: value for key, value in values.items() if isinstance(value, bytes)}
+            problems = {key: _describe(value) for key, value in values.items() if not isinstance(value, bytes)}
+            for key, cell in zip(readable, cells.encrypt_all(list(readable.values())), strict=True):
+                try:
+                    rewritten += _replace(connection, target, key, page[key], cell)
+                except IntegrityError:
+                    problems[key] = (
+                        "violates a constraint: another row may have the same value under a unique index"
+                    )
+            failed.update(
+                [(key, problems[key]) for key in values if key in problems][: MAX_FAILURES - len(failed)]
+            )
+        remaining = sum(len(values) for _, values in _scan(connection, target, cells))
+    return Reencryption(rewritten, remaining, failed)
+
+
+def _find_column(column: Any, dialect: sa.Dialect) -> tuple[sa.Column[Any], EncryptedType[Any]]:
     bases = getattr(getattr(column, "expression", None), "base_columns", ())
     found: Any = next(iter(bases)) if len(bases) == 1 else None
-    if not isinstance(found, sa.Column) or not isinstance(found.type, EncryptedType):
+    kind = found.type._variant_mapping.get(dialect.name, found.type) if isinstance(found, sa.Column) else None
+    if not isinstance(kind, EncryptedType):
         raise ValueError("column must be an encrypted column of a table, such as User.email")
     target = found.table.c[found.key]  # without the ORM's annotations
     if not target.table.primary_key:
         raise ValueError(f"{target.table.fullname} needs a primary key to be re-encrypted")
-    cells = found.type._get_cells()
-    rewritten, failed = 0, dict[RowKey, str]()
-    with engine.connect() as connection:
-        for page in _scan(connection, target, cells.build_current_test()):
-            for (key, old), new in zip(page.items(), cells.reencrypt(page.values()), strict=True):
-                problem = str(new) if isinstance(new, QkmsError) else ""
-                try:
-                    rewritten += 0 if isinstance(new, QkmsError) else _replace(connection, target, key, old, new)
-                except IntegrityError:
-                    problem = "violates a constraint: another row may have the same value under a unique index"
-                if problem and len(failed) < MAX_FAILURES:
-                    failed[key] = problem
-        remaining = sum(map(len, _scan(connection, target, cells.build_current_test())))
-    return Reencryption(rewritten, remaining, failed)
+    return target, kind
 
 
-def _scan(
-    connection: sa.Connection, column: sa.Column[Any], is_current: Callable[[bytes], bool]
-) -> Iterator[dict[RowKey, bytes]]:
-    """Yields the cells that are not current, page by page, and holds no transaction in between."""
+def _scan(connection: sa.Connection, column: sa.Column[Any], cells: Cells) -> Iterator[tuple[Page, Values]]:
+    """Yields each page with the values that are not current.
+
+    A cell names neither its key nor its column, so only decrypting it and computing its index tell.
+    """
+    version = cells.fetch_version()
+    for page in _list_pages(connection, column):
+        values = _decrypt(cells, page)
+        likely = {
+            key: value
+            for key, value in values.items()
+            if isinstance(value, bytes) and read_version(page[key]) == version
+        }
+        indexes = zip(likely, cells.index_all(list(likely.values())), strict=True)
+        current = {key for key, index in indexes if read_index(page[key]) == index}
+        yield page, {key: value for key, value in values.items() if key not in current}
+
+
+def _list_pages(connection: sa.Connection, column: sa.Column[Any]) -> Iterator[Page]:
+    """Omits NULL, and holds no transaction between the pages."""
     keys = list(column.table.primary_key)
-    query = first = sa.select(sa.type_coerce(column, Stored()), *keys).order_by(*keys).limit(PAGE_ROWS)
+    query = first = sa.select(sa.type_coerce(column, _Unconverted()), *keys).order_by(*keys).limit(PAGE_ROWS)
     while True:
         with connection.begin():
             rows = connection.execute(query).all()
-        cells = {tuple(row[1:]): bytes(row[0]) for row in rows if row[0] is not None}
-        if page := {key: cell for key, cell in cells.items() if not is_current(cell)}:
-            yield page
+        page = {
+            tuple(key): bytes(old) if isinstance(old, BINARY) else old for old, *key in rows if old is not None
+        }
+        if connection.dialect.name != "sqlite" and not all(isinstance(old, bytes) for old in page.values()):
+            raise ValueError(
+                f"{column.table.fullname}.{column.name} is not a binary column in the database; convert it first, "
+                f"in PostgreSQL with ALTER COLUMN {column.name} TYPE bytea USING convert_to({column.name}, 'UTF8')"
+            )
+        yield page
         if len(rows) < PAGE_ROWS:
             return
         query = first.where(sa.tuple_(*keys) > tuple(rows[-1][1:]))
 
 
-def _replace(connection: sa.Connection, column: sa.Column[Any], key: RowKey, old: bytes, new: bytes) -> int:
-    """Returns 1 if the cell was still `old`, else 0."""
+def _decrypt(cells: Cells, page: Page) -> Values:
+    results = cells.decrypt_all([old if isinstance(old, bytes) else b"" for old in page.values()])
+    return {
+        key: result if isinstance(result, e.QkmsError) else result.plaintext
+        for key, result in zip(page, results, strict=True)
+    }
+
+
+def _read_former(former: Cells, page: Page, values: Values) -> Values:
+    """Returns what the former key and name make of unreadable cells, unless they do not fit either."""
+    unreadable = {key: page[key] for key, value in values.items() if isinstance(value, e.QkmsError)}
+    return {
+        key: value
+        for key, value in _decrypt(former, unreadable).items()
+        if not isinstance(value, e.CiphertextRejected | e.CiphertextMalformed)
+    }
+
+
+def _read_plaintexts(kind: EncryptedType[Any], page: Page, values: Values) -> Values:
+    """Leaves out what may be a ciphertext of another key or name, which must not be encrypted twice."""
+    found: Values = {}
+    for key in (key for key, value in values.items() if isinstance(value, e.QkmsError)):
+        data = page[key].encode() if isinstance(page[key], str) else page[key]
+        if not isinstance(data, bytes):
+            found[key] = e.InvalidField("the value is neither text nor bytes; convert it in SQL first")
+        elif is_cell(data) and read_version(data) <= _MAX_LIKELY_VERSION and not _is_text(data):
+            continue
+        elif isinstance(kind, EncryptedString) and not _is_text(data):
+            found[key] = e.InvalidField(
+                "the value is neither encrypted nor text in UTF-8; correct it in SQL first"
+            )
+        elif len(data) > MAX_DATA_BYTES:
+            found[key] = e.PlaintextTooLarge(f"the value has more than {MAX_DATA_BYTES} bytes")
+        else:
+            found[key] = data
+    return found
+
+
+def _is_text(data: bytes) -> bool:
+    """A ciphertext has 72 random bytes or more, which are practically never UTF-8."""
+    return data.decode(errors="ignore").encode() == data
+
+
+def _describe(error: e.QkmsError) -> str:
+    return f"{error.reason}: {explain(error)}"
+
+
+def _replace(connection: sa.Connection, column: sa.Column[Any], key: RowKey, old: bytes | str, new: bytes) -> int:
+    """Returns 1 if the column still held `old`, else 0."""
     table = column.table
     unchanged: dict[Any, Any] = {each: each for each in table.c if each.onupdate is not None}  # such as updated_at
+    hidden = _HiddenText(old) if isinstance(old, str) else _HiddenBytes(old)
+    held = sa.cast(sa.literal(hidden, _Unconverted()), Stored())  # as bytes, since a collation may ignore case
     statement = (
         sa.update(table)
         .where(*(each == part for each, part in zip(table.primary_key, key, strict=True)))
-        .where(sa.type_coerce(column, Stored()) == old)
+        .where(sa.cast(column, Stored()) == held)
         .values(unchanged | {column: sa.literal(new, Stored())})
     )
     with connection.begin():

@@ -1,12 +1,15 @@
-"""A node for the adapters' tests, and the code of their guides."""
+"""A node and databases for the adapters' tests, and the code of their guides."""
 
 import re
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from runpy import run_path
 from uuid import uuid4
 
 import pytest
+import sqlalchemy as sa
 
+from postgres import run_postgres
 from qkms_client import Client
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
@@ -24,6 +27,38 @@ def server():
 def kms(server):
     with server.client("shop") as client:
         yield client
+
+
+@pytest.fixture(scope="session")
+def postgres():
+    with run_postgres() as url:
+        yield url
+
+
+@pytest.fixture(params=["sqlite", "postgresql"])
+def create_engine(request, tmp_path):
+    """Returns a function that creates an empty database, and returns its engine."""
+
+    @contextmanager
+    def create():
+        name = f"test_{uuid4().hex}"
+        url = f"sqlite:///{tmp_path}/{name}.db"
+        if request.param == "postgresql":
+            url = request.getfixturevalue("postgres")
+            with sa.create_engine(url, isolation_level="AUTOCOMMIT", poolclass=sa.NullPool).connect() as admin:
+                admin.exec_driver_sql(f"CREATE DATABASE {name}")
+            url = url.set(database=name)
+        engine = sa.create_engine(url)
+        yield engine
+        engine.dispose()
+
+    with ExitStack() as engines:
+        yield lambda: engines.enter_context(create())
+
+
+@pytest.fixture
+def engine(create_engine):
+    return create_engine()
 
 
 def create_key(kms, algorithm="AES_256_GCM", **settings):

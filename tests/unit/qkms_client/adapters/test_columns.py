@@ -1,7 +1,6 @@
 """Encrypted columns in SQLAlchemy's Core and ORM, and in Alembic."""
 
 import logging
-import os
 import struct
 import traceback
 from contextlib import suppress
@@ -35,17 +34,6 @@ from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule
 
 ADA, BOB, EVE = "ada@example.com", "bob@example.com", "ève@example.com"
-
-
-@pytest.fixture
-def engine(tmp_path):
-    """SQLite, or the scratch database at QKMS_TEST_DATABASE, whose tables are dropped."""
-    engine = sa.create_engine(os.environ.get("QKMS_TEST_DATABASE", f"sqlite:///{tmp_path}/test.db"))
-    yield engine
-    with engine.begin() as connection:
-        for name in sa.inspect(connection).get_table_names():
-            connection.exec_driver_sql(f"DROP TABLE {name}")
-    engine.dispose()
 
 
 @pytest.fixture
@@ -528,13 +516,13 @@ def test_reencrypt_frees_the_old_version(db, kms, engine, monkeypatch, rotated):
 def test_reencrypt_keeps_a_concurrent_write(db, kms, engine, monkeypatch):
     db.add(ADA, BOB)
     kms.rotate_key(db.index_key)
-    renew = cells.Cells.reencrypt
+    renew = cells.Cells.encrypt_all
 
     def renew_during_a_write(self, page):
         db.run(sa.update(db.User).where(db.User.id == 1).values(email=EVE))
         return renew(self, page)
 
-    monkeypatch.setattr(cells.Cells, "reencrypt", renew_during_a_write)
+    monkeypatch.setattr(cells.Cells, "encrypt_all", renew_during_a_write)
     assert reencrypt(engine, db.User.email) == Reencryption(1, 0, {})
     assert db.run(sa.select(db.User.email).order_by(db.User.id)) == [(EVE,), (BOB,)]
 

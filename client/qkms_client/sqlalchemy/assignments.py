@@ -1,0 +1,70 @@
+"""Checks what INSERT and UPDATE assign to encrypted columns, and where they copy them."""
+
+from collections.abc import Iterator
+from itertools import chain
+from typing import Any
+
+import sqlalchemy as sa
+from sqlalchemy.exc import InvalidRequestError
+
+from qkms_client.sqlalchemy.columns import EncryptedString, EncryptedType, Stored, find_encrypted
+
+
+def check_assignments(statement: Any, dialect: sa.Dialect) -> None:
+    """Refuses SQL expressions that would store plaintext, or a ciphertext where it cannot be read."""
+    for target, value in _list_assignments(statement):
+        column = statement.table.c.get(target) if isinstance(target, str) else target
+        kind = _find_type(column, dialect)
+        if hasattr(value, "__clause_element__"):
+            value = value.__clause_element__()
+        if kind and isinstance(value, sa.ClauseElement) and not _is_assignable(value, kind, dialect):
+            raise InvalidRequestError(
+                f"{kind.name} is encrypted: assign it a Python value, or a bindparam with the column's type, "
+                "not an SQL expression or another column"
+            )
+        source = None if kind or column is None else _find_type(value, dialect)
+        if source and not _takes_cells(column, source):
+            raise InvalidRequestError(
+                f"{source.name} is encrypted: {column.name} would get its ciphertext; copy values through Python"
+            )
+
+
+def _list_assignments(statement: Any) -> Iterator[tuple[Any, Any]]:
+    yield from (statement._values or {}).items()
+    yield from getattr(statement, "_ordered_values", None) or ()  # before SQLAlchemy 2.1
+    pairs: list[tuple[Any, Any]] = []
+    for row in chain.from_iterable(statement._multi_values):
+        pairs += row.items() if isinstance(row, dict) else zip(statement.table.c, row, strict=False)
+    if statement._select_names:
+        pairs += zip(statement._select_names, statement.select.selected_columns, strict=False)
+    for target, value in pairs:
+        # Here a parameter does not take the type of its column, so it counts as an expression.
+        yield target, value.label(None) if isinstance(value, sa.BindParameter) else value
+    upsert = statement._post_values_clause
+    for clause in getattr(upsert, "clauses", (upsert,)):
+        yield from dict(getattr(clause, "update_values_to_set", ())).items()
+
+
+def _is_assignable(value: Any, kind: EncryptedType[Any], dialect: sa.Dialect) -> bool:
+    if isinstance(value, sa.BindParameter) and isinstance(value.type, sa.types.NullType | Stored):
+        return True
+    while isinstance(value, sa.Label | sa.Grouping):
+        value = value.element
+    if isinstance(value, sa.Null):
+        return True
+    source = _find_type(value, dialect)
+    return (
+        source is not None
+        and isinstance(value, sa.BindParameter | sa.ColumnClause | sa.ScalarSelect)
+        and (source.name, source.key, source.index_key) == (kind.name, kind.key, kind.index_key)
+    )
+
+
+def _takes_cells(column: Any, source: EncryptedType[Any]) -> bool:
+    """Whether the copy can only be meant for the ciphertext, because the column could not take the value."""
+    is_binary = isinstance(column.type, sa.LargeBinary)
+    return isinstance(column.type, sa.types.NullType) or (is_binary and isinstance(source, EncryptedString))
+
+
+def _find_type(element: Any, dialect: sa.Dialect) -> EncryptedType[Any] | None:
+    return find_encrypted(getattr(element, "type", None), dialect)

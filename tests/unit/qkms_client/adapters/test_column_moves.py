@@ -1,0 +1,246 @@
+"""Moving a column's values from a former key or name, or from plaintext, and Alembic's batch mode."""
+
+import logging
+from types import SimpleNamespace
+
+import pytest
+import sqlalchemy as sa
+from alembic.migration import MigrationContext
+from alembic.operations import Operations
+from sqlalchemy.exc import IntegrityError
+from tests.unit.qkms_client.adapters.conftest import create_key
+
+from qkms_client import errors as e
+from qkms_client.sqlalchemy import (
+    EncryptedBytes,
+    EncryptedString,
+    Reencryption,
+    blind_index,
+    cells,
+    reencrypt,
+    rotation,
+)
+from qkms_client.testing import MemoryServer
+from qkms_dev.cluster.waits import patient
+
+EMAILS = ["ada@example.com", "ève@example.com", "", None, "bob@example.com"]
+ADA = EMAILS[0]
+only_sqlite = pytest.mark.parametrize("create_engine", ["sqlite"], indirect=True)
+pytestmark = pytest.mark.filterwarnings("ignore:.*expression-based index")
+
+
+@pytest.fixture
+def db(kms, engine, monkeypatch):
+    monkeypatch.setattr(rotation, "PAGE_ROWS", 2)
+    key = create_key(kms, allow_leases=True)
+    index_key = create_key(kms, "HMAC_SHA256", allow_older_versions=True)
+
+    def define(name="users", *, kind=None, key=key, schema=None, **options):
+        kind = kind or EncryptedString(kms, key, index_key=index_key)
+        columns = sa.Column("id", sa.Integer, primary_key=True), sa.Column("tenant", sa.Integer, default=1)
+        return sa.Table(name, sa.MetaData(), *columns, sa.Column("email", kind, **options), schema=schema)
+
+    def run(statement, parameters=None):
+        with engine.begin() as connection:
+            result = connection.execute(
+                sa.text(statement) if isinstance(statement, str) else statement, parameters
+            )
+            return result.all() if result.returns_rows else None
+
+    def fill(table, values=EMAILS):
+        table.create(engine)
+        run(table.insert(), [{"email": value} for value in values])
+        return table
+
+    def read(table):
+        return [row.email for row in run(table.select().order_by(table.c.id))]
+
+    def find(table, value):
+        return [row.id for row in run(table.select().where(table.c.email == value).order_by(table.c.id))]
+
+    def make_binary():
+        if engine.name == "postgresql":
+            run("ALTER TABLE users ALTER COLUMN email TYPE bytea USING convert_to(email, 'UTF8')")
+
+    return SimpleNamespace(
+        key=key,
+        index_key=index_key,
+        define=define,
+        run=run,
+        fill=fill,
+        read=read,
+        find=find,
+        make_binary=make_binary,
+    )
+
+
+@pytest.mark.parametrize("change", ["key", "table", "schema", "both"])
+def test_values_are_counted_and_moved_after_a_change(db, kms, engine, change):
+    db.fill(db.define(unique=True))
+    new, former = {}, {}
+    if change in ("key", "both"):
+        new["key"], former["from_key"] = create_key(kms), db.key
+    if change in ("table", "both"):
+        db.run("ALTER TABLE users RENAME TO people")
+        new["name"], former["from_name"] = "people", "users.email"
+    if change == "schema":
+        new["schema"], former["from_name"] = sa.inspect(engine).default_schema_name, "users.email"
+    table = db.define(**new)
+    db.run(table.insert().values(email="new@example.com"))
+    with pytest.raises(e.CiphertextRejected) as caught:
+        db.read(table)
+    result = reencrypt(engine, table.c.email)
+    assert (result.rewritten, result.remaining, list(result.failed)) == (0, 4, [(1,), (2,), (3,), (5,)])
+    assert all("renamed" in text for text in (str(caught.value), *result.failed.values()))
+    assert reencrypt(engine, table.c.email, from_name="wrong.name", from_plaintext=True) == result
+    assert reencrypt(engine, table.c.email, **former) == Reencryption(4, 0, {})
+    assert reencrypt(engine, table.c.email, **former) == Reencryption(0, 0, {})
+    assert db.read(table) == [*EMAILS, "new@example.com"]
+    assert db.find(table, ADA) == [1]
+    with pytest.raises(IntegrityError):
+        db.run(table.insert().values(email=ADA))
+
+
+@only_sqlite
+def test_index_of_another_key_with_the_same_name_is_replaced(db, kms, engine):
+    table = db.fill(db.define())
+    with MemoryServer(timeout_s=patient(15)) as server, server.client("shop") as other:
+        other.create_key(db.index_key, algorithm="HMAC_SHA256")
+        [index] = cells.Cells(other, "unused", f"keys/{db.index_key}", "users.email").index_all([ADA.encode()])
+    encrypted = kms.encrypt(db.key, ADA.encode(), context={"column": "users.email"}, aad=index)
+    db.run("UPDATE users SET email = :cell WHERE id = 1", {"cell": index + encrypted.ciphertext})
+    assert (db.read(table), db.find(table, ADA)) == (EMAILS, [])
+    assert reencrypt(engine, table.c.email) == Reencryption(1, 0, {})
+    assert db.find(table, ADA) == [1]
+
+
+@only_sqlite
+def test_former_version_that_is_disabled_is_named(db, kms, engine):
+    db.fill(db.define(), [ADA])
+    kms.rotate_key(db.key)
+    kms.disable_version(db.key, 1)
+    column = db.define(key=create_key(kms)).c.email
+    assert "VERSION_DISABLED" in reencrypt(engine, column, from_key=db.key).failed[1,]
+    with pytest.raises(e.KeyNotFound):
+        reencrypt(engine, column, from_key="mistyped")
+    with pytest.raises(ValueError, match="from_name"):
+        reencrypt(engine, column, from_name="")
+    with pytest.raises(TypeError, match="from_plaintext"):
+        reencrypt(engine, column, from_plaintext="no")
+
+
+def test_plaintext_is_encrypted_only_on_request(db, engine, caplog):
+    plain, table = db.fill(db.define(kind=sa.Text())), db.define()
+    if engine.name == "postgresql":
+        with pytest.raises(ValueError, match="TYPE bytea USING"):
+            reencrypt(engine, table.c.email, from_plaintext=True)
+        assert db.read(plain) == EMAILS
+    db.make_binary()
+    caplog.set_level(logging.INFO, "sqlalchemy.engine")
+    with pytest.raises(e.CiphertextMalformed, match="from_plaintext=True"):
+        db.read(table)
+    result = reencrypt(engine, table.c.email)
+    assert (result.rewritten, result.remaining, len(result.failed)) == (0, 4, 4)
+    assert reencrypt(engine, table.c.email, from_plaintext=True) == Reencryption(4, 0, {})
+    assert reencrypt(engine, table.c.email, from_plaintext=True) == Reencryption(0, 0, {})
+    assert (db.read(table), db.find(table, ADA), db.find(table, "")) == (EMAILS, [1], [3])
+    assert "UPDATE users" in caplog.text
+    assert "example.com" not in f"{caplog.text} {result}"
+
+
+def test_what_may_not_be_plaintext_is_left_alone(db, kms, engine):
+    foreign = kms.encrypt(create_key(kms), b"v").ciphertext
+    values = [b"\xff\x00", b"\x01" + b"\xff" * 100, b"\xb1", foreign, bytes(65_537), bytes(200_000)]
+    raw = db.fill(db.define(kind=sa.LargeBinary()), values)
+    text = reencrypt(engine, db.define().c.email, from_plaintext=True)
+    assert (text.rewritten, text.remaining, db.read(raw)) == (0, 6, values)
+    table = db.define(kind=EncryptedBytes(kms, db.key))
+    result = reencrypt(engine, table.c.email, from_plaintext=True)
+    assert (result.rewritten, result.remaining, list(result.failed)) == (3, 3, [(4,), (5,), (6,)])
+    assert db.read(raw)[3:] == values[3:]
+    db.run("DELETE FROM users WHERE id > 3")
+    assert db.read(table) == values[:3]
+
+
+def test_move_resumes_and_keeps_concurrent_writes(db, engine, monkeypatch):
+    db.fill(db.define(kind=sa.Text(collation="NOCASE" if engine.name == "sqlite" else None)))
+    db.make_binary()
+    table, encrypt_all, pages = db.define(), cells.Cells.encrypt_all, []
+
+    def encrypt_during_writes(self, values):
+        pages.append(values)
+        if len(pages) > 1:
+            raise KeyboardInterrupt
+        db.run("UPDATE users SET email = 'ADA@example.com' WHERE id = 1")  # by a service that does not encrypt yet
+        db.run(table.update().where(table.c.id == 2).values(email="new@example.com"))
+        return encrypt_all(self, values)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(cells.Cells, "encrypt_all", encrypt_during_writes)
+        with pytest.raises(KeyboardInterrupt):
+            reencrypt(engine, table.c.email, from_plaintext=True)
+    assert reencrypt(engine, table.c.email, from_plaintext=True) == Reencryption(3, 0, {})
+    assert db.read(table) == ["ADA@example.com", "new@example.com", *EMAILS[2:]]
+
+
+def migrate(engine, change, name="users", **options):
+    """Returns the table's indexes after a batch."""
+    with engine.begin() as connection:
+        operations = Operations(MigrationContext.configure(connection))
+        with operations.batch_alter_table(name, recreate="always", **options) as batch:
+            change(batch)
+        query = "SELECT name FROM sqlite_master WHERE type = 'index' AND tbl_name = ? ORDER BY name"
+        return connection.exec_driver_sql(query, (name,)).scalars().all()
+
+
+@only_sqlite
+@pytest.mark.parametrize("name", ["users", "A table with a name of more than fifty characters, (really)"])
+def test_batch_mode_keeps_the_unique_index(db, engine, name):
+    table = db.fill(db.define(name, unique=True))
+    for column in ("a", "b"):
+        added = sa.Column(column, sa.Integer)
+        assert migrate(engine, lambda batch, added=added: batch.add_column(added), name) == [f"ix_{name}_email"]
+    assert db.find(table, ADA) == [1]
+    with pytest.raises(IntegrityError):
+        db.run(table.insert().values(email=ADA))
+
+
+@only_sqlite
+def test_batch_mode_follows_renamed_and_dropped_columns(db, kms, engine):
+    table = db.define()
+    sa.Index("ix_pair", table.c.tenant, blind_index(table.c.email), unique=True, sqlite_where=table.c.tenant > 0)
+    sa.Index("ix_id", table.c.id)
+    db.fill(table)
+    assert migrate(engine, lambda batch: batch.alter_column("email", new_column_name="order")) == [
+        "ix_id",
+        "ix_pair",
+    ]
+    copy = 'INSERT INTO users (tenant, "order") SELECT :tenant, "order" FROM users WHERE id = 1'
+    for tenant in (2, 0, 0):
+        db.run(copy, {"tenant": tenant})
+    with pytest.raises(IntegrityError):
+        db.run(copy, {"tenant": 1})
+    assert migrate(engine, lambda batch: batch.drop_column("order")) == ["ix_id"]
+
+
+@only_sqlite
+def test_batch_that_fails_or_has_the_index_changes_nothing(db, engine):
+    db.fill(db.define(unique=True))
+    with pytest.raises(IntegrityError):
+        migrate(engine, lambda batch: batch.alter_column("email", nullable=False))
+    db.run("DROP TABLE IF EXISTS _alembic_tmp_users")
+    declared = db.define(kind=sa.LargeBinary())
+    declared.append_constraint(sa.Index("ix_users_email", sa.text("substr(email, 1, 32)"), unique=True))
+    assert migrate(engine, lambda batch: batch.drop_column("tenant"), copy_from=declared) == ["ix_users_email"]
+
+
+@only_sqlite
+def test_migration_that_creates_the_index_again_still_runs(db, engine):
+    table = db.fill(db.define(unique=True))
+    with engine.begin() as connection:
+        operations = Operations(MigrationContext.configure(connection))
+        with operations.batch_alter_table("users") as batch:
+            batch.alter_column("tenant", nullable=False)
+        operations.create_index("ix_users_email", "users", [sa.text("substr(email, 1, 32)")], unique=True)
+    with pytest.raises(IntegrityError):
+        db.run(table.insert().values(email=ADA))
