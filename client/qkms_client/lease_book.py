@@ -2,12 +2,15 @@
 
 A lease belongs to one key version and one context. Times are monotonic, in seconds. Several threads may use a book
 at once. A dropped key is never overwritten, because another thread may be using it at that moment.
+
+A signal handler or finalizer may use or clear the book within any of its methods, so the lock is reentrant, and a
+lease may vanish while it is held. It is the interpreter's own lock also under gevent: no method yields.
 """
 
+from _thread import RLock
 from collections import OrderedDict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from threading import Lock
 
 from qkms.crypto.ciphertext import Cipher
 from qkms_client.errors import QkmsError
@@ -74,12 +77,13 @@ class LeaseBook:
         self._refusals = Refusals()
         self._renew_at = float("inf")
         self._history = 0
-        self._lock = Lock()
+        self._is_closed = False
+        self._lock = RLock()
         CALLS.on_fork(self._reset_after_fork)
 
     def _reset_after_fork(self) -> None:
         """In the child of a fork. Another thread may have held the lock; the parent reports the uses so far."""
-        self._lock = Lock()
+        self._lock = RLock()
         _collect_uses(self._list_leases())
 
     def follow(self, history: int) -> None:
@@ -99,17 +103,20 @@ class LeaseBook:
             lease = self._find(name, context, version, now)
             if lease is None:
                 return None
-            (self._held if lease.is_proven else self._unproven).move_to_end((name, context, lease.version))
+            try:
+                (self._held if lease.is_proven else self._unproven).move_to_end((name, context, lease.version))
+            except KeyError:
+                return None
             if version:
                 lease.decrypted += 1
             else:
                 lease.encrypted += 1
-            return lease
+            return None if self._is_closed else lease  # checked last, so that no use escapes the last report
 
     def add(self, lease: Lease) -> None:
         """Keeps a new lease, in place of an older one for the same version and context."""
         with self._lock:
-            if lease.history < self._history:
+            if lease.history < self._history or self._is_closed:
                 return
             known = self._get(lease.slot)
             if known is not None:
@@ -191,12 +198,11 @@ class LeaseBook:
             return self._find(*slot, now) is None and not self._refusals.bars(slot, now)
 
     def clear(self) -> list[tuple[Lease, Uses]]:
-        """Drops all leases, and returns the uses that are not reported yet."""
+        """Drops all leases for good, and returns the uses that are not reported yet."""
         with self._lock:
+            self._is_closed = True
             held = self._list_leases()
-            self._held.clear()
-            self._unproven.clear()
-            self._primary.clear()
+            self._held, self._unproven, self._primary = OrderedDict(), OrderedDict(), {}
             return _collect_uses(held)
 
     def _list_leases(self) -> list[Lease]:
@@ -220,9 +226,9 @@ class LeaseBook:
     def _drop(self, lease: Lease) -> None:
         if self._get(lease.slot) is not lease:
             return
-        del (self._held if lease.is_proven else self._unproven)[lease.slot]
+        (self._held if lease.is_proven else self._unproven).pop(lease.slot, None)
         if self._primary.get((lease.name, lease.context)) == lease.version:
-            del self._primary[lease.name, lease.context]
+            self._primary.pop((lease.name, lease.context), None)
 
 
 def _collect_uses(leases: Iterable[Lease]) -> list[tuple[Lease, Uses]]:

@@ -27,6 +27,7 @@ from qkms_client.cli.output import print_lines
 from qkms_client.errors import ProfileInvalid, QkmsError
 from qkms_client.profile import load_profile
 from qkms_client.sync.client import Client
+from qkms_client.transport.retry import lacks_token
 
 MIN_PERIOD_S, MAX_PERIOD_S = 5.0, 86_400.0
 LOGIN_RETRY_S = 1.0
@@ -309,9 +310,9 @@ def _wait_for_principal(client: Client, stop: threading.Event, report: EventSink
     while True:
         try:
             return client.principal
-        except ProfileInvalid:
-            raise
         except QkmsError as error:
+            if isinstance(error, ProfileInvalid) and not lacks_token(error):
+                raise
             if error.reason != reported:
                 report("waiting", code=error.reason, problem=error.message)
             reported = error.reason

@@ -45,14 +45,14 @@ class AsyncLeaseCalls(AsyncCryptoCalls, AsyncBatchCalls):
         leases = self._leases or vars(self).setdefault("_leases", LeaseBook())  # atomic: all callers get one book
         return AsyncLeasedKey(self, leases, key_name(key))
 
-    async def close(self) -> None:
-        """Drops leased keys, ends all calls and watches, and closes all connections."""
+    async def _finish_background(self) -> None:
         await self._wait_for_background(REPORT_S)
+
+    async def _report_uses(self) -> None:
         used = self._leases.clear() if self._leases is not None else []
         if used:
             with suppress(e.QkmsError):
                 await self.batch([_renewal(*each) for each in used], timeout=REPORT_S)
-        await super().close()
 
 
 @checked_calls

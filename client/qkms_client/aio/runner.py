@@ -114,14 +114,22 @@ class AsyncRunner(ClientState):
             await asyncio.wait(self._background, timeout=timeout_s)
 
     async def close(self) -> None:
-        """Ends all calls and watches and closes all connections."""
+        """Drops leased keys, ends all calls and watches, and closes all connections."""
         try:
+            await self._finish_background()
+            await self._report_uses()
             if self._loop is asyncio.get_running_loop():
                 await self._run_round(closing=True)
                 if self._following is not None:
                     self._following.cancel()
         finally:
             await self._close_channels()
+
+    async def _finish_background(self) -> None:
+        """Lets renewals of leases end. A client without leases has none."""
+
+    async def _report_uses(self) -> None:
+        """Drops the leases, and reports their last uses."""
 
     async def _close_channels(self) -> None:
         self._closed = True
@@ -173,6 +181,8 @@ class AsyncRunner(ClientState):
     async def _perform(self, step: Step, stream: AsyncStream | None) -> Event:
         if self._closed:
             raise ClientClosed("the client is closed")
+        if stream is not None and not stream.is_open:
+            raise ClientClosed("the watch is closed")
         match step:
             case Pause(seconds):
                 if seconds > 0:

@@ -7,28 +7,43 @@ event once.
 The watch leaves a node that has lost contact with the quorum, because its events would be late, and one that has
 fallen silent: nodes send a bookmark every 5 seconds if there are no events.
 
-After each login of its client, the watch moves to a connection with the new certificate.
+After each login of its client, the watch moves to a connection with the new certificate. A login that fails
+after an earlier one has succeeded, or a certificate file that has expired, counts as a time without contact.
 
 After a restore or `continue-alone`, the node sends HISTORY_STARTED and continues. Until then the watch waits,
 and it takes no events from an earlier history than the client has seen.
 """
 
+import logging
 from datetime import timedelta
 
 from qkms.v1 import common_pb2
 from qkms.v1 import key_pb2 as pb
 from qkms_client.codec import decode, mapping
-from qkms_client.errors import AnswerNotUnderstood, QkmsError, RevisionNotReached, RootNotReady, TooStale
-from qkms_client.transport.call import Rules, explain_earlier_history, log_in, unless_emptied
+from qkms_client.errors import (
+    AnswerNotUnderstood,
+    PermissionDenied,
+    QkmsError,
+    Retryable,
+    RevisionNotReached,
+    RootNotReady,
+    TooStale,
+)
+from qkms_client.transport.call import Rules, check_node, log_in, race
 from qkms_client.transport.flow import Event, Flow, Forked, OpenStream, Pause, Receive
 from qkms_client.transport.login_attempt import Identity
 from qkms_client.transport.methods import method_of
-from qkms_client.transport.retry import Verdict, verdict
-from qkms_client.transport.status import UNAUTHENTICATED
+from qkms_client.transport.outdated import explain_earlier_history, unless_emptied
+from qkms_client.transport.retry import Verdict, lacks_token, verdict
+from qkms_client.transport.status import UNAUTHENTICATED, unless_expired
 from qkms_client.types import KeyEvent
+
+log = logging.getLogger(__name__)
 
 MAX_LAG = timedelta(seconds=15)
 MAX_SILENCE_S = 12.0
+LOGIN_POLL_S = 0.25
+"""Time between two looks at a login that has not succeeded yet. It has its own back-off."""
 
 
 class WatchState:
@@ -78,7 +93,7 @@ class WatchState:
             elif self._rules.saw(self._endpoint, response.header):
                 return self._accept(event, response, self._endpoint)
             else:
-                self._failed(event, explain_earlier_history(self._rules, self._endpoint))
+                self._failed(event, explain_earlier_history(self._endpoint, self._rules.token.history))
 
     def delivered(self) -> None:
         """Records that all events of the current batch have been delivered."""
@@ -90,16 +105,48 @@ class WatchState:
         if self._rules.login is not None:
             patience = float("inf") if self._give_up_after is None else self._give_up_after
             deadline = max(self._lost_at + patience, now + self._rules.attempt_timeout)
-            now = yield from log_in(self._rules, now, deadline, self._refused)
+            now = yield from self._log_in(now, deadline)
         if (login := self._rules.login) is not None:
             self._identity, self._changes = login.identity, login.changes
-        choice = self._rules.router.choose(now, mutation=False)
+        rules, timeout = self._rules, self._rules.attempt_timeout
+        now = yield from race(rules, now, timeout)
+        choice = rules.router.choose(now, mutation=False)
         if choice.wait > 0:
             now = (yield Pause(choice.wait)).time
-        request = pb.WatchKeysRequest(name=self._name, resume_token=self._next_token)
-        opened = yield OpenStream(choice.endpoint, method_of(request, pb.WatchKeysResponse), request)
+        opened = Event(now)
+        if rules.directory is not None and not rules.directory.is_confirmed(choice.endpoint):
+            opened = yield from check_node(rules, choice.endpoint, timeout, timeout)
+        if opened.error is None:
+            request = pb.WatchKeysRequest(name=self._name, resume_token=self._next_token)
+            opened = yield OpenStream(choice.endpoint, method_of(request, pb.WatchKeysResponse), request)
         self._endpoint, self._opened_at = choice.endpoint, now
         return opened
+
+    def _log_in(self, now: float, deadline: float) -> Flow[float]:
+        """Waits for a certificate, in short steps, so that closing the watch ends the wait. Returns the time."""
+        refusal: QkmsError | None = None
+        while True:
+            try:
+                return (yield from log_in(self._rules, now, now + LOGIN_POLL_S, self._refused))
+            except Retryable:
+                if now >= deadline and refusal is None:
+                    raise
+            except QkmsError as error:
+                if not self._may_pass(error):
+                    raise
+                if refusal is None:
+                    log.warning("a watch waits until the client can log in: %s", error)
+                refusal = error
+            if now >= deadline and refusal is not None:
+                raise refusal
+            now = (yield Pause(LOGIN_POLL_S)).time
+
+    def _may_pass(self, refusal: QkmsError) -> bool:
+        """Whether to wait after a refused login. The first one is more likely to fail by a mistake."""
+        login = self._rules.login
+        if self._identity is None and (login is None or login.identity is None):
+            return self._give_up_after is None and lacks_token(refusal)
+        return not isinstance(refusal, PermissionDenied)
 
     def _accept(self, event: Event, response: pb.WatchKeysResponse, endpoint: str) -> list[KeyEvent]:
         self._lost_at = self._refused = None
@@ -122,15 +169,17 @@ class WatchState:
         return fresh
 
     def _failed(self, event: Event, error: QkmsError) -> None:
+        error = unless_expired(error) if self._rules.login is None else error
         self._leave(event.time, error)
         if isinstance(error, RevisionNotReached | RootNotReady) and "witness" not in error.metadata:
             # That is contact: the node responds, and may be waiting for a restore.
             self._lost_at = None
         silent = 0.0 if self._lost_at is None else event.time - self._lost_at
-        if self._identity is not None and self._refused is None and UNAUTHENTICATED in error.metadata:
-            self._refused = self._identity
-            return
-        if verdict(error) is Verdict.REFUSED:
+        if self._rules.login is not None and UNAUTHENTICATED in error.metadata:
+            is_first, self._refused = self._refused is None, self._identity
+            if is_first:
+                return
+        elif verdict(error) is Verdict.REFUSED:
             raise error
         if self._give_up_after is not None and silent >= self._give_up_after:
             raise error

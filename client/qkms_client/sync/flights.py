@@ -4,10 +4,13 @@ import threading
 import time
 from collections.abc import Callable, Hashable
 
+from qkms_client.transport.interruptions import Latch
+
 
 class _Flight:
     def __init__(self) -> None:
-        self.ended = threading.Event()
+        self.ended = Latch()
+        self.owner = threading.get_ident()
         self.is_done = False
 
 
@@ -32,6 +35,8 @@ class Flights:
                 finally:
                     del self._running[key]
                     own.ended.set()
+                return
+            if flight.owner == own.owner:  # a signal handler or finalizer has interrupted that work
                 return
             if not flight.ended.wait(left) or flight.is_done:
                 return

@@ -46,14 +46,14 @@ class LeaseCalls(CryptoCalls, BatchCalls):
         leases = self._leases or vars(self).setdefault("_leases", LeaseBook())  # atomic: all callers get one book
         return LeasedKey(self, leases, key_name(key))
 
-    def close(self) -> None:
-        """Drops leased keys, ends all calls and watches, and closes all connections."""
+    def _finish_background(self) -> None:
         self._wait_for_background(REPORT_S)
+
+    def _report_uses(self) -> None:
         used = self._leases.clear() if self._leases is not None else []
         if used:
             with suppress(e.QkmsError):
                 self.batch([_renewal(*each) for each in used], timeout=REPORT_S)
-        super().close()
 
 
 @checked_calls

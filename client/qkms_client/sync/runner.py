@@ -38,7 +38,8 @@ from qkms_client.transport.flow import (
 )
 from qkms_client.transport.following import TICK_S
 from qkms_client.transport.forking import CALLS
-from qkms_client.transport.greenlets import call_unary, open_channel
+from qkms_client.transport.greenlets import call_unary, cooperate, is_in_hub, open_channel, spawn_in_main_hub
+from qkms_client.transport.interruptions import Latch, is_within_call
 from qkms_client.transport.status import NotSent, error_of_call
 
 T = TypeVar("T")
@@ -47,13 +48,18 @@ P = ParamSpec("P")
 
 Metadata = Iterable[tuple[str, Any]]
 
+CLOSE_WAIT_S = 2.0
+"""How long `close` waits for the client's lock. Its holder may be waiting for the interrupted code."""
+GREENLET_WAIT_S = 5.0
+"""How long it waits under gevent for the greenlet that closes the client."""
+
 
 class Runner(ClientState):
     """Channels to the nodes, made when first needed, and the loop that runs a flow."""
 
     def __init__(self, profile: Profile, *, revision: int = 0) -> None:
         super().__init__(profile, revision=revision)
-        self._closed = threading.Event()
+        self._closed = Latch()
         self._begin()
         CALLS.on_fork(self._reset_after_fork)
 
@@ -65,15 +71,15 @@ class Runner(ClientState):
         self._finalizer.atexit = False
         self._flights = Flights()
         self._lock_type = threading.Lock
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
         self._background: list[threading.Thread] = []
-        self._probe_locks: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
+        self._probe_locks: defaultdict[str, threading.RLock] = defaultdict(threading.RLock)
         self._open_streams: WeakSet[Stream] = WeakSet()
         self._is_following = False
 
     def _reset_after_fork(self) -> None:
         """In the child of a fork."""
-        closed, self._closed = self._closed.is_set(), threading.Event()
+        closed, self._closed = self._closed.is_set(), Latch()
         if closed:
             self._closed.set()
         self._finalizer.detach()
@@ -116,17 +122,56 @@ class Runner(ClientState):
         """Waits for all background work."""
         end = time.monotonic() + timeout_s
         for thread in self._background:
-            thread.join(max(0.0, end - time.monotonic()))
+            if thread is not threading.current_thread():  # where a finalizer may run
+                thread.join(max(0.0, end - time.monotonic()))
+
+    def _finish_background(self) -> None:
+        """Lets renewals of leases end. A client without leases has none."""
+
+    def _report_uses(self) -> None:
+        """Drops the leases, and reports their last uses."""
 
     def close(self) -> None:
-        """Ends calls and watches in progress and closes all connections."""
-        self._run_round(closing=True)
-        self._closed.set()
-        with self._lock:
+        """Drops leased keys, ends all calls and watches, and closes all connections.
+
+        A signal handler or a finalizer may call it, whatever it has interrupted.
+        """
+        is_nested = is_within_call()
+        if not cooperate():
+            self._close(is_nested=is_nested)
+            return
+        # The caller may have interrupted gevent's hub, or a greenlet that gRPC waits for.
+        ended = Latch()
+
+        def close() -> None:
+            try:
+                self._close()
+            finally:
+                ended.set()
+
+        spawn_in_main_hub(close)
+        if not is_nested and not is_in_hub():
+            ended.wait(GREENLET_WAIT_S)
+
+    def _close(self, *, is_nested: bool = False) -> None:
+        self._adapt()
+        self._finish_background()
+        lock = self._lock
+        if not lock.acquire(timeout=CLOSE_WAIT_S):
+            start("qkms-closing", self._close)
+            return
+        try:  # with the lock throughout, so that only this one wait for it can fail
+            self._report_uses()
+            self._run_round(closing=True)
+        finally:
+            self._closed.set()
             channels = self._connections.take_all()
-        self._finalizer.detach()
-        for channel in channels:
-            channel.close()
+            lock.release()
+            self._finalizer.detach()
+            if is_nested:  # gRPC would wait for the interrupted call
+                clean_up(partial(_close_all, channels), os.getpid())
+            else:
+                _close_all(channels)
 
     def _in_order(self, call: Callable[[A], T], values: Iterable[A], in_flight: int) -> Generator[T, None, None]:
         """Results of `call` in the order of `values`, with up to `in_flight` calls at once.
@@ -176,6 +221,8 @@ class Runner(ClientState):
     def _perform(self, step: Step, stream: Stream | None) -> Event:
         if self._closed.is_set():
             raise ClientClosed("the client is closed")
+        if stream is not None and not stream.is_open:
+            raise ClientClosed("the watch is closed")
         match step:
             case Pause(seconds):
                 if seconds > 0 and self._closed.wait(seconds):
@@ -205,6 +252,10 @@ class Runner(ClientState):
                     stream.open(self._channel(step.endpoint, self.profile.attempt_timeout_s), step)
                 except NotSent as error:
                     return Event(time.monotonic(), error=error)
+                except ValueError:
+                    if self._closed.is_set():
+                        raise ClientClosed("the client was closed during the call") from None
+                    raise
                 return Event(time.monotonic())
             case Receive(timeout):
                 assert stream is not None
@@ -306,11 +357,18 @@ class Runner(ClientState):
             credentials = self._credentials
             credentials.probe(address, max(timeout - (time.monotonic() - begun), MIN_CONNECT_S), node)
             with self._lock:
-                if self._closed.is_set():
-                    raise ClientClosed("the client was closed during the call")
                 self._require_unchanged(endpoint, address, credentials)
-                self._connections.main[endpoint] = made = self._create_channel(address)
-            return made
+                made = self._create_channel(address)
+                # A signal handler may have connected or closed meanwhile.
+                kept = self._connections.main.setdefault(endpoint, made)
+                is_closed = self._closed.is_set()
+                if is_closed:
+                    self._connections.main.pop(endpoint, None)
+            if is_closed or kept is not made:
+                made.close()
+            if is_closed:
+                raise ClientClosed("the client was closed during the call")
+            return kept
         finally:
             lock.release()
 
@@ -357,7 +415,7 @@ class Runner(ClientState):
                     self._open_crypto(endpoint, port)
 
 
-def _follow_cluster(client: "ref[Runner]", closed: threading.Event, connections: object) -> None:
+def _follow_cluster(client: "ref[Runner]", closed: Latch, connections: object) -> None:
     """Ends when the client is closed, is no longer referenced, or has begun anew: greenlets survive a fork."""
     while not closed.wait(TICK_S) and (runner := client()) is not None and runner._connections is connections:
         if runner._lock_type is not threading.Lock:
@@ -367,5 +425,9 @@ def _follow_cluster(client: "ref[Runner]", closed: threading.Event, connections:
 
 
 def _close_channels(connections: Connections[grpc.Channel]) -> None:
-    for channel in connections.take_all():
+    _close_all(connections.take_all())
+
+
+def _close_all(channels: Iterable[grpc.Channel]) -> None:
+    for channel in channels:
         channel.close()

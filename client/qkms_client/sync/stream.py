@@ -10,7 +10,8 @@ import grpc
 from qkms_client.errors import ClientClosed, DeadlineExceeded, Unavailable
 from qkms_client.transport.background import clean_up, start
 from qkms_client.transport.flow import Event, Forked, OpenStream
-from qkms_client.transport.greenlets import call_stream
+from qkms_client.transport.greenlets import call_stream, is_in_hub
+from qkms_client.transport.interruptions import is_within_call
 from qkms_client.transport.status import error_of_call
 
 
@@ -64,7 +65,10 @@ class Stream:
     def cancel(self) -> None:
         """Ends the stream permanently; a receive in progress returns."""
         self._cancelled = True
-        self._end()
+        if self._call is not None and (is_within_call() or is_in_hub()):
+            clean_up(self._call.cancel, self._pid)
+        else:
+            self._end()
 
     def __del__(self) -> None:
         if self._reading is not None:  # otherwise nothing holds the call, and gRPC cancels it

@@ -24,7 +24,6 @@ from dataclasses import dataclass, field, replace
 
 from google.protobuf.message import Message
 
-from qkms.batchable import EMPTY_AT_REVISION, REFUSED_AT_REVISION
 from qkms.v1 import cluster_pb2, common_pb2
 from qkms_client.codec.validation import check_size
 from qkms_client.consistency import Consistency
@@ -43,6 +42,7 @@ from qkms_client.transport.latency import LatencyTracker
 from qkms_client.transport.login import LoginCredentials
 from qkms_client.transport.login_attempt import Identity
 from qkms_client.transport.methods import Method, Request, Response, RevisionToken, method_of
+from qkms_client.transport.outdated import OtherHistory, explain_earlier_history, unless_emptied, unless_outdated
 from qkms_client.transport.retry import Verdict, build_outcome_unknown, settles, verdict
 from qkms_client.transport.routing import MAX_SLOWNESS, Router
 from qkms_client.transport.status import UNAUTHENTICATED, CertificateUnusable, NotSent, Rejected
@@ -59,10 +59,6 @@ CONNECT_S = 0.5
 """but not before this time."""
 
 _NO_RESPONSE = (Unavailable, DeadlineExceeded)
-
-
-class _OtherHistory(RevisionNotReached):
-    """The node will not catch up in a moment, so the client backs off as after a failure."""
 
 
 @dataclass
@@ -90,7 +86,7 @@ class Rules:
                 directory.record_outdated(endpoint)
             return False
         if header.history > token.history:
-            self._enter_history(header)
+            self._notice_history(header)
         token.saw(header.revision)
         if token.current is not None:
             token.current.add(endpoint)
@@ -112,9 +108,17 @@ class Rules:
             }
             self.directory.record_members(found, header.revision, cluster_id)
 
-    def _enter_history(self, header: common_pb2.ResponseHeader) -> None:
-        self.token.history = header.history
-        self.router.forget_term()
+    def enter_history(self, history: int) -> None:
+        """Forgets what the nodes were in the earlier histories: a name may now stand for another machine."""
+        self.token.history = history
+        self.router.forget_history()
+        if self.token.current is not None:
+            self.token.current.clear()
+        if self.directory is not None:
+            self.directory.forget_history()
+
+    def _notice_history(self, header: common_pb2.ResponseHeader) -> None:
+        self.enter_history(header.history)
         if 0 < self.token.revision < header.history:
             self.token.current = set()
             log.warning(
@@ -136,7 +140,7 @@ class Rules:
         error.endpoint = endpoint
         if _is_from_witness(error):
             self.router.record_members({endpoint: True})
-        if isinstance(error, RevisionNotReached) and not isinstance(error, _OtherHistory):
+        if isinstance(error, RevisionNotReached) and not isinstance(error, OtherHistory):
             self.router.record_lag(endpoint, begun, now)
         elif verdict(error) is not Verdict.REFUSED and not early:
             spread = self.spread.random()
@@ -192,10 +196,8 @@ def call(
         now = yield from log_in(rules, now, deadline)
     if only is not None:
         only, now = yield from locate(rules, only, now, allowed / 2)
-    elif (directory := rules.directory) is not None and len(rivals := directory.start_race()) > 1:
-        event = yield Race(rivals, min(allowed / 4, max(CONNECT_S, rules.attempt_timeout * CONNECT_SHARE)))
-        now = event.time
-        directory.record_winner(event.endpoint)
+    else:
+        now = yield from race(rules, now, allowed / 4)
     last: QkmsError = DeadlineExceeded("the time limit is too short for any attempt")
     reported: QkmsError | None = None
     nodes = len(rules.router.list_candidates(keys=method.uses_keys)) if only is None else 1
@@ -209,6 +211,8 @@ def call(
                 now = yield from log_in(rules, now, deadline, refused)
             except QkmsError as error:
                 reported, error.request_id = error, last.request_id
+                if refused is not None:  # the certificate may be revoked, which is more than an outage
+                    error.metadata = {**error.metadata, UNAUTHENTICATED: "true"}
                 break
         identity = rules.login.identity if rules.login is not None else None
         choice = rules.router.choose(now, mutation=method.mutation, only=only, keys=method.uses_keys)
@@ -238,10 +242,11 @@ def call(
         if event.error is None:
             result = _response(event, method)
             header = _header(result)
-            if method.name == "RestoreBackup":  # Its caller begins the history, and needs no warning.
-                rules.token.history = max(rules.token.history, header.history)
+            if method.name == "RestoreBackup" and header.history > rules.token.history:
+                rules.enter_history(header.history)  # its caller begins the history, and needs no warning
             if only is None and header.revision < rules.token.history and not rules.saw(choice.endpoint, header):
-                last, unknown = explain_earlier_history(rules, choice.endpoint), unknown or method.mutation
+                last = explain_earlier_history(choice.endpoint, rules.token.history)
+                unknown = unknown or method.mutation
             elif not seen.too_old(header.revision, consistency, method.fresh):
                 slowness = rules.pace.record(method, took) if rules.pace else 1.0
                 rules.served(choice.endpoint, header, begun, now, slowness)
@@ -252,7 +257,7 @@ def call(
                     f"older than {seen.revision}, which this client has seen"
                 )
         else:
-            last = _unless_outdated(event.error, seen.revision if consistency is None else rules.token.history)
+            last = unless_outdated(event.error, seen.revision if consistency is None else rules.token.history)
             last = unless_emptied(last, seen.revision) if only is None else last
         rules.failed(choice.endpoint, now, last, begun=begun, early=early)
         last.request_id = getattr(request, "request_id", None) or None
@@ -293,7 +298,7 @@ def log_in(rules: Rules, now: float, deadline: float, refused: Identity | None =
     while (login := rules.login) is not None:
         now = yield from login.log_in(now, deadline, refused)
         if login is rules.login:  # the profile has not changed meanwhile
-            login.update_directory(rules.directory)
+            login.update_directory()
             break
     return now
 
@@ -303,6 +308,16 @@ def ensure_login(rules: Rules, timeout: float | None) -> Flow[None]:
     if rules.login is not None:
         now = (yield Pause(0)).time
         yield from log_in(rules, now, now + (rules.timeout if timeout is None else timeout))
+
+
+def race(rules: Rules, now: float, timeout: float) -> Flow[float]:
+    """Before the client's first connection, finds a node that accepts it. Returns the time."""
+    directory = rules.directory
+    if directory is None or len(rivals := directory.start_race()) < 2:
+        return now
+    event = yield Race(rivals, min(timeout, max(CONNECT_S, rules.attempt_timeout * CONNECT_SHARE)))
+    directory.record_winner(event.endpoint)
+    return event.time
 
 
 def locate(rules: Rules, node: str, now: float, timeout: float) -> Flow[tuple[str, float]]:
@@ -348,10 +363,10 @@ def is_unimplemented(error: QkmsError | None) -> bool:
     return error is not None and error.reason == "UNIMPLEMENTED"
 
 
-def _check_and_send(rules: Rules, send: Send, now: float, *, history: bool) -> Flow[Event]:
-    """Sends once the node has named the right cluster and, with `history`, has responded in the new one."""
-    request, name = cluster_pb2.ListEndpointsRequest(), send.endpoint
-    event = yield replace(send, method=method_of(request, cluster_pb2.ListEndpointsResponse), request=request)
+def check_node(rules: Rules, name: str, timeout: float, connect: float, *, history: bool = False) -> Flow[Event]:
+    """The event has an error unless the node names the right cluster and, with `history`, is in the new one."""
+    request = cluster_pb2.ListEndpointsRequest()
+    event = yield Send(name, method_of(request, cluster_pb2.ListEndpointsResponse), request, timeout, connect)
     error, response = event.error, event.response
     if isinstance(error, NotSent):
         return event
@@ -364,43 +379,20 @@ def _check_and_send(rules: Rules, send: Send, now: float, *, history: bool) -> F
         problem = f"a node of the cluster {cluster_id} has the address of {name}; correct it in the profile"
         return Event(event.time, error=Rejected(problem))
     if history and response is not None and not rules.saw(name, _header(response)):
-        return Event(event.time, error=explain_earlier_history(rules, name))
+        return Event(event.time, error=explain_earlier_history(name, rules.token.history))
+    return Event(event.time)
+
+
+def _check_and_send(rules: Rules, send: Send, now: float, *, history: bool) -> Flow[Event]:
+    event = yield from check_node(rules, send.endpoint, send.timeout, send.connect, history=history)
+    if event.error is not None:
+        return event
     return (yield replace(send, timeout=max(MIN_ATTEMPT_S, send.timeout - (event.time - now))))
-
-
-def explain_earlier_history(rules: Rules, endpoint: str) -> QkmsError:
-    """The error for a response from an earlier history."""
-    return _OtherHistory(
-        f"{endpoint} is not in the history {rules.token.history}, which this client has seen; a node from before "
-        "a restore or continue-alone must be stopped; if that history was a drill or a mistake, restart the client"
-    )
-
-
-def unless_emptied(error: QkmsError, seen: int) -> QkmsError:
-    """Returns the error, or a retryable one if a cluster without keys has taken the place of the known one."""
-    revision = error.metadata.get(EMPTY_AT_REVISION, "")
-    if not revision.isdecimal() or int(revision) >= seen:
-        return error
-    return _OtherHistory(
-        f"the cluster has no keys, and is at revision {revision}, older than {seen}, which this client has seen; "
-        "it may be waiting for a restore"
-    )
 
 
 def _is_from_witness(error: QkmsError) -> bool:
     """Whether a node refused because it is a witness, which says nothing about the cluster."""
     return error.metadata.get("witness") == "true"
-
-
-def _unless_outdated(error: QkmsError, seen: int) -> QkmsError:
-    """Returns the error, or a retryable one if the node decided on an older revision than the client has seen."""
-    revision = error.metadata.get(REFUSED_AT_REVISION, "")
-    if not revision.isdecimal() or int(revision) >= seen:
-        return error
-    return RevisionNotReached(
-        f"the node refused with {error.reason} at revision {revision}, older than {seen}, which this client has "
-        "seen"
-    )
 
 
 def _set_consistency(request: Message, consistency: Consistency | None) -> None:

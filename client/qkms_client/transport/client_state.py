@@ -47,6 +47,7 @@ class ClientState:
         self._reread_at = float("-inf")
         self._profile_problem = ""
         self._use_endpoints()
+        self._attach_login()
         self._batch_rules = replace(self._rules, pace=None)
         self._dialled = self._addresses
 
@@ -125,6 +126,8 @@ class ClientState:
         before, addresses = self._dialled, self._addresses
         self._dialled = addresses
         if self._credentials.renewed(now, self._select_signers) or self._credentials is not credentials:
+            if self._follower is not None:
+                self._follower.forget_denial()
             return list({**before, **addresses})
         if addresses is before:
             return []
@@ -155,6 +158,7 @@ class ClientState:
         if _describe_nodes(old) != _describe_nodes(new):
             log.info("the profile has changed; its nodes are %s", ", ".join(new.endpoints))
             self._use_endpoints()
+        self._attach_login()
         vars(self._batch_rules).update(vars(self._rules), pace=None)  # in place, for batches in progress
 
     def _use_credentials(self, profile: Profile) -> None:
@@ -175,7 +179,11 @@ class ClientState:
             rules.directory = Directory(profile.endpoints, rules.router, rules.spread)
             self._follower = Follower(rules, rules.directory)
             if path := profile.find_members_file():
-                self._member_file = MemberFile(path, rules.directory)
+                self._member_file = MemberFile(path, rules.directory, logs_in=profile.login is not None)
+
+    def _attach_login(self) -> None:
+        if self._rules.login is not None:
+            self._rules.login.attach(self._rules.directory, self._rules.token)
 
     def _draw_again(self) -> None:
         """In the child of a fork, or all workers of a server would choose the same node and the same moments."""
@@ -186,8 +194,9 @@ class ClientState:
     @property
     def _can_follow(self) -> bool:
         """Whether the cluster is known to name its members: nodes before 0.2.0 are never asked."""
-        directory = self._rules.directory
-        return directory is not None and bool(directory.announced or directory.was_remembered)
+        directory, login = self._rules.directory, self._rules.login
+        is_logged_in = login is not None and login.identity is not None
+        return directory is not None and bool(directory.announced or directory.was_remembered or is_logged_in)
 
     def _follow(self, *, closing: bool = False) -> Flow[bytes | None]:
         """One round of following the cluster. Returns new content for the member file, if there is any.

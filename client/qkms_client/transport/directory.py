@@ -7,7 +7,7 @@ gets calls only after that very node, of the same cluster, has responded at its 
 
 import random
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from qkms.endpoints import hash_endpoints
 from qkms.v1 import cluster_pb2, common_pb2, enrol_pb2
@@ -23,19 +23,35 @@ MAX_MEMBERS = 256
 
 @dataclass(frozen=True)
 class Endpoint:
-    """A member. `address`: as advertised. `serves`: it holds the active root."""
+    """A member. `address`: as advertised. `serves`: it holds the active root.
+
+    `enrol_address`: of its enrolment listener; empty if it has none, None until the node itself has said so.
+    """
 
     address: str
     witness: bool = False
     serves: bool = True
     joined: bool = True
+    enrol_address: str | None = None
 
 
 def read_endpoints(response: cluster_pb2.ListEndpointsResponse | enrol_pb2.LoginResponse) -> dict[str, Endpoint]:
     """The members by id."""
     return {
-        one.node_id: Endpoint(one.address, one.witness, one.holds_root, one.joined) for one in response.endpoints
+        one.node_id: Endpoint(
+            one.address,
+            one.witness,
+            one.holds_root,
+            one.joined,
+            one.enrol_address if is_address(one.enrol_address) else "" if one.HasField("enrol_address") else None,
+        )
+        for one in response.endpoints
     }
+
+
+def read_host(address: str) -> str:
+    """The host of an address, with the brackets of IPv6."""
+    return address.rpartition(":")[0]
 
 
 class Directory:
@@ -62,6 +78,8 @@ class Directory:
         self._lots: dict[str, float] = {}
         self._outdated: set[str] = set()
         self._confirmed: set[str] = set()
+        self._foreign: set[str] = set()
+        self._hosts = set(map(read_host, configured.values()))
         self._first = ""
         self._has_raced = False
         self.arrange()
@@ -91,6 +109,23 @@ class Directory:
         """The names whose round trip matters."""
         return [name for name in self.addresses if name in self.configured or self._serves(name)]
 
+    def list_by_health(self) -> dict[str, Endpoint]:
+        """The members by id: the healthy ones first, in order of preference; witnesses and newcomers last."""
+        order = {name: place for place, name in enumerate(self._router.endpoints)}
+
+        def rank(node: str) -> tuple[bool, int, int]:
+            name, member = self.find(node) or node, self.members[node]
+            is_spare = member.witness or not member.joined
+            return is_spare, self._router.count_failures(name), order.get(name, len(order))
+
+        nodes = (node for node in self.members if node not in self._foreign)
+        return {node: self.members[node] for node in sorted(nodes, key=rank)}
+
+    def list_former_hosts(self) -> set[str]:
+        """The hosts that had a node, and have none any more."""
+        present = [*map(self.addresses.get, self.list_nodes()), *(one.address for one in self.members.values())]
+        return self._hosts - {read_host(address) for address in present if address}
+
     def find(self, node: str) -> str | None:
         """The name under which to call a node; None if it is unknown."""
         if node in self.configured or node in self._round_trips:
@@ -109,8 +144,10 @@ class Directory:
         """
         if name in self.configured or not cluster_id or self.cluster_id in ("", cluster_id):
             self._confirmed.add(name)
+            self._foreign.discard(name)
             return True
         self.forget(name)
+        self._foreign.add(name)
         self.arrange()
         return False
 
@@ -137,17 +174,25 @@ class Directory:
             self.arrange()
 
     def record_members(self, members: Mapping[str, Endpoint], revision: int, cluster_id: str) -> None:
-        """Takes these as the members, unless a later list is known."""
-        if revision < self._revision or not 0 < len(members) <= MAX_MEMBERS:
+        """Takes these as the members, unless a later list is known. A list names only its sender's enrolment
+        listener, so those of all lists are kept.
+        """
+        if not 0 < len(members) <= MAX_MEMBERS:
             return
-        usable = {node: one for node, one in members.items() if is_address(one.address)}
+        known = {node: _add_enrolment(one, members.get(node)) for node, one in self.members.items()}
+        if revision < self._revision:
+            self.members = known
+            return
+        usable = {n: _add_enrolment(one, known.get(n)) for n, one in members.items() if is_address(one.address)}
         self.members, self._revision, self.cluster_id = usable, revision, cluster_id or self.cluster_id
         self.hash = hash_endpoints({node: member.address for node, member in members.items()})
         self.names_are_ids |= not members.keys().isdisjoint(self.configured)
         self._update_addresses()
 
-    def configure(self, configured: Mapping[str, str]) -> None:
-        """Takes the endpoints from a login, for a profile that has none."""
+    def configure(self, configured: Mapping[str, str], revision: int) -> None:
+        """Takes the endpoints from a login, for a profile that has none, unless later ones are known."""
+        if self.configured == configured or (self.configured and revision < self._revision):
+            return
         self.configured = dict(configured)
         self._update_addresses()
 
@@ -161,6 +206,9 @@ class Directory:
         for name in (name for name, address in self.addresses.items() if addresses.get(name) != address):
             self.forget(name)
             self._lots.pop(name, None)
+            self._outdated.discard(name)
+            self._foreign.discard(name)
+        self._hosts.update(map(read_host, addresses.values()))
         if addresses != self.addresses:
             self.addresses = addresses
         self.arrange()
@@ -173,6 +221,11 @@ class Directory:
     def record_outdated(self, name: str) -> None:
         """Records that the node under a name is in an earlier history."""
         self._outdated.add(name)
+        self.arrange()
+
+    def forget_history(self) -> None:
+        """Records a new history. Nodes that were outside the last one, or outside the cluster, may be in it."""
+        self._outdated, self._foreign = set(), set()
         self.arrange()
 
     def forget(self, name: str) -> None:
@@ -225,3 +278,10 @@ class Directory:
 
     def _is_ready(self, name: str) -> bool:
         return not self.members or (self._identify(name) in self.members and self._serves(name))
+
+
+def _add_enrolment(member: Endpoint, other: Endpoint | None) -> Endpoint:
+    """The member with the enrolment listener in `other`, if that is the same node and names one."""
+    if other is None or other.address != member.address or other.enrol_address is None:
+        return member
+    return replace(member, enrol_address=other.enrol_address)

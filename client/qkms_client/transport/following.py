@@ -3,6 +3,9 @@
 No call waits for any of it. The client asks for the members soon after a response announces a change, and
 otherwise every half minute, so that an idle client learns new members while an old one still runs. Times are
 random, so that many clients do not ask together.
+
+A node that gets no calls, because it did not respond or was outside the current history, is measured ever more
+rarely. In a new history, and while calls fail at all other nodes, the client looks at it again at once.
 """
 
 import logging
@@ -14,7 +17,7 @@ from qkms_client.transport.call import Rules, fetch_endpoints, is_unimplemented
 from qkms_client.transport.directory import Directory, read_endpoints
 from qkms_client.transport.flow import Disconnect, Flow, Pause, Send
 from qkms_client.transport.methods import method_of
-from qkms_client.transport.status import UNAUTHENTICATED, Rejected
+from qkms_client.transport.status import UNAUTHENTICATED, CertificateUnusable, Rejected
 
 log = logging.getLogger(__name__)
 
@@ -23,6 +26,8 @@ TICK_S = 1.0
 POLL_S = 30.0
 SOON_S = 2.0
 DENIED_S = 3_600.0
+LOST_POLLS = 3
+"""After so many failed polls in a row, a client that logs in asks for the members that way."""
 
 SAMPLES = 3
 """Calls per measurement; the fastest counts."""
@@ -38,6 +43,7 @@ UNUSED_S = 60.0
 @dataclass
 class _Measurement:
     address: str
+    ended_at: float = float("-inf")
     due_at: float = float("-inf")
     repeats: int = 0
     round_trip: float | None = None
@@ -52,20 +58,32 @@ class Follower:
         self._poll_at = self._denied_until = float("-inf")
         self._state, self._hurried = (0, False), 0
         self._measurements: dict[str, _Measurement] = {}
+        self._history = self._failed_polls = 0
+
+    def forget_denial(self) -> None:
+        """Lets the client ask again, because it has other credentials, or the cluster has other rules."""
+        self._denied_until = float("-inf")
 
     def follow(self) -> Flow[None]:
         """Does what is due; usually nothing."""
-        now = (yield Pause(0)).time
+        rules, now = self._rules, (yield Pause(0)).time
+        if self._history != rules.token.history:
+            self._history, self._measurements = rules.token.history, {}
+            self._poll_at = min(self._poll_at, now + rules.spread.uniform(0, SOON_S))
+            self.forget_denial()
         if now < self._denied_until:
             return
         try:
+            is_lost = rules.router.is_lost  # a sealed node responds to the poll, and then seems healthy
             failed = yield from self._poll(now)
-            yield from self._measure_all(now, everything=failed)
+            if failed and self._failed_polls >= LOST_POLLS and rules.login is not None:
+                rules.login.look_for_members()
+            if rules.login is None or rules.login.is_valid(now):  # otherwise every node would fail
+                yield from self._measure_all(now, everything=failed, unused=is_lost)
         except PermissionDenied as error:
             log.info("this client cannot follow the cluster's members, and keeps its nodes: %s", error.message)
-            self._denied_until = now + (
-                POLL_S if self._rules.login and UNAUTHENTICATED in error.metadata else DENIED_S
-            )
+            may_pass = rules.login and (UNAUTHENTICATED in error.metadata or not rules.login.is_valid(now))
+            self._denied_until = now + (POLL_S if may_pass else DENIED_S)
         yield Disconnect(self._rules.router.list_used(now - max(UNUSED_S, self._rules.timeout)))
 
     def _poll(self, now: float) -> Flow[bool]:
@@ -86,10 +104,13 @@ class Follower:
         except PermissionDenied:
             raise
         except QkmsError:
+            self._failed_polls += 1
             return True
+        self._failed_polls = 0
         return False
 
-    def _measure_all(self, now: float, *, everything: bool) -> Flow[None]:
+    def _measure_all(self, now: float, *, everything: bool, unused: bool) -> Flow[None]:
+        """Measures the nodes that are due; with `unused`, also those that get no calls."""
         known, addresses = self._measurements, self._directory.addresses
         self._measurements = {
             name: known[name]
@@ -97,7 +118,13 @@ class Follower:
             else _Measurement(addresses[name])
             for name in self._directory.list_probed()
         }
-        due = [name for name, last in self._measurements.items() if everything or now >= last.due_at]
+        due = [
+            name
+            for name, last in self._measurements.items()
+            if everything
+            or now >= last.due_at
+            or (unused and name not in self._rules.router.endpoints and now >= last.ended_at + SOON_S)
+        ]
         for name in due:
             last, seconds = self._measurements[name], (yield from self._measure(name))
             last.repeats = last.repeats + 1 if (seconds is None) == (last.round_trip is None) else 0
@@ -108,7 +135,7 @@ class Follower:
             if seconds is not None:
                 # A single measurement may have met a busy moment.
                 self._directory.record_round_trip(name, min(seconds, last.round_trip or seconds))
-            last.round_trip = seconds
+            last.round_trip, last.ended_at = seconds, (yield Pause(0)).time
         if due:
             self._directory.arrange()
 
@@ -126,7 +153,7 @@ class Follower:
             if is_unimplemented(event.error) and not rules.token.history:
                 continue  # An older release: its refusal shows the round trip too.
             if not isinstance(response, pb.ListEndpointsResponse):
-                if isinstance(event.error, Rejected):
+                if isinstance(event.error, Rejected) and not isinstance(event.error, CertificateUnusable):
                     directory.forget(name)
                 return None
             if not directory.confirm(name, response.cluster_id) or not rules.saw(name, response.header):

@@ -6,61 +6,58 @@ milliseconds, and holds back new ones; the child then begins with locks and chan
 """
 
 import os
-import threading
+import time
 from collections.abc import Callable
+from contextlib import suppress
 from weakref import WeakMethod
 
 MAX_WAIT_S = 5.0
+POLL_S = 0.002
 
 
 class ForkGuard:
-    """`with CALLS:` around each call into gRPC that blocks."""
+    """`with CALLS:` around each call into gRPC that blocks.
+
+    It has no lock, which a signal handler or a child might find taken: each count is the length of a list.
+    """
 
     def __init__(self) -> None:
-        self._changed = threading.Condition(threading.Lock())
-        self._in_flight = 0
-        self._forks = 0
-        self._callbacks: list[WeakMethod[Callable[[], None]]] = []
+        self._in_flight: list[None] = []
+        self._forks: list[None] = []
+        self._callbacks: dict[WeakMethod[Callable[[], None]], None] = {}
         os.register_at_fork(before=self.hold, after_in_parent=self.release, after_in_child=self._reset_after_fork)
 
     def on_fork(self, callback: Callable[[], None]) -> None:
         """Registers a method to call in each child, as long as its object lives."""
-        with self._changed:
-            self._callbacks = [reference for reference in self._callbacks if reference() is not None]
-            self._callbacks.append(WeakMethod(callback))
+        self._callbacks[WeakMethod(callback, lambda dead: self._callbacks.pop(dead, None))] = None
 
     def __enter__(self) -> None:
-        with self._changed:
+        self._in_flight.append(None)  # first, so that either the fork sees the call, or the call sees the fork
+        while self._forks:
+            self.__exit__()
             while self._forks:
-                self._changed.wait()
-            self._in_flight += 1
+                time.sleep(POLL_S)
+            self._in_flight.append(None)
 
     def __exit__(self, *_: object) -> None:
-        with self._changed:
-            self._in_flight = max(0, self._in_flight - 1)  # a greenlet may have entered before a fork
-            self._changed.notify_all()
+        with suppress(IndexError):  # a greenlet may have entered before a fork
+            self._in_flight.pop()
 
     def hold(self) -> None:
         """Before a fork: holds back new calls, and waits for those in flight."""
-        with self._changed:
-            self._forks += 1
-            # A call that hangs must not block the fork forever.
-            self._changed.wait_for(lambda: not self._in_flight, MAX_WAIT_S)
+        self._forks.append(None)
+        end = time.monotonic() + MAX_WAIT_S  # a call that hangs must not block the fork forever
+        while self._in_flight and time.monotonic() < end:
+            time.sleep(POLL_S)
 
     def release(self) -> None:
         """After a fork, in the parent: undoes one `hold`."""
-        with self._changed:
-            self._forks -= 1
-            self._changed.notify_all()
+        with suppress(IndexError):
+            self._forks.pop()
 
     def _reset_after_fork(self) -> None:
-        # Another thread may have held the lock, and is not here to release it.
-        inherited, self._changed = self._changed, threading.Condition(threading.Lock())
-        self._in_flight = self._forks = 0
-        if inherited.acquire(blocking=False):
-            inherited.notify_all()  # unlike threads, the greenlets that were held back are still here
-            inherited.release()
-        for reference in self._callbacks:
+        self._in_flight, self._forks = [], []
+        for reference in self._callbacks.copy():
             callback = reference()
             if callback is not None:
                 callback()

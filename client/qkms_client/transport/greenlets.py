@@ -95,6 +95,11 @@ def spawn_in_main_hub(function: Callable[[], None]) -> bool:
     return True
 
 
+def is_in_hub() -> bool:
+    """Whether the caller has interrupted gevent's event loop, where nothing may wait."""
+    return _is_patched() and sys.modules["gevent"].getcurrent() is sys.modules["gevent"].get_hub()
+
+
 def cooperate() -> bool:
     """Prepares gRPC for gevent if the caller is a greenlet of the main thread. Returns whether it is."""
     global _main_hub

@@ -48,7 +48,7 @@ _ABOUT_NAMES = (e.PermissionDenied, e.LeaseRefused)
 
 def classify(error: e.QkmsError) -> Scope:
     """What the error of a request for a lease is about. Unknown errors are about that request alone."""
-    if isinstance(error, e.Retryable | e.InternalError | e.ClientClosed):
+    if isinstance(error, e.Retryable | e.InternalError | e.ClientClosed | e.LoginRefused | e.ProfileInvalid):
         return Scope.MOMENT
     is_setting = isinstance(error, e.LeaseRefused) and "setting" in error.metadata
     fields = {violation.field for violation in error.fields}

@@ -12,6 +12,7 @@ import random
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
+from dataclasses import replace
 
 from qkms_client.errors import ProfileInvalid, QkmsError, Retryable, Unavailable
 from qkms_client.profile import Profile
@@ -20,7 +21,9 @@ from qkms_client.transport.credentials import BaseCredentials, read_ca
 from qkms_client.transport.directory import Directory
 from qkms_client.transport.flow import Flow, Pause
 from qkms_client.transport.forking import CALLS
-from qkms_client.transport.login_attempt import MAX_ATTEMPT_S, Identity, attempt_login
+from qkms_client.transport.login_attempt import MAX_ATTEMPT_S, Identity, Plan, attempt_login
+from qkms_client.transport.login_targets import list_targets
+from qkms_client.transport.methods import RevisionToken
 
 log = logging.getLogger(__name__)
 
@@ -37,7 +40,7 @@ REFUSED_S = (1.0, 10.0)
 RENEWAL_S = (1.0, 60.0)
 """after a failure, while the certificate is valid;"""
 HANDSHAKE_S = (5.0, 3_600.0)
-"""between logins whose certificates a node refuses in its handshake, which may be that node's fault."""
+"""between logins on mere suspicion: a node refuses the certificate in its handshake, or no member responds."""
 
 POLL_S = (0.002, 0.1)
 _NEVER = float("inf")
@@ -52,6 +55,8 @@ class LoginCredentials(BaseCredentials):
         self._profile = profile
         self._ca = read_ca(profile)
         self.identity: Identity | None = None
+        self._directory: Directory | None = None
+        self._token = RevisionToken()
         self._announced: tuple[Identity, Directory] | None = None
         self._renew_at = self._valid_until = _NEVER
         self._retry_at = -_NEVER
@@ -73,6 +78,14 @@ class LoginCredentials(BaseCredentials):
     def principal(self) -> str:
         """See BaseCredentials."""
         return self.profile.principal() if self.identity is None else self.identity.result.principal
+
+    def attach(self, directory: Directory | None, token: RevisionToken) -> None:
+        """Lets logins use what the client's calls know: the members, and the revision and history seen."""
+        self._directory, self._token = directory, token
+
+    def is_valid(self, now: float) -> bool:
+        """Whether the client has a certificate that has not expired."""
+        return self.identity is not None and now < self._valid_until
 
     def renewed(self, now: float, signers: Callable[[], Profile] | None = None) -> bool:
         """See BaseCredentials."""
@@ -109,14 +122,18 @@ class LoginCredentials(BaseCredentials):
         self._advance(now)
         return self.changes != changes
 
-    def update_directory(self, directory: Directory | None) -> None:
-        """Passes on the members that the last login has named, unless the profile has endpoints."""
-        identity = self.identity
-        if identity and directory and not self._profile.endpoints and self._announced != (identity, directory):
+    def update_directory(self) -> None:
+        """Passes on the members that the last login has named."""
+        identity, directory = self.identity, self._directory
+        if identity and directory and self._announced != (identity, directory):
             self._announced = identity, directory
-            if directory.configured != identity.profile.endpoints:
-                directory.configure(identity.profile.endpoints)
+            if not self._profile.endpoints:
+                directory.configure(identity.profile.endpoints, identity.revision)
             directory.record_members(identity.members, identity.revision, identity.cluster_id)
+
+    def look_for_members(self) -> None:
+        """Logs in again soon: no known member responds, and the login's address may lead to new ones."""
+        self._was_rejected = True
 
     def _read_pem(self) -> tuple[bytes, bytes, bytes]:
         profile = self.profile
@@ -143,21 +160,26 @@ class LoginCredentials(BaseCredentials):
 
     def _start(self, now: float, *, early: bool) -> None:
         """`early`: because a node has refused the certificate."""
-        profile, known_ca = self._profile, self._ca
-        timeout_s = limit_attempt(profile.attempt_timeout_s, self._failures)
-        attempt: Future[tuple[float, Identity | QkmsError]] = Future()
+        profile, directory, token = self._profile, self._directory, self._token
+        assert profile.login is not None
+        targets = list_targets(profile.login.addresses, directory, _RANDOM)
+        plan = Plan(self._ca, targets, directory.cluster_id if directory else "", token.revision, token.history)
+        self._attempt, self._attempt_ends, self._is_early = Future(), now + 2 * MAX_ATTEMPT_S, early
+        self._launch(plan, limit_attempt(profile.attempt_timeout_s, self._failures), self._attempt)
+
+    def _launch(self, plan: Plan, timeout_s: float, attempt: Future[tuple[float, Identity | QkmsError]]) -> None:
+        profile = self._profile
 
         def run() -> None:
             outcome: Identity | QkmsError
             try:
-                outcome = attempt_login(profile, _reread_ca(profile, known_ca), timeout_s)
+                outcome = attempt_login(profile, replace(plan, ca=_reread_ca(profile, plan.ca)), timeout_s)
             except QkmsError as error:
                 outcome = copy.copy(error)  # without the traceback, whose frames hold the token
             except Exception as error:
                 outcome = QkmsError(f"the login failed with {type(error).__name__}")
             attempt.set_result((time.monotonic(), outcome))
 
-        self._attempt, self._attempt_ends, self._is_early = attempt, now + 2 * MAX_ATTEMPT_S, early
         if not start("qkms-login", run):
             run()
 
@@ -175,6 +197,7 @@ class LoginCredentials(BaseCredentials):
         self._retry_at = ended + _back_off(REFUSED_S, self._early_logins) if self._is_early else ended
         self.identity, self._error, self._failures, self._was_rejected = outcome, None, 0, False
         self.changes += 1
+        self.update_directory()
         self._valid_until = outcome.begun + outcome.lifetime - min(MARGIN_S, outcome.lifetime / 10)
         self._draw_renewal()
         log.info("logged in as %s with a token of the issuer %s", result.principal, result.issuer_id)

@@ -1,9 +1,9 @@
-"""One attempt to log in: a fresh token, a new key, and the addresses in random order until a node decides."""
+"""One attempt to log in: a fresh token, a new key, and each enrolment listener in turn until a node decides."""
 
 import random
 import socket
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from cryptography import x509
@@ -23,8 +23,10 @@ from qkms_client.login import LoginResult
 from qkms_client.profile import Profile
 from qkms_client.profile_values import is_address
 from qkms_client.transport.directory import Endpoint, read_endpoints
-from qkms_client.transport.retry import Verdict, verdict
-from qkms_client.transport.status import NotSent
+from qkms_client.transport.login_targets import Target
+from qkms_client.transport.outdated import explain_earlier_history, unless_emptied, unless_outdated
+from qkms_client.transport.retry import Verdict, lacks_token, verdict
+from qkms_client.transport.status import NotSent, Rejected
 from qkms_client.transport.tokens import read_token
 
 MAX_ATTEMPT_S = 60.0
@@ -51,26 +53,59 @@ class Identity:
     cluster_id: str
 
 
-def attempt_login(profile: Profile, ca: bytes, timeout_s: float) -> Identity:
+@dataclass(frozen=True)
+class Plan:
+    """Where to log in, in order, and what the client knows of its cluster; 0 or empty if nothing."""
+
+    ca: bytes
+    targets: Sequence[Target]
+    cluster_id: str
+    revision: int
+    history: int
+
+
+def attempt_login(profile: Profile, plan: Plan, timeout_s: float) -> Identity:
     """Blocks; `timeout_s` is for each address. Raises a Retryable error if a later attempt may succeed."""
     from qkms_client.transport.login_call import call_login  # loads h2
 
+    try:
+        context = tls.client_context([PemText(plan.ca)], alpn=["h2"], partial_chain=True)
+    except tls.TlsFilesError:
+        raise e.ProfileInvalid(f"ca: {profile.ca} is not a PEM certificate; give the cluster's ca.pem") from None
+    steps = ask_in_turn(profile, plan, _resolve(plan.targets, profile.proxy))
+    result: pb.LoginResponse | e.QkmsError | None = None
+    while True:
+        try:
+            target, host, request = next(steps) if result is None else steps.send(result)
+        except StopIteration as done:
+            identity: Identity = done.value
+            return identity
+        try:
+            result = call_login(profile, target, host, context, request, timeout_s)
+        except e.QkmsError as error:
+            result = error
+
+
+def ask_in_turn(
+    profile: Profile, plan: Plan, hosts: Iterable[tuple[Target, str]]
+) -> Generator[tuple[Target, str, pb.LoginRequest], pb.LoginResponse | e.QkmsError, Identity]:
+    """The attempt without its connections: yields each call to make, and is sent its result. Raises QkmsError."""
     assert profile.login is not None
     end, token = time.monotonic() + MAX_ATTEMPT_S, read_token(profile.login)
     # The node takes only the key from it.
     private_key, csr = create_request(x509.Name([]), [x509.DNSName("login.invalid")])
     request = pb.LoginRequest(token=token, csr=csr.public_bytes(Encoding.DER), issuer_id=profile.login.issuer)
-    try:
-        context = tls.client_context([PemText(ca)], alpn=["h2"], partial_chain=True)
-    except tls.TlsFilesError:
-        raise e.ProfileInvalid(f"ca: {profile.ca} is not a PEM certificate; give the cluster's ca.pem") from None
     problems: dict[str, e.QkmsError] = {}
-    for address, host in _list_targets(profile):
-        begun = time.monotonic()
+    for target, host in hosts:
+        address, begun = target.address, time.monotonic()
+        response = yield target, host, request
         try:
-            response = call_login(profile, address, host, context, request, timeout_s)
+            if isinstance(response, e.QkmsError):
+                raise response
+            _check_origin(plan, target, response)
             return _read_identity(profile, response, private_key, begun)
-        except e.QkmsError as error:
+        except e.QkmsError as failure:
+            error = unless_emptied(unless_outdated(failure, plan.revision), plan.revision)
             if _is_final(error):
                 error.endpoint = address
                 raise
@@ -87,20 +122,26 @@ def ends_attempt(error: e.QkmsError) -> bool:
 
 
 def _is_final(error: e.QkmsError) -> bool:
-    return verdict(error) is Verdict.REFUSED and error.reason not in _OF_ONE_NODE
+    return lacks_token(error) or (verdict(error) is Verdict.REFUSED and error.reason not in _OF_ONE_NODE)
 
 
-def _list_targets(profile: Profile) -> Iterator[tuple[str, str]]:
-    """Yields each address with each host to dial for it. The resolver would give all clients the same order."""
-    assert profile.login is not None
-    for address in _RANDOM.sample(profile.login.addresses, len(profile.login.addresses)):
-        name, port = split_address(address)
+def _check_origin(plan: Plan, target: Target, response: pb.LoginResponse) -> None:
+    if target.node and plan.cluster_id not in ("", response.cluster_id):
+        raise Rejected(f"a node of the cluster {response.cluster_id} has the address of {target.node}")
+    if response.header.revision < plan.history:
+        raise explain_earlier_history(target.address, plan.history)
+
+
+def _resolve(targets: Sequence[Target], proxy: str) -> Iterator[tuple[Target, str]]:
+    """Yields each target with each host to dial for it. The resolver would give all clients the same order."""
+    for target in targets:
+        name, port = split_address(target.address)
         try:
-            found = [] if profile.proxy else socket.getaddrinfo(name, port, type=socket.SOCK_STREAM)
+            found = [] if proxy else socket.getaddrinfo(name, port, type=socket.SOCK_STREAM)
         except (OSError, ValueError):
             found = []  # the connection reports it
         hosts = list({str(each[4][0]) for each in found}) or [name]
-        yield from ((address, host) for host in _RANDOM.sample(hosts, len(hosts)))
+        yield from ((target, host) for host in _RANDOM.sample(hosts, len(hosts)))
 
 
 def _summarize(problems: Mapping[str, e.QkmsError]) -> e.QkmsError:

@@ -20,11 +20,13 @@ from h2.exceptions import H2Error
 
 from qkms import tls
 from qkms.addresses import split_address
+from qkms.pki.chains import der_to_pem
 from qkms.tls.blocking import handshake_over, receive_over
-from qkms.tls.node_identity import NotANode, connect, require_node
+from qkms.tls.node_identity import NotANode, connect, require_node, require_node_id
 from qkms.v1 import enrol_pb2 as pb
 from qkms_client.errors import Unavailable
 from qkms_client.profile import Profile
+from qkms_client.transport.login_targets import Target
 from qkms_client.transport.status import DETAILS_KEY, NotSent, Rejected, error_of
 
 MAX_RESPONSE_BYTES = 1024 * 1024
@@ -35,11 +37,11 @@ _CODES = {str(code.value[0]): code for code in grpc.StatusCode}
 
 
 def call_login(
-    profile: Profile, address: str, host: str, context: tls.Context, request: pb.LoginRequest, timeout_s: float
+    profile: Profile, target: Target, host: str, context: tls.Context, request: pb.LoginRequest, timeout_s: float
 ) -> pb.LoginResponse:
-    """Sends the request if a node serves at `address`. `host`: the one to dial. Raises QkmsError."""
+    """Sends the request if the right node serves at `target`. `host`: the one to dial. Raises QkmsError."""
     assert profile.login is not None
-    proxy, trust_domain = profile.proxy, profile.login.trust_domain
+    address, proxy, trust_domain = target.address, profile.proxy, profile.login.trust_domain
     name, port = split_address(address)
     end = time.monotonic() + timeout_s
     try:
@@ -54,6 +56,8 @@ def call_login(
             received = handshake_over(sock, session, end)
             assert session.peer is not None
             require_node(address, session.peer.certificates[0], trust_domain)
+            if target.node:
+                require_node_id(address, der_to_pem(session.peer.certificates[0]).decode(), target.node)
         except NotANode as error:
             raise Rejected(str(error)) from None
         except OSError as error:

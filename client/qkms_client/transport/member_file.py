@@ -13,8 +13,10 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from qkms.endpoints import hash_endpoints
 from qkms.fs.atomic import replace_durably
 from qkms_client.profile import Profile
+from qkms_client.profile_values import is_address
 from qkms_client.transport.directory import Directory, Endpoint
 from qkms_client.transport.routing import Router
 
@@ -24,8 +26,9 @@ log = logging.getLogger(__name__)
 class MemberFile:
     """The file of one directory; loads it at once."""
 
-    def __init__(self, path: Path, directory: Directory) -> None:
+    def __init__(self, path: Path, directory: Directory, *, logs_in: bool = False) -> None:
         self._path = path
+        self._logs_in = logs_in
         self._directory = directory
         try:
             load_members(directory, json.loads(path.read_bytes()))
@@ -34,6 +37,7 @@ class MemberFile:
         except (OSError, ValueError, RecursionError) as error:
             log.info("%s is ignored: %s", path, error)
         self._saved, self._saved_id = directory.hash, directory.cluster_id
+        self._saved_enrolment = _list_enrolment(directory)
 
     @property
     def is_writable(self) -> bool:
@@ -41,11 +45,19 @@ class MemberFile:
         return os.access(self._path.parent, os.W_OK)
 
     def encode_changes(self) -> bytes | None:
-        """Returns the new content, once after each change of the members, or of the cluster at their addresses."""
-        directory = self._directory
-        if self._saved == directory.hash and self._saved_id in ("", directory.cluster_id):
+        """Returns the new content, once after each change of the members, or of the cluster at their addresses.
+
+        An enrolment listener is learned later than its member, and is added then.
+        """
+        directory, enrolment = self._directory, _list_enrolment(self._directory)
+        is_needed = self._logs_in and directory.hash != hash_endpoints(directory.configured)
+        if (
+            self._saved == directory.hash
+            and self._saved_id in ("", directory.cluster_id)
+            and (self._saved_enrolment == enrolment or not is_needed)
+        ):
             return None
-        self._saved, self._saved_id = directory.hash, directory.cluster_id
+        self._saved, self._saved_id, self._saved_enrolment = directory.hash, directory.cluster_id, enrolment
         return json.dumps(dump_members(directory), indent=2).encode() + b"\n"
 
     def write(self, content: bytes) -> None:
@@ -79,10 +91,15 @@ def dump_members(directory: Directory) -> dict[str, Any]:
         "profile": directory.configured,
         "members": {node: member.address for node, member in members.items()},
         "witnesses": [node for node, member in members.items() if member.witness],
+        "enrolment": _list_enrolment(directory),
         "cluster_id": directory.cluster_id,
         "names_are_ids": directory.names_are_ids,
         "hash": directory.hash,
     }
+
+
+def _list_enrolment(directory: Directory) -> dict[str, str]:
+    return {node: one.enrol_address for node, one in directory.members.items() if one.enrol_address is not None}
 
 
 def load_members(directory: Directory, data: object) -> None:
@@ -95,10 +112,17 @@ def load_members(directory: Directory, data: object) -> None:
             "cluster_id": str(cluster_id),
             "names_are_ids": bool(names_are_ids),
             "hash": int(known_hash),
+            **optional,
         } if all(isinstance(address, str) for address in addresses.values()):
             if profile != directory.configured:
                 raise ValueError("the profile's endpoints have changed since")
-            members = {node: Endpoint(address, node in witnesses) for node, address in addresses.items()}
+            enrolment = optional.get("enrolment", {})  # from 0.3.0 on
+            if not isinstance(enrolment, dict) or not all(a == "" or is_address(a) for a in enrolment.values()):
+                raise ValueError("not a list of enrolment listeners")
+            members = {
+                node: Endpoint(address, node in witnesses, enrol_address=enrolment.get(node))
+                for node, address in addresses.items()
+            }
             directory.record_members(members, 0, cluster_id)
             directory.names_are_ids, directory.hash = names_are_ids, known_hash
             directory.was_remembered = bool(members)

@@ -7,7 +7,7 @@ been applied, and never retried with another request_id.
 from enum import Enum
 
 from qkms_client import errors as e
-from qkms_client.transport.status import NotSent
+from qkms_client.transport.status import NO_TOKEN, UNAUTHENTICATED, NotSent
 
 
 class Verdict(Enum):
@@ -45,11 +45,23 @@ _BLIND: tuple[type[e.QkmsError], ...] = (e.PermissionDenied, e.InternalError, e.
 
 def verdict(error: e.QkmsError) -> Verdict:
     """Classifies the error of one attempt."""
-    if isinstance(error, _NOT_APPLIED):
+    if isinstance(error, _NOT_APPLIED) or lacks_token(error):
         return Verdict.NOT_APPLIED
     if isinstance(error, e.Retryable):
         return Verdict.UNKNOWN
     return Verdict.REFUSED
+
+
+def lacks_token(error: e.QkmsError) -> bool:
+    """Whether a login has failed only because the platform has no fresh token at the moment.
+
+    That is an outage, which says nothing about what the client may do, unless a node has refused its certificate.
+    """
+    return (
+        isinstance(error, e.LoginRefused | e.ProfileInvalid)
+        and error.metadata.get("problem") in ("expired", "early", NO_TOKEN)
+        and UNAUTHENTICATED not in error.metadata
+    )
 
 
 def settles(error: e.QkmsError) -> bool:

@@ -92,6 +92,10 @@ class Router:
         """Sets the nodes, in order of preference; the first `near` of them are equally near."""
         self._order, self._near = tuple(endpoints), near
 
+    def count_failures(self, endpoint: str) -> int:
+        """How many calls in a row have failed at a node."""
+        return self._health[endpoint].failures
+
     def list_used(self, since: float) -> set[str]:
         """The preferred node, and those that were chosen since then."""
         return {self._order[0], *(node for node, time in self._chosen_at.items() if time >= since)}
@@ -189,9 +193,12 @@ class Router:
         if self._leader == endpoint:
             self._leader = None
 
-    def forget_term(self) -> None:
-        """Records a new history, whose terms may begin again."""
-        self._leader, self._term = None, 0
+    def forget_history(self) -> None:
+        """Records a new history, whose terms may begin again, and whose witnesses may be other nodes.
+
+        Health stays: it excludes no node, and spares calls the machines that were lost.
+        """
+        self._leader, self._term, self._witnesses = None, 0, set()
 
     def record_leader(self, leader_id: str, term: int) -> None:
         """Records the leader that a response named, and its term (0: unknown). Older terms are ignored."""

@@ -30,6 +30,8 @@ DOMAIN = "qkms"
 DETAILS_KEY = "grpc-status-details-bin"
 UNAUTHENTICATED = "unauthenticated"
 """In the metadata of a PermissionDenied if the node no longer accepts the certificate: revoked or expired."""
+NO_TOKEN = "no_token"  # noqa: S105
+"""The `problem` in the metadata of a ProfileInvalid if the source of a login has no token at the moment."""
 
 # Statuses that gRPC itself creates when a connection or a server process goes away.
 _CONNECTION_LOST = frozenset(
@@ -86,6 +88,12 @@ def error_of(code: grpc.StatusCode, details: str | None, metadata: Iterable[tupl
             return NotSent(text)
         return Unavailable(f"the connection failed: {text}")
     return QkmsError(text, reason=code.name)
+
+
+def unless_expired(error: QkmsError) -> QkmsError:
+    """Returns the error, or CertificateExpired if that is why a node has refused. Only its text tells."""
+    has_expired = UNAUTHENTICATED in error.metadata and "certificate expired on" in error.message
+    return CertificateExpired(error.message) if has_expired else error
 
 
 def error_of_call(call: Any) -> QkmsError:

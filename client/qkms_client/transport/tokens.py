@@ -13,12 +13,14 @@ from urllib.request import Request, urlopen
 from qkms.fs.redaction import redact
 from qkms_client.errors import ProfileInvalid, Unavailable
 from qkms_client.login import Login
+from qkms_client.transport.status import NO_TOKEN
 
 MAX_TOKEN_BYTES = 16 * 1024
 GITHUB_TIMEOUT_S = 10.0
 
 # An unsigned token passes, so that the node refuses and audits it.
 _COMPACT_JWT = re.compile(r"[\w=-]+\.[\w=-]+\.[\w=-]*", re.ASCII)
+_MAY_PASS = {"problem": NO_TOKEN}
 
 
 def read_token(login: Login) -> str:
@@ -37,10 +39,13 @@ def read_token(login: Login) -> str:
         source, token = "the response of GitHub", _fetch_from_github(login.github_audience)
     if not isinstance(token, str):
         raise ProfileInvalid(f"{source} is of type {type(token).__name__}, not a string")
+    metadata = {} if login.token_variable else _MAY_PASS  # nobody else can set a variable of this process
     if not (token := token.strip()):
-        raise ProfileInvalid(f"{source} is empty; it must hold a JSON Web Token")
+        raise ProfileInvalid(f"{source} is empty; it must hold a JSON Web Token", metadata=metadata)
     if len(token) > MAX_TOKEN_BYTES or not _COMPACT_JWT.fullmatch(token):
-        raise ProfileInvalid(f"{source} is not a JSON Web Token of at most 16 KiB; nothing was sent")
+        raise ProfileInvalid(
+            f"{source} is not a JSON Web Token of at most 16 KiB; nothing was sent", metadata=metadata
+        )
     return token
 
 
@@ -58,7 +63,8 @@ def _read_file(path: Path) -> str:
         with path.open("rb") as file:
             return file.read(2 * MAX_TOKEN_BYTES).decode("utf-8-sig", "replace")
     except OSError as error:
-        raise ProfileInvalid(f"the token file {redact(str(path))} cannot be read: {error.strerror}") from None
+        problem = f"the token file {redact(str(path))} cannot be read: {error.strerror}"
+        raise ProfileInvalid(problem, metadata=_MAY_PASS) from None
 
 
 def _fetch_from_github(audience: str) -> object:

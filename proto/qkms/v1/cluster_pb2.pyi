@@ -1950,6 +1950,7 @@ class Endpoint(_message.Message):
     WITNESS_FIELD_NUMBER: _builtins.int
     HOLDS_ROOT_FIELD_NUMBER: _builtins.int
     JOINED_FIELD_NUMBER: _builtins.int
+    ENROL_ADDRESS_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     address: _builtins.str
     """host:port of its gRPC listener."""
@@ -1959,6 +1960,10 @@ class Endpoint(_message.Message):
     """Whether it has confirmed the active root, which it needs to serve keys."""
     joined: _builtins.bool
     """False until the node that was added has started and joined."""
+    enrol_address: _builtins.str
+    """host:port of its enrolment listener, for logins; empty if it has none. A wildcard host stands for the host of
+    `address`. Present only in the responding node's own entry, from 0.3.0 on.
+    """
     def __init__(
         self,
         *,
@@ -1967,12 +1972,15 @@ class Endpoint(_message.Message):
         witness: _builtins.bool = ...,
         holds_root: _builtins.bool = ...,
         joined: _builtins.bool = ...,
+        enrol_address: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_enrol_address", b"_enrol_address", "enrol_address", b"enrol_address"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "holds_root", b"holds_root", "joined", b"joined", "node_id", b"node_id", "witness", b"witness"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_enrol_address", b"_enrol_address", "address", b"address", "enrol_address", b"enrol_address", "holds_root", b"holds_root", "joined", b"joined", "node_id", b"node_id", "witness", b"witness"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__enrol_address: _TypeAlias = _typing.Literal["enrol_address"]  # noqa: Y015
+    _WhichOneofArgType__enrol_address: _TypeAlias = _typing.Literal["_enrol_address", b"_enrol_address"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__enrol_address) -> _WhichOneofReturnType__enrol_address | None: ...
 
 Global___Endpoint: _TypeAlias = Endpoint  # noqa: Y015
 

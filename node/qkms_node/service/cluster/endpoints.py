@@ -15,13 +15,14 @@ from qkms_node.service.ledger.store import LedgerStore
 
 @dataclass(frozen=True)
 class Endpoint:
-    """A member, for clients. `address`: of its gRPC listener."""
+    """A member, for clients. `address`: of its gRPC listener. `enrol_address`: None if it is unknown."""
 
     node_id: str
     address: str
     witness: bool
     holds_root: bool
     joined: bool
+    enrol_address: str | None
 
 
 class Endpoints:
@@ -47,7 +48,14 @@ class Endpoints:
             root, witnesses = state.roots.get(state.active_epoch), self._members.topology(state).witnesses
             holders = root.confirmed if root is not None else ()
             return [
-                Endpoint(node, record.rpc_address, node in witnesses, node in holders, has_joined(state, node))
+                Endpoint(
+                    node,
+                    record.rpc_address,
+                    node in witnesses,
+                    node in holders,
+                    has_joined(state, node),
+                    self._members.enrol_addresses.get(node),
+                )
                 for node, record in self._members.of(state).items()
             ]
 
