@@ -28,6 +28,7 @@ from qkms_chaos.simulation.cluster.pki import issue, open_pki
 from qkms_chaos.simulation.cluster.plan import Plan
 from qkms_chaos.simulation.cluster.qkd.network import QkdNetwork
 from qkms_chaos.simulation.cluster.qkd.site import DEAD
+from qkms_chaos.simulation.cluster.rpc.logins import install_logins
 from qkms_chaos.simulation.cluster.rpc.transport import Transport
 from qkms_chaos.simulation.cluster.runtime.process import Process
 from qkms_chaos.simulation.cluster.runtime.runtime import Runtime
@@ -82,6 +83,8 @@ class Cluster:
         runtime = self.runtime
         runtime.sync_s = self.plan.sync_ms / 1000
         self.transport.install()
+        if self.plan.logins:
+            install_logins(self.transport)
         runtime.substitute(TickThread, partial(Engine, runtime, self.network))
         runtime.substitute(WriterThread, partial(AuditWriter, runtime))
         runtime.substitute(Limits, _SMALL)

@@ -6,8 +6,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from qkms.fs.atomic import replace_durably
 from qkms.pki.development import Identity
-from qkms_chaos.simulation.cluster.pki import issue_new
+from qkms_chaos.simulation.cluster.pki import issue_new, open_pki
 from qkms_chaos.simulation.cluster.plan import Plan
 from qkms_chaos.simulation.cluster.qkd.plan import name_kme
 from qkms_chaos.simulation.cluster.sites import Sites
@@ -20,11 +21,17 @@ CLUSTER_ID = "simulated"
 OPERATOR = Identity("operator", "admin")
 """May do everything, by a rule of the configuration. Services get their permissions from the ledger."""
 PASSPHRASE = b"correct horse battery staple"
+ENROL_PORT = 9203
 
 
 def get_member(name: str) -> sections.Member:
     """The addresses of a machine."""
     return sections.Member(id=name, raft_address=f"{name}:9101", rpc_address=f"{name}:9201", sae_id=name)
+
+
+def get_enrol_address(name: str) -> str:
+    """The address of a machine's enrolment listener, if the plan has logins."""
+    return f"{name}:{ENROL_PORT}"
 
 
 def name_settings_disk(name: str) -> str:
@@ -38,6 +45,7 @@ def write_config(plan: Plan, name: str, members: Iterable[str], qkd: QkdSection 
     tls = sections.TlsSection(ca=etc / "ca.pem", certificate=etc / "node.pem", private_key=etc / "node.key")
     for field in ("ca", "certificate", "private_key"):
         getattr(tls, field).write_bytes(getattr(issued, field).read_bytes())
+    signs = plan.logins and name not in plan.topology.witnesses
     return Config(
         node=sections.NodeSection(id=name, data_dir=Path(ROOT, name, "data")),
         cluster=_build_cluster(plan.topology, list(members), joining),
@@ -50,6 +58,8 @@ def write_config(plan: Plan, name: str, members: Iterable[str], qkd: QkdSection 
         ),
         rpc=sections.RpcSection(listen=me.rpc_address, drain_ms=500),
         tls=tls,
+        enrol=sections.EnrolSection(listen=get_enrol_address(name)) if signs else None,
+        ca=_write_ca(etc) if signs else None,
         seal=_write_seal(plan, etc),
         qkd=qkd,
         root=RootSection(policy=plan.get_policy(name), rotation_period_ms=plan.root_period_ms),
@@ -90,6 +100,13 @@ def _fit_timers(plan: Plan) -> dict[str, Any]:
         "election_timeout_max_ms": 3 * plan.election_timeout_ms,
         "leader_fallback_ms": 2 * plan.election_timeout_ms,
     }
+
+
+def _write_ca(etc: Path) -> sections.CaSection:
+    section = sections.CaSection(key_file=etc / "ca.key", passphrase_file=etc / "ca.passphrase")
+    replace_durably(etc / "ca.passphrase", PASSPHRASE)
+    open_pki().authority.save_key(etc / "ca.key", PASSPHRASE)
+    return section
 
 
 def _write_seal(plan: Plan, etc: Path) -> sections.SealSection:

@@ -40,6 +40,8 @@ class Plan:
     anchor_every_ms: int = 60_000
     root_period_ms: int = 0
     sync_ms: float = 0.0
+    logins: bool = False
+    """Gives every node but the witnesses a CA and an enrolment listener."""
     qkd: QkdPlan = field(default_factory=QkdPlan)
 
     def __post_init__(self) -> None:
@@ -82,7 +84,7 @@ class Plan:
             f"{self.nodes} nodes{sites}, {self.policy}{policies}{links}, seal {self.seal}, "
             f"round trip {self.round_trip_ms} ms, {timers}, {'eager ' * self.eager_snapshots}snapshot after "
             f"{self.snapshot_after_entries} entries, "
-            f"staleness bound {self.max_staleness_ms} ms"
+            f"staleness bound {self.max_staleness_ms} ms{', logins' * self.logins}"
         )
 
 

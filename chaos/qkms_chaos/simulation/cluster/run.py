@@ -5,7 +5,7 @@ import hashlib
 import re
 from collections import Counter
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from qkms_chaos.simulation.cluster.checks.audit import Audit
 from qkms_chaos.simulation.cluster.checks.eavesdropper import Eavesdropper
@@ -26,7 +26,9 @@ from qkms_chaos.simulation.cluster.episodes.schedule import (
     LEADER,
     Episode,
     add_disasters,
+    add_failover,
     add_lead_times,
+    add_token_faults,
     draw_episodes,
 )
 from qkms_chaos.simulation.cluster.episodes.sites import keep_roots_reachable
@@ -91,10 +93,12 @@ class Checks:
 
 def draw(runtime: Runtime) -> tuple[Plan, list[Episode]]:
     """Returns what the runtime's seed decides in advance."""
-    plan = draw_plan(runtime.make_rng("plan"))
+    plan = replace(draw_plan(runtime.make_rng("plan")), logins=runtime.make_rng("logins").random() < 0.25)
     episodes = draw_episodes(runtime.make_rng("episodes"), plan)
     episodes = add_disasters(runtime.make_rng("disasters"), plan, episodes)
-    return plan, add_lead_times(runtime.make_rng("lead times"), episodes)
+    episodes = add_lead_times(runtime.make_rng("lead times"), episodes)
+    episodes = add_token_faults(runtime.make_rng("tokens"), plan, episodes)
+    return plan, add_failover(runtime.make_rng("failover"), episodes)
 
 
 def run(task: Task, *, trace: bool = False) -> Outcome:

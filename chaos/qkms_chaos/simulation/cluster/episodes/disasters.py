@@ -7,6 +7,7 @@ from functools import partial
 
 from qkms_chaos.simulation.cluster.cluster import Cluster
 from qkms_chaos.simulation.cluster.configuration import OPERATOR, PASSPHRASE
+from qkms_chaos.simulation.cluster.episodes.clients import is_healthy, seal_node_in_use
 from qkms_chaos.simulation.cluster.episodes.context import EpisodeContext
 from qkms_chaos.simulation.cluster.episodes.keys import change_keys
 from qkms_chaos.simulation.cluster.episodes.members import add_member
@@ -30,8 +31,8 @@ async def _save(episode: EpisodeContext) -> None:
     episode.run.backups.append(file.getvalue())
 
 
-async def restore(episode: EpisodeContext) -> None:
-    """Loses every machine, bootstraps a new cluster, and restores any earlier backup."""
+async def restore(episode: EpisodeContext, empty_s: float = 0.0) -> None:
+    """Loses every machine, bootstraps a new cluster, and restores any earlier backup after `empty_s`."""
     cluster, rng = episode.cluster, episode.rng
     if not episode.run.backups:
         await cluster.retry(partial(_save, episode))
@@ -41,6 +42,8 @@ async def restore(episode: EpisodeContext) -> None:
     cluster.truth.lose_cluster()
     await asyncio.sleep(rng.uniform(0, episode.seconds))
     cluster.install_initial(await_restore=rng.random() < 0.7)
+    if empty_s:
+        await asyncio.sleep(empty_s)
     backup, holders = rng.choice(episode.run.backups), [host.name for host in cluster.holders]
     history = cluster.truth.latest.history
     # The operator's own client has seen the lost revisions, unlike the command line.
@@ -52,6 +55,17 @@ async def restore(episode: EpisodeContext) -> None:
 
         await cluster.retry(send)
     cluster.runtime.reach("a backup is restored")
+
+
+async def restore_twice(episode: EpisodeContext) -> None:
+    """Lets clients that know a restored history meet an empty cluster for a while, and then lose their node."""
+    cluster = episode.cluster
+    await restore(episode)
+    client = episode.run.workload.services[-1].client
+    await cluster.wait_until(lambda: is_healthy(cluster) and client.history == cluster.truth.latest.history)
+    await restore(episode, empty_s=episode.rng.uniform(5, 25))
+    cluster.runtime.reach("a client sees two restores")
+    await seal_node_in_use(episode)
 
 
 async def continue_alone(episode: EpisodeContext) -> None:

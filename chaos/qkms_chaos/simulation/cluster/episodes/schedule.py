@@ -5,7 +5,16 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
 
-from qkms_chaos.simulation.cluster.episodes import disasters, keys, machines, members, network, operators, sites
+from qkms_chaos.simulation.cluster.episodes import (
+    clients,
+    disasters,
+    keys,
+    machines,
+    members,
+    network,
+    operators,
+    sites,
+)
 from qkms_chaos.simulation.cluster.episodes.context import EpisodeContext
 from qkms_chaos.simulation.cluster.plan import Plan
 
@@ -66,6 +75,9 @@ SITE_WORK: Kinds = {
 DISASTERS: Kinds = {"restore": (1, disasters.restore), "continue-alone": (1, disasters.continue_alone)}
 KINDS = FAULTS | KME_FAULTS | WORK | SITE_WORK | DISASTERS | {"save-backup": (0, disasters.save_backup)}
 KINDS["rotate-gradually"] = 0, keys.rotate_gradually
+KINDS["restore-twice"] = 0, disasters.restore_twice
+KINDS["seal-node-in-use"] = 0, clients.seal_node_in_use
+KINDS["withhold-tokens"] = 0, clients.withhold_tokens
 _COUNT_VERSIONS = ("contend", "stage-version")
 """Their checks of linearizability know only one history."""
 
@@ -139,6 +151,23 @@ def add_lead_times(rng: random.Random, episodes: list[Episode]) -> list[Episode]
     ends = {each.phase: each.start + each.seconds for each in sorted(episodes, key=lambda e: e.start + e.seconds)}
     drawn = [(0.0, "rotate-gradually", end, LEADER, phase) for phase, end in sorted(ends.items()) if not phase % 2]
     return [*episodes, *(Episode(number, *episode) for number, episode in enumerate(drawn, len(episodes)))]
+
+
+def add_token_faults(rng: random.Random, plan: Plan, episodes: list[Episode]) -> list[Episode]:
+    """Leaves the pod of most runs with logins without a fresh token, often for longer than its certificate."""
+    if not plan.logins or rng.random() >= 0.7:
+        return episodes
+    start, seconds = rng.uniform(0, LAST_START_S), rng.uniform(3, 15)
+    return [*episodes, Episode(len(episodes), start, "withhold-tokens", seconds, LEADER)]
+
+
+def add_failover(rng: random.Random, episodes: list[Episode]) -> list[Episode]:
+    """Ends some runs, and all with a disaster, by sealing the node that a client uses; some after two restores."""
+    last, draw = max(each.phase for each in episodes), rng.random()
+    if draw >= 0.2 and not last:
+        return episodes
+    kind = "restore-twice" if draw < 0.1 else "seal-node-in-use"
+    return [*episodes, Episode(len(episodes), 0.0, kind, rng.uniform(0.5, 5), LEADER, last + 1)]
 
 
 def _draw_subset(rng: random.Random, kinds: Kinds) -> dict[str, float]:

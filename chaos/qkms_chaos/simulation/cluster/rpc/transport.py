@@ -4,7 +4,7 @@ import asyncio
 import random
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from functools import cache, partial
+from functools import lru_cache, partial
 from types import SimpleNamespace
 from typing import Any, Protocol
 
@@ -13,6 +13,7 @@ import grpc.aio
 from cryptography import x509
 
 from qkms.pki.leaf import list_uris
+from qkms_chaos.simulation.cluster.configuration import ENROL_PORT
 from qkms_chaos.simulation.cluster.rpc.call import (
     REFUSED,
     RESET,
@@ -63,7 +64,7 @@ class _Path:
 
 
 class Transport:
-    """The servers of all nodes, by host name.
+    """The servers of all nodes, by host name; those for enrolment, by address.
 
     `sites`: for a client's machine, the node whose latency and partitions it shares; others reach every node.
     Each of `disturbers` gets the node and the client's end of each call that arrives.
@@ -76,7 +77,7 @@ class Transport:
         self.observers: list[Observer] = []
         self.disturbers: list[Callable[[str, ClientCall], None]] = []
         self._network = network
-        self._created: dict[str, Server] = {}  # also those that no longer listen
+        self._created: dict[str, list[Server]] = {}  # also those that no longer listen
 
     def install(self) -> None:
         """Takes grpcio's place until the run ends."""
@@ -96,12 +97,12 @@ class Transport:
 
     def vanish(self, node: str, *, silently: bool) -> None:
         """Breaks all calls to a node. `silently`: its machine is gone, so the clients are not told."""
-        self.servers.pop(node, None)
-        if server := self._created.pop(node, None):
+        for server in self._created.pop(node, []):
+            self.servers.pop(server.name, None)
             server.break_calls(silently=silently)
 
     def _create_server(self, **_: object) -> "Server":
-        server = self._created[self.runtime.current.name] = Server(self)
+        self._created.setdefault(self.runtime.current.name, []).append(server := Server(self))
         return server
 
     async def _probe(self, address: str, timeout_s: float) -> None:
@@ -118,11 +119,12 @@ class Transport:
 
 
 class Server:
-    """The gRPC server of one process."""
+    """A gRPC server of one process."""
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
         self._process: Process = transport.runtime.current
+        self.name = self._process.name
         self._services: list[Any] = []
         self._calls: dict[ServerCall, Callable[[Status], None]] = {}
 
@@ -162,17 +164,17 @@ class Server:
 
     # The interface of grpcio.
 
-    def add_secure_port(self, *_: object) -> None:
-        """Does nothing: the name of the process is its address."""
+    def add_secure_port(self, address: str, *_: object) -> None:
+        self.name = _name_server(self._process.name, address)
 
     def add_generic_rpc_handlers(self, services: Iterable[Any]) -> None:
         self._services += services
 
     async def start(self) -> None:
-        self._transport.servers[self._process.name] = self
+        self._transport.servers[self.name] = self
 
     async def stop(self, grace_s: float) -> None:
-        self._transport.servers.pop(self._process.name, None)
+        self._transport.servers.pop(self.name, None)
         if tasks := [call.task for call in self._calls if call.task is not None]:
             await asyncio.wait(tasks, timeout=grace_s)
         for call in list(self._calls):
@@ -182,10 +184,11 @@ class Server:
 class Channel:
     """A client's channel to one node."""
 
-    def __init__(self, transport: Transport, address: str, certificate: bytes) -> None:
+    def __init__(self, transport: Transport, address: str, certificate: bytes | None) -> None:
         self._transport = transport
         self._node = address.partition(":")[0]
-        self._certificate = _describe_certificate(certificate)
+        self._server = _name_server(self._node, address)
+        self._certificate = {} if certificate is None else _describe_certificate(certificate)
         self._calls: dict[ClientCall, None] = {}
 
     def unary_unary(self, method: str, request_serializer: Any, response_deserializer: Any) -> Any:
@@ -213,7 +216,7 @@ class Channel:
         return call
 
     def _arrive(self, call: ClientCall, back: Pipe, timeout_s: float | None) -> None:
-        server = self._transport.servers.get(self._node)
+        server = self._transport.servers.get(self._server)
         if server is None:
             back.send(partial(call.end, REFUSED))
             return
@@ -240,7 +243,11 @@ def draw_moment(rng: random.Random) -> float:
     return float(10 ** rng.uniform(-6, 0))
 
 
-@cache
+def _name_server(host: str, address: str) -> str:
+    return f"{host}:{ENROL_PORT}" if address.endswith(f":{ENROL_PORT}") else host
+
+
+@lru_cache(maxsize=256)
 def _describe_certificate(pem: bytes) -> dict[str, list[bytes]]:
     uris = list_uris(x509.load_pem_x509_certificate(pem))
     return {"peer_uri": [uri.encode() for uri in uris], "x509_pem_cert": [pem]}

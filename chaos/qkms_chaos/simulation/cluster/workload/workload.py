@@ -11,6 +11,7 @@ from qkms_chaos.simulation.cluster.cluster import Cluster
 from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_chaos.simulation.cluster.workload.changes import ALLOWED, POLICY, Changes
 from qkms_chaos.simulation.cluster.workload.histories import Histories
+from qkms_chaos.simulation.cluster.workload.pod import Platform, Pod
 from qkms_chaos.simulation.cluster.workload.service import CONTEXT, Database, Service
 from qkms_chaos.simulation.cluster.workload.signing_key import KEY as SIGNING_KEY
 from qkms_chaos.simulation.cluster.workload.signing_key import settle_signing_key
@@ -32,6 +33,8 @@ class Workload:
         self._rng = cluster.runtime.make_rng("workload")
         self._database = Database(list(KEYS))
         self._watcher: Watcher | None = None
+        self._pod: Pod | None = None
+        self.platform = Platform(cluster)
         self._uses: list[asyncio.Task[None]] = []
         self.services: list[Service] = []
         self.changes = Changes(cluster)
@@ -47,6 +50,9 @@ class Workload:
         await cluster.retry(partial(operator.create_policy, POLICY, [ALLOWED], request_id=uuid4()))
         role = partial(operator.create_role, POLICY, principals=principals, policies=[POLICY], request_id=uuid4())
         await asyncio.gather(cluster.retry(role), *(cluster.retry(self._draw_key(key)) for key in KEYS))
+        if cluster.plan.logins:
+            await self.platform.register()
+            self._pod = Pod(cluster, self.platform)
         self.revision = operator.revision
         sites = [*((name, True) for name in cluster.hosts), (rng.choice(cluster.plan.machines), False)]
         self.services = [
@@ -80,6 +86,8 @@ class Workload:
         watcher = self._watcher
         if not await cluster.wait_until(lambda: watcher.is_complete):
             cluster.runtime.breach("watch-complete", "a watch never delivered the last events")
+        if self._pod is not None:
+            await self._pod.check()
         await self._lift_restrictions()
         await asyncio.gather(*(self._check_ciphertexts(s, s is services[0]) for s in services))
 

@@ -1,0 +1,65 @@
+"""What a client has learned about its nodes in one history does not keep it from them later."""
+
+import asyncio
+import io
+
+import pytest
+
+from directed import simulated, wait_for_root
+from qkms_chaos.simulation.cluster.configuration import OPERATOR, PASSPHRASE
+
+NODES = ("node-1", "node-2", "node-3")
+
+
+async def back_up(sim):
+    await sim.operator.create_key("data")
+    file = io.BytesIO()
+    await sim.operator.save_backup(file.write, passphrase=PASSPHRASE, argon2_memory_kib=8 * 1024)
+    return file.getvalue()
+
+
+async def lose_and_restore(sim, backup, empty_s):
+    for host in sim.hosts.values():
+        host.config = None
+        host.lose_power()
+        host.replace_disk()
+    sim.truth.lose_cluster()
+    sim.install_initial(await_restore=True)
+    await asyncio.sleep(empty_s)
+    await sim.connect(OPERATOR).restore_backup(io.BytesIO(backup), "node-1", passphrase=PASSPHRASE)
+    await wait_for_root(sim)
+
+
+async def find_server(client, timeout_s=None):
+    return (await client.encrypt("data", b"", timeout=timeout_s)).header.node_id
+
+
+@simulated(policy="pqc_only")
+async def test_a_client_leaves_its_sealed_node_after_two_restores(sim):
+    backup, client = await back_up(sim), sim.connect(OPERATOR, NODES, pin_endpoints=False)
+    await find_server(client)
+    for empty_s in (5, 40):
+        await lose_and_restore(sim, backup, empty_s)
+        node = await find_server(client)
+    await sim.operator.seal(node)
+    assert await find_server(client, timeout_s=0.5) != node
+
+
+@pytest.mark.parametrize("is_listed", [True, False], ids=["listed", "learned"])
+@simulated(policy="pqc_only")
+async def test_a_client_returns_to_nodes_that_it_has_given_up_when_its_own_is_sealed(sim, is_listed):
+    """They were outside the history, or out of reach, for so long that their next measurement is minutes away."""
+    backup = await back_up(sim)
+    await lose_and_restore(sim, backup, 5)
+
+    async def serve():
+        client = sim.connect(OPERATOR, NODES if is_listed else NODES[:1], pin_endpoints=False)
+        assert await find_server(client) == "node-1"
+        await asyncio.sleep(5)
+        for node in NODES[1:]:
+            client._follower._measurements[node].due_at += 300
+            client._rules.directory.record_outdated(node)
+        await sim.operator.seal("node-1")
+        assert await find_server(client, timeout_s=4) != "node-1"
+
+    await sim.start_client_process("service").spawn(serve())
