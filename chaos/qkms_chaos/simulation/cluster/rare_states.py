@@ -24,6 +24,8 @@ RARE_STATES = (
     "a stale node serves",
     "a lease outlives its revision",
     "a watch gives up",
+    "a certificate is refused after a revocation",
+    "a certificate is served beside a revocation",
     "a session is established",
     "a version signs after its lead time",
     "a root passes within a site",

@@ -18,6 +18,7 @@ from qkms_chaos.simulation.cluster.checks.sealing import Sealing
 from qkms_chaos.simulation.cluster.checks.secrecy import Secrecy
 from qkms_chaos.simulation.cluster.checks.sites import SiteChecks
 from qkms_chaos.simulation.cluster.cluster import Cluster
+from qkms_chaos.simulation.cluster.episodes import revocations
 from qkms_chaos.simulation.cluster.episodes.budget import FaultBudget
 from qkms_chaos.simulation.cluster.episodes.context import EpisodeContext, RunContext
 from qkms_chaos.simulation.cluster.episodes.operators import keep_unsealed
@@ -28,12 +29,14 @@ from qkms_chaos.simulation.cluster.episodes.schedule import (
     add_disasters,
     add_failover,
     add_lead_times,
+    add_revocations,
     add_token_faults,
     draw_episodes,
 )
 from qkms_chaos.simulation.cluster.episodes.sites import keep_roots_reachable
 from qkms_chaos.simulation.cluster.plan import Plan, draw_plan
 from qkms_chaos.simulation.cluster.runtime.runtime import Breach, Event, Runtime, describe_exception
+from qkms_chaos.simulation.cluster.vendors import trust_vendors
 from qkms_chaos.simulation.cluster.workload.workload import Workload
 from qkms_client import QkmsError
 
@@ -96,6 +99,7 @@ def draw(runtime: Runtime) -> tuple[Plan, list[Episode]]:
     plan = replace(draw_plan(runtime.make_rng("plan")), logins=runtime.make_rng("logins").random() < 0.25)
     episodes = draw_episodes(runtime.make_rng("episodes"), plan)
     episodes = add_disasters(runtime.make_rng("disasters"), plan, episodes)
+    episodes = add_revocations(runtime.make_rng("revocations"), episodes)
     episodes = add_lead_times(runtime.make_rng("lead times"), episodes)
     episodes = add_token_faults(runtime.make_rng("tokens"), plan, episodes)
     return plan, add_failover(runtime.make_rng("failover"), episodes)
@@ -106,13 +110,15 @@ def run(task: Task, *, trace: bool = False) -> Outcome:
     runtime = Runtime(task.seed)
     plan, drawn = draw(runtime)
     episodes = [episode for episode in drawn if task.only is None or episode.number in task.only]
+    has_vendors = any(episode.kind in revocations.KINDS for episode in drawn)
+    configure = trust_vendors if has_vendors else lambda config: config
     recovered_in_s = 0.0
 
     async def main() -> None:
         nonlocal recovered_in_s
         try:
             async with asyncio.timeout(LONGEST_S):
-                recovered_in_s = await _simulate(Cluster(runtime, plan), episodes, stack)
+                recovered_in_s = await _simulate(Cluster(runtime, plan, configure), episodes, stack)
         except TimeoutError:
             runtime.breach("recovers", f"the run has not ended after {LONGEST_S:g} s")
         except QkmsError as error:

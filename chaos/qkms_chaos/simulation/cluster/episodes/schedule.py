@@ -13,6 +13,7 @@ from qkms_chaos.simulation.cluster.episodes import (
     members,
     network,
     operators,
+    revocations,
     sites,
 )
 from qkms_chaos.simulation.cluster.episodes.context import EpisodeContext
@@ -59,6 +60,7 @@ WORK: Kinds = {
     "change-policy": (2, keys.change_policy),
     "contend": (1, keys.contend),
     "stage-version": (1, keys.stage_version),
+    "restart-job": (1.5, keys.restart_job),
     "open-session": (1, keys.open_session),
     "rotate-root": (3, operators.rotate_root),
     "set-recovery-key": (0.6, operators.set_recovery_key),
@@ -78,6 +80,7 @@ KINDS["rotate-gradually"] = 0, keys.rotate_gradually
 KINDS["restore-twice"] = 0, disasters.restore_twice
 KINDS["seal-node-in-use"] = 0, clients.seal_node_in_use
 KINDS["withhold-tokens"] = 0, clients.withhold_tokens
+KINDS |= {kind: (0, partial(revocations.revoke_certificates, n)) for n, kind in enumerate(revocations.KINDS)}
 _COUNT_VERSIONS = ("contend", "stage-version")
 """Their checks of linearizability know only one history."""
 
@@ -168,6 +171,18 @@ def add_failover(rng: random.Random, episodes: list[Episode]) -> list[Episode]:
         return episodes
     kind = "restore-twice" if draw < 0.1 else "seal-node-in-use"
     return [*episodes, Episode(len(episodes), 0.0, kind, rng.uniform(0.5, 5), LEADER, last + 1)]
+
+
+def add_revocations(rng: random.Random, episodes: list[Episode]) -> list[Episode]:
+    """Lets some runs revoke certificates, each time close to another episode that is no disaster."""
+    others = [each for each in episodes if each.phase % 2 == 0]
+    if not others or rng.random() >= 0.25:
+        return episodes
+    drawn = [(kind, rng.choice(others)) for kind in revocations.KINDS[: rng.randint(1, len(revocations.KINDS))]]
+    return episodes + [
+        Episode(number, max(0.0, near.start + rng.uniform(-0.5, 0.5)), kind, 0.0, near.member, near.phase)
+        for number, (kind, near) in enumerate(drawn, len(episodes))
+    ]
 
 
 def _draw_subset(rng: random.Random, kinds: Kinds) -> dict[str, float]:
