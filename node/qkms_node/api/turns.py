@@ -36,10 +36,12 @@ class _Queue:
     sleeping: list[tuple[int, int, asyncio.Future[None]]] = field(default_factory=list)
     members: int = 0
     served: int = 0
+    was_full: bool = False
 
     def wake(self) -> None:
-        """Wakes somewhat more than the last turn had time for; those that come too late sleep again."""
-        left, self.served = 2 * self.served + 2, 0
+        """Wakes about as many as fit into a turn, judging by the last one. Those that come too late sleep again."""
+        left = self.served + 1 if self.was_full else 2 * self.served + 2
+        self.served, self.was_full = 0, False
         while self.sleeping and left:
             if not (future := heappop(self.sleeping)[2]).cancelled():
                 future.set_result(None)
@@ -86,6 +88,7 @@ class Turns:
                 if self._used_s.get(account, 0.0) < TURN_S:
                     queue.served += 1
                     return
+                queue.was_full = True
         finally:
             queue.members -= 1
             if not queue.members:
@@ -107,7 +110,8 @@ class Turns:
     ) -> Generator[Any, None, T]:
         """Awaits a coroutine. Each step, from one suspension to the next, waits for its turn and is charged.
 
-        `first`: it continues earlier work, so it goes ahead of what waits. Within another `run`, that one counts.
+        `first`: it continues work that has just had its turn, so it begins at once and then goes ahead of what
+        waits. Within another `run`, only that one counts.
         """
         if self._step_end_s is not None:
             return (yield from coroutine.__await__())
@@ -119,7 +123,7 @@ class Turns:
             try:
                 if has_begun:
                     yield awaited
-                if not self.is_free(account):
+                if not self.is_free(account) and (has_begun or not first):
                     yield from self.wait(account, place).__await__()
             except GeneratorExit:
                 coroutine.close()

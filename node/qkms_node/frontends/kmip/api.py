@@ -111,10 +111,11 @@ class KmipApi:
         limit, version = header.read(Tag.MAXIMUM_RESPONSE_SIZE, Type.INTEGER), request.version
         correlation = header.get(Tag.CLIENT_CORRELATION_VALUE)
         results: list[Item] = []
+        specified = ""
         size = len(_encode_response(version, [], correlation)) if limit else 0
         for item in items:
             try:
-                result, placeholder = await _run_item(request, item)
+                result, placeholder = await _run_item(request, item, specified)
                 sent = _drop_payload(result) if item.get(Tag.EPHEMERAL) == _EPHEMERAL else result
                 if limit and size + len(encode(sent)) > limit:
                     raise Failure(Reason.RESPONSE_TOO_LARGE, f"the response exceeds {limit} bytes")
@@ -124,6 +125,8 @@ class KmipApi:
                 result = sent = _build_failure(item, error, version, note)
                 placeholder = ""
             results.append(sent)
+            if item.read(Tag.OPERATION, Type.ENUMERATION) in _SETTING_PLACEHOLDER:
+                specified = placeholder
             if result.get(Tag.RESULT_REASON) and option != CONTINUE:
                 break
             size += len(encode(sent)) if limit else 0
@@ -155,10 +158,11 @@ def _check_message(header: Item, items: Sequence[Item]) -> None:
             raise Failure(Reason.FEATURE_NOT_SUPPORTED, "a critical Message Extension is not supported")
 
 
-async def _run_item(request: Request, item: Item) -> tuple[Item, str]:
+async def _run_item(request: Request, item: Item, specified: str) -> tuple[Item, str]:
     """Returns the result, and the ID Placeholder after it. Locate clears that unless it finds one object.
 
     Where the specification leaves it empty, it is the object of the latest operation, as in release 0.1.0.
+    `specified`: what the last of the operations that set it by the specification has set it to.
     """
     number = item.read(Tag.OPERATION, Type.ENUMERATION, 0)
     if number not in SERVED:
@@ -168,7 +172,7 @@ async def _run_item(request: Request, item: Item) -> tuple[Item, str]:
     result = structure(Tag.BATCH_ITEM, [*_echo(item), Item(Tag.RESULT_STATUS, Type.ENUMERATION, 0), payload])
     if number in _SETTING_PLACEHOLDER:
         return result, _find_uid(result)
-    if _is_placeholder_set(request):
+    if specified and specified == request.placeholder:
         return result, request.placeholder
     return result, _find_uid(result) or request.placeholder
 
@@ -177,11 +181,6 @@ def _find_uid(result: Item) -> str:
     payload = result.get(Tag.RESPONSE_PAYLOAD) or structure(Tag.RESPONSE_PAYLOAD, [])
     uids = [*payload.all(Tag.UNIQUE_IDENTIFIER), *payload.all(Tag.PRIVATE_KEY_UNIQUE_IDENTIFIER)]
     return uids[0].value if len(uids) == 1 else ""
-
-
-def _is_placeholder_set(request: Request) -> bool:
-    setters = [one for one in request.earlier if one.read(Tag.OPERATION, Type.ENUMERATION) in _SETTING_PLACEHOLDER]
-    return bool(request.placeholder and setters) and _find_uid(setters[-1]) == request.placeholder
 
 
 def _drop_payload(result: Item) -> Item:

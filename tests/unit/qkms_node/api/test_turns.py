@@ -58,8 +58,8 @@ async def test_accounts_get_equal_time(loop):
 
 async def test_waiting_work_runs_in_order_of_arrival(loop):
     tasks = [loop.start(FLOODER, loop.work(number, 3)) for number in range(20)]
-    await asyncio.gather(*tasks, loop.start(FLOODER, loop.work("continued", 3), first=True))
-    assert loop.order == [0, "continued", *range(1, 20)]
+    await asyncio.gather(*tasks, loop.start(FLOODER, loop.work("continued", 3, 3), first=True))
+    assert loop.order == [0, "continued", "continued", *range(1, 20)]
 
 
 async def test_nested_runs_are_charged_once(loop):
