@@ -6,8 +6,13 @@ INVARIANTS = {
     "errors-are-true": "so does every final error",
     "linearizable": "the history of each key passes the checks of `qkms_chaos.checking`",
     "one-effect": "a request has at most one effect, and none if it was refused",
+    "repeats-replay": "a job that starts again with its request ids gets the results of its first run",
     "lead-time-kept": "a version signs only after its lead time, unless that is overridden, and when it is due",
     "watch-complete": "a watch delivers every event in order, and gives up only after its time",
+    "clients-fail-over": (
+        "a client whose node is sealed beside healthy ones is served within 6 s and 20 round trips"
+    ),
+    "logins-continue": "no failed login ends a pod's watch, and a pod that has heard of a present member logs in",
     "histories-differ": "a new history reuses no revision, and no version number for other material",
     "sessions-agree": "both ends of a session get the same keys",
     "ledgers-agree": "all nodes get the same outcomes and the same state",
