@@ -39,7 +39,7 @@ class _Queue:
     was_full: bool = False
 
     def wake(self) -> None:
-        """Wakes about as many as fit into a turn, judging by the last one. Those that come too late sleep again."""
+        """Wakes about as many as fit into a turn, judging by the last one. Latecomers sleep again."""
         left = self.served + 1 if self.was_full else 2 * self.served + 2
         self.served, self.was_full = 0, False
         while self.sleeping and left:
