@@ -28,7 +28,7 @@ from qkms.v1 import cluster_pb2 as pb
 from qkms_client.codec import decode, mapping
 from qkms_client.errors import AnswerNotUnderstood, InvalidField, RecoveryConflict, RecoveryFailed, Sealed
 from qkms_client.formats.backup_file import join_share_texts
-from qkms_client.transport.call import Rules, call, ensure_login, locate
+from qkms_client.transport.call import Rules, call, ensure_login, locate, open_stream, race
 from qkms_client.transport.flow import Event, Flow, OpenStream, Pause, Receive
 from qkms_client.transport.methods import method_of
 from qkms_client.transport.retry import Verdict, verdict
@@ -173,11 +173,14 @@ class BackupStream:
         yield from ensure_login(self.rules, self._timeout)
         if self.node is not None:
             self.node, _ = yield from locate(self.rules, self.node, 0.0, self.rules.attempt_timeout)
+        else:
+            yield from race(self.rules, 0.0, self.rules.attempt_timeout)
         left = 1 if self.node is not None else len(self.rules.router.list_candidates())
         while True:
             now = (yield Pause(0)).time
             choice = self.rules.router.choose(now, mutation=False, only=self.node)
-            opened = yield OpenStream(choice.endpoint, method_of(request, pb.BackupResponse), request)
+            step = OpenStream(choice.endpoint, method_of(request, pb.BackupResponse), request)
+            opened = yield from open_stream(self.rules, step)
             if opened.error is None:
                 opened = yield Receive(self._timeout)  # A sealed node or a witness refuses only now.
             if opened.error is None:

@@ -29,7 +29,7 @@ from qkms_client.errors import (
     RootNotReady,
     TooStale,
 )
-from qkms_client.transport.call import Rules, check_node, log_in, race
+from qkms_client.transport.call import Rules, log_in, open_stream, race
 from qkms_client.transport.flow import Event, Flow, Forked, OpenStream, Pause, Receive
 from qkms_client.transport.login_attempt import Identity
 from qkms_client.transport.methods import method_of
@@ -108,17 +108,14 @@ class WatchState:
             now = yield from self._log_in(now, deadline)
         if (login := self._rules.login) is not None:
             self._identity, self._changes = login.identity, login.changes
-        rules, timeout = self._rules, self._rules.attempt_timeout
-        now = yield from race(rules, now, timeout)
+        rules = self._rules
+        now = yield from race(rules, now, rules.attempt_timeout)
         choice = rules.router.choose(now, mutation=False)
         if choice.wait > 0:
             now = (yield Pause(choice.wait)).time
-        opened = Event(now)
-        if rules.directory is not None and not rules.directory.is_confirmed(choice.endpoint):
-            opened = yield from check_node(rules, choice.endpoint, timeout, timeout)
-        if opened.error is None:
-            request = pb.WatchKeysRequest(name=self._name, resume_token=self._next_token)
-            opened = yield OpenStream(choice.endpoint, method_of(request, pb.WatchKeysResponse), request)
+        request = pb.WatchKeysRequest(name=self._name, resume_token=self._next_token)
+        step = OpenStream(choice.endpoint, method_of(request, pb.WatchKeysResponse), request)
+        opened = yield from open_stream(rules, step)
         self._endpoint, self._opened_at = choice.endpoint, now
         return opened
 

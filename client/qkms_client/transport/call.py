@@ -37,7 +37,7 @@ from qkms_client.errors import (
     Unavailable,
 )
 from qkms_client.transport.directory import Directory, Endpoint, read_endpoints
-from qkms_client.transport.flow import Event, Flow, Pause, Race, Send
+from qkms_client.transport.flow import Event, Flow, OpenStream, Pause, Race, Send
 from qkms_client.transport.latency import LatencyTracker
 from qkms_client.transport.login import LoginCredentials
 from qkms_client.transport.login_attempt import Identity
@@ -363,7 +363,7 @@ def is_unimplemented(error: QkmsError | None) -> bool:
     return error is not None and error.reason == "UNIMPLEMENTED"
 
 
-def check_node(rules: Rules, name: str, timeout: float, connect: float, *, history: bool = False) -> Flow[Event]:
+def _check_node(rules: Rules, name: str, timeout: float, connect: float, *, history: bool = False) -> Flow[Event]:
     """The event has an error unless the node names the right cluster and, with `history`, is in the new one."""
     request = cluster_pb2.ListEndpointsRequest()
     event = yield Send(name, method_of(request, cluster_pb2.ListEndpointsResponse), request, timeout, connect)
@@ -383,8 +383,17 @@ def check_node(rules: Rules, name: str, timeout: float, connect: float, *, histo
     return Event(event.time)
 
 
+def open_stream(rules: Rules, step: OpenStream) -> Flow[Event]:
+    """Opens a stream; at a member that the profile lacks, only once it has named the right cluster."""
+    if rules.directory is not None and not rules.directory.is_confirmed(step.endpoint):
+        event = yield from _check_node(rules, step.endpoint, rules.attempt_timeout, rules.attempt_timeout)
+        if event.error is not None:
+            return event
+    return (yield step)
+
+
 def _check_and_send(rules: Rules, send: Send, now: float, *, history: bool) -> Flow[Event]:
-    event = yield from check_node(rules, send.endpoint, send.timeout, send.connect, history=history)
+    event = yield from _check_node(rules, send.endpoint, send.timeout, send.connect, history=history)
     if event.error is not None:
         return event
     return (yield replace(send, timeout=max(MIN_ATTEMPT_S, send.timeout - (event.time - now))))
