@@ -1,6 +1,7 @@
 """Clients that log in, and `qkms login --keep-fresh`, outlive the only node that they list."""
 
 import json
+import shutil
 import subprocess
 import sys
 import threading
@@ -58,6 +59,7 @@ def test_logins_outlive_the_listed_node(tmp_path):
                             raise NotYet(f"{path.name} lacks the listener of node-2")
 
                 wait_for("the member file", require_listener, 60)
+                shutil.copy(cluster.authority.certificate_path, layout.home("node-1"))  # beside the CA's key
                 for words in (
                     ("cert", "intermediate", "node-2", "--ca", layout.home("node-1")),
                     ("cluster", "promote", "node-2"),

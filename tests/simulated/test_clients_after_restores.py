@@ -1,4 +1,4 @@
-"""What a client has learned about its nodes in one history does not keep it from them later."""
+"""Clients find a node that serves, after restores and after a restart of their own."""
 
 import asyncio
 import io
@@ -43,6 +43,19 @@ async def test_a_client_leaves_its_sealed_node_after_two_restores(sim):
         node = await find_server(client)
     await sim.operator.seal(node)
     assert await find_server(client, timeout_s=0.5) != node
+
+
+@simulated(policy="pqc_only")
+async def test_a_restarted_program_saves_a_backup_at_a_remembered_member(sim, tmp_path):
+    def connect():
+        return sim.connect(OPERATOR, NODES[:1], pin_endpoints=False, members_file=tmp_path / "members")
+
+    async with connect() as earlier:
+        await earlier.list_nodes()
+    with sim.hosts["node-1"].keep_down():
+        sim.hosts["node-1"].kill()
+        await asyncio.sleep(5)
+        await connect().save_backup(io.BytesIO().write, passphrase=PASSPHRASE, argon2_memory_kib=8 * 1024)
 
 
 @pytest.mark.parametrize("is_listed", [True, False], ids=["listed", "learned"])

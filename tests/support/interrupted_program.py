@@ -20,11 +20,11 @@ from dataclasses import replace
 
 from qkms_client import Client, load_profile
 from qkms_client.errors import ClientClosed
-from qkms_client.sync import leasing
+from qkms_client.sync import leasing, runner
 from qkms_dev.cluster.waits import patient
 
 PROFILE, ACTION = load_profile(sys.argv[1]), sys.argv[2]
-leasing.REPORT_S = patient(10)
+leasing.REPORT_S, runner.GREENLET_WAIT_S = patient(10), 0.5
 WITH_LOCKS = (
     "lease_book",
     "sync/runner",

@@ -169,6 +169,20 @@ PAST_FAULTS: dict[str, PastFault] = {
             ),
         ),
     ),
+    "marks-outlive-history": PastFault(
+        "after two restores, a client keeps to its sealed node beside healthy ones",
+        "725527eb",
+        (
+            Edit(f"{CLIENT}/transport/call.py", "self.directory.forget_history()", "pass"),
+            Edit(f"{CLIENT}/transport/following.py", "if self._history != rules.token.history:", "if False:"),
+            Edit(f"{CLIENT}/transport/following.py", "unused=is_lost", "unused=False"),
+        ),
+    ),
+    "watch-ends-without-token": PastFault(
+        "a watch without a time limit ends when its client has no fresh token",
+        "725527eb",
+        (Edit(f"{CLIENT}/flows/watch.py", "if not self._may_pass(error):", "if True:"),),
+    ),
     "session-closed-by-faster-peer": PastFault(
         "one end refuses a session that its peer has established and closed",
         "2b2b7e44",

@@ -5,11 +5,13 @@ import json
 import logging
 import os
 import pickle
+import socket
 import subprocess
 import sys
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from uuid import uuid4
 
@@ -20,11 +22,14 @@ import tomli_w
 from eventually import eventually
 from forwarding import forwarding
 from issuers import PRINCIPAL, Issuer, login_node
+from local_node import ALICE
 from qkms.addresses import split_address
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms_client import AsyncClient, Client, Login, Profile, batch
+from qkms_client.agent.kubernetes.wrapping_keys import WrappingKeys
 from qkms_client.errors import LoginRefused, PermissionDenied, ProfileInvalid, Unavailable, UpgradeRequired
 from qkms_client.transport import login as login_module
+from qkms_client.transport.directory import Endpoint
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
 
@@ -256,6 +261,69 @@ async def test_logins_spread_over_the_addresses(platform):
             await platform.connect(f"127.0.0.1:{one}", f"127.0.0.1:{other}").login()
 
 
+async def test_the_token_goes_to_a_learned_listener_only_if_that_member_serves_there(platform):
+    with socket.socket() as refusing:
+        refusing.bind(("127.0.0.1", 0))
+
+        def connect(node, cluster_id):
+            client = platform.connect(f"127.0.0.1:{refusing.getsockname()[1]}")
+            member = Endpoint(platform.node.address, enrol_address=platform.address)
+            client._rules.directory.record_members({node: member}, 0, cluster_id)
+            return client
+
+        async def is_refused(client, problem):
+            with pytest.raises(Unavailable) as raised:
+                await client.login(timeout=0.1)
+            return problem in raised.value.message
+
+        await eventually(partial(is_refused, connect("node-2", ""), "is the node node-1, not node-2"))
+        await eventually(partial(is_refused, connect("node-1", "another"), "has the address of node-1"))
+        assert (await connect("node-1", platform.node.config.cluster.id).login()).principal == PRINCIPAL
+
+
+async def test_the_kubernetes_plugin_serves_from_memory_without_a_token_unless_it_is_revoked(platform, tmp_path):
+    def connect():
+        platform.clients.append(client := Client(platform.profile(login={"token_file": tmp_path / "token"})))
+        keys = WrappingKeys(client, "cards", 3_600.0)
+        keys.check()
+        return client, keys
+
+    (tmp_path / "token").write_text(platform.issuer.token())
+    (client, expired), (_, revoked) = [await asyncio.to_thread(connect) for _ in range(2)]
+    (tmp_path / "token").unlink()
+    client._rules.login._valid_until = 0.0
+    await asyncio.to_thread(expired.check)
+    assert (expired.problem, expired.is_offline) == ("", True)
+    await platform.admin.update_issuer("ci", revoke_logins=True)
+    await asyncio.to_thread(revoked.check)
+    assert (revoked.key_id, revoked.is_offline) == ("", False)
+
+
+async def test_a_watch_waits_until_an_expired_certificate_file_is_replaced(both, tmp_path):
+    def write(**period):
+        material = both.node.authority.issue(ALICE, **period)
+        (tmp_path / "new").write_bytes(material.certificate.read_bytes() + material.private_key.read_bytes())
+        (tmp_path / "new").replace(tmp_path / "client.pem")
+
+    async with both.admin.watch_keys("cards") as earlier:
+        profile, resume_token = both.admin.profile, earlier.resume_token
+    own = {name: getattr(profile, name).read_bytes() for name in ("certificate", "private_key")}
+    write(not_after=datetime.now(UTC) + timedelta(seconds=3))
+    files = dict.fromkeys(("certificate", "private_key"), tmp_path / "client.pem")
+    both.clients.append(client := both._kind(replace(profile, **files)))
+    watch = client.watch_keys("cards", resume_token=resume_token, give_up_after=None)
+    event = asyncio.ensure_future(asyncio.to_thread(next, watch) if isinstance(client, Client) else anext(watch))
+
+    async def has_failed():
+        return event.done() or client._rules.router.is_lost
+
+    await eventually(has_failed)
+    write()
+    async with AsyncClient(replace(profile, **own)) as admin:
+        await admin.rotate_key("cards")
+    assert (await event).name == "keys/cards"
+
+
 async def test_own_endpoints_and_the_largest_token(platform):
     platform.claims = {"padding": "x" * 11_500}
     async with forwarding(lambda: split_address(platform.node.address)[1]) as port:
@@ -418,3 +486,12 @@ async def test_a_tunnel_agent_waits_for_its_first_login(platform, tmp_path, repa
             (tmp_path / "new").replace(tmp_path / "token")
             assert (await read_event(process))["event"] == "started"
     assert process.returncode == status
+
+
+async def test_a_tunnel_agent_waits_for_its_token_file(platform, tmp_path):
+    variables = {"QKMS_LOGIN": platform.address, "QKMS_CA": platform.ca, "QKMS_TOKEN_FILE": tmp_path / "token"}
+    command = "qkms-agent", "file", tmp_path / "key", "--json", "--tunnel", "a-b", "--peer-agent", f"{PRINCIPAL}-b"
+    async with start(*command, **variables) as process:
+        assert (await read_event(process))["code"] == "PROFILE_INVALID"
+        (tmp_path / "token").write_text(platform.issuer.token())
+        assert (await read_event(process))["event"] == "started"

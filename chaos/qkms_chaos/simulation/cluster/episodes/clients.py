@@ -17,9 +17,12 @@ ROUND_TRIPS = 20
 SETTLE_S = 30.0
 
 
-async def seal_node_in_use(episode: EpisodeContext) -> None:
-    """Holds `clients-fail-over`. It needs a phase to itself, so that the other nodes stay healthy."""
-    cluster, service = episode.cluster, episode.run.workload.services[-1]
+async def seal_node_in_use(episode: EpisodeContext, service: Service | None = None) -> None:
+    """Holds `clients-fail-over`. It needs a phase to itself, so that the other nodes stay healthy.
+
+    `service`: by default, the one that roams.
+    """
+    cluster, service = episode.cluster, service or episode.run.workload.services[-1]
     if len(cluster.holders) < 2 or not await cluster.wait_until(partial(is_healthy, cluster), SETTLE_S):
         return
     node = await service.process.spawn(_find_server(service, SETTLE_S))

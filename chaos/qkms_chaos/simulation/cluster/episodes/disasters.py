@@ -7,12 +7,13 @@ from functools import partial
 
 from qkms_chaos.simulation.cluster.cluster import Cluster
 from qkms_chaos.simulation.cluster.configuration import OPERATOR, PASSPHRASE
-from qkms_chaos.simulation.cluster.episodes.clients import is_healthy, seal_node_in_use
+from qkms_chaos.simulation.cluster.episodes.clients import SETTLE_S, seal_node_in_use
 from qkms_chaos.simulation.cluster.episodes.context import EpisodeContext
 from qkms_chaos.simulation.cluster.episodes.keys import change_keys
 from qkms_chaos.simulation.cluster.episodes.members import add_member
 from qkms_chaos.simulation.cluster.episodes.sites import CALL_S
 from qkms_chaos.simulation.cluster.host import Host
+from qkms_chaos.simulation.cluster.workload.service import Service
 from qkms_client import QkmsError
 from qkms_node.service.cluster import losses
 
@@ -58,14 +59,21 @@ async def restore(episode: EpisodeContext, empty_s: float = 0.0) -> None:
 
 
 async def restore_twice(episode: EpisodeContext) -> None:
-    """Lets clients that know a restored history meet an empty cluster for a while, and then lose their node."""
-    cluster = episode.cluster
+    """Lets a service that knows a restored history meet an empty cluster for a while, and then lose its node.
+
+    It lists only members: a listed machine that never responds would make it look at all nodes again and again.
+    """
+    cluster, workload = episode.cluster, episode.run.workload
+    roaming, listed = workload.services[-1], cluster.plan.machines[: cluster.plan.nodes]
+    service = Service(cluster, roaming.database, roaming.site, workload.revision, bound=False, listed=listed)
+    uses = service.process.spawn(service.run(pause_s=0.5))
     await restore(episode)
-    client = episode.run.workload.services[-1].client
-    await cluster.wait_until(lambda: is_healthy(cluster) and client.history == cluster.truth.latest.history)
+    await cluster.wait_until(lambda: service.client.history == cluster.truth.latest.history, SETTLE_S)
     await restore(episode, empty_s=episode.rng.uniform(5, 25))
     cluster.runtime.reach("a client sees two restores")
-    await seal_node_in_use(episode)
+    uses.cancel()
+    await seal_node_in_use(episode, service)
+    await service.process.spawn(service.client.close())
 
 
 async def continue_alone(episode: EpisodeContext) -> None:

@@ -3,7 +3,7 @@
 import asyncio
 import os
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 from functools import partial
@@ -46,12 +46,23 @@ class Database:
 class Service:
     """A process at the node `site`. It calls only that node if it is `bound`, and otherwise any.
 
+    Its profile then has the `listed` machines; by default, all.
+
     While `cancelling` is positive, it cancels some of its calls at a random await. `unanswered`: the number of
     calls that ended with neither a result nor a final error.
     """
 
-    def __init__(self, cluster: Cluster, database: Database, site: str, revision: int, *, bound: bool) -> None:
-        self.name = f"app@{site}" if bound else f"roaming@{site}"
+    def __init__(
+        self,
+        cluster: Cluster,
+        database: Database,
+        site: str,
+        revision: int,
+        *,
+        bound: bool,
+        listed: Sequence[str] = (),
+    ) -> None:
+        self.name = f"{'app' if bound else 'listing' if listed else 'roaming'}@{site}"
         self.site = site
         self.process = cluster.start_client_process(self.name, site)
         self.rng: random.Random = cluster.runtime.make_rng(self.name)
@@ -59,7 +70,8 @@ class Service:
         self.database = database
         self.cancelling = 0
         self.unanswered = 0
-        nodes = [site] if bound else self.rng.sample(cluster.plan.machines, len(cluster.plan.machines))
+        listed = listed or cluster.plan.machines
+        nodes = [site] if bound else self.rng.sample(listed, len(listed))
         timeout_s = (1.5 if bound else 3.0) + 6 * cluster.plan.round_trip_ms / 1000
         self.client = cluster.connect(
             APP, nodes, revision, pin_endpoints=bound, timeout_s=timeout_s, attempt_timeout_s=timeout_s / 2
