@@ -4,6 +4,7 @@ The cluster has no sites, as during an upgrade; tests/simulated/test_sites.py ha
 """
 
 import asyncio
+import gc
 import threading
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
@@ -605,6 +606,8 @@ async def test_a_node_is_not_unsealed_after_the_caller_gave_up_and_sealed_it(
         return opened
 
     monkeypatch.setattr(site.roots, "_open", slowly)
+    unhandled = []
+    asyncio.get_running_loop().set_exception_handler(lambda _, context: unhandled.append(context))
     unsealing = asyncio.create_task(node_seal.unseal("operator", b""))
     await asyncio.to_thread(begun.wait)
     unsealing.cancel()
@@ -618,6 +621,9 @@ async def test_a_node_is_not_unsealed_after_the_caller_gave_up_and_sealed_it(
         await queued
     assert site.roots.sealed
     assert await node_seal.unseal("operator", b"")
+    del unsealing
+    gc.collect()
+    assert not unhandled, "the error of an abandoned call is expected"
 
 
 async def test_a_late_member_receives_the_root_without_a_new_epoch(tmp_path: Path) -> None:
