@@ -3,6 +3,7 @@
 import logging
 import random
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -43,6 +44,7 @@ class ClientState:
             timeout=profile.timeout_s,
             attempt_timeout=profile.attempt_timeout_s,
         )
+        self._earlier_principal = ""
         self._use_credentials(profile)
         self._reread_at = float("-inf")
         self._profile_problem = ""
@@ -65,6 +67,9 @@ class ClientState:
     @property
     def principal(self) -> str:
         """The identity in the client's certificate. With a login, AsyncClient knows it after its first call."""
+        login = self._rules.login
+        if login is not None and login.identity is None and self._earlier_principal:
+            return self._earlier_principal  # the profile has changed in the background since the last call
         return self._credentials.principal
 
     @property
@@ -147,6 +152,8 @@ class ClientState:
                 return
             changed = any(getattr(old, field) != getattr(new, field) for field in _CONNECTION)
             if changed or (new.login is not None and _describe_nodes(old) != _describe_nodes(new)):
+                with suppress(ProfileInvalid):  # it has not logged in yet
+                    self._earlier_principal = self._credentials.principal
                 self._use_credentials(new)
         except ProfileInvalid as error:
             if error.message != self._profile_problem:

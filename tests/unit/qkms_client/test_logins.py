@@ -360,6 +360,8 @@ async def test_a_pickled_client_has_no_key_and_a_changed_profile_logs_in_again(p
         async with pickle.loads(pickle.dumps(client)) as copy:  # noqa: S301
             await copy.encrypt("cards", b"x")
         write("another")
+        client._reread_profile()  # as its background work may do at any moment
+        assert client.principal == PRINCIPAL
 
         async def has_changed():
             await client.encrypt("cards", b"x")

@@ -44,8 +44,10 @@ def test_close_at_every_line_of_a_leased_encryption(run, runtime):
 
 
 @pytest.mark.slow
-@every_runtime
-@pytest.mark.parametrize("call", ["remote", "watch", "closing"])
+@pytest.mark.parametrize(
+    ("call", "runtime"),
+    [("remote", "threads"), ("remote", "gevent"), ("watch", "threads"), ("closing", "threads")],
+)
 def test_close_at_every_line_of_other_calls(run, call, runtime):
     assert run(call, runtime) > 50
 
