@@ -25,7 +25,7 @@ def list_problems(issuer: Issuer) -> Iterator[str]:
     else:
         problems = []
     for problem, options in problems:
-        yield f"{issuer.name} {problem}; run: qkms issuer update {issuer.issuer_id} {options}"
+        yield f"{issuer.name} {problem}; run: qkms issuer update {issuer.issuer_id} {options} --revoke-logins"
 
 
 def _check_github(issuer: Issuer) -> Iterator[tuple[str, str]]:

@@ -172,6 +172,8 @@ def _describe_doubt(selector: CertificateSelector, result: RevocationResult) -> 
             "the inventory has no such certificate, and the node's CA files do not lead to that CA; if only other "
             "nodes trust it, give its certificate followed by those under it in their files"
         )
+    if selector.issuer:
+        return "the inventory has no such certificate of that CA; qkms cert inventory shows who has issued which"
     return "the inventory has no such certificate; check the name with qkms cert inventory"
 
 

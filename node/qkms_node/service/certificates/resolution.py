@@ -147,16 +147,29 @@ def _resolve_serial(state: State, cas: KnownCas, selector: Selector, decimal: st
         and not _list_covered(state, [Selector(serial=each.serial) for each in selectors])
         and (bool(cas.domains) or has_lineage(selectors[0].serial))
     )
+    risks = [] if known else _check_not_ca(cas, selectors)
     if selector.issuer and cluster_version(state) < RELEASE_0_3:
         return _widen(state, selectors, known, is_recognised, _BEFORE_UPGRADE)
     principals = {each.principal for each in known}
     issuers = {each.issuers[0] for each in known if not has_lineage(each.serial)}
-    risks = []
     if len(principals) > 1:
         risks.append(f"{len(principals)} principals have that serial number; name the principal or the issuer too")
     elif len(issuers) > 1:
         risks.append(f"{len(issuers)} CAs have given that serial number; name the issuer too")
     return Resolution(selectors, is_recognised, risks)
+
+
+def _check_not_ca(cas: KnownCas, selectors: Sequence[Selector]) -> list[str]:
+    """Revoking a CA's serial number refuses none of its clients. Raises InvalidField if it must mean a CA."""
+    risks = []
+    for selector in (each for each in selectors if not each.principal):
+        for ca in (each for each in cas.all if each.serial == selector.serial and each.is_ca):
+            problem = f"is that of the CA {ca.name}, whose clients would stay valid; revoke it with --issuer alone"
+            if not selector.issuer:
+                risks.append(f"the serial number {problem}")
+            elif any(each.key_hash == selector.issuer and is_signed_by(ca, each) for each in cas.all):
+                raise InvalidField("selector.serial", problem)
+    return risks
 
 
 def _include_renewals(state: State, cas: KnownCas, selector: Selector) -> list[Selector]:

@@ -174,6 +174,13 @@ async def test_files_and_names_that_would_leave_clients_served_are_refused(site)
         assert (done.exit_code, "no such certificate" in done.stderr) == (0, True), done.output
 
 
+async def test_the_serial_of_a_ca_is_refused(site):
+    listed = site.pki.make("listed", site.root, CA, serial=0x2000)
+    await site.start(site.root, listed)
+    await site.require_refusal(f"--serial 0x2000 --issuer {site.root.certificate} --yes", "is that of the CA")
+    await site.require_refusal("--serial 0x2000", "is that of the CA")
+
+
 async def test_spellings_of_a_serial_revoke_its_certificate(site):
     await site.start(site.root)
     spellings = {
