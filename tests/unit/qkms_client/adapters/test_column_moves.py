@@ -224,6 +224,22 @@ def test_batch_mode_follows_renamed_and_dropped_columns(db, kms, engine):
 
 
 @only_sqlite
+@pytest.mark.parametrize("is_declared", [False, True])
+def test_batch_mode_drops_the_index_on_request(db, engine, is_declared):
+    table = db.define(unique=True)
+    sa.Index("ix_pair", table.c.tenant, blind_index(table.c.email))
+    db.fill(table)
+    options = {"copy_from": db.define(kind=sa.LargeBinary())} if is_declared else {}
+    with pytest.raises(ValueError, match="No such index: 'ix_other'"):
+        migrate(engine, lambda batch: [batch.drop_index(name) for name in ("ix_pair", "ix_other")], **options)
+    assert migrate(engine, lambda batch: batch.drop_index("ix_users_email"), **options) == ["ix_pair"]
+    db.run(table.insert().values(email=ADA))
+    assert (
+        migrate(engine, lambda batch: [batch.drop_index("ix_pair"), batch.drop_column("email")], **options) == []
+    )
+
+
+@only_sqlite
 def test_batch_that_fails_or_has_the_index_changes_nothing(db, engine):
     db.fill(db.define(unique=True))
     with pytest.raises(IntegrityError):
