@@ -10,6 +10,7 @@ from types import SimpleNamespace
 import sqlalchemy as sa
 from sqlalchemy import orm
 from sqlalchemy.dialects import postgresql
+from sqlalchemy.ext.associationproxy import association_proxy
 from sqlalchemy.ext.compiler import compiles
 from sqlalchemy.ext.declarative import AbstractConcreteBase
 
@@ -45,6 +46,7 @@ def define_models(secret):
         email = sa.Column(secret(None))
         backup = sa.Column(secret(None))
         orders = orm.relationship("Order", viewonly=True)
+        cities = association_proxy("orders", "city")
 
     class Order(Base):
         __tablename__ = "orders"
@@ -52,6 +54,19 @@ def define_models(secret):
         user_id = sa.Column(sa.ForeignKey("users.id"))
         city = sa.Column(sa.Text)
         user = orm.relationship(User, viewonly=True)
+        email = association_proxy("user", "email")
+
+    class Person(Base):
+        __tablename__ = "people"
+        id = sa.Column(sa.Integer, primary_key=True)
+        boss_id = sa.Column(sa.Integer)
+        city = sa.Column(sa.Text)
+        email = sa.Column(secret(None))
+
+    class Worker(Person):
+        __tablename__ = "workers"
+        id = sa.Column(sa.ForeignKey(Person.id), primary_key=True)
+        backup = sa.Column(secret(None))
 
     def define_table(name, kind):
         key = sa.Column("id", sa.Integer, primary_key=True, autoincrement=False)
@@ -74,6 +89,8 @@ def define_models(secret):
         metadata=Base.metadata,
         User=User,
         Order=Order,
+        Person=Person,
+        Worker=Worker,
         hierarchies=hierarchies,
         archive=tables[0],
         variants=tables[1],
@@ -86,7 +103,7 @@ def fill(connection, models):
     models.metadata.create_all(connection)
     for table in models.metadata.sorted_tables:
         rows = []
-        for number in range(1, 25):
+        for number in range(1, 17 if table.name == "workers" else 25):
             row = {name: random.choice([*WORDS, None]) for name in ("city", "email", "backup")}
             row |= {"id": number, "boss_id": random.choice([None, *range(1, min(number, 4))])}
             row["user_id"] = random.choice([None, None, *range(1, 13)])
@@ -117,12 +134,12 @@ class Generator:
     def build(self):
         """Returns a statement, and whether the order of its rows counts."""
         shapes = [self.filter, self.order, self.group, self.distinct, self.window, self.combine, self.nest]
-        shapes += [self.load, self.write, *[self.distinct_on] * self.is_postgres]
+        shapes += [self.load, self.write, self.chain, self.chain, *[self.distinct_on] * self.is_postgres]
         shape = self.pick(shapes)
         return shape(self.source()), shape in (self.order, self.load)
 
     def source(self, depth=2):
-        kinds = [self.users, self.users, self.join, self.join, self.other]
+        kinds = [self.users, self.users, self.join, self.join, self.other, self.inherit]
         if depth and self.random.random() < 0.45:
             return self.pick([self.derive, self.derive, self.append, self.append, self.recurse])(depth - 1)
         return self.pick(kinds)()
@@ -140,6 +157,20 @@ class Generator:
         c = getattr(clause, "c", clause)
         row = [c.id, c.type] if hasattr(c, "type") else [c.id]
         return Source(clause, row, [c.id], [c.email, c.email, c.city, *row[1:]])
+
+    def pick_heir(self):
+        """Returns an entity with joined inheritance, and its part that has the columns of the subclass."""
+        options = self.pick([{}, {"aliased": True}, {"flat": True}])
+        if self.random.random() < 0.5:
+            entity = orm.with_polymorphic(self.models.Person, [self.models.Worker], **options)
+            return entity, entity.Worker
+        entity = orm.aliased(self.models.Worker, flat="flat" in options) if options else self.models.Worker
+        return entity, entity
+
+    def inherit(self):
+        entity, worker = self.pick_heir()
+        numbers = [entity.id, worker.id, entity.boss_id]
+        return Source(entity, [entity.id], numbers, [entity.email, entity.email, worker.backup, entity.city])
 
     def join(self):
         user = self.models.User.__table__
@@ -297,6 +328,38 @@ class Generator:
             return sa.select(first.c.id)
         return union
 
+    def chain(self, source):
+        """Stacks the methods of `Query`. Each wraps the former in a subquery, and renames its columns."""
+        user = self.models.User
+        entity = self.pick([user, user, orm.aliased(user), self.pick_heir()[0], self.pick_heir()[0]])
+        is_whole = self.random.random() < 0.5
+
+        def start(*columns):
+            condition = self.pick([entity.id > 9, entity.id < 15, entity.email != "ada", sa.true()])
+            return orm.Query(entity if is_whole else columns).filter(condition)
+
+        def draw_operand():
+            number = self.pick([entity.id] * 5 + [entity.boss_id])
+            text = self.pick([entity.email] * 5 + [getattr(entity, "backup", entity.city)])
+            other = start(number, text)
+            return other.union(start(number, text)) if self.random.random() < 0.2 else other
+
+        query = start(self.pick([entity.id] * 5 + [entity.boss_id]), entity.email)
+        for _ in range(self.pick([0, 1, 1, 2, 3])):
+            method = self.pick(["union", "union", "union_all", "union_all", "except_", "intersect"])
+            query = getattr(query, method)(draw_operand())
+        selected = [each["expr"] for each in query.column_descriptions]
+        if is_whole and entity is user and self.random.random() < 0.5:
+            query = query.join(user.orders)
+        endings = [
+            lambda: query,
+            query.distinct,
+            lambda: query.group_by(*selected).add_columns(sa.func.count()),
+            lambda: query.filter(entity.email == "bob"),
+            lambda: orm.Query(sa.func.count()).select_from(query.distinct().subquery(with_labels=True)),
+        ]
+        return self.pick(endings)().set_label_style(sa.LABEL_STYLE_TABLENAME_PLUS_COL).statement
+
     def nest(self, source):
         inner = self.source(1)
         number, text = self.pick(source.numbers), self.pick(inner.texts)
@@ -360,5 +423,5 @@ def run(engine, models, seed):
 
 def _describe(value):
     if isinstance(value, orm.DeclarativeBase):
-        return [getattr(value, column.key) for column in value.__table__.c]
+        return [getattr(value, each.key) for each in sa.inspect(value).mapper.column_attrs]
     return value

@@ -5,7 +5,7 @@ for every engine, but leave statements without encrypted columns as they are.
 """
 
 import copy
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from traceback import walk_tb
 from typing import Any
 
@@ -26,15 +26,17 @@ TABLE_NAMES: set[str] = set()
 
 @event.listens_for(sa.Engine, "before_cursor_execute")
 def _check_statement(connection: Any, cursor: Any, sql: str, parameters: Any, context: Any, many: bool) -> None:
-    """Checks each compiled statement once, so a cached one costs nothing."""
+    """Checks most compiled statements only once, so a cached one costs nothing."""
     compiled = getattr(context, "compiled", None)
     if isinstance(compiled, DDLCompiler):
         if (query := getattr(compiled.statement, "selectable", None)) is not None:  # of a view, or CREATE TABLE AS
             check_statement(render(query, compiled.dialect))
     elif isinstance(compiled, SQLCompiler) and not getattr(compiled, "_qkms_checked", False):
-        if _may_be_affected(compiled):
-            check_statement(_render_again(compiled))
-        vars(compiled)["_qkms_checked"] = True
+        if _may_be_affected(compiled) and not _is_always_allowed(compiled):
+            # Its parameters may tell the branches of a UNION apart, but the next execution has others.
+            check_statement(_render_again(compiled, None if many else context.compiled_parameters[0]))
+        else:
+            vars(compiled)["_qkms_checked"] = True
 
 
 @event.listens_for(sa.Engine, "handle_error")
@@ -60,18 +62,22 @@ def _has_encrypted_values(compiled: SQLCompiler) -> bool:
     kinds = [bind.type for bind in compiled.binds.values()]
     if any(isinstance(kind, Stored) or find_encrypted(kind, compiled.dialect) for kind in kinds):
         return True
-    if not _may_be_affected(compiled):
-        return False
+    # In a refused statement, the parameter that was meant for an encrypted column may have another type.
+    return _may_be_affected(compiled) and not _is_always_allowed(compiled)
+
+
+def _is_always_allowed(compiled: SQLCompiler) -> bool:
+    """Whether a statement is allowed with any parameters."""
     try:
         check_statement(_render_again(compiled))
-    except InvalidRequestError:  # the parameter that was meant for an encrypted column has another type
-        return True
-    return False
+    except InvalidRequestError:
+        return False
+    return True
 
 
-def _render_again(compiled: SQLCompiler) -> Node:
+def _render_again(compiled: SQLCompiler, values: Mapping[str, Any] | None = None) -> Node:
     options = {"column_keys": compiled.column_keys, "for_executemany": compiled.for_executemany}
-    return render(compiled.statement, compiled.dialect, **options)
+    return render(compiled.statement, compiled.dialect, values, **options)
 
 
 def _may_be_affected(compiled: SQLCompiler) -> bool:

@@ -7,7 +7,9 @@ keys and by the equalities in joins and WHERE. A determined column has one value
 
 import re
 from collections.abc import Hashable, Iterable, Iterator, Sequence
+from typing import Any
 
+import sqlalchemy as sa
 from sqlalchemy.sql import operators
 
 from qkms_client.sqlalchemy import scopes
@@ -22,6 +24,8 @@ _Assumed = dict[Node, tuple[Terms, Terms]]
 """For each UNION that is being derived, what is given and what is assumed to follow, in case it is recursive."""
 
 _CONSTANT = re.compile(r"'[^']*'|0|[1-9][0-9]*")
+_STRICT = (operators.eq, operators.ne, operators.lt, operators.le, operators.gt, operators.ge, operators.like_op)
+"""These comparisons are never true for NULL."""
 
 
 def is_identified(node: Node, others: Iterable[Node]) -> bool:
@@ -46,21 +50,34 @@ def _find_field(node: Node) -> Field | None:
     return _find_field(target) if isinstance(target, Node) else target
 
 
-def _derive(body: Node, given: Terms, assumed: _Assumed) -> Terms:
-    if body.kind == "table":
-        names = scopes.list_names(body)
-        key = tuple(given.get(names.index(column.name)) for column in body.element.primary_key)
-        if not key or None in key:
-            return given
-        return {position: (body.element.fullname, name, key) for position, name in enumerate(names)} | given
+def _derive(body: Node, given: Terms, assumed: _Assumed, outer: dict[Field, Hashable] | None = None) -> Terms:
+    """`outer` is what is known of the columns that a LATERAL subquery can refer to."""
+    if body.kind in ("table", "textual_select"):
+        return _derive_columns(scopes.list_declared(body), given)
     if body.kind == "compound_select":
         return _derive_union(body, given, assumed)
     if body.kind not in ("select", *scopes.WRITES):
         return given
     fields = [_find_field(output) for output in scopes.list_outputs(body)]
     known = {field: given[at] for at, field in reversed(list(enumerate(fields))) if field and at in given}
-    known = _close(body, known, assumed)
-    return {position: known[field] for position, field in enumerate(fields) if field and field in known} | given
+    known = _close(body, known | (outer or {}), assumed)
+    terms = {position: known[field] for position, field in enumerate(fields) if field and field in known}
+    if body.kind in scopes.WRITES:  # the rest of the statement sees the row's former cells
+        terms = {position: (body, term) for position, term in terms.items()}
+    return terms | given
+
+
+def _derive_columns(columns: Sequence[Any], given: Terms) -> Terms:
+    """A primary key determines the columns of its table. Raw SQL is taken to return what it declares."""
+    names = [(getattr(each, "table", None), getattr(each, "name", None)) for each in columns]
+    known = {name: given[position] for position, name in enumerate(names) if position in given}
+    terms: Terms = {}
+    for position, (table, name) in enumerate(names):
+        if isinstance(table, sa.TableClause):
+            key = tuple(known.get((table, column.name)) for column in table.primary_key)
+            if key and None not in key:
+                terms[position] = table.fullname, name, key
+    return terms | given
 
 
 def _derive_union(union: Node, given: Terms, assumed: _Assumed) -> Terms:
@@ -73,26 +90,30 @@ def _derive_union(union: Node, given: Terms, assumed: _Assumed) -> Terms:
     if len(set(map(len, rows))) > 1:
         return given
     columns = list(zip(*rows, strict=True))
-    are_parted = any(_are_different_constants(columns[position]) for position in given if position < len(columns))
+    constants = ((given[at], _list_constants(outputs)) for at, outputs in enumerate(columns) if at in given)
+    selector, cases = next((each for each in constants if each[1]), (None, []))
     hypothesis = _derive(branches[0], given, assumed | {union: (given, {})})
     while True:
         derived = [_derive(branch, given, assumed | {union: (given, hypothesis)}) for branch in branches]
         result = dict(given)
         for position, outputs in enumerate(columns):
-            terms = [
-                each.get(position) for each, output in zip(derived, outputs, strict=True) if list_contents(output)
-            ]
-            if terms and None not in terms and (are_parted or len(set(terms)) == 1):
-                result.setdefault(position, terms[0] if len(set(terms)) == 1 else (union, position, *terms))
+            terms = {at: derived[at].get(position) for at, output in enumerate(outputs) if list_contents(output)}
+            if position in given or None in (different := set(terms.values())):
+                continue
+            if len(different) == 1:
+                result[position] = different.pop()
+            elif different and cases:
+                result[position] = selector, frozenset((cases[at], term) for at, term in terms.items())
         if hypothesis.items() <= result.items():
             return result
         hypothesis = dict(hypothesis.items() & result.items())
 
 
-def _are_different_constants(outputs: Iterable[Node]) -> bool:
-    """As in `polymorphic_union`. Parameters do not count, because the next execution has others."""
-    texts = [scopes.unwrap(output).sql for output in outputs]
-    return all(map(_CONSTANT.fullmatch, texts)) and len({text.strip("'") for text in texts}) == len(texts)
+def _list_constants(outputs: Iterable[Node]) -> list[str]:
+    """Returns the constants that tell the branches apart, as in `polymorphic_union`, or nothing."""
+    texts = [each.literal or each.sql for each in map(scopes.unwrap, outputs)]
+    are_different = len({text.strip("'") for text in texts}) == len(texts)
+    return texts if are_different and all(map(_CONSTANT.fullmatch, texts)) else []
 
 
 def _close(scope: Node, known: dict[Field, Hashable], assumed: _Assumed) -> dict[Field, Hashable]:
@@ -100,17 +121,29 @@ def _close(scope: Node, known: dict[Field, Hashable], assumed: _Assumed) -> dict
     items = [scope] if scope.kind == "compound_select" else list(scopes.list_from(scope))
     bodies = {item: scopes.find_body(item) for item in items if item.kind != "join"}
     equalities = list(_list_equalities(scope))
+    seen: dict[Node, Terms] = {}
     size = -1
     while size < len(known):
         size = len(known)
-        for source, target in equalities:
-            if isinstance(source, Node) or source in known:
-                known.setdefault(target, source if isinstance(source, Node) else known[source])
-        for item, body in bodies.items():
-            fields = [Field(item, name or "") for name in scopes.list_names(body)]
-            given = {position: known[field] for position, field in enumerate(fields) if field in known}
-            for position, term in _derive(body, given, assumed).items():
-                known.setdefault(fields[position], term)
+        # The most direct way comes first, so that the branches of a UNION arrive at the same terms.
+        known |= {
+            target: known[each]
+            for each, target in equalities
+            if isinstance(each, Field) and each in known and target not in known
+        }
+        if size == len(known):
+            for item, body in bodies.items():
+                names = scopes.list_names(body)
+                fields = {names.index(name): Field(item, name) for name in names if name}
+                given = {position: known[field] for position, field in fields.items() if field in known}
+                outer = known if item.kind == "lateral" else None
+                if outer or seen.get(item) != given:
+                    seen[item] = terms = _derive(body, given, assumed, outer)
+                    known |= {field: terms[at] for at, field in fields.items() if at in terms}
+        if size == len(known):
+            known |= {
+                target: each for each, target in equalities if isinstance(each, Node) and target not in known
+            }
     return known
 
 
@@ -119,25 +152,48 @@ def _list_equalities(scope: Node) -> Iterator[tuple[Field | Node, Field]]:
     if scope.kind != "select":
         return
     select = scope.list_children("distinct")[0].element  # as the ORM has expanded it
-    for where in scope.list_children("conditions"):
-        if where.element is select._where_criteria:
-            yield from _split(where.children)
+    lists = [each for each in scope.list_children("conditions") if each.element is select._where_criteria]
+    where = [condition for each in lists for condition in _split(each.children)]
+    yield from _list_pairs(where)
+    present = {field.item for each in where for field in map(_find_field, _list_not_null(each)) if field}
     for join in scopes.list_from(scope):
-        if join.kind == "join" and not join.element.full:
-            right = scopes.unwrap(join.children[1])
-            optional = [right, *scopes.list_from(right)] if right.kind == "join" else [right]
-            yield from (
-                pair for pair in _split(join.children[2:]) if not join.element.isouter or pair[1].item in optional
-            )
+        if join.kind == "join":
+            left, right = (_list_joined(scopes.unwrap(side)) for side in join.children[:2])
+            # A row without a partner does not meet the condition, unless WHERE removes such rows.
+            keeps_left = (join.element.isouter or join.element.full) and not present & right
+            keeps_right = join.element.full and not present & left
+            for source, target in _list_pairs(_split(join.children[2:])):
+                if (not keeps_left or target.item in right) and (not keeps_right or target.item in left):
+                    yield source, target
 
 
-def _split(conditions: Iterable[Node]) -> Iterator[tuple[Field | Node, Field]]:
+def _list_joined(side: Node) -> set[Node]:
+    return {side, *scopes.list_from(side)} if side.kind == "join" else {side}
+
+
+def _split(conditions: Iterable[Node]) -> Iterator[Node]:
+    """Yields the comparisons that must all be true."""
     for condition in map(scopes.unwrap, conditions):
-        operator = getattr(condition.element, "operator", None)
-        if condition.kind == "expression_clauselist" and operator is operators.and_:
+        if condition.kind == "expression_clauselist" and condition.element.operator is operators.and_:
             yield from _split(condition.children)
-        elif condition.kind == "binary" and operator is operators.eq and len(condition.children) == 2:
-            left, right = (each if each.kind == "bindparam" else _find_field(each) for each in condition.children)
+        elif condition.kind == "binary" and len(condition.children) == 2:
+            yield condition
+
+
+def _list_not_null(comparison: Node) -> list[Node]:
+    """Returns the operands that are not NULL if a comparison is true."""
+    operator, (left, right) = comparison.element.operator, comparison.children
+    if operator is operators.in_op or (operator is operators.is_not and right.kind == "null"):
+        return [left]
+    # Beside anything else may stand ALL(), which is true if it has no rows.
+    is_simple = all(scopes.unwrap(each).kind in ("column", "bindparam") for each in (left, right))
+    return [left, right] if operator in _STRICT and is_simple else []
+
+
+def _list_pairs(comparisons: Iterable[Node]) -> Iterator[tuple[Field | Node, Field]]:
+    for comparison in comparisons:
+        if comparison.element.operator is operators.eq:
+            left, right = (each if each.kind == "bindparam" else _find_field(each) for each in comparison.children)
             for source, target in ((left, right), (right, left)):
                 if source and isinstance(target, Field):
                     yield source, target

@@ -5,7 +5,7 @@ by unions, and the compiler resolves names. So the guard compiles the statement 
 """
 
 import inspect
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import cache, wraps
 from typing import Any, TypeVar
@@ -39,9 +39,11 @@ class Node:
     children: list["Node"] = field(default_factory=list)
     sql: str = ""
     name: str | None = None
-    """Of a column or a label."""
+    """Of a column or a label, or the one that the compiler gives to an output, as in `id AS users_id`."""
     is_qualified: bool = False
     """Whether a column is rendered with its table."""
+    literal: str | None = None
+    """The value of a parameter as SQL, if `render` was given it, and it is a plain string or integer."""
     memo: dict[object, Any] = field(default_factory=dict)
 
     def add(self, kind: str, element: Any) -> "Node":
@@ -80,12 +82,23 @@ def memoized(function: Callable[[Node], T]) -> Callable[[Node], T]:
     return look_up
 
 
-def render(statement: Any, dialect: sa.Dialect, **options: Any) -> Node:
-    """Returns the root of a statement's tree. `options` are those of the compiler."""
+def render(statement: Any, dialect: sa.Dialect, values: Mapping[str, Any] | None = None, **options: Any) -> Node:
+    """Returns the root of a statement's tree. `values` are its parameters, and `options` those of the compiler."""
     root = Node("root", None, dialect)
     compiler: Any = dialect.statement_compiler
-    _build_recorder(compiler)(root, dialect, statement, **options)
+    names = _build_recorder(compiler)(root, dialect, statement, **options).bind_names
+    if values:
+        for node in root.walk():
+            if node.kind == "bindparam":
+                node.literal = _render_literal(values.get(names.get(node.element)), node.element.type)
     return root
+
+
+def _render_literal(value: Any, kind: Any) -> str | None:
+    """Other types may send different values as the same one."""
+    if type(value) is str and type(kind) in (sa.String, sa.Unicode, sa.Text):
+        return f"'{value}'"
+    return str(value) if type(value) is int and type(kind) is sa.Integer else None
 
 
 @cache
@@ -105,6 +118,8 @@ def _record(method: Callable[..., Any], kind: str) -> Callable[..., Any]:
     def record(compiler: Any, *arguments: Any, **options: Any) -> Any:
         outer = parent = compiler.qkms_node
         element: Any = arguments[0] if arguments else None
+        if kind == "label" and parent.kind == "output" and not isinstance(element, sa.ClauseElement):
+            parent.name = _render_name(compiler, element.name)
         # One element can pass through several methods, such as visit_binary and visit_in_op_binary.
         if not is_clause and (element is parent.element or not isinstance(element, sa.ClauseElement)):
             return method(compiler, *arguments, **options)
@@ -119,9 +134,7 @@ def _record(method: Callable[..., Any], kind: str) -> Callable[..., Any]:
         if kind == "label" and options.get("render_label_as_label") is element:
             node.kind = "label_name"
         if kind in ("column", "label"):
-            name = element.name
-            is_generated = isinstance(name, _truncated_label)
-            node.name = compiler._truncated_identifier("colident", name) if is_generated else name
+            node.name = _render_name(compiler, element.name)
             table = getattr(element, "table", None) if kind == "column" else None
             node.is_qualified = (
                 table is not None and table.named_with_column and options.get("include_table", True)
@@ -129,6 +142,10 @@ def _record(method: Callable[..., Any], kind: str) -> Callable[..., Any]:
         return sql
 
     return record
+
+
+def _render_name(compiler: Any, name: str) -> str:
+    return compiler._truncated_identifier("colident", name) if isinstance(name, _truncated_label) else name
 
 
 def _find_custom(record: Callable[..., Any]) -> Any:

@@ -94,7 +94,8 @@ def list_outputs(branch: Node) -> list[Node]:
 def list_names(body: Node) -> list[str | None]:
     """Returns the names of the columns of a table or a query."""
     if body.kind in ("select", "compound_select", *WRITES):
-        return [each.children[0].name if each.children else None for each in list_outputs(list_branches(body)[0])]
+        outputs = list_outputs(list_branches(body)[0])
+        return [each.name or (each.children[0].name if each.children else None) for each in outputs]
     return [column.name for column in list_declared(body)]
 
 

@@ -162,6 +162,145 @@ def test_only_the_key_of_its_own_row_identifies_a_value(compare):
     )
 
 
+def read(build):
+    """Turns a function of the models and a session, which returns a query, into a statement for `check`."""
+
+    def describe(value):
+        if isinstance(value, orm.DeclarativeBase):
+            return value.id, value.email, sorted(each.id for each in getattr(value, "orders", ()))
+        return tuple(map(describe, value)) if isinstance(value, sa.Row) else value
+
+    def bind(m):
+        return lambda session: map(describe, build(m, session.query))
+
+    bind.__code__ = bind.__code__.replace(co_firstlineno=build.__code__.co_firstlineno)
+    return bind
+
+
+def test_keys_carry_through_nested_queries(compare):
+    def twice(query, method="union"):
+        return getattr(query, method)(query)
+
+    def load_all(m, **options):
+        return orm.with_polymorphic(m.Person, [m.Worker], **options)
+
+    def group(query, entity):
+        return query(entity, sa.func.count()).group_by(entity)
+
+    def alias_raw(m):
+        raw = sa.text("SELECT id, email FROM users").columns(m.User.id, m.User.email)
+        return raw.subquery()
+
+    def append(query, first, second):
+        return query(*first).union_all(query(*second))
+
+    same = [
+        lambda m, query: twice(query(m.User)).union(query(m.User)),
+        lambda m, query: twice(twice(query(m.User))).intersect(query(m.User)),
+        lambda m, query: twice(query(m.User)).distinct(),
+        lambda m, query: twice(query(m.User)).except_(query(m.User).filter_by(id=2)),
+        lambda m, query: twice(query(m.User), "union_all").distinct(),
+        lambda m, query: twice(query(m.User)).join(m.User.orders).group_by(m.User),
+        lambda m, query: twice(query(m.User, m.Order.id).join(m.User.orders)).distinct(),
+        lambda m, query: query(orm.aliased(m.Worker)).distinct(),
+        lambda m, query: group(query, orm.aliased(m.Worker)),
+        lambda m, query: query(load_all(m, aliased=True)).distinct(),
+        lambda m, query: twice(query(load_all(m, aliased=True))).distinct(),
+        lambda m, query: twice(query(m.Worker)).union(query(m.Worker)),
+        lambda m, query: [twice(query(m.hierarchies[1][0])).distinct().count()],
+        lambda m, query: query(alias_raw(m)).distinct(),
+        lambda m, query: (
+            query(m.Order.user_id, m.User.email)
+            .select_from(m.User)
+            .outerjoin(m.User.orders)
+            .filter(m.Order.city == "ada")
+            .distinct()
+        ),
+        lambda m, query: (
+            query(m.Order.user_id, m.User.email)
+            .outerjoin(m.Order.user, full=True)
+            .filter(m.Order.id > 2)
+            .distinct()
+        ),
+        lambda m, query: (
+            query(m.Order.user_id, m.User.email)
+            .join(m.Order.user)
+            .filter(m.User.id == 3)
+            .union(query(m.User.id, m.User.email))
+        ),
+    ]
+    refused = [
+        lambda m, query: twice(query(m.User.boss_id, m.User.email), "union_all").distinct(),
+        lambda m, query: append(query, (m.User.id, m.User.email), (m.User.boss_id, m.User.email)).distinct(),
+        lambda m, query: append(query, (m.User.id, m.User.email), (m.archive.c.id, m.archive.c.email)).distinct(),
+        lambda m, query: append(query, (m.User.id, m.User.email), (m.User.id, m.User.backup)),
+        lambda m, query: [append(query, [m.User.email], [m.User.backup]).filter(m.User.email == "ada").count()],
+        lambda m, query: query((each := load_all(m, aliased=True)).Worker.id, each.email).distinct(),
+        lambda m, query: query(alias_raw(m).c.email).distinct(),
+        lambda m, query: (
+            query(m.Order.user_id, m.User.email)
+            .outerjoin(m.Order.user, full=True)
+            .filter(m.User.id > 2, m.Order.id.not_in([]))
+            .distinct()
+        ),
+    ]
+    check(compare(), same=list(map(read, same)), refused=list(map(read, refused)))
+
+
+def test_parameters_tell_branches_apart_only_while_they_differ(compare):
+    def unite(m, first, second):
+        user, old = m.User.__table__.c, m.archive.c
+        return sa.union(
+            sa.select(sa.literal(first), user.id, user.email), sa.select(sa.literal(second), old.id, old.email)
+        )
+
+    pair = compare()
+    for _ in range(2):  # the second time, all statements are cached
+        check(
+            pair,
+            same=[lambda m: unite(m, "live", "old"), lambda m: unite(m, 1, 2)],
+            refused=[lambda m: unite(m, "old", "old"), lambda m: unite(m, 2, 2)],
+        )
+
+
+@pytest.mark.parametrize("loader", [orm.joinedload, orm.subqueryload, orm.selectinload])
+def test_everyday_queries_are_allowed(compare, loader):
+    def load(m, query):
+        return query.options(loader(m.User.orders)).order_by(m.User.id).limit(5)
+
+    def unite(m, query):
+        return query(m.User).filter_by(email="ada").union(query(m.User).join(m.User.orders))
+
+    def walk(m, query):
+        top = query(m.User).filter_by(boss_id=None).cte(recursive=True)
+        parent, child = orm.aliased(top), orm.aliased(m.User)
+        return orm.aliased(m.User, top.union(query(child).filter(child.boss_id == parent.c.id)))
+
+    def alias(m, source):
+        return orm.aliased(m.User, source)
+
+    same = [
+        lambda m, query: load(m, query(m.User).join(m.User.orders).distinct()),
+        lambda m, query: load(m, query(m.User).join(m.User.orders).group_by(m.User)),
+        lambda m, query: load(m, unite(m, query)),
+        lambda m, query: load(m, unite(m, query).distinct()),
+        lambda m, query: load(m, unite(m, query).union(unite(m, query))),
+        lambda m, query: [each.user for each in query(m.Order).options(loader(m.Order.user)).distinct()],
+        lambda m, query: [unite(m, query).distinct().count(), query(query(m.User).distinct().exists()).scalar()],
+        lambda m, query: query(m.User).from_statement(sa.union(sa.select(m.User), sa.select(m.User))),
+        lambda m, query: query(m.User).from_statement(unite(m, query).distinct().statement),
+        lambda m, query: query(each := walk(m, query)).options(loader(each.orders)).distinct(),
+        lambda m, query: query(alias(m, unite(m, query).cte())).distinct(),
+        lambda m, query: query(alias(m, unite(m, query).subquery())).union(query(m.User)),
+        lambda m, query: query(m.User, boss := orm.aliased(m.User)).filter(m.User.boss_id == boss.id).distinct(),
+        lambda m, query: query(m.User).filter(m.User.orders.any(m.Order.user.has(email="ada"))).distinct(),
+        lambda m, query: unite(m, query).filter(m.User.orders.any()).distinct(),
+        lambda m, query: query(m.Order.id).filter(m.Order.email == "ada").distinct(),
+        lambda m, query: query(m.User).filter(m.User.cities.contains("ada")).distinct(),
+    ]
+    check(compare(), same=list(map(read, same)))
+
+
 def test_names_are_resolved(compare):
     def count(m):
         return sa.select(sa.func.count()).select_from(m.User)
@@ -342,9 +481,14 @@ def test_constructs_of_postgresql(compare):
             sa.select(user).select_from(sa.join(m.Order, user, sa.true())).where(user.c.email != "ada").distinct()
         )
 
+    def select_distinct_lateral(m, key):
+        user = sa.select(m.User.email).where(m.User.id == m.Order.user_id).lateral()
+        return sa.select(key, user.c.email).select_from(sa.outerjoin(m.Order, user, sa.true())).distinct()
+
     check(
         compare(),
         same=[
+            lambda m: select_distinct_lateral(m, m.Order.user_id),
             count_values,
             move,
             join_lateral,
@@ -355,6 +499,7 @@ def test_constructs_of_postgresql(compare):
             lambda m: sa.select(m.User.email).where(m.User.id == sa.func.generate_series(1, 2).column_valued()),
         ],
         refused=[
+            lambda m: select_distinct_lateral(m, m.Order.city),
             lambda m: distinct_on(sa.select(m.User.id), m.User.email),
             lambda m: distinct_on(sa.select(m.User.id), "email"),
             lambda m: sa.select(sa.func.array_agg(postgresql.aggregate_order_by(m.User.id, m.User.email))),
