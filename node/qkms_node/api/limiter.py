@@ -1,5 +1,6 @@
 """Shares a node's concurrent calls, memory and event loop between principals, across all listeners."""
 
+from qkms_node.api.intake import Intake
 from qkms_node.api.turns import Turns
 from qkms_node.errors import QkmsError
 
@@ -17,6 +18,8 @@ class Budget:
         self._unit = unit
         self._of: dict[str, int] = {}
         self.used = 0
+        self.intake = Intake(share // 4)
+        """Where large requests wait before they `take`. The rest is for their calls, and those that wait."""
 
     def take(self, principal: str, amount: int = 1) -> None:
         """Raises QkmsError RESOURCE_EXHAUSTED, and takes nothing, if the amount does not fit."""

@@ -108,6 +108,7 @@ class HttpConnection(RequestResponseProtocol):
     async def exchange(self) -> bool:
         """Answers one request."""
         frontend, caller, request = self._frontend, self.caller, None
+        end = None  # of a request whose body can be skipped if the budget refuses it
         try:
             head = await self._read_head()
             is_small = len(head) <= SMALL_BYTES
@@ -115,6 +116,8 @@ class HttpConnection(RequestResponseProtocol):
             caller = await frontend.authenticate(request)
             if caller.principal:
                 self._claim_connection(caller.principal)
+                if self._length and self._length <= frontend.max_body and not self._expects_continue:
+                    end = self.position + self._length
                 request.body = await self._receive_body(frontend.max_body)
             elif self._length is not None and self._length <= UNAUTHENTICATED_BYTES:
                 await self._receive_body(frontend.max_body)  # and discard it, so that the connection can go on
@@ -122,12 +125,16 @@ class HttpConnection(RequestResponseProtocol):
         except EOFError:
             raise
         except Exception as error:
+            end = end if isinstance(error, QkmsError) else None
             request = request or Request("", "", {}, {}, b"", caller, "", self.transport.get_extra_info("chain"))
             refusing = frontend.refuse(caller, request, _as_refusal(error, request))
             response = await self.turns.run(_choose_account(caller, request), refusing)
-        continues = self._keep_alive and self._body is not None and not self.draining
+        is_read = self._body is not None
+        continues = self._keep_alive and (is_read or end is not None) and not self.draining
         self._body, self._keep_alive = None, False
         self.transport.write(_encode(response, with_body=request.method != "HEAD", last=not continues))
+        if continues and not is_read and end is not None:
+            await self.skip_to(end)
         return continues
 
     def _claim_connection(self, principal: str) -> None:
@@ -189,7 +196,7 @@ class HttpConnection(RequestResponseProtocol):
         if self._body is None:
             _check_size(self._length or 0, limit)
             if self._expects_continue and not self.buffer:
-                self.charge(self._length or 0)
+                await self.reserve(self._length or 0)
                 self.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
             self._body = await (self._read_chunks(limit) if self._length is None else self.read(self._length))
         return self._body

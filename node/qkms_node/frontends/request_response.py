@@ -43,7 +43,7 @@ class RequestResponseProtocol(ListenerProtocol, ABC):
         self.turns: Turns = turns or Turns()
         self.payer = ""
         self._budget = budget
-        self._charged = self._received = 0
+        self._charged = self._received = self._entered = 0
         self.buffer = bytearray()
         self.draining = False
         self._loop = asyncio.get_running_loop()
@@ -57,15 +57,45 @@ class RequestResponseProtocol(ListenerProtocol, ABC):
 
     async def receive(self) -> None:
         """Waits until `buffer` has grown. Raises EOFError, TimeoutError for a slow request, and like `charge`."""
-        self._arrival_end = self._arrival_end or time.monotonic() + ARRIVAL_S
-        async with asyncio.timeout(self._arrival_end - time.monotonic()):
-            await self._expect_input()
+        await self._await_input()
         self.charge()
+
+    @property
+    def position(self) -> int:
+        """How many bytes of this request have been taken from `buffer`."""
+        return self._received - len(self.buffer)
+
+    async def peek(self, size: int) -> bytes:
+        """Returns the next few bytes without taking or charging them. Raises EOFError and TimeoutError."""
+        while len(self.buffer) < size:
+            await self._await_input()
+        return bytes(self.buffer[:size])
+
+    async def skip_to(self, position: int) -> None:
+        """Discards the rest of a refused request, so that another can follow. Raises like `peek`."""
+        while True:
+            del self.buffer[: position - self.position]
+            self.refund()
+            if self.position == position:
+                return
+            await self._await_input()
+
+    async def reserve(self, size: int) -> None:
+        """Charges the next `size` bytes. If much of them is yet to be read, first waits for room in the intake."""
+        if self.payer and not self._entered and size - len(self.buffer) > UNCHARGED_BYTES:
+            self.charge()
+            self.transport.pause_reading()
+            begun_s = time.monotonic()
+            await self._budget.intake.enter(self.payer, 2 * size)
+            self._entered = 2 * size
+            if self._arrival_end:
+                self._arrival_end += time.monotonic() - begun_s
+        self.charge(size)
 
     async def read(self, size: int) -> bytes:
         """Takes the next `size` bytes. Raises like `receive`."""
         buffer, parts = self.buffer, []
-        self.charge(size)
+        await self.reserve(size)
         while len(buffer) < size:
             if len(buffer) > PART_BYTES:  # a buffer that grows on takes more than was charged
                 parts.append(bytes(buffer))
@@ -92,6 +122,9 @@ class RequestResponseProtocol(ListenerProtocol, ABC):
         if self._charged:
             self._budget.add(self.payer, -self._charged)
             self._charged = 0
+        if self._entered:
+            self._budget.intake.leave(self.payer, self._entered)
+            self._entered = 0
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Starts the task."""
@@ -185,6 +218,11 @@ class RequestResponseProtocol(ListenerProtocol, ABC):
         """Charges memory that is in use already, even beyond the budget."""
         self._budget.add(self.payer, size)
         self._charged += size
+
+    async def _await_input(self) -> None:
+        self._arrival_end = self._arrival_end or time.monotonic() + ARRIVAL_S
+        async with asyncio.timeout(self._arrival_end - time.monotonic()):
+            await self._expect_input()
 
     def _expect_input(self) -> asyncio.Future[None]:
         if self._ended:

@@ -5,7 +5,9 @@ and parse a message before any code here could authenticate or limit its sender.
 """
 
 import asyncio
+import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from contextlib import ExitStack
 from functools import partial
 from typing import Any, TypeVar
 from weakref import WeakValueDictionary
@@ -88,8 +90,9 @@ class Methods:
     async def _unary(
         self, operation: Operation[Any, Any], kind: Any, trailers: Metadata, context: Context
     ) -> bytes:
-        call = await self._receive_call(operation, kind, context)
-        body = _serialize(await self._pipeline.run(call))
+        with ExitStack() as running:
+            call = await self._receive_call(operation, kind, context, running)
+            body = _serialize(await self._pipeline.run(call))
         if trailers:
             context.set_trailing_metadata(trailers)
         if len(body) > STREAM_WINDOW:  # grpcio keeps it, and a copy, until the client has read it
@@ -125,12 +128,16 @@ class Methods:
         finally:
             self._standard_calls.add(caller.principal, -1)
 
-    async def _receive_call(self, operation: Operation[Any, Any], kind: Any, context: Context) -> AnyCall:
+    async def _receive_call(
+        self, operation: Operation[Any, Any], kind: Any, context: Context, running: ExitStack | None = None
+    ) -> AnyCall:
         caller = self._callers.identify(context)
         build = partial(decode_call, caller, operation, kind)
         try:
             call = (
-                await self._receive(caller, context, build, operation.urgent) if caller.principal else build(b"")
+                await self._receive(caller, context, build, operation.urgent, running)
+                if caller.principal
+                else build(b"")
             )
         except QkmsError as error:
             raise await self._pipeline.refuse(caller, operation.name, error) from None
@@ -138,9 +145,18 @@ class Methods:
         return call
 
     async def _receive(
-        self, caller: Caller, context: Context, parse: Callable[[bytes], T], urgent: bool = False
+        self,
+        caller: Caller,
+        context: Context,
+        parse: Callable[[bytes], T],
+        urgent: bool = False,
+        running: ExitStack | None = None,
     ) -> T:
-        """Reads and decodes the one request of a call. Its size is unknown until then, so few are read at once."""
+        """Reads and decodes the one request of a call. Its size is unknown until then, so few are read at once.
+
+        A large one waits for room in the intake, and keeps it until `running` ends.
+        """
+        begun_s = time.monotonic()
         principal, budget, amount = caller.principal, self._bytes, STREAM_WINDOW
         reads = self._reads.setdefault(principal, asyncio.Semaphore(self._max_reads))
         try:
@@ -158,6 +174,9 @@ class Methods:
                 if len(body) <= SMALL_BYTES:
                     return parse(body)
                 arrival.reschedule(None)
+                if running is not None and not urgent:
+                    await self._bytes.intake.enter(principal, 2 * len(body), time.monotonic() - begun_s)
+                    running.callback(self._bytes.intake.leave, principal, 2 * len(body))
                 return await self._turns.parse(principal, parse, body)
         except TimeoutError:
             raise QkmsError("DEADLINE_EXCEEDED", f"the request did not arrive within {ARRIVAL_S:g} s") from None

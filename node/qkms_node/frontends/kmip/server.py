@@ -25,20 +25,20 @@ class KmipConnection(RequestResponseProtocol):
     async def exchange(self) -> bool:
         """Answers one message. A caller without a valid certificate gets one response, if its message is small."""
         caller = self.caller
+        size = int.from_bytes((await self.peek(HEAD_BYTES))[4:], "big")
+        authenticated = bool(caller.principal) and time.time() < caller.expires_s
+        if not authenticated:
+            log.info("integration.stranger", protocol="kmip", reason=caller.problem or "the certificate expired")
+        if size > (MAX_BYTES if authenticated else UNAUTHENTICATED_BYTES):
+            return False
         try:
-            head = await self.read(HEAD_BYTES)
-            size = int.from_bytes(head[4:], "big")
-            authenticated = bool(caller.principal) and time.time() < caller.expires_s
-            if not authenticated:
-                reason = caller.problem or "the certificate expired"
-                log.info("integration.stranger", protocol="kmip", reason=reason)
-            if size > (MAX_BYTES if authenticated else UNAUTHENTICATED_BYTES):
-                return False
-            message = head + await self.read(size)
+            message = await self.read(HEAD_BYTES + size)
         except QkmsError as error:
             self.transport.write(await self._api.refuse(caller, error))
-            return False
-        await self.turns.run(choose_account(caller.principal, size), self._answer(message))
+        else:
+            await self.turns.run(choose_account(caller.principal, size), self._answer(message))
+            return authenticated
+        await self.skip_to(HEAD_BYTES + size)
         return authenticated
 
     async def _answer(self, message: bytes) -> None:

@@ -198,7 +198,8 @@ async def test_unread_responses_hold_back_further_requests(served, echo):
 @pytest.mark.parametrize(
     "begun", [HEAD + b"Content-Length: 100000\r\n\r\n", CHUNKED + b"186a0\r\n" + bytes(99_000)], ids=len
 )
-async def test_unfinished_bodies_are_charged_to_their_principal(served, echo, begun):
+async def test_unfinished_bodies_are_charged_to_their_principal(served, echo, begun, monkeypatch):
+    monkeypatch.setattr("qkms_node.api.intake.WAIT_S", 0)
     writers = [(await sent(served, begun))[1] for _ in range(2)]
     await until(lambda: echo.budget.used > 390_000)
     assert (await response((await sent(served, begun))[0]))[0] == 429
@@ -210,6 +211,28 @@ async def test_unfinished_bodies_are_charged_to_their_principal(served, echo, be
 
 
 SLOW = b"POST /slow HTTP/1.1\r\nHost: h\r\n"
+
+
+async def test_bodies_beyond_the_budget_wait_unread(served, echo, monkeypatch):
+    monkeypatch.setattr("qkms_node.api.intake.WAIT_S", 3600)
+    peers = []
+    for _ in range(5):  # two fit
+        before = echo.budget.used
+        peers.append(await sent(served, SLOW + b"A: " + b"b" * 5_000 + b"\r\nContent-Length: 100000\r\n\r\n"))
+        await until(lambda before=before: echo.budget.used > before)
+    other = HEAD + b"User: bob\r\nContent-Length: 100000\r\n\r\n" + bytes(100_000)
+    assert (await response((await sent(served, other))[0]))[0] == 200
+    echo.go_on.set()
+    for _, writer in reversed(peers):
+        writer.write(bytes(100_000))
+    assert [(await response(reader))[0] for reader, _ in peers] == [200] * 5
+    await until(lambda: echo.budget.used == 0)
+
+
+async def test_connection_goes_on_after_a_body_that_did_not_fit(served, echo):
+    echo.budget.add("alice", 350_000)
+    reader, _ = await sent(served, HEAD + b"Content-Length: 100000\r\n\r\n" + bytes(100_000) + HEAD + b"\r\n")
+    assert [(await response(reader))[0] for _ in range(2)] == [429, 200]
 
 
 @pytest.mark.parametrize(

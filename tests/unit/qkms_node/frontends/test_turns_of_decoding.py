@@ -137,3 +137,18 @@ async def test_http2_frames_take_the_turn(node, monkeypatch):
             await crypto(channel).RandomBytes(RANDOM)
 
     await check_that_bob_waits(node, monkeypatch, runs, [call() for _ in range(REQUESTS)])
+
+
+async def test_rpc_requests_do_not_pile_up_behind_a_long_step(node, monkeypatch):
+    monkeypatch.setattr("qkms_node.api.intake.WAIT_S", 3600)
+    budget = node.node.node._listeners.api.pipeline.limiter.bytes
+    monkeypatch.setattr(budget.intake, "_size", 1)
+    runs = slow_down(monkeypatch, batches, "_fill")
+    batch = pb.BatchRequest(calls=[{"encrypt": LARGE}] * 70)
+    flood = asyncio.gather(*[crypto(node.rpc).Batch(batch) for _ in range(REQUESTS)])
+    lines = budget.intake._lines
+    await until(lambda: runs and BOB.uri in lines and len(lines[BOB.uri].waiting) >= REQUESTS - 2)
+    assert await crypto(node.rpc).RandomBytes(RANDOM)
+    monkeypatch.setattr(turns, "TURN_S", 1e9)
+    await flood
+    await until(lambda: budget.used == 0 and not lines)

@@ -83,3 +83,48 @@ async def test_message_is_charged_until_it_is_answered(api, tmp_path, monkeypatc
         go_on.set()
         assert await reader.read(1) == b"!"
         await until(lambda: budget.used == 0)
+
+
+def zeros(size):
+    return b"\x42\x00\x78\x01" + size.to_bytes(4) + bytes(size)
+
+
+@pytest.fixture
+def terse(api, monkeypatch):
+    """Answers `!`, and refuses with `?`."""
+
+    async def answer(_caller, _message):
+        return b"!"
+
+    async def refuse(_caller, _error):
+        return b"?"
+
+    monkeypatch.setattr(api, "respond", answer)
+    monkeypatch.setattr(api, "refuse", refuse)
+    return api
+
+
+async def test_messages_beyond_the_budget_wait_unread(terse, tmp_path, monkeypatch):
+    monkeypatch.setattr("qkms_node.api.intake.WAIT_S", 3600)
+    budget, data, peers = Budget(4 << 20, 4 << 20, "bytes"), zeros(900_000), []
+    async with listening(tmp_path, lambda: KmipConnection(terse, budget)) as served:
+        for _ in range(5):  # two fit
+            before = budget.used
+            peers.append(await served.connect(served.client("disks")))
+            peers[-1][1].write(data[:5_000])
+            await until(lambda before=before: budget.used > before)
+        for _, writer in reversed(peers):
+            writer.write(data[5_000:] + data)
+        assert [await reader.readexactly(2) for reader, _ in peers] == [b"!!"] * 5
+        await until(lambda: budget.used == 0)
+
+
+@pytest.mark.parametrize("size", [5_000, 900_000])
+async def test_connection_goes_on_after_a_message_that_did_not_fit(terse, tmp_path, size):
+    budget = Budget(9_000, 9_000, "bytes")
+    async with listening(tmp_path, lambda: KmipConnection(terse, budget)) as served:
+        reader, writer = await served.connect(served.client("disks"))
+        for data, expected in [(zeros(size) * 2, b"??"), (zeros(8), b"!")] * 2:
+            writer.write(data)
+            assert await reader.readexactly(len(expected)) == expected
+        assert budget.used == 0
