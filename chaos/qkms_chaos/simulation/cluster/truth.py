@@ -48,6 +48,9 @@ class Truth:
         self.history = [Facts(0, -inf, {}, {}, False, frozenset())]
         self._newest, self._is_losing = (0, 0), False
         self._materials: dict[tuple[str, int, int], bytes] = {}
+        self._is_survivors_first = False
+        self.contested: set[tuple[str, int]] = set()
+        """Versions from a survivor's uncommitted entries, which the lost majority made with other material."""
         self.events: list[EventRecord] = []
         self.effects: dict[str, int] = {}
         """The revision at which each request changed the ledger, by request id."""
@@ -94,7 +97,7 @@ class Truth:
     def lose_entries(self) -> None:
         """Call it when a survivor is left: its log, whatever it holds, counts from its new history on."""
         self._forget_log()
-        self._is_losing = True
+        self._is_losing = self._is_survivors_first = True
 
     def _forget_log(self) -> None:
         self._outcomes.clear()
@@ -160,7 +163,12 @@ class Truth:
             key = facts.keys[key_id]
             at = key_id, number, key.create_ms if key.transit else 0  # Vault's API frees the name of a key
             if version.check_value and self._materials.setdefault(at, version.check_value) != version.check_value:
+                if self._is_survivors_first:  # it cannot know which of its entries were committed, so it keeps all
+                    self._materials[at] = version.check_value
+                    self.contested.add((key_id, number))
+                    continue
                 self._runtime.breach("histories-differ", f"keys/{at[0]}/versions/{at[1]} has other material now")
+        self._is_survivors_first = False
 
 
 def _describe(outcome: Outcome) -> str:

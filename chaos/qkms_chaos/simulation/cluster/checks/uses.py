@@ -91,6 +91,8 @@ def judge_error(cluster: Cluster, use: Use, error: QkmsError) -> bool:
     """Checks an error, and returns whether it is final. One that asks for a retry is always acceptable."""
     if verdict(error) is not Verdict.REFUSED:
         return False
+    if error.reason == "CIPHERTEXT_REJECTED" and (use.key, use.version) in cluster.truth.contested:
+        return True
     least, bound_s = use.least_revision, cluster.plan.max_staleness_ms / 1000
     if error.reason == "KEY_NOT_FOUND" and use.consistency is not None:  # the node cannot know the key's own bound
         bound_s = min(bound_s, _find_bound_s(cluster, replace(use, action="get")))

@@ -17,7 +17,7 @@ from qkms_chaos.simulation.cluster.workload.signing_key import KEY as SIGNING_KE
 from qkms_chaos.simulation.cluster.workload.signing_key import settle_signing_key
 from qkms_chaos.simulation.cluster.workload.watcher import Watcher
 from qkms_client import QkmsError, batch
-from qkms_client.errors import KeyNotFound, VersionLost
+from qkms_client.errors import CiphertextRejected, KeyNotFound, VersionLost
 from qkms_node.ledger.keys.records import VersionState
 
 KEYS = ("a", "b", "c")
@@ -142,6 +142,11 @@ class Workload:
         for each, result in zip(chosen, results, strict=True):
             if (each.key, each.version) not in states and isinstance(result, VersionLost | KeyNotFound):
                 self._cluster.runtime.reach("a ciphertext's version is lost")
+            elif (
+                isinstance(result, CiphertextRejected)
+                and (each.key, each.version) in self._cluster.truth.contested
+            ):
+                continue
             elif isinstance(result, QkmsError) or result.plaintext != each.plaintext:
                 self._cluster.runtime.breach(
                     "ciphertexts-decrypt",
