@@ -60,6 +60,7 @@ def write_signing(problem):
             _ca=Given(get_current=lambda: ca),
             _node_id="n1",
             _remedy="",
+            _choose_remedy=lambda _: "",
             _now=lambda: end - DAY,
             _find_problem=lambda _: problem,
             _find_last_signature=lambda _: end,
@@ -69,7 +70,7 @@ def write_signing(problem):
 
 def write_certificate_revoked(_):
     for issuer in ("", "0123"):
-        record = Given(revoke_ms=0, selector=Given(issuer=issuer))
+        record = Given(revoke_ms=0, selector=Given(issuer=issuer, serial=""))
         yield describe_refusal(CertificateId("", "1f", "spiffe://example/node/n1", 0, ()), record)
 
 

@@ -103,7 +103,7 @@ async def test_calls_are_counted_by_method_code_and_level(tmp_path: Path, metric
     assert calls("KeyService/GetKey", "OK", "STALE_OK") == 2
     assert after.value("qkms_rpc_duration_seconds_count", method="KeyService/CreateKey") == 3
     committed = [s.value("qkms_proposals_total", outcome="committed") for s in (before, after)]
-    assert committed[1] >= committed[0] + 3
+    assert committed[1] >= committed[0] + 2, "the creation and the refusal; the replay needs no entry"
     assert after.value("qkms_read_barriers_total", outcome="confirmed") >= 1
     assert after.value("qkms_keys", algorithm="AES_256_GCM") == 1
     assert after.value("qkms_key_versions", state="ACTIVE") == 1
