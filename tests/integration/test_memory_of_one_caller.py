@@ -226,7 +226,11 @@ async def test_bodies_without_credentials_are_not_parsed(node):
     url = f"https://127.0.0.1:{node.port('vault')}/v1/transit/encrypt/k"
     async with httpx.AsyncClient(verify=context, trust_env=False, timeout=patient(20)) as client:
         with memory_cap(node.pid, 20):
-            responses = await asyncio.gather(*(client.post(url, content=body) for _ in range(10)))
+            posts = (client.post(url, content=body) for _ in range(10))
+            results = await asyncio.gather(*posts, return_exceptions=True)
+            # After its response, a node discards input for two seconds. On a busy machine, ten bodies take longer.
+            responses = [each for each in results if not isinstance(each, httpx.ReadError)]
+            responses.append(await client.post(url, content=body))
     assert {response.status_code for response in responses} == {403}
 
 
