@@ -48,6 +48,7 @@ def answer_before_the_record(monkeypatch):
 
 def forget_requests(monkeypatch):
     monkeypatch.setattr(apply, "replay", lambda *_: None)
+    monkeypatch.setattr("qkms_node.service.keys.key_material.replay", lambda *_: None)
 
 
 def store_roots_in_clear(monkeypatch):
