@@ -85,7 +85,9 @@ async def move_key(vault, node, name, settings):
     made = await protect(vault, name, settings)
     await vault(f"keys/{name}/rotate")
     made += await protect(vault, name, settings)
-    await node.admin.import_vault_backup(name, (await vault(f"backup/{name}", "GET"))["backup"], exportable=True)
+    # RSA keys are checked and generated in a process of low priority, which a busy machine starves.
+    backup = (await vault(f"backup/{name}", "GET"))["backup"]
+    await node.admin.import_vault_backup(name, backup, exportable=True, timeout=patient(60))
     await check(node.transit, name, made)
     here = await protect(node.transit, name, settings)
     await check(vault, name, here)
@@ -95,7 +97,7 @@ async def move_key(vault, node, name, settings):
     await vault(f"restore/{name}-back", **await node.transit(f"backup/{name}", method="GET"))
     await check(vault, f"{name}-back", made)
 
-    assert (await node.admin.rotate_key(name)).version.format is VersionFormat.NATIVE
+    assert (await node.admin.rotate_key(name, timeout=patient(60))).version.format is VersionFormat.NATIVE
     for verb, body in list(made):
         if verb == "decrypt":
             rewrapped = (await node.transit(f"rewrap/{name}", **body))["ciphertext"]

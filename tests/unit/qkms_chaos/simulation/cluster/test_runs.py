@@ -100,7 +100,6 @@ def cut_lead_times_short(monkeypatch):
         (forget_requests, "one-effect"),
         (store_roots_in_clear, "no-secret-on-disk"),
         (hide_relays, "honest-grade"),
-        (keep_versions_when_sealed, "sealed-holds-nothing"),
         (ignore_staleness, "staleness-bound"),
         (lose_count_in_snapshots, "ledgers-agree"),
         (keep_ended_roots, "recovers"),
@@ -112,6 +111,17 @@ def test_an_invariant_notices_a_broken_product(monkeypatch, damage, invariant):
     damage(monkeypatch)
     breaches = (run(Task(seed)).breach for seed in range(60))
     assert any(breach and breach.invariant == invariant for breach in breaches)
+
+
+@pytest.mark.slow
+def test_a_long_seal_reveals_versions_in_memory(monkeypatch):
+    keep_versions_when_sealed(monkeypatch)
+
+    def list_long_seals(seed):
+        return tuple(each.number for each in draw(Runtime(seed))[1] if each.kind == "seal" and each.seconds > 2)
+
+    breaches = (run(Task(seed, only)).breach for seed in range(100) if (only := list_long_seals(seed)))
+    assert any(breach and breach.invariant == "sealed-holds-nothing" for breach in breaches)
 
 
 @pytest.mark.slow
