@@ -15,6 +15,7 @@ nav:
   - QKD: docs/qkd/
   - Integrations: docs/integrations/
   - Reference: docs/reference/
+  - Releases: docs/releases/
   - Internals: docs/internals/
   - Project:
       - ARCHITECTURE.md
