@@ -21,11 +21,11 @@ class Member:
     `joined`: its public keys are known. `behind`: the number of log entries that it lacks. `trouble`: why its
     change is pending. Only the leader knows the last two. `qkd_sealed`: whether all Raft traffic between the two
     nodes is encrypted with QKD keys inside TLS; None for the responding node itself. `site`: empty
-    before cluster version 7. `witness`: it only votes; it never holds a root and serves no keys. `silent`: it is
-    connected, but has not answered for seconds.
+    until every node runs 0.2.0. `witness`: it only votes; it never holds a root and serves no keys. `silent`: it
+    is connected, but has not answered for seconds.
 
-    `replaces`: the member whose successor it is. `duties`, such as signing or vault, and `seal_mode`: empty before
-    cluster version 8. `epochs`: the root epochs in use that it holds.
+    `replaces`: the member whose successor it is. `duties`, such as signing or vault, and `seal_mode`: empty until
+    every node runs 0.2.0. `epochs`: the root epochs in use that it holds.
     """
 
     id: str
@@ -93,8 +93,9 @@ class RootEpoch:
     `relays`: KMEs that saw a QKD key of this epoch in clear, as far as KMEs report it. `qber`: the highest QBER of
     the links that delivered those keys, as a fraction. 1: a KME does not report it; 0: no QKD keys.
 
-    `path`: the hops from `seeded_by` to the other nodes; empty for grade PQC, and before cluster version 7.
-    `wrapped_for_recovery`: the ledger also holds it encrypted to a recovery key, which QKD does not protect.
+    `path`: the hops from `seeded_by` to the other nodes; empty for grade PQC, and for hops made before every node
+    ran 0.2.0. `wrapped_for_recovery`: the ledger also holds it encrypted to a recovery key, which QKD does not
+    protect.
     """
 
     epoch: int
@@ -190,7 +191,7 @@ class NodeStatus:
 
     @property
     def site(self) -> str:
-        """This node's site; empty before cluster version 7."""
+        """This node's site; empty until every node runs 0.2.0."""
         return next((member.site for member in self.members if member.id == self.node_id), "")
 
     @property

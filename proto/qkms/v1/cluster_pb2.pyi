@@ -197,7 +197,7 @@ class Member(_message.Message):
     absent for the responding node itself.
     """
     site: _builtins.str
-    """Its site; empty before cluster version 7."""
+    """Its site; empty until every node runs 0.2.0."""
     witness: _builtins.bool
     """Whether it only votes: it never holds a root and serves no keys."""
     silent: _builtins.bool
@@ -210,7 +210,7 @@ class Member(_message.Message):
     @_builtins.property
     def duties(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """What it does besides Raft and gRPC, such as signing, enrolment, metrics or vault. Empty, like `seal_mode`, until
-        it has reported it, which needs cluster version 8.
+        it has reported it, which needs 0.2.0 on every node.
         """
 
     @_builtins.property
@@ -529,7 +529,7 @@ class RootEpoch(_message.Message):
 
     @_builtins.property
     def path(self) -> _containers.RepeatedCompositeFieldContainer[Global___RootHop]:
-        """The hops from node to node, in order. Empty for grade PQC; hops before cluster version 7 are missing."""
+        """The hops from node to node, in order. Empty for grade PQC; hops made before every node ran 0.2.0 are missing."""
 
     def __init__(
         self,
@@ -1623,9 +1623,9 @@ class RestoreOptions(_message.Message):
     HAS_AUDIT_FIELD_NUMBER: _builtins.int
     RENEW_TOKENS_FIELD_NUMBER: _builtins.int
     has_audit: _builtins.bool
-    """Whether the audit records are to be replayed; there may be none. Needs cluster version 8."""
+    """Whether the audit records are to be replayed; there may be none. Needs 0.2.0 on every node."""
     renew_tokens: _builtins.bool
-    """Gives issued tokens that have expired since the backup their TTL again. Needs cluster version 8."""
+    """Gives issued tokens that have expired since the backup their TTL again. Needs 0.2.0 on every node."""
     def __init__(
         self,
         *,
@@ -1916,7 +1916,7 @@ class ListMembersResponse(_message.Message):
     FORMER_MEMBERS_FIELD_NUMBER: _builtins.int
     RECORDS_REPLACEMENTS_FIELD_NUMBER: _builtins.int
     records_replacements: _builtins.bool
-    """Whether the cluster records former members and replacements: from cluster version 8."""
+    """Whether the cluster records former members and replacements: once every node runs 0.2.0."""
     @_builtins.property
     def header(self) -> _common_pb2.ResponseHeader: ...
     @_builtins.property
@@ -2059,7 +2059,7 @@ class AddMemberRequest(_message.Message):
     witness: _builtins.bool
     """Whether it only votes. This cannot change later."""
     replaces: _builtins.str
-    """The member or former member whose seal mode, listeners and duties it inherits. Needs cluster version 8."""
+    """The member or former member whose seal mode, listeners and duties it inherits. Needs 0.2.0 on every node."""
     @_builtins.property
     def token_ttl(self) -> _duration_pb2.Duration:
         """The default is one hour."""

@@ -437,8 +437,8 @@ class Key(_message.Message):
     allow_leases: _builtins.bool
     """Allow services to hold keys derived from this one for a while (CryptoService.LeaseKey). Only for AES_256_GCM."""
     creator: _builtins.str
-    """The principal that created the key, for rules with ALLOW_OWN_KEYS. Empty for a key from before
-    cluster version 9, until UpdateKey assigns one.
+    """The principal that created the key, for rules with ALLOW_OWN_KEYS. Empty for a key created before
+    every node ran 0.2.0, until UpdateKey assigns one.
     """
     allow_older_versions: _builtins.bool
     """Sign and Mac may use a superseded version that the request names. Only for algorithms that sign or compute MACs."""

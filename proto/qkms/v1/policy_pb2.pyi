@@ -50,7 +50,7 @@ class _EffectEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Effect.ValueTy
     """Takes precedence over every ALLOW. Must have no conditions: no context keys, grades or rate limit."""
     ALLOW_OWN_KEYS: _Effect.ValueType  # 3
     """Like ALLOW, but only on keys that the caller has created (`Key.creator`), or that do not exist.
-    An effect rather than a field, so that older nodes refuse it. Needs cluster version 9.
+    An effect rather than a field, so that older nodes refuse it. Needs 0.2.0 on every node.
     """
 
 class Effect(_Effect, metaclass=_EffectEnumTypeWrapper): ...
@@ -61,7 +61,7 @@ DENY: Effect.ValueType  # 2
 """Takes precedence over every ALLOW. Must have no conditions: no context keys, grades or rate limit."""
 ALLOW_OWN_KEYS: Effect.ValueType  # 3
 """Like ALLOW, but only on keys that the caller has created (`Key.creator`), or that do not exist.
-An effect rather than a field, so that older nodes refuse it. Needs cluster version 9.
+An effect rather than a field, so that older nodes refuse it. Needs 0.2.0 on every node.
 """
 Global___Effect: _TypeAlias = Effect  # noqa: Y015
 
@@ -1937,8 +1937,8 @@ class CreateTokenRequest(_message.Message):
 
     @_builtins.property
     def max_ttl(self) -> _duration_pb2.Duration:
-        """The longest total lifetime, renewals included; 1 second to 3,650 days. Absent: no limit. Needs cluster
-        version 6. Nodes of 0.1.0 ignore it, and return a token without max_expire_time.
+        """The longest total lifetime, renewals included; 1 second to 3,650 days. Absent: no limit. Needs 0.2.0
+        on every node. Nodes of 0.1.0 ignore it, and return a token without max_expire_time.
         """
 
     def __init__(

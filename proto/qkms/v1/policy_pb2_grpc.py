@@ -357,7 +357,7 @@ class PolicyServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def CreateIssuer(self, request, context):
-        """Accepts the JSON Web Tokens of an issuer for logins. Needs cluster version 10.
+        """Accepts the JSON Web Tokens of an issuer for logins. Needs 0.2.0 on every node.
 
         Action: `issuers.create`.
         Idempotency: `request_id`.

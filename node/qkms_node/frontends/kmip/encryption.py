@@ -34,7 +34,7 @@ _FIELDS = (
         Tag.AUTHENTICATED_ENCRYPTION_TAG: "has no effect",
         Tag.IV_COUNTER_NONCE: "needs `crypto.decrypt` as well, like ECB",
         Tag.DATA: "before KMIP 1.4, which has a field for it, the tag of GCM follows the ciphertext, except with "
-        "objects from before cluster version 9",
+        "objects created before every node ran 0.2.0",
     },
 )
 async def encrypt(request: Request) -> Payload:

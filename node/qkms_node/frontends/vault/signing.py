@@ -181,8 +181,8 @@ _NOTES = {
     "prehashed": "a digest is refused if it is empty, longer than 64 bytes for ECDSA, or not that of the named "
     "hash for RSA. With `none`, an RSA key that also decrypts signs up to 83 bytes. For ML-DSA it is mu",
     "signature_algorithm": "only RSA uses it, as in Vault",
-    "salt_length": "only PSS uses it, as in Vault; empty means the default. Below cluster version 9, the salt of "
-    "a new signature is as long as the hash, with a warning",
+    "salt_length": "only PSS uses it, as in Vault; empty means the default. Until every node runs 0.2.0, the "
+    "salt of a new signature is as long as the hash, with a warning",
     "marshaling_algorithm": "empty means the default",
 }
 _BATCH = {
