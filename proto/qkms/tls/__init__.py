@@ -4,8 +4,8 @@ A `Context` holds the certificates and settings; a `Session` is one connection, 
 chain, expiry, purpose and host name, with the settings of Python's `ssl`. Sessions are never resumed: a ticket
 could outlive the client's certificate. `qkms.tls.reload` follows changes of the files.
 
-pyOpenSSL has no methods for groups and host names, and is slow per record. For these, this module alone calls
-OpenSSL on pyOpenSSL's handles (docs/internals/decisions/tls.md).
+pyOpenSSL has no methods for groups and host names, is slow per record, and its callbacks need executable memory.
+For these, this package alone calls OpenSSL on pyOpenSSL's handles (docs/internals/decisions/tls.md).
 """
 
 import _ssl
@@ -15,7 +15,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
-from functools import cached_property
+from functools import cache, cached_property
 from ipaddress import ip_address
 from typing import Any, Literal
 
@@ -27,6 +27,7 @@ from OpenSSL import SSL, crypto
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.pem import PemSource, PemText, as_file, read_pem
 from qkms.fs.redaction import redact
+from qkms.tls.callbacks import create_callback
 
 HYBRID_GROUP = "X25519MLKEM768"
 # Values of `TlsError.verify_code`.
@@ -160,10 +161,8 @@ def server_context(
     context.set_options(SSL.OP_NO_RENEGOTIATION)  # clients allow it: some servers ask for certificates that way
     context.set_mode(SSL.MODE_RELEASE_BUFFERS)  # of idle connections
     context.set_verify(_VERIFY[client_certificates])
-    if names := [name.encode() for name in alpn]:
-        context.set_alpn_select_callback(
-            lambda _, offered: next((name for name in names if name in offered), SSL.NO_OVERLAPPING_PROTOCOLS)
-        )
+    if alpn:
+        _lib.SSL_CTX_set_alpn_select_cb(context._context, _create_alpn_callback(tuple(alpn)), _ffi.NULL)
     _load(context, cas, certificate, private_key)
     _set_trust(context, _lib.X509_PURPOSE_SSL_CLIENT, partial_chain)
     return Context(context, server_side=True, require_hybrid=require_hybrid)
@@ -385,6 +384,25 @@ def _encode_host(host: str) -> bytes:
         if 0 < len(name := host.encode("idna")) < 256 and b"\0" not in name:
             return name
     raise TlsError(f"{host!r} is not a valid host name")
+
+
+@cache
+def _create_alpn_callback(names: tuple[str, ...]) -> Any:
+    """Returns a callback that selects the first of `names` that the client offers."""
+
+    def select(_ssl: Any, chosen: Any, chosen_size: Any, offer: Any, offer_size: int, _argument: Any) -> int:
+        listed, at, starts = _ffi.buffer(offer, offer_size)[:], 0, {}
+        while at < offer_size:  # each name follows its length
+            start, at = at + 1, at + 1 + listed[at]
+            starts[listed[start:at]] = start
+        for name in map(str.encode, names):
+            if name in starts:
+                chosen[0], chosen_size[0] = offer + starts[name], len(name)
+                return int(_lib.SSL_TLSEXT_ERR_OK)
+        return int(_lib.SSL_TLSEXT_ERR_NOACK)
+
+    signature = "int (*)(SSL *, unsigned char **, unsigned char *, unsigned char *, unsigned int, void *)"
+    return create_callback(signature, select, error=_lib.SSL_TLSEXT_ERR_ALERT_FATAL)
 
 
 def _configure(minimum_version: Version, ciphers: str, require_hybrid: bool, groups: str) -> SSL.Context:

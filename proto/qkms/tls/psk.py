@@ -18,6 +18,7 @@ from qkms.crypto import der
 from qkms.fs.pem import PemText, as_file
 from qkms.fs.text import decode
 from qkms.tls import Context, TlsFilesError, list_ciphers
+from qkms.tls.callbacks import create_callback
 
 _lib: Any = Binding.lib
 _ffi: Any = Binding.ffi
@@ -80,10 +81,15 @@ def accept_psks(context: Context, keys: Mapping[str, bytes], *, legacy_ciphers: 
         openssl.load_tmp_dh(file)
     openssl.set_session_id(b"psk")  # TLS 1.3 treats a key as a session to resume, which needs this
     openssl.set_app_data(keys)
-    _lib.SSL_CTX_set_psk_server_callback(openssl._context, _find_key)
+    _lib.SSL_CTX_set_psk_server_callback(openssl._context, _create_key_callback())
 
 
-@_ffi.callback("unsigned int (*)(SSL *, const char *, unsigned char *, unsigned int)", error=0)  # type: ignore[untyped-decorator]
+@cache
+def _create_key_callback() -> Any:
+    signature = "unsigned int (*)(SSL *, const char *, unsigned char *, unsigned int)"
+    return create_callback(signature, _find_key, error=0)
+
+
 def _find_key(ssl: Any, identity: Any, buffer: Any, room: int) -> int:
     connection = SSL.Connection._reverse_mapping[ssl]
     name = _ffi.string(identity).decode("latin-1") if identity else ""
