@@ -13,6 +13,7 @@ from pathlib import Path
 from rich.console import Console
 from rich.live import Live
 
+from qkms.cli.log_queue import queue_output, warn_of_dropped
 from qkms.cli.signals import set_on_signals
 from qkms.sites import describe_grade
 from qkms_client import QkmsError
@@ -34,6 +35,8 @@ SAMPLE_EVERY_S = 1.0
 def up(folder: Path, nodes: int | None, topology_file: Path | None = None) -> None:
     """Runs until SIGINT or SIGTERM, then stops every process. Exits with status 1 if the cluster fails."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)
+    if not sys.stdout.isatty():  # a terminal shows a live table instead of a log
+        queue_output(warn_of_dropped, with_stdout=True)
     console = Console()
     try:
         _run(console, folder, nodes, _read(topology_file) if topology_file else None)

@@ -127,6 +127,14 @@ groups:
           summary: "{{ $labels.instance }}: the node cannot write its audit log"
           runbook: "qkms audit head; docs/operate/audit.md#audit"
 
+      - alert: QkmsLogDropped
+        expr: increase(qkms_log_lines_dropped_total[10m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the node drops log lines; check the reader of its log, and that disk"
+          runbook: "qkms status; docs/operate/monitoring.md#the-log"
+
       - alert: QkmsAuditNotArchived
         expr: qkms_audit_archive_fails == 1
         for: 2h

@@ -11,6 +11,7 @@ from typing import Any
 
 import click
 
+from qkms.cli.log_queue import queue_output
 from qkms.cli.parameters import DiskPath, Duration
 from qkms.cli.program import Program
 from qkms.cli.signals import set_on_signals
@@ -208,7 +209,7 @@ def kubernetes(key: str, socket: Path, offline: float, profile: Path | None, as_
         _print_event(event, fields, as_json=as_json)
 
     stop = threading.Event()
-    _handle_signals(stop, report)
+    _run_as_service(stop, report)
     try:
         with Client(load_profile(profile)) as client:
             report("started", key=key, socket=str(socket))
@@ -275,7 +276,7 @@ def _run(
             if once:
                 stop.set()
 
-    _handle_signals(stop, report)
+    _run_as_service(stop, report)
     try:
         with Client(load_profile(profile)) as client:
             own = _wait_for_principal(client, stop, partial(report, tunnel=tunnel))
@@ -320,10 +321,13 @@ def _wait_for_principal(client: Client, stop: threading.Event, report: EventSink
             return None
 
 
-def _handle_signals(stop: threading.Event, report: EventSink) -> None:
+def _run_as_service(stop: threading.Event, report: EventSink) -> None:
+    """Handles signals, and queues the output, also that of a COMMAND."""
+
     def explain() -> None:
         report("sighup", note="certificates are reloaded when they change; restart the agent for other settings")
 
+    queue_output(lambda lines: report("log_dropped", lines=lines), with_stdout=True)
     set_on_signals(stop)
     # In another thread, because the interrupted one may be printing.
     signal.signal(signal.SIGHUP, lambda *_: threading.Thread(target=explain).start())

@@ -8,6 +8,7 @@ from importlib.metadata import version
 from msgspec.structs import replace
 
 from qkms.audit import Head, calls_genesis
+from qkms.cli.log_queue import count_dropped
 from qkms_node.access.guard import Guard
 from qkms_node.access.revocations import RevocationCheck
 from qkms_node.api.call import Call
@@ -44,6 +45,7 @@ from qkms_node.service.sites.reports import Reports
 from qkms_node.service.work.queue import WorkQueue
 from qkms_node.telemetry.audit import AuditState
 from qkms_node.telemetry.links import LinkState
+from qkms_node.telemetry.log import LogState
 from qkms_node.telemetry.measured import MeasuredReplica
 from qkms_node.telemetry.metrics import Metrics
 from qkms_node.telemetry.state import CapacityState, NodeState, WorkState
@@ -65,6 +67,7 @@ class Foundation:
         self.calls = CallLog(files, config.audit.on_failure == "refuse", now_ms, loop)
         self.store = LedgerStore(loop, self.spool, config.node.data_dir)
         self.metrics = Metrics()
+        self.metrics.collect_from(LogState(count_dropped))
         self.work = WorkQueue()
         self.metrics.collect_from(WorkState(self.work.use))
         self.spans = make_spans(config)

@@ -17,6 +17,7 @@ import click
 import msgspec
 import structlog
 
+from qkms.cli.log_queue import queue_output
 from qkms.cli.signals import notify
 from qkms.fs.lock import locked_folder
 from qkms_node.assembly.links import make_links
@@ -40,6 +41,7 @@ def command(config_file: Path | None) -> None:
 
     It logs JSON lines to stderr, drains and stops on SIGTERM or SIGINT, and reloads on SIGHUP.
     """
+    queue_output(_report_dropped)  # first, because even an error in the configuration must not wait
     path = find_config(config_file)
     serve(load_config(path), path)
 
@@ -112,6 +114,10 @@ def _run(main: Coroutine[Any, Any, None]) -> None:
         uvloop.run(main)
 
 
+def _report_dropped(lines: int) -> None:
+    log.error("log.dropped", lines=lines)
+
+
 def _log_as_json(config: Config) -> None:
     level = getattr(logging, config.log.level.upper())
     structlog.configure(
@@ -122,7 +128,7 @@ def _log_as_json(config: Config) -> None:
             structlog.processors.JSONRenderer(),
         ],
         wrapper_class=structlog.make_filtering_bound_logger(level),
-        logger_factory=structlog.WriteLoggerFactory(file=sys.stderr),
+        logger_factory=structlog.WriteLoggerFactory(file=queue_output(_report_dropped)),
         cache_logger_on_first_use=True,
     )
     logging.basicConfig(level=logging.ERROR, stream=sys.stderr)

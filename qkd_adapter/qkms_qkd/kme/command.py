@@ -4,7 +4,6 @@ import asyncio
 import logging
 import signal
 import sqlite3
-import sys
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -12,6 +11,7 @@ import click
 import structlog
 
 from qkms.cli.exits import FAILED
+from qkms.cli.log_queue import queue_output
 from qkms.cli.parameters import describe_input
 from qkms.cli.program import ServerCommand
 from qkms.fs.atomic import stamp
@@ -204,6 +204,10 @@ async def _serve_one(settings: Settings, stop: asyncio.Event, reload: asyncio.Ev
         stop.set()
 
 
+def _report_dropped(lines: int) -> None:
+    log.error("log.dropped", lines=lines)
+
+
 def _log_as_json() -> None:
     structlog.configure(
         processors=[
@@ -214,5 +218,5 @@ def _log_as_json() -> None:
             structlog.processors.JSONRenderer(),
         ],
         wrapper_class=structlog.make_filtering_bound_logger(logging.INFO),
-        logger_factory=structlog.PrintLoggerFactory(sys.stderr),
+        logger_factory=structlog.WriteLoggerFactory(queue_output(_report_dropped)),
     )

@@ -13,6 +13,7 @@ import sys
 import traceback
 from typing import NoReturn
 
+from qkms.cli.log_queue import flush_output
 from qkms_qkd.kme.__main__ import main
 from qkms_qkd.kme.link import channel, quantum_link
 from qkms_qkd.kme.network import relaying
@@ -37,6 +38,7 @@ def run(arguments: list[str], out: str, log: str, patience: float) -> NoReturn:
     finally:
         sys.stdout.flush()
         sys.stderr.flush()
+        flush_output()
         os._exit(status)
 
 

@@ -1,10 +1,12 @@
 """`qkms console`: a web page for operators."""
 
 import asyncio
+import sys
 
 import click
 
 from qkms.cli.entry_points import missing_extra
+from qkms.cli.log_queue import queue_output, warn_of_dropped
 from qkms_client.cli import options
 from qkms_client.cli.options import Settings
 
@@ -34,6 +36,8 @@ def console(settings: Settings, no_open: bool, port: int) -> None:
     except ModuleNotFoundError as error:
         raise click.ClickException(missing_extra("qkms console", "console", error)) from None
     profile = settings.load_profile()
+    if not sys.stderr.isatty():
+        queue_output(warn_of_dropped)
 
     def announce(link: str) -> None:
         click.echo(link if no_open else f"The console is at {link}\nStop it with Ctrl-C.")
