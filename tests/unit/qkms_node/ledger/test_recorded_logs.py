@@ -39,14 +39,19 @@ BY_TABLES_OF_PYTHON = {
     *("isprintable", "isalnum", "isalpha", "isdecimal", "isdigit", "isnumeric", "isidentifier"),
     *("casefold", "capitalize", "title", "swapcase", "hash"),
 }
+HARMLESS = {
+    ("kmip/index.py", "hash"),  # buckets of an index in memory, which no digest covers
+    ("kmip/labels.py", "isdecimal"),  # only of ASCII
+}
 
 
 def test_rules_do_not_depend_on_the_python_release() -> None:
-    found = [
-        f"{path.name}:{node.lineno}"
-        for path in Path(next(iter(qkms_node.ledger.__path__))).glob("*.py")
+    folder = Path(next(iter(qkms_node.ledger.__path__)))
+    found = {
+        (str(path.relative_to(folder)), name)
+        for path in folder.rglob("*.py")
         for node in ast.walk(ast.parse(path.read_text()))
         if isinstance(node, ast.Attribute | ast.Name)
-        and (node.attr if isinstance(node, ast.Attribute) else node.id) in BY_TABLES_OF_PYTHON
-    ]
-    assert found == []
+        and (name := node.attr if isinstance(node, ast.Attribute) else node.id) in BY_TABLES_OF_PYTHON
+    }
+    assert found == HARMLESS
