@@ -2,7 +2,7 @@
 
 import json
 import subprocess
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
@@ -99,8 +99,9 @@ def test_a_cluster_is_upgraded_under_load(make_world: MakeWorld, tmp_path: Path)
         assert "upgrade this node" in cluster.layout.log(returned).read_text()
 
 
-def test_the_last_release_is_upgraded_under_load(make_world, tmp_path):
-    release = Release(released.install(tmp_path, "58ca61e"))
+@pytest.mark.parametrize("commit", [released.LAST, pytest.param("58ca61e", marks=pytest.mark.soak)])
+def test_a_recent_release_is_upgraded_under_load(make_world, tmp_path, commit):
+    release = Release(released.install(tmp_path, commit))
     with make_world(prepared=release.prepare) as world:
         kms, request = world.payments, uuid4()
         world.observer.wait_root(1)
@@ -111,9 +112,11 @@ def test_the_last_release_is_upgraded_under_load(make_world, tmp_path):
         with release.load(world):
             for node in upgraded:
                 release.upgrade(world, node)
-            # Both releases apply this command, and must give the same outcome.
-            with pytest.raises(errors.IllegalTransition):
+            # Both releases apply this command, and must give the same outcome. 0.2.0 refuses it.
+            with pytest.raises(errors.IllegalTransition) if commit == "58ca61e" else nullcontext():
                 kms.validate_version("job", 3)
+            world.observer.wait_agreement()
+            assert max(status.cluster_version for status in world.observer.statuses().values()) < SUPPORTED
             release.upgrade(world, last)
             wait_version(world)
         assert kms.validate_version("job", 3).version == 3

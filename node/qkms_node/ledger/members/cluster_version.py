@@ -18,7 +18,8 @@ first log entry or snapshot that it cannot read.
 | | | the settings of members, former members, and replacements |
 | 9 | 0.2.0 | more algorithms and key ids; creators of keys; the settings and formats of Vault and KMIP |
 | 10 | 0.2.0 | token issuers and platform identities; lead times of keys, and the use of their older versions |
-| 11 | 0.3.0 | everything that this release adds to commands and records |
+| 11 | 0.3.0 | revocations of a serial number under one CA; ValidateVersion succeeds after the activation |
+| 12 | 0.4.0 | everything that this release adds to commands and records |
 """
 
 from qkms.key_ids import is_basic
@@ -81,12 +82,13 @@ from qkms_node.ledger.roots.records import AlarmKind
 from qkms_node.ledger.state import State
 
 FIRST_RECORDED = 3
-SUPPORTED = 11
+SUPPORTED = 12
 SITES = 7
 RECOVERY = 8
 INTEGRATIONS = 9
 SERVICES = 10
 RELEASE_0_3 = 11
+RELEASE_0_4 = 12
 RESTORES = 5
 """The version that any restore needs. A backup of a higher version needs that one (`roots.restore`)."""
 
