@@ -37,10 +37,14 @@ async def serve(profile: Profile, port: int, open_browser: bool, announce: Calla
             settings = uvicorn.Config(gate, log_level="warning", server_header=False, lifespan="on")
             server = uvicorn.Server(settings)
             polling = asyncio.create_task(monitor.run())
+            # Without it, the pages would go on showing old states.
+            polling.add_done_callback(lambda _: setattr(server, "should_exit", True))
             announce(gate.link)
             if open_browser:
                 webbrowser.open(gate.link)
             try:
                 await server.serve(sockets=[listener])
+                if polling.done():
+                    polling.result()
             finally:
                 polling.cancel()

@@ -97,6 +97,11 @@ class Listeners:
         await self._grpc.start()
         self._archive_loop = asyncio.create_task(supervise("archive", self._archiving.run), name="archive")
 
+    def list_tasks(self) -> list[asyncio.Task[None]]:
+        """The loops that run until `stop`. Without them, revoked and idle callers would keep their connections."""
+        tasks = (self._archive_loop, *self._grpc.tasks, *(listener.sweeper for listener in self.own.values()))
+        return [task for task in tasks if task is not None]
+
     async def stop(self, drain_s: float) -> None:
         """Ends streams immediately; gives other calls in progress `drain_s` to finish. See `stop_monitoring`."""
         self._watch.close()

@@ -16,6 +16,7 @@ from qkms_node.assembly.health import Health
 from qkms_node.assembly.listeners import Listeners
 from qkms_node.config.node import Config
 from qkms_node.consensus.model.replica import Replica, StateMachine
+from qkms_node.errors import fault
 from qkms_node.ledger.sites.topology import Topology
 from qkms_node.ledger.state import State
 from qkms_node.service.maintenance.loop import supervise
@@ -89,14 +90,15 @@ class Node:
     async def wait_failed(self) -> str:
         """Returns the reason when a part of the node has failed, so that the node must stop."""
         fatal = asyncio.create_task(self.base.replica.wait_fatal(), name="replica")
-        done, _ = await asyncio.wait([fatal, *self._tasks], return_when=asyncio.FIRST_COMPLETED)
+        tasks = [fatal, *self._tasks, *self._listeners.list_tasks()]
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         fatal.cancel()
         failed = done.pop()
         if failed is fatal:
             return f"replica: {fatal.result()}"
-        # Report only the type: the text of an unexpected exception might hold a secret.
-        error = failed.exception()
-        return f"{failed.get_name()}: {type(error).__name__}" if error else f"{failed.get_name()} ended"
+        if failed.cancelled() or (error := failed.exception()) is None:
+            return f"{failed.get_name()} ended"
+        return "{}: {kind} at {where}".format(failed.get_name(), **fault(error))
 
     async def stop(self) -> None:
         """Drains and stops everything, within rpc.drain_ms and a few seconds."""

@@ -24,6 +24,7 @@ from qkms_node.assembly.links import make_links
 from qkms_node.assembly.node import Node
 from qkms_node.assembly.wiring import make_replica_factory
 from qkms_node.cli import check
+from qkms_node.cli.ending import STOP_SIGNALS, Failure, exit_on_signals
 from qkms_node.cli.options import NodeCommand, config_option, find_config, load_config
 from qkms_node.config.fields import ConfigError
 from qkms_node.config.node import Config, load
@@ -52,21 +53,23 @@ def serve(config: Config, path: Path) -> None:
     protect_memory()
     raise_limit()
     _log_as_json(config)
+    exit_on_signals(config.node.id)
     # Lock the folder before opening anything in it: a second process would overwrite the files of the first.
     with locked_folder(config.node.data_dir):
         _run(_serve(config, path))
 
 
 async def _serve(config: Config, path: Path) -> None:
+    stop = asyncio.Event()
+    failure = Failure(stop, config.rpc.drain_ms / 1000)
     recover_replacement(config.tls)
     links = make_links(config)
     node = Node(config, make_replica_factory(config, links), links)
-    stop = asyncio.Event()
     loop = asyncio.get_running_loop()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stop.set)
     loop.add_signal_handler(signal.SIGHUP, loop.run_in_executor, None, _reload, config, path)
     await node.start()
+    for number in STOP_SIGNALS:
+        loop.add_signal_handler(number, stop.set)
     notify("READY=1")
     gc.freeze()  # exempts loaded objects from full collections, which would block every thread
     # Calls in progress are thousands of short-lived objects; by default, each would be traversed many times.
@@ -74,12 +77,15 @@ async def _serve(config: Config, path: Path) -> None:
     failed = asyncio.create_task(node.wait_failed())
     stopped = asyncio.create_task(stop.wait())
     await asyncio.wait([failed, stopped], return_when=asyncio.FIRST_COMPLETED)
-    reason = failed.result() if failed.done() else None
+    if failed.done():
+        failure.note(failed.result())
     failed.cancel()
-    notify("STOPPING=1")
-    await node.stop()
-    if reason is not None:
-        log.critical("node.failed", reason=reason)
+    try:
+        notify("STOPPING=1")
+        await node.stop()
+    finally:
+        failure.report()
+    if failure.reason is not None:
         sys.exit(1)
 
 

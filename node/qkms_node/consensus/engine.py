@@ -6,12 +6,13 @@ no caller waits longer than its timeout.
 """
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
 import structlog
 
+from qkms_node.consensus.loop_watch import LoopWatch
 from qkms_node.consensus.model.change_rules import Change
 from qkms_node.consensus.model.configuration import Configuration
 from qkms_node.consensus.model.entries import decode_configuration
@@ -82,9 +83,11 @@ class SyncObjReplica:
         log = structlog.get_logger(__name__)
 
         def report(event: str, **fields: Any) -> None:
-            level = log.error if event == "consensus.fatal" else log.info
+            level = log.error if event in ("consensus.fatal", "consensus.event_loop_stalled") else log.info
             level(event, node=node_id, **fields)
 
+        timing = timing or Timing()
+        watch = LoopWatch(self._post, timing)
         self._member = Member(
             node_id,
             cluster_id,
@@ -93,7 +96,7 @@ class SyncObjReplica:
             tls,
             Path(data_dir),
             state_machine,
-            timing or Timing(),
+            timing,
             limits or Limits(),
             report,
             joining,
@@ -103,6 +106,7 @@ class SyncObjReplica:
             remembered or {},
             self._noted,
             lambda: self.exempt,
+            lambda: watch.step(Core.now()),
         )
         self.exempt: frozenset[str] = frozenset()
         self._note_listener: NoteListener | None = None
@@ -273,6 +277,11 @@ class SyncObjReplica:
         return status
 
     # Called on the engine's thread.
+
+    def _post(self, callback: Callable[[], None]) -> None:
+        assert self._loop is not None
+        if not self._loop.is_closed():
+            self._loop.call_soon_threadsafe(callback)
 
     def _ended(self, ended: list[Proposal | Waiter]) -> None:
         assert self._loop is not None

@@ -107,6 +107,7 @@ class TickThread(threading.Thread):
         try:
             while not self._stopping:
                 mesh.exempt(self._member.get_exempt())
+                self.ticker.note_stall(self._member.is_stalled())
                 mesh.poll(self.ticker.step())
         except Exception as error:
             self.ticker.report_fatal(error)

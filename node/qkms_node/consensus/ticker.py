@@ -48,6 +48,7 @@ class Member:
     remembered: Mapping[str, str] = field(default_factory=dict)
     on_note: NoteListener = lambda _peer, _data: None
     get_exempt: Callable[[], frozenset[str]] = frozenset
+    is_stalled: Callable[[], bool] = lambda: False  # whether the node's event loop hangs
 
 
 class View(NamedTuple):
@@ -127,6 +128,13 @@ class Ticker:
         wait = self._raft.tick()
         self._answer(self._raft)
         return wait
+
+    def note_stall(self, is_stalled: bool) -> None:
+        """Tells the engine whether the node's event loop hangs."""
+        core = self._raft.core
+        if is_stalled != core.is_stalled:
+            core.is_stalled = is_stalled
+            core.report("consensus.event_loop_stalled" if is_stalled else "consensus.event_loop_resumed")
 
     def report_fatal(self, error: Exception) -> None:
         """Logs an exception of a step. Any is fatal: nothing is retried."""

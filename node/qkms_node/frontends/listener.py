@@ -77,7 +77,7 @@ class Listener:
         self._contexts = Reloader(tls.paths, tls.build_context, self._log_unusable) if tls else None
         self._sockets: list[socket.socket] = []
         self._open: dict[Connection, _Tracked] = {}
-        self._sweeper: asyncio.Task[None] | None = None
+        self.sweeper: asyncio.Task[None] | None = None
         self._accepting = self._has_deferred = False
         self._handshakes_s = 0.0
         self._log_window_end, self._logged, self._suppressed = 0.0, 0, 0
@@ -104,7 +104,7 @@ class Listener:
             why = str(getattr(error, "strerror", None) or error).partition(" (while")[0]
             raise OSError(f"{self.settings.field}: {address} cannot be bound: {why}") from error
         self._resume_accepting()
-        self._sweeper = asyncio.create_task(self._sweep_forever(), name=f"listener {self._name}")
+        self.sweeper = asyncio.create_task(self._sweep_forever(), name=f"listener {self._name}")
         return int(self._sockets[0].getsockname()[1])
 
     async def stop(self, drain_s: float) -> None:
@@ -117,9 +117,9 @@ class Listener:
             await asyncio.sleep(0.01)
         for connection in list(self._open):
             connection.abort()
-        if self._sweeper is not None:
-            self._sweeper.cancel()
-            await asyncio.wait([self._sweeper])
+        if self.sweeper is not None:
+            self.sweeper.cancel()
+            await asyncio.wait([self.sweeper])
 
     # Accepting.
 

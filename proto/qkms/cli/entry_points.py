@@ -1,5 +1,5 @@
 """The entry points of all programs. Ctrl-C ends a program without a traceback even while its modules load, which
-takes a second, and while Python shuts down.
+takes a second, and while Python shuts down. Ctrl-C and SIGTERM also end process 1 of a container.
 
 Programs are imported by name, so that this package does not depend on them. Their dependencies are extras of the
 distribution; a program says which one is missing.
@@ -11,6 +11,7 @@ from importlib import import_module
 from typing import NoReturn
 
 from qkms.cli.exits import repair_streams
+from qkms.cli.signals import end_on_signal
 from qkms.fs.redaction import is_key_or_share
 
 
@@ -66,7 +67,9 @@ def _run(module: str, program: str = "", extra: str = "") -> NoReturn:
     # The parent process may have set SIGINT to be ignored, as shells do for background jobs.
     handles_sigint = signal.getsignal(signal.SIGINT) is signal.default_int_handler
     if handles_sigint:
-        signal.signal(signal.SIGINT, signal.SIG_DFL)
+        end_on_signal(signal.SIGINT)
+    if signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
+        end_on_signal(signal.SIGTERM)
     repair_streams()
     _refuse_secret_arguments()
     try:
@@ -81,4 +84,4 @@ def _run(module: str, program: str = "", extra: str = "") -> NoReturn:
         sys.exit(main())
     finally:
         if handles_sigint:
-            signal.signal(signal.SIGINT, signal.SIG_DFL)
+            end_on_signal(signal.SIGINT)

@@ -19,6 +19,11 @@ def set_on_signals(stop: threading.Event) -> None:
         signal.signal(number, handle)
 
 
+def end_on_signal(number: signal.Signals) -> None:
+    """Lets the signal end the process. The kernel does not do that to process 1, as in a container."""
+    signal.signal(number, (lambda *_: os._exit(128 + number)) if os.getpid() == 1 else signal.SIG_DFL)
+
+
 def notify(state: str) -> None:
     """Sends a state such as READY=1 to systemd; does nothing unless the unit has Type=notify. Raises OSError."""
     address = os.environ.get("NOTIFY_SOCKET", "")

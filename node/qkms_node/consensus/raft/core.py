@@ -64,6 +64,7 @@ class Core:
         self._outbox = outbox
         self.connected: frozenset[str] = frozenset()  # ids of the peers with a live connection
         self.no_successors: frozenset[str] = frozenset()  # members that should not lead, such as witnesses
+        self.is_stalled = False  # the node's event loop hangs, so this member should not lead
 
     @staticmethod
     def now() -> float:

@@ -8,7 +8,7 @@ nor adopts the candidate's term.
 Between distant voters, pre-votes overlap, and their elections would split the votes. So a voter that grants a
 pre-vote yields: it restarts its timeout, and gives up its own pre-vote if the other has a longer log or, with
 equal logs, the lower id. It yields to each voter once, because that one may be unable to reach a majority.
-A witness lets the first timeout pass, so that another voter usually wins.
+A witness, or a node whose event loop hangs, lets the first timeout pass, so that another voter usually wins.
 
 The voters may be missing from the configuration that this member knows: the candidate counts votes by its own
 configuration, which may be newer.
@@ -73,7 +73,7 @@ class Elections:
         if core.role is Role.LEADER or self.approved or core.now() <= core.election_deadline:
             return
         self._transfer = False
-        defers = core.leader is not None and core.id in core.no_successors
+        defers = core.leader is not None and (core.is_stalled or core.id in core.no_successors)
         core.postpone_election()
         core.follow(None)
         if defers or not self._may_lead():
@@ -152,7 +152,7 @@ class Elections:
     def on_timeout_now(self, peer: str, message: TimeoutNow) -> None:
         core = self._core
         is_follower = core.role is Role.FOLLOWER and peer == core.leader
-        if is_follower and message.term == core.term and self._may_lead():
+        if is_follower and message.term == core.term and self._may_lead() and not core.is_stalled:
             self._transfer = True
             self._approve()
 

@@ -66,11 +66,11 @@ class GrpcListeners:
             self._servers.append(_build_enrolment(config, config.enrol.listen, api))
             eviction = Eviction(config.enrol.listen, ENROL_CONNECTIONS, partial(dropped, "enrol"), ENROL_GRACE_S)
             self._loops.append(eviction.run)
-        self._tasks: list[asyncio.Task[None]] = []
+        self.tasks: list[asyncio.Task[None]] = []
 
     async def start(self) -> None:
         """Returns when they accept calls."""
-        self._tasks = [asyncio.create_task(loop()) for loop in self._loops]
+        self.tasks = [asyncio.create_task(loop(), name=loop.__qualname__) for loop in self._loops]
         for server in self._servers:
             await server.start()
 
@@ -78,7 +78,7 @@ class GrpcListeners:
         """Gives calls in progress `drain_s` to finish."""
         for server in reversed(self._servers):
             await server.stop(drain_s)
-        for task in self._tasks:
+        for task in self.tasks:
             task.cancel()
 
     def _build_main(self, config: Config, api: Api, health: HealthService) -> grpc.aio.Server:

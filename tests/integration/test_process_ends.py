@@ -1,0 +1,90 @@
+"""A process ends when a thread of it has died, and on SIGTERM while it starts, also as process 1."""
+
+import os
+import signal
+import subprocess
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+from tests.integration.test_bootstrap import first_port
+from tests.integration.typed_site import Site
+
+from qkms_dev.cluster.config import overlay_file
+from qkms_dev.cluster.waits import patient
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+
+SLOW_IMPORT = """
+import time
+from qkms.cli import entry_points
+
+entry_points.import_module = lambda _: print("starting", flush=True) or time.sleep(3_600)
+entry_points.qkms_kme()
+"""
+SLOW_JOURNAL = """
+import time
+from qkms.cli.entry_points import qkms_node
+from qkms_node.consensus import ticker
+
+ticker.DurableJournal = lambda *_: print("starting", flush=True) or time.sleep(3_600)
+qkms_node()
+"""
+DEAD_AUDIT_THREAD = """
+import time
+from qkms.cli.entry_points import qkms_node
+from qkms_node.audit.call_log import CallLog
+from qkms_node.cli import ending
+
+def fail(_):
+    raise LookupError("secret")
+
+CallLog._write_waiting = fail
+CallLog.close = lambda _: time.sleep(3_600)
+ending.STOP_S = 0.1
+qkms_node()
+"""
+
+
+@pytest.fixture(scope="module")
+def serve(tmp_path_factory):
+    """The arguments that run a node."""
+    site = Site(tmp_path_factory.mktemp("site"))
+    site.typed(f"qkms-node init --cluster example --node node-1=127.0.0.1:{first_port()}")
+    config = site.folder / "example/node-1/node.toml"
+    overlay_file(config, {"node": {"rpc": {"drain_ms": 100}}}, "node")
+    return "serve", "--config", config
+
+
+@contextmanager
+def as_process_1(program, *arguments):
+    namespace = "unshare", "--map-root-user", "--pid", "--kill-child"
+    with subprocess.Popen(
+        [*namespace, sys.executable, "-c", program, *arguments], stdout=subprocess.PIPE
+    ) as parent:
+        try:
+            assert parent.stdout.readline() == b"starting\n"
+            yield parent, int(Path(f"/proc/{parent.pid}/task/{parent.pid}/children").read_text())
+        finally:
+            parent.kill()
+
+
+def test_process_1_ends_while_its_modules_load():
+    with as_process_1(SLOW_IMPORT) as (parent, pid):
+        os.kill(pid, signal.SIGTERM)
+        assert parent.wait(patient(10)) == 128 + signal.SIGTERM
+
+
+def test_node_stops_while_its_journal_loads(serve):
+    with as_process_1(SLOW_JOURNAL, *serve) as (parent, pid):
+        os.kill(pid, signal.SIGTERM)
+        assert parent.wait(patient(10)) == 0
+
+
+def test_dead_thread_ends_the_node_even_if_stopping_hangs(serve):
+    command = [sys.executable, "-c", DEAD_AUDIT_THREAD, *serve]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=patient(30))
+    assert done.returncode == 1
+    assert '"reason": "thread qkms-audit: LookupError at <string>:8", "event": "node.failed"' in done.stderr
+    assert "secret" not in done.stderr
