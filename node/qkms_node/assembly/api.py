@@ -88,7 +88,6 @@ from qkms_node.service.kmip.material import ObjectMaterial
 from qkms_node.service.kmip.objects import ManagedObjects
 from qkms_node.service.qkd.status import LinkReporter
 from qkms_node.service.restore.commit import Restore
-from qkms_node.service.restore.gate import RestoreGate
 from qkms_node.service.restore.preparation import Preparation
 from qkms_node.service.root_epochs.node_seal import NodeSeal
 from qkms_node.service.root_epochs.rotation import RootRotation
@@ -104,7 +103,6 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
     endpoints = Endpoints(guard, base.members, store)
     headers, materials = Headers(config.node.id, replica, store, endpoints), background.materials
     limiter = Limiter(config.limits.max_concurrent_calls, config.limits.max_buffered_mib)
-    gate = RestoreGate(config, store)
     pipeline = Pipeline(
         limiter,
         base.refusals,
@@ -113,7 +111,7 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
         base.spans,
         base.leader_hint,
         base.revocations,
-        gate,
+        base.gate,
     )
 
     uses = guard, background.versions, base.work
@@ -156,7 +154,7 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
     )
     recovery = AdministratorRecovery(config, base.members, revocations, base.inventory, store, proposer, freshness)
 
-    fleet = Fleet(config.node.id, roster, base.reports, replica, store, roots, freshness, base.calls, gate)
+    fleet = Fleet(config.node.id, roster, base.reports, replica, store, base.calls, base.serving)
 
     return Api(
         pipeline,
@@ -208,7 +206,7 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
         mounts=MountHandlers(Mounts(guard, store, proposer, freshness, deletion)),
         kmip_crypto=KmipCryptoHandlers(keys, DirectCrypto(*uses)),
         objects=ObjectHandlers(objects, ObjectMaterial(*uses), keys, key_handlers, import_handlers, config.limits),
-        logins=LoginHandlers(tokens, background.logins, access, gate),
+        logins=LoginHandlers(tokens, background.logins, access, base.gate),
         xks=XksHandlers(guard, key_handlers, MessageKeys(*uses), fleet),
         metrics=MetricsHandlers(guard),
         sae=_build_sae_handlers(base),
@@ -230,11 +228,9 @@ def _build_status(
     config = base.config
     rules = RuleWarnings(config.access.rules, config.access.admin, base.store.view)
 
-    gate = RestoreGate(config, base.store)
-
     def list_warnings() -> list[str]:
         return [
-            *gate.list_warnings(),
+            *base.gate.list_warnings(),
             *base.capacity.warnings,
             *base.versions.warnings(),
             *background.seeder.warnings,

@@ -38,8 +38,10 @@ from qkms_node.service.ledger.refusals import RefusalCheck
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.qkd.links import Links
 from qkms_node.service.qkd.monitoring.monitor import collect_metrics
+from qkms_node.service.restore.gate import RestoreGate
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.root_store.seals.factory import SealFactory
+from qkms_node.service.serving import Serving
 from qkms_node.service.sites.notes import Notes
 from qkms_node.service.sites.reports import Reports
 from qkms_node.service.work.queue import WorkQueue
@@ -99,6 +101,17 @@ class Foundation:
         self.versions = ClusterVersions(self.replica, self.store, self.members, self.proposer)
         self.freshness = Freshness(
             self.replica, self.store, config.raft.barrier_timeout_ms / 1000, max_staleness_s
+        )
+        self.gate = RestoreGate(config, self.store)
+        self.serving = Serving(
+            config.node.id,
+            self.members,
+            self.replica,
+            self.store,
+            self.roots,
+            self.freshness,
+            self.calls,
+            self.gate,
         )
         self.rejoining = Rejoining(config, self.members, self.store, self.freshness)
         self.inventory = Inventory(config, self.store, self.proposer, self.revocations)

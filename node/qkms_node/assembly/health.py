@@ -9,6 +9,7 @@ from qkms_node.frontends.grpc.health import HealthService
 from qkms_node.telemetry.health import AUDIT, CERTIFICATE, CLOCK, DISK, READ, READY, WRITE
 
 PERIOD_S = 0.5
+_SERVING = "ready", "read", "write"
 
 
 class Health:
@@ -18,7 +19,7 @@ class Health:
         self._base = base
         self._background = background
         self.service = HealthService()
-        checks = "ready", "read", "write", "certificate", "disk", "clock"
+        checks = *_SERVING, "certificate", "disk", "clock"
         base.metrics.health_checked(dict.fromkeys(checks, False))
 
     async def run(self) -> None:
@@ -27,15 +28,16 @@ class Health:
             self._update()
             await asyncio.sleep(PERIOD_S)
 
+    def stop(self) -> None:
+        """Tells every load balancer that the node is stopping."""
+        self._base.serving.is_stopping = True
+        self._base.metrics.health_checked({**self._base.metrics.health, **dict.fromkeys(_SERVING, False)})
+        self.service.stop()
+
     def _update(self) -> None:
-        bound_s = self._base.config.limits.default_max_staleness_ms / 1000
         status = self._base.replica.status()
-        fresh = status.staleness_s is not None and status.staleness_s <= bound_s
-        with self._base.store.view() as state:
-            holds_root, is_witness = self._base.holds_root(state), self._base.members.is_witness(state)
         audit = self._background.anchorer
-        ready = fresh and (holds_root or is_witness) and not audit.refuses
-        read = ready and not is_witness
+        ready, read = self._base.serving.is_ready(), self._base.serving.serves_keys()
         write = read and status.leader_id is not None
         certificate = not self._background.certificates.warnings
         self._base.metrics.health_checked(

@@ -141,8 +141,9 @@ class Listeners:
         base = self._base
         with base.store.view() as state:
             ready = base.holds_root(state)
-        has_quorum = base.freshness.within(max(base.freshness.bound_s, 5))  # a bound may be 0
-        return NodeStatus(base.config.cluster.id, base.roots.sealed, ready, has_quorum)
+        refusal = base.serving.find_refusal()
+        refuses = refusal is not None and refusal.code != "TOO_STALE"
+        return NodeStatus(base.config.cluster.id, base.roots.sealed, ready, base.serving.is_fresh(), refuses)
 
     def _ledger_s(self) -> float:
         with self._base.store.view() as state:

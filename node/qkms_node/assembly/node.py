@@ -103,7 +103,7 @@ class Node:
     async def stop(self) -> None:
         """Drains and stops everything, within rpc.drain_ms and a few seconds."""
         log.info("node.stopping", node=self._config.node.id)
-        self._health.service.stop()
+        self._health.stop()
         await self._listeners.stop(self._config.rpc.drain_ms / 1000)
         await self._end_loops()
         await self._background.close()

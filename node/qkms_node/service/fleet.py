@@ -1,16 +1,13 @@
-"""Tells whether this node can encrypt and decrypt right now, and how the other nodes are doing."""
+"""Tells how this node and the others are doing, for the health check of XKS."""
 
 from dataclasses import dataclass
 from enum import Enum, auto
 
 from qkms_node.audit.call_log import CallLog
 from qkms_node.consensus.model.replica import Replica
-from qkms_node.errors import QkmsError
 from qkms_node.service.cluster.roster import MemberView, Roster
-from qkms_node.service.ledger.freshness import RETRY_AFTER_S, Freshness
 from qkms_node.service.ledger.store import LedgerStore
-from qkms_node.service.restore.gate import RestoreGate
-from qkms_node.service.root_store.roots import RootStore
+from qkms_node.service.serving import Serving
 from qkms_node.service.sites.reports import Reports
 
 
@@ -31,27 +28,12 @@ class Fleet:
     reports: Reports
     replica: Replica
     store: LedgerStore
-    roots: RootStore
-    freshness: Freshness
     calls: CallLog
-    gate: RestoreGate
-
-    def require_serving(self) -> None:
-        """Raises the retryable QkmsError with which this node would refuse to use a key."""
-        self.gate.require_open()
-        self.calls.require()
-        with self.store.view() as state:
-            root = state.roots.get(state.active_epoch)
-        if root is None:
-            raise QkmsError("ROOT_NOT_READY", "the cluster has no root yet; see `qkms status`", RETRY_AFTER_S)
-        self.roots.root(root)
-        if not self.freshness.within(self.freshness.bound_s):
-            problem = f"node {self.node_id} has had no quorum for over {self.freshness.bound_s:g} s"
-            raise QkmsError("TOO_STALE", f"{problem}; ask another node", RETRY_AFTER_S)
+    serving: Serving
 
     def list_statuses(self) -> dict[str, Status]:
-        """Returns the nodes by id, this one first, without witnesses. Raises like `require_serving`."""
-        self.require_serving()
+        """Returns the nodes by id, this one first, without witnesses. Raises like `Serving.require`."""
+        self.serving.require()
         status = self.replica.status()
         voters = status.configuration.voters
         reached = {self.node_id, *status.connected}.intersection(voters)

@@ -108,11 +108,7 @@ class XksHandlers(Handlers):
 
     def is_serving(self) -> bool:
         """Whether `health` would succeed; for load balancers, which have no credential."""
-        try:
-            self._fleet.require_serving()
-        except QkmsError:
-            return False
-        return True
+        return self._fleet.serving.serves_keys()
 
     def is_in_key_store(self, caller: Caller, key_id: str) -> bool:
         """Whether a rule for the credential names the key, which need not exist."""

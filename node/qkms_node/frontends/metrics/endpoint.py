@@ -2,7 +2,7 @@
 
     /metrics        Prometheus text format
     /health/live    200 while the process answers
-    /health/read    200 while bounded reads are served, else 503
+    /health/read    200 while the node serves keys, else 503
     /health/write   200 while writes are accepted, else 503
 
 It serves nothing secret and changes nothing. `metrics.listen` has neither TLS nor authentication, so the

@@ -29,6 +29,7 @@ HEALTH = Declaration(
     "GET sys/health",
     (*_CODES, *_STANDBY_CODES, *_STANDBY_FLAGS),
     notes={
+        "sealedcode": "also for a node that cannot write its audit log, awaits a restore, or stops",
         "uninitcode": "for a node without the active root; default: sealedcode",
         "haunhealthycode": "for a node that has had no quorum for longer than the default staleness bound; "
         "default: sealedcode if that is given, else 474",
@@ -39,12 +40,16 @@ HEALTH = Declaration(
 
 @dataclass(frozen=True)
 class NodeStatus:
-    """The status that this node reports without authentication. `ready`: it holds the active root."""
+    """The status that this node reports without authentication.
+
+    `ready`: it holds the active root. `refuses`: it serves no keys, with or without a quorum.
+    """
 
     cluster_id: str
     sealed: bool
     ready: bool
     has_quorum: bool
+    refuses: bool = False
 
 
 def serve_public(path: str, request: Request, node: NodeStatus) -> Response:
@@ -62,6 +67,8 @@ def _report_health(node: NodeStatus, request: Request) -> Response:
         status = codes.get("sealedcode", 503)
     elif not node.ready:
         status = codes.get("uninitcode") or codes.get("sealedcode", 503)
+    elif node.refuses:
+        status = codes.get("sealedcode", 503)
     elif not node.has_quorum:  # a probe that accepts a sealed node must not restart this one
         status = codes.get("haunhealthycode") or codes.get("sealedcode", 474)
     else:
