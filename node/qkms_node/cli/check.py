@@ -25,6 +25,7 @@ from qkms.pki.authority import AuthorityUnusable
 from qkms.pki.leaf import host_names, list_names, list_uris
 from qkms.pki.pem_pair import PairInvalid, check_pair
 from qkms.pki.refusals import explain_unfit_key
+from qkms.sockets import open_listeners, resolve
 from qkms.tls import TlsError, TlsFilesError, client_context
 from qkms.tls.psk import read_psks
 from qkms_node.access.rule_warnings import check_configured
@@ -153,6 +154,7 @@ def warnings(config: Config) -> Iterator[str]:
     for listener in list_own_listeners(config).values():
         yield from _listener_warnings(config, listener)
     yield from _port_warnings(config)
+    yield from _family_warnings(config)
 
 
 def _certificate_errors(config: Config) -> Iterator[str]:
@@ -234,10 +236,21 @@ def _port_warnings(config: Config) -> Iterator[str]:
     for field, listen in list_listeners(config):
         host, _, port = listen.rpartition(":")
         try:
-            _bind(host.strip("[]"), int(port))
+            for listener in open_listeners(host.strip("[]"), int(port), backlog=0):
+                listener.close()
         except OSError as error:
             advice = "; stop the other process" if error.errno == errno.EADDRINUSE else ""
-            yield f"{field}: cannot listen at {listen} here: {error.strerror}{advice}"
+            yield f"{field}: cannot listen at {listen} here: {error.strerror or error}{advice}"
+
+
+def _family_warnings(config: Config) -> Iterator[str]:
+    listens = [(field, listen) for field, listen in list_listeners(config) if listen.startswith("0.0.0.0:")]
+    # grpcio serves both families at either wildcard.
+    fields = [field for field, _ in listens if field not in ("rpc.listen", "enrol.listen")]
+    host, port = split_address(config.me.raft_address)
+    with suppress(OSError):  # the name may resolve only where the other members run
+        if fields and all(family == socket.AF_INET6 for family, _ in resolve(host, port)):
+            yield f"{', '.join(fields)}: 0.0.0.0 serves only IPv4, but {host} has only IPv6; write [::] instead"
 
 
 def _is_running(data_dir: Path) -> bool:
@@ -245,10 +258,3 @@ def _is_running(data_dir: Path) -> bool:
         return is_locked(data_dir)
     except OSError:  # the folder belongs to the node's user
         return True
-
-
-def _bind(host: str, port: int) -> None:
-    family, kind, protocol, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
-    with socket.socket(family, kind, protocol) as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        probe.bind(address)

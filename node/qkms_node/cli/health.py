@@ -19,7 +19,7 @@ from qkms_node.pki import tls_files
 from qkms_node.telemetry.health import ASPECTS, LIVE, READ, WRITE
 
 TIMEOUT_S = 5.0
-_LOOPBACK_OF_WILDCARD = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - read from the configuration, not bound
+_WILDCARDS = ("0.0.0.0", "::")  # noqa: S104 - read from the configuration, not bound
 
 
 class Unhealthy(Exception):
@@ -63,7 +63,7 @@ def ask_health(config: Config, aspect: str) -> str:
 def _local_address(listen: str) -> str:
     """Returns the address at which this machine reaches a listener, which may be bound to a wildcard."""
     host, port = split_address(listen)
-    host = _LOOPBACK_OF_WILDCARD.get(host, host)
+    host = "127.0.0.1" if host in _WILDCARDS else host  # the machine may have no IPv6
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 

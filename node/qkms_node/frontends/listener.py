@@ -15,6 +15,7 @@ from math import inf
 
 import structlog
 
+from qkms.sockets import open_listeners
 from qkms.tls import Chain, Context, Session
 from qkms.tls.reload import Reloader
 from qkms_node.access.identity import certificate_principal, psk_principal
@@ -87,22 +88,12 @@ class Listener:
         """Returns the port once connections are accepted. Raises OSError."""
         address = self.settings.address
         host, _, port = address.rpartition(":")
-        loop = asyncio.get_running_loop()
         try:
-            found = await loop.getaddrinfo(host.strip("[]"), int(port), type=socket.SOCK_STREAM)
-            for family, *_, where in dict.fromkeys(found):
-                try:
-                    self._sockets.append(socket.create_server(where, family=family, backlog=BACKLOG))
-                except OSError as error:
-                    # A name may also stand for an address family that this host has switched off.
-                    if len(found) == 1 or error.errno not in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):
-                        raise
-            if not self._sockets:
-                raise OSError(errno.EADDRNOTAVAIL, "no address of this name belongs to this host")
-        except (OSError, OverflowError) as error:
-            self._close_sockets()
-            why = str(getattr(error, "strerror", None) or error).partition(" (while")[0]
-            raise OSError(f"{self.settings.field}: {address} cannot be bound: {why}") from error
+            self._sockets = await asyncio.to_thread(open_listeners, host.strip("[]"), int(port), BACKLOG)
+        except OSError as error:
+            raise OSError(
+                f"{self.settings.field}: {address} cannot be bound: {error.strerror or error}"
+            ) from error
         self._resume_accepting()
         self.sweeper = asyncio.create_task(self._sweep_forever(), name=f"listener {self._name}")
         return int(self._sockets[0].getsockname()[1])

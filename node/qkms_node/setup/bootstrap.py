@@ -92,8 +92,8 @@ class InitialNode:
         return f"{format_host(self.host)}:{self.raft_port + offset}"
 
     def listen(self, offset: int = 0) -> str:
-        """Returns the listen address: the node's IP address, or the wildcard if it has a host name."""
-        return self.address(offset) if parse_ip(self.host) else f"0.0.0.0:{self.raft_port + offset}"
+        """Returns the listen address: the node's IP address, or every address if it has a host name."""
+        return self.address(offset) if parse_ip(self.host) else f"[::]:{self.raft_port + offset}"
 
 
 @dataclass(frozen=True)

@@ -15,7 +15,6 @@ replaced: this brings back a node whose certificate has expired. A missing [qkd]
 
 import json
 import re
-import socket
 import ssl
 import time
 import tomllib
@@ -36,6 +35,7 @@ from qkms.fs.pem import normalize_pem
 from qkms.fs.redaction import redact
 from qkms.fs.text import to_utf8
 from qkms.redacted import Redacted
+from qkms.sockets import open_connection
 from qkms.tls import Session, unverified_context
 from qkms.tls.blocking import handshake_over
 from qkms.tls.node_identity import DIRECT
@@ -167,7 +167,7 @@ def _fetch_certificates(server: str) -> list[bytes]:
         try:
             host, port = split_address(server)
             session = Session(unverified_context(alpn=["h2"]), host, check_host=False)
-            with socket.create_connection((host, port), CONNECT_S) as sock:
+            with open_connection(host, port, CONNECT_S) as sock:
                 handshake_over(sock, session)
         except (OSError, ValueError) as error:
             if not isinstance(error, ConnectionResetError | BrokenPipeError) or time.monotonic() > end_s:

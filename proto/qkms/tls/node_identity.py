@@ -18,6 +18,7 @@ from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.pem import PemSource, PemText, read_pem
 from qkms.pki.leaf import list_uris
 from qkms.pki.refusals import Refusal, explain_refusal
+from qkms.sockets import open_connection
 from qkms.tls.blocking import handshake_over, receive_over
 
 DIRECT = (("grpc.enable_http_proxy", 0),)
@@ -124,7 +125,7 @@ def require_node_id(address: str, certificate: str, node_id: str) -> None:
 def connect(host: str, port: int, timeout_s: float, proxy: str) -> socket.socket:
     """Opens a TCP connection, through the HTTP proxy if there is one. Raises OSError and HTTPException."""
     if not proxy:
-        return socket.create_connection((host, port), timeout_s)
+        return open_connection(host, port, timeout_s)
     tunnel = HTTPConnection(urlsplit(proxy).netloc, timeout=timeout_s)
     tunnel.set_tunnel(host, port)
     tunnel.connect()

@@ -10,6 +10,8 @@ allowed; the KME's choice then shows whether that was the reason.
 """
 
 import asyncio
+import errno
+import os
 import re
 import ssl
 from collections.abc import Iterator
@@ -51,11 +53,22 @@ async def diagnose(error: Exception, url: str, context: AdaptedContext, files: T
         return ConnectionFault(
             "KME_BAD_ANSWER", f"the response is incomplete or not HTTP ({first_message(error)})"
         )
-    address = httpx.URL(url)
+    address, reason = httpx.URL(url), first_message(error) + _describe_attempts(error)
     return ConnectionFault(
         "KME_UNREACHABLE",
-        f"{first_message(error)}; check the address {address.host}:{address.port or 443} and that the KME runs",
+        f"{reason}; check the address {address.host}:{address.port or 443} and that the KME runs",
     )
+
+
+def _describe_attempts(error: Exception) -> str:
+    """Why each address failed, in brackets; httpx reports only that all did."""
+    if not isinstance(error, httpx.ConnectError):
+        return ""
+    *_, cause = _causes(error)
+    attempts = cause.exceptions if isinstance(cause, ExceptionGroup) else [cause]
+    codes = (getattr(attempt, "errno", 0) for attempt in attempts if not isinstance(attempt, ssl.SSLError))
+    reasons = sorted({os.strerror(code) for code in codes if code in errno.errorcode})
+    return f" ({', '.join(reasons)})" if reasons and reasons[0] not in first_message(error) else ""
 
 
 async def _tls_refusal(error: ssl.SSLError, url: str, context: AdaptedContext, files: TlsFiles) -> str:

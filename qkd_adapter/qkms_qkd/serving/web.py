@@ -17,6 +17,7 @@ import msgspec
 import structlog
 from aiohttp import web
 
+from qkms.sockets import open_listeners
 from qkms_qkd.http.identity import PeerCertificate, principal
 from qkms_qkd.serving import messages
 from qkms_qkd.serving.messages import Api, Request, Response, Route
@@ -26,6 +27,7 @@ log = structlog.get_logger(__name__)
 
 BODY_TIMEOUT_S = 10.0
 Handler = Callable[[web.Request], Awaitable[web.Response]]
+_BACKLOG = 128
 _SHUTDOWN_S = 1.0
 _Respond = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
@@ -123,7 +125,8 @@ async def listen(
     runner = web.AppRunner(application, access_log=None, handle_signals=False, shutdown_timeout=drain_s)
     await runner.setup()
     try:
-        await web.TCPSite(runner, host, port, ssl_context=context).start()
+        for listener in await asyncio.to_thread(open_listeners, host, port, _BACKLOG):
+            await web.SockSite(runner, listener, ssl_context=context, backlog=_BACKLOG).start()
     except OSError:
         await runner.cleanup()
         raise

@@ -1,8 +1,8 @@
 """When and where to dial a member: addresses, name resolution and backoff.
 
-The delay between attempts to an unreachable member grows up to a limit, with jitter, so that members that lost
-each other at the same time do not all reconnect at the same time. Names are resolved on a separate thread,
-because resolution blocks and the engine's thread must not. Numeric addresses need no thread.
+A round of attempts tries every address of the member. The delay between rounds grows up to a limit, with jitter,
+so that members that lost each other at the same time do not all reconnect at the same time. Names are resolved on
+a separate thread, because resolution blocks and the engine's thread must not. Numeric addresses need no thread.
 """
 
 import ipaddress
@@ -12,8 +12,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 
 from qkms.addresses import split_address
-
-SocketAddress = tuple[socket.AddressFamily, tuple[str, int]]
+from qkms.sockets import SocketAddress, resolve
 
 
 def _numeric(host: str, port: int) -> SocketAddress | None:
@@ -24,32 +23,24 @@ def _numeric(host: str, port: int) -> SocketAddress | None:
     return (socket.AF_INET if version == 4 else socket.AF_INET6), (host, port)
 
 
-def _resolve(host: str, port: int) -> SocketAddress:
-    try:
-        family, _, _, _, found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
-    except ValueError as error:  # for example an empty label, as in "node..example"
-        raise OSError(f"{host} is not a host name: {error}") from error
-    return family, (str(found[0]), int(found[1]))
-
-
 class Resolver:
     """Resolves `host:port` strings without blocking. Calls `wake` when a resolution has finished."""
 
     def __init__(self, wake: Callable[[], None]) -> None:
         self._wake = wake
         self._thread: ThreadPoolExecutor | None = None
-        self._asked: dict[str, Future[SocketAddress]] = {}
+        self._asked: dict[str, Future[list[SocketAddress]]] = {}
 
-    def find(self, address: str) -> SocketAddress | None:
-        """Returns the address, or None while it is being resolved: call again. Raises OSError if unknown."""
+    def find(self, address: str) -> list[SocketAddress] | None:
+        """Returns the addresses, or None while they are being resolved: call again. Raises OSError if unknown."""
         host, port = split_address(address)
         numeric = _numeric(host, port)
         if numeric is not None:
-            return numeric
+            return [numeric]
         asked = self._asked.get(address)
         if asked is None:
             self._thread = self._thread or ThreadPoolExecutor(1, "qkms-resolve")
-            asked = self._asked[address] = self._thread.submit(_resolve, host, port)
+            asked = self._asked[address] = self._thread.submit(resolve, host, port)
             asked.add_done_callback(lambda _: self._wake())
         if not asked.done():
             return None
@@ -60,6 +51,33 @@ class Resolver:
         """Abandons pending resolutions without waiting for one that blocks."""
         if self._thread is not None:
             self._thread.shutdown(wait=False, cancel_futures=True)
+
+
+class Round:
+    """The addresses of one member that are still to try. `current`: that of the latest attempt."""
+
+    def __init__(self) -> None:
+        self.remaining: list[SocketAddress] = []
+        self.current: SocketAddress | None = None
+        self._reached: SocketAddress | None = None
+
+    def begin(self, addresses: list[SocketAddress]) -> None:
+        """Starts with the address at which the member responded last."""
+        self.remaining = sorted(addresses, key=lambda address: address != self._reached)
+
+    def take(self) -> SocketAddress:
+        """Returns the next address."""
+        self.current = self.remaining.pop(0)
+        return self.current
+
+    def succeeded(self) -> None:
+        """Ends the round, because the member has responded at `current`."""
+        self._reached, self.remaining = self.current, []
+
+    def describe_current(self) -> str:
+        """Returns `current` as host:port."""
+        host, port, *_ = self.current[1] if self.current else ("", 0)
+        return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 class Backoff:

@@ -29,7 +29,7 @@ from qkms_node.consensus.model.messages import (
 )
 from qkms_node.consensus.model.settings import Limits, LinkEncryption, Timing, Tls
 from qkms_node.consensus.net.connection import Connection, ConnectionLost
-from qkms_node.consensus.net.dialing import Backoff, Resolver
+from qkms_node.consensus.net.dialing import Backoff, Resolver, Round
 from qkms_node.consensus.net.identity import PeerRefused, follow_files, peer_id, require_member
 from qkms_node.consensus.net.link_keys import LinkKeys
 from qkms_node.consensus.net.peer_keys import PeerKeys
@@ -93,6 +93,7 @@ class _Route:
     """
 
     backoff: Backoff
+    round: Round = field(default_factory=Round)
     dialed: Connection | None = None
     accepted: Connection | None = None
     greeted: bool = False
@@ -251,19 +252,32 @@ class Mesh:
         return min((due for due in later if due > now), default=float("inf"))
 
     def _dial(self, peer: str, route: _Route, now: float) -> None:
-        try:
-            address = self._resolver.find(self._addresses[peer])
-            if address is None:
+        if not route.round.remaining:
+            try:
+                addresses = self._resolver.find(self._addresses[peer])
+            except OSError as error:
+                route.backoff.failed(now)
+                self._report_dial(peer, self._addresses[peer], error.strerror or str(error))
                 return
-            connection = self._sockets.connect(address, self._tls.get_current().client)
-        except OSError as error:
+            if addresses is None:
+                return
+            route.round.begin(addresses)
+        while route.round.remaining:
+            try:
+                connection = self._sockets.connect(route.round.take(), self._tls.get_current().client)
+                break
+            except OSError as error:
+                self._report_dial(peer, route.round.describe_current(), error.strerror or str(error))
+        else:
             route.backoff.failed(now)
-            self._report("consensus.dial_failed", peer=peer, problem=error.strerror or str(error))
             return
         route.dialed = connection
         connection.peer = peer
         self._young[connection] = now + self._timing.handshake_s
         self._sockets.queue(connection, [Hello(self._cluster_id, self._id, peer, self._requires_keys(peer))])
+
+    def _report_dial(self, peer: str, address: str, why: str) -> None:
+        self._failures.report("consensus.dial_failed", time.monotonic(), peer=peer, address=address, problem=why)
 
     # Called by the sockets.
 
@@ -300,6 +314,12 @@ class Mesh:
             self._failures.report(
                 "consensus.handshake_failed", time.monotonic(), peer=connection.peer, problem=why
             )
+        if connection is route.dialed and not route.greeted:
+            if not connection.tls_failed:
+                self._report_dial(connection.peer or "", route.round.describe_current(), why)
+            if route.round.remaining:  # the next address is due at once, and the peer's own connection stays
+                route.dialed = None
+                return
         self._take_down(connection.peer or "", route, why)
 
     def _take_down(self, peer: str, route: _Route, why: str) -> None:
@@ -359,6 +379,7 @@ class Mesh:
             route.backoff.reset(time.monotonic())
         else:
             route.greeted = True
+            route.round.succeeded()
         route.ends = min(route.ends, time.monotonic() + connection.chain.expires - time.time())
         if hello.sealed_only and not route.demanded and found in self._exempt:
             self._failures.report("consensus.link_keys_demanded", time.monotonic(), peer=found, problem=_DEMANDED)

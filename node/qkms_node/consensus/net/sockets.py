@@ -9,13 +9,14 @@ import socket
 import threading
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Protocol
 
 from qkms.addresses import split_address
+from qkms.sockets import SocketAddress, open_listeners, start_connection
 from qkms.tls import Context
 from qkms_node.consensus.model.messages import Received
 from qkms_node.consensus.net.connection import Connection, ConnectionLost
-from qkms_node.consensus.net.dialing import SocketAddress
 
 _KEEPALIVE_PROBES = 2
 
@@ -66,11 +67,14 @@ class Sockets:
     def listen(self, address: str) -> int:
         """Listens on `host:port` and returns the port. Raises OSError."""
         host, port = split_address(address)
-        family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        listener = socket.create_server((host, port), family=family, backlog=64)
-        listener.setblocking(False)
-        self._selector.register(listener, selectors.EVENT_READ, lambda: self._accept(listener))
-        return int(listener.getsockname()[1])
+        try:
+            listeners = open_listeners(host, port, backlog=64)
+        except OSError as error:
+            raise OSError(f"raft.listen: {address} cannot be bound: {error.strerror or error}") from error
+        for listener in listeners:
+            listener.setblocking(False)
+            self._selector.register(listener, selectors.EVENT_READ, partial(self._accept, listener))
+        return int(listeners[0].getsockname()[1])
 
     def _accept(self, listener: socket.socket) -> None:
         try:
@@ -81,12 +85,7 @@ class Sockets:
 
     def connect(self, address: SocketAddress, context: Context) -> Connection:
         """Starts to connect; a failure is reported later as a lost connection. Raises OSError."""
-        family, target = address
-        sock = socket.socket(family, socket.SOCK_STREAM)
-        sock.setblocking(False)
-        with suppress(BlockingIOError):
-            sock.connect(target)
-        connection = self.adopt(sock, context)
+        connection = self.adopt(start_connection(address), context)
         connection.start()
         self._watch(connection, writing=True)
         return connection
@@ -179,7 +178,7 @@ class Sockets:
             connection.close()
 
     def close(self) -> None:
-        """Closes all sockets, including the listener."""
+        """Closes all sockets, including the listeners."""
         for key in list(self._selector.get_map().values()):
             sock = key.fileobj
             self._selector.unregister(sock)

@@ -117,7 +117,7 @@ class StatusReporter:
             warnings=(
                 *self._certificates.warnings,
                 *_list_clock_warnings(status.clock_problem, ledger_ms),
-                *_list_vote_warnings(status),
+                *_list_vote_warnings(status, self._config.node.id),
                 *filter(None, [status.disk_problem]),
                 *self._diagnostics.warnings(),
             ),
@@ -155,10 +155,16 @@ def _list_clock_warnings(problem: str, ledger_ms: int) -> list[str]:
     return [*filter(None, [problem]), *([late] if ahead_s > AGREE_MS // 1000 and not problem else [])]
 
 
-def _list_vote_warnings(status: ReplicaStatus) -> list[str]:
+def _list_vote_warnings(status: ReplicaStatus, node_id: str) -> list[str]:
     """Warns if this voter does not vote."""
     if status.may_vote or not status.configuration.voters:
         return []
+    absent = sorted(status.configuration.voters.keys() - status.connected - {node_id})
+    if absent and status.leader_id is None:
+        return [
+            f"it has no Raft connection to {', '.join(absent)} (see consensus.dial_failed in its log); as its "
+            "disk is new or was reset, it votes once it has caught up with a leader"
+        ]
     return ["its disk is new or was reset to an earlier image; it votes once it has caught up with a leader"]
 
 

@@ -116,8 +116,16 @@ def write_root_policy(_):
 
 
 def write_may_not_vote(_):
-    texts = status._list_vote_warnings(Given(may_vote=False, configuration=Given(voters=["n1"])))
-    assert texts == [NEW_DISK]
+    voters = Given(voters={"n1": "", "n2": "", "n3": ""})
+    texts = [
+        text
+        for connected in ({"n2", "n3"}, {"n2"})
+        for text in status._list_vote_warnings(
+            Given(may_vote=False, configuration=voters, connected=connected, leader_id=None), "n1"
+        )
+    ]
+    assert texts[0] == NEW_DISK
+    assert texts[1].startswith("it has no Raft connection to n3 ")
     return texts
 
 

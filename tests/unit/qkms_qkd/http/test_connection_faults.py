@@ -74,6 +74,7 @@ async def test_no_listener(authority: TestAuthority) -> None:
     await link.close()
     assert error.code == "KME_UNREACHABLE"
     assert str(port) in error.message
+    assert "Connection refused" in error.message
 
 
 @pytest.mark.parametrize("greeting", [b"SSH-2.0-OpenSSH_9.2\r\n", b"HTTP/1.1 400 Bad Request\r\n\r\n", b""])

@@ -229,6 +229,25 @@ def test_an_unresolvable_name_does_no_harm(authority: Any, three_members: dict[s
         run([one, two], lambda: any(e == "consensus.dial_failed" and f["peer"] == "node-3" for e, f in reports))
 
 
+@pytest.mark.parametrize(
+    ("listen", "failed"), [("127.0.0.1", ["[::1]"]), ("[::1]", []), ("127.0.0.2", ["[::1]", "127.0.0.1"])]
+)
+def test_every_address_of_a_name_is_dialed(authority, three_members, monkeypatch, listen, failed):
+    look_up, hosts = socket.getaddrinfo, {"several": ["::1", "127.0.0.1", "127.0.0.2"]}
+    monkeypatch.setattr(
+        socket, "getaddrinfo", lambda n, *a, **k: [x for one in hosts.get(n, [n]) for x in look_up(one, *a, **k)]
+    )
+    ports = {node: three_members[node].rpartition(":")[2] for node in ("node-1", "node-2")}
+    named = {node: f"several:{port}" for node, port in ports.items()}
+    one, reports = start(named, "node-1", authority.node("node-1"))
+    two = start({**named, "node-2": f"{listen}:{ports['node-2']}"}, "node-2", authority.node("node-2"))[0]
+    with closing(one, two):
+        run([one, two], lambda: one.up and two.up)
+    dials = [fields for event, fields in reports if event == "consensus.dial_failed"]
+    assert [fields["address"] for fields in dials] == [f"{host}:{ports['node-2']}" for host in failed]
+    assert all("Connection refused" in fields["problem"] for fields in dials)
+
+
 @pytest.mark.parametrize("delay_s", [0.0, 0.2])
 def test_wake_ends_the_current_or_the_next_wait(delay_s: float) -> None:
     sockets = Sockets(Recorder.__new__(Recorder), 1, 1, 1.0)  # nothing connects
