@@ -1,4 +1,4 @@
-"""Each program serves under the limits of its unit in examples/systemd."""
+"""Each program serves under the limits of its unit in examples/systemd, the node with read-only TLS files."""
 
 import socket
 import subprocess
@@ -69,9 +69,14 @@ def site(tmp_path_factory):
         "northbound": {"saes": ["router"], "psk_file": "psks.txt", "skip": {"listen": f"127.0.0.1:{skip}"}},
         "metrics": {"listen": f"127.0.0.1:{metrics}"},
     }
+    (home / "tls").mkdir()
+    for field, name in (("ca", "ca.pem"), ("certificate", "node.pem"), ("private_key", "node.key")):
+        (home / name).rename(home / "tls" / name)
+        sections.setdefault("tls", {})[field] = f"tls/{name}"
+    read_only = "--ro-bind", home / "tls", "/var/lib/qkms/node-1/tls"
     overlay_file(home / "node.toml", {"node": sections}, "node")
     try:
-        start(site, "qkms-node", home, lambda node: "node.ready" in node.tail(100))
+        start(site, "qkms-node", home, lambda node: "node.ready" in node.tail(100), mounts=read_only)
         yield site
     finally:
         for process in site.nodes.values():

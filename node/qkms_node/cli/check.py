@@ -30,6 +30,7 @@ from qkms.tls import TlsError, TlsFilesError, client_context
 from qkms.tls.psk import read_psks
 from qkms_node.access.rule_warnings import check_configured
 from qkms_node.cli.options import BAD_INPUT, NodeCommand, config_option, find_config, load_config
+from qkms_node.cli.start_checks import find_start_errors, find_start_warnings
 from qkms_node.config.kme_checks import find_kme_errors, find_kme_warnings
 from qkms_node.config.listeners import ListenerSettings, build_rpc_tls, list_listeners, list_own_listeners
 from qkms_node.config.node import Config
@@ -43,8 +44,6 @@ from qkms_node.ledger.access.patterns import any_matches
 from qkms_node.ledger.store.known_encodings import EncodingChanged, check_encoding
 from qkms_node.pki import tls_files
 from qkms_node.pki.node_ca import NodeCa
-from qkms_node.service.root_store.seals.keyfile import KeyFileSeal
-from qkms_node.service.root_store.seals.seal import SealError
 from qkms_node.telemetry.files import earliest_expiry
 
 SOON = timedelta(days=7)
@@ -79,14 +78,7 @@ def errors(config: Config) -> Iterator[str]:
         NodeCa(config.tls, config.ca)
     except AuthorityUnusable as error:
         yield str(error)
-    seal = config.seal
-    if seal.mode == "keyfile" and seal.key_file is not None and seal.key_file.exists():
-        try:
-            KeyFileSeal(seal.key_file, config.cluster.id, config.node.id).wipe()
-        except (SealError, OSError) as error:
-            yield f"seal.key_file: {error}"
-    if seal.secret_file is not None and not seal.secret_file.is_file():
-        yield "seal.secret_file: the file does not exist"
+    yield from find_start_errors(config)
     for kme in config.qkd.sources if config.qkd is not None else ():
         if kme.folder is not None and not kme.folder.is_dir():
             yield f"qkd.folder: {kme.folder} is not a folder"
@@ -142,6 +134,7 @@ def warnings(config: Config) -> Iterator[str]:
     for field, folder in (("audit.archive_dir", config.audit.archive_dir), ("backup.dir", backups)):
         if folder is not None and not (os.access(folder, os.W_OK | os.X_OK) and folder.is_dir()):
             yield f"{field}: {folder} is no folder that this user can write; create it, or mount its disk"
+    yield from find_start_warnings(config)
     yield from check_configured(config.access.rules, config.access.admin)
     yield from find_bundle_warnings(config.tls, config.access.admin)
     yield from find_kme_warnings(config)

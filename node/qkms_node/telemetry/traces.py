@@ -11,6 +11,7 @@ import re
 import secrets
 from collections.abc import Iterator
 from contextlib import contextmanager
+from importlib import import_module
 from typing import Any, Protocol
 
 _TRACEPARENT = re.compile(r"00-([0-9a-f]{32})-([0-9a-f]{16})-[0-9a-f]{2}")
@@ -63,23 +64,31 @@ class NoSpans:
         """Does nothing."""
 
 
+def require_tracing() -> None:
+    """Raises TracingUnavailable unless OpenTelemetry's SDK and exporter are installed."""
+    try:
+        import_module("opentelemetry.sdk.trace")
+        import_module("opentelemetry.exporter.otlp.proto.grpc.trace_exporter")
+    except ImportError as error:
+        raise TracingUnavailable(
+            "tracing is configured, but OpenTelemetry is not installed; "
+            "in the checkout, run pip install '.[tracing]'"
+        ) from error
+
+
 class OtlpSpans:
     """Exports spans to the OTLP collector at `endpoint` (gRPC). `ratio`: fraction of new traces to sample."""
 
     def __init__(self, endpoint: str, ratio: float, node_id: str, cluster_id: str) -> None:
-        try:
-            from opentelemetry.exporter.otlp.proto.grpc.trace_exporter import OTLPSpanExporter
-            from opentelemetry.sdk.resources import Resource
-            from opentelemetry.sdk.trace import TracerProvider
-            from opentelemetry.sdk.trace.export import BatchSpanProcessor
-            from opentelemetry.sdk.trace.sampling import ParentBasedTraceIdRatio
-            from opentelemetry.trace import SpanKind, StatusCode
-            from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
-        except ImportError as error:
-            raise TracingUnavailable(
-                "tracing is configured, but OpenTelemetry is not installed; "
-                "in the checkout, run pip install '.[tracing]'"
-            ) from error
+        require_tracing()
+        from opentelemetry.exporter.otlp.proto.grpc.trace_exporter import OTLPSpanExporter
+        from opentelemetry.sdk.resources import Resource
+        from opentelemetry.sdk.trace import TracerProvider
+        from opentelemetry.sdk.trace.export import BatchSpanProcessor
+        from opentelemetry.sdk.trace.sampling import ParentBasedTraceIdRatio
+        from opentelemetry.trace import SpanKind, StatusCode
+        from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
+
         resource = Resource.create(
             {"service.name": "qkms-node", "service.instance.id": node_id, "service.namespace": cluster_id}
         )

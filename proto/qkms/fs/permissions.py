@@ -69,11 +69,13 @@ def _open_root_files(folder: int) -> Iterator[tuple[tuple[int, int], int]]:
 def describe_exposure(path: Path) -> str:
     """Returns how others can access the file, and the remedy; empty if they cannot. Raises OSError.
 
-    The group may read a file that root owns and another user needs: Kubernetes mounts a secret for a pod this way.
+    The group may read a file that root owns and another user needs: Kubernetes mounts a Secret for a pod this way.
+    For a process of root, that holds only for such a Secret: read-only, and with one of its own groups.
     """
     status = path.stat()
     mode = stat.S_IMODE(status.st_mode)
-    allowed = 0o640 if status.st_uid == 0 and os.geteuid() != 0 else 0o600
+    is_secret = mode == 0o440 and status.st_gid in (os.getegid(), *os.getgroups())
+    allowed = 0o640 if status.st_uid == _ROOT and (os.geteuid() != _ROOT or is_secret) else 0o600
     if not mode & 0o077 & ~allowed:
         return ""
     return f"mode {mode:04o} lets other users access it; set it to {allowed:04o}"

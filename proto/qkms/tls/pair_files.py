@@ -79,16 +79,14 @@ def recover_replacement(paths: PairPaths) -> None:
     """Completes a replacement that a crash interrupted between the renames; discards an earlier one."""
     key_file, certificate_file = paths.private_key.resolve(), paths.certificate.resolve()
     temporary = _temporary_path(certificate_file)
-    if not temporary.exists():
-        _temporary_path(key_file).unlink(missing_ok=True)
-        return
     try:
         pem_pair.check_pair(temporary.read_bytes(), key_file.read_bytes())
     except (OSError, pem_pair.PairInvalid):
-        temporary.unlink()
-        _temporary_path(key_file).unlink(missing_ok=True)
-    else:
-        temporary.rename(certificate_file)
+        for unused in (temporary, _temporary_path(key_file)):
+            with suppress(OSError):  # missing, or on a read-only mount; the installed pair does not need it
+                unused.unlink()
+        return
+    temporary.rename(certificate_file)
     sync_folder(certificate_file.parent)
 
 

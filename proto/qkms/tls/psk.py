@@ -16,6 +16,7 @@ from OpenSSL import SSL
 
 from qkms.crypto import der
 from qkms.fs.pem import PemText, as_file
+from qkms.fs.permissions import describe_exposure
 from qkms.fs.text import decode
 from qkms.tls import Context, TlsFilesError, list_ciphers
 from qkms.tls.callbacks import create_callback
@@ -40,7 +41,7 @@ _LINE = re.compile(r"(?P<identity>[!-~]{1,128}):(?P<key>(?:[0-9a-fA-F]{2}){16,25
 def read_psks(path: Path) -> dict[str, bytes]:
     """Reads lines of IDENTITY:HEX, as GnuTLS and stunnel do; a missing file has none. Raises TlsFilesError."""
     try:
-        exposed, content = path.stat().st_mode & 0o077, path.read_bytes()
+        exposed, content = describe_exposure(path), path.read_bytes()
     except FileNotFoundError:
         return {}
     except OSError as error:
@@ -50,7 +51,7 @@ def read_psks(path: Path) -> dict[str, bytes]:
     except ValueError as error:
         raise TlsFilesError(f"{path}: {error}") from None
     if exposed and keys:
-        raise TlsFilesError(f"{path} is readable by others; set its mode to 0600")
+        raise TlsFilesError(f"{path}: {exposed}")
     return keys
 
 

@@ -16,6 +16,7 @@ import msgspec
 import structlog
 
 from qkms.fs.atomic import stamp
+from qkms.fs.permissions import describe_exposure
 from qkms.fs.text import to_utf8
 from qkms_node.errors import QkmsError
 
@@ -75,7 +76,7 @@ class Credentials:
 
     def _read(self) -> dict[str, Credential]:
         try:
-            exposed = self._path.stat().st_mode & 0o077
+            exposed = describe_exposure(self._path)
             read = msgspec.toml.decode(to_utf8(self._path.read_bytes()), type=_File)
         except (ValueError, RecursionError):  # the text of a decoding error could quote a secret
             raise QkmsError(
@@ -84,5 +85,5 @@ class Credentials:
         except OSError as error:
             raise QkmsError("CONFIG_INVALID", f"{self._path} cannot be read: {error.strerror}") from error
         if exposed and read.credentials:
-            raise QkmsError("CONFIG_INVALID", f"{self._path} is readable by others; set its mode to 0600")
+            raise QkmsError("CONFIG_INVALID", f"{self._path}: {exposed}")
         return {each.access_key_id: each for each in read.credentials}

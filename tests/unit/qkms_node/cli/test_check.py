@@ -1,8 +1,12 @@
 """`qkms-node check` finds what would stop a node or cut it off, before it starts."""
 
+import os
+import re
 import socket
+import sys
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -12,6 +16,8 @@ from qkms_node.cli.check import errors, warnings
 from qkms_node.config.fields import ConfigError
 from qkms_node.config.node import Config, load
 from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
+
+KEY_FILE = 'mode = "keyfile"\nkey_file = "seal.key"'
 
 
 @pytest.fixture
@@ -168,3 +174,45 @@ def test_tls_fields_that_would_have_no_effect_are_refused(
 ) -> None:
     with pytest.raises(ConfigError, match=refused):
         with_section(home, section, fields)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "file", "says"),
+    [
+        ("[access]", '[tracing]\nendpoint = "http://127.0.0.1:4317"\n[access]', "", "tracing: .*pip install"),
+        ('data_dir = "data"', 'data_dir = "ca.pem/data"', "", "node.data_dir: .*ca.pem is not a folder"),
+        ("", "", "example.node-1.members.json", "cluster.members: .*is not a list of members"),
+        ("", "", "data/roots.sealed", "seal.key_file: .*is missing"),
+        (KEY_FILE, 'mode = "passphrase"\nsecret_file = "open"', "open", "seal.secret_file: .*set it to 0600"),
+        (KEY_FILE, 'mode = "pkcs11"\nmodule = "a.so"\ntoken_label = "a"', "", "seal.mode: .*pip install"),
+    ],
+)
+def test_what_would_end_serve_is_an_error(home, monkeypatch, old, new, file, says):
+    for module in ("opentelemetry.sdk.trace", "pkcs11"):
+        monkeypatch.setitem(sys.modules, module, None)
+    if file:
+        (home / file).parent.mkdir(exist_ok=True)
+        (home / file).write_text("something")
+        (home / file).chmod(0o644)
+    [error] = errors(changed(home, old, new))
+    assert re.match(says, error)
+
+
+def test_read_only_folder_has_no_room_for_data_or_a_new_seal_key(home, monkeypatch):
+    monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_flag=os.ST_RDONLY))
+    found = [error.partition(":")[0] for error in errors(load(home / "node.toml"))]
+    assert found == ["node.data_dir", "seal.key_file"]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can create root's files")
+@pytest.mark.parametrize("user", [0, 65532])
+@pytest.mark.parametrize(("mode", "refused"), [(0o440, 0), (0o444, 2)])
+def test_credentials_may_have_the_mode_of_a_kubernetes_secret(home, monkeypatch, user, mode, refused):
+    with_section(home, "northbound.skip", '[northbound]\nsaes = ["*"]\npsk_file = "psks.txt"')
+    config = with_section(home, "integrations.xks", 'credentials_file = "aws.toml"')
+    credential = f'access_key_id = "{"A" * 20}", secret_access_key = "{"a" * 43}", principal = "aws"'
+    for name, text in (("psks.txt", f"a:{'5a' * 32}"), ("aws.toml", f"credentials = [{{ {credential} }}]")):
+        (home / name).write_text(text)
+        (home / name).chmod(mode)
+    monkeypatch.setattr(os, "geteuid", lambda: user)
+    assert ["lets other users access it" in error for error in errors(config)] == [True] * refused

@@ -1,0 +1,80 @@
+"""The part of `qkms-node check` about what a node needs to start: extras, its seal, and folders to write to."""
+
+import os
+from collections.abc import Iterator
+from importlib.util import find_spec
+from pathlib import Path
+
+from qkms.fs.permissions import describe_exposure
+from qkms.fs.redaction import describe_secret_file
+from qkms_node.config.fields import ConfigError
+from qkms_node.config.node import Config
+from qkms_node.service.cluster.member_file import load_members
+from qkms_node.service.root_store.roots import FILE_NAME as ROOT_STORE
+from qkms_node.service.root_store.seals.keyfile import KeyFileSeal
+from qkms_node.service.root_store.seals.seal import SealError
+from qkms_node.telemetry.traces import TracingUnavailable, require_tracing
+
+
+def find_start_errors(config: Config) -> Iterator[str]:
+    """Yields each problem that would end `serve` here; begins with the field."""
+    if config.tracing is not None:
+        try:
+            require_tracing()
+        except TracingUnavailable as error:
+            yield f"tracing: {error}"
+    if problem := _explain_unwritable(config.node.data_dir):
+        yield f"node.data_dir: {problem}"
+    try:
+        load_members(config)
+    except ConfigError as error:
+        yield f"cluster.members: {error}"
+    yield from _seal_errors(config)
+
+
+def find_start_warnings(config: Config) -> Iterator[str]:
+    """Yields a warning for each folder that this user cannot write; the node may run as another."""
+    if not os.access(folder := _find_existing(config.node.data_dir), os.W_OK | os.X_OK):
+        yield f"node.data_dir: this user cannot write to {folder}; the node's user must be able to"
+    for folder in sorted({file.resolve().parent for file in (config.tls.certificate, config.tls.private_key)}):
+        if not os.access(folder, os.W_OK):
+            yield (
+                f"tls: {folder} is read-only, so the node cannot renew its certificate; replace the files before "
+                "it expires"
+            )
+
+
+def _seal_errors(config: Config) -> Iterator[str]:
+    seal = config.seal
+    if seal.mode == "keyfile" and seal.key_file is not None:
+        try:
+            if seal.key_file.exists():
+                KeyFileSeal(seal.key_file, config.cluster.id, config.node.id).wipe()
+            elif os.path.lexists(config.node.data_dir / ROOT_STORE):
+                yield f"seal.key_file: {seal.key_file} is missing, but the root store needs it; restore the file"
+            elif problem := _explain_unwritable(seal.key_file.parent):
+                yield f"seal.key_file: {seal.key_file} cannot be created: {problem}"
+        except (SealError, OSError) as error:
+            yield f"seal.key_file: {error}"
+    if seal.mode == "pkcs11" and find_spec("pkcs11") is None:
+        yield "seal.mode: pkcs11 needs an extra: in the checkout, run pip install '.[pkcs11]'"
+    if seal.secret_file is not None:
+        if not seal.secret_file.is_file():
+            yield "seal.secret_file: the file does not exist"
+        elif seal.mode in ("passphrase", "pkcs11") and (exposed := describe_exposure(seal.secret_file)):
+            yield f"seal.secret_file: {describe_secret_file(seal.secret_file)}: {exposed}"
+
+
+def _explain_unwritable(folder: Path) -> str:
+    """Why no user can create or write this folder; empty if one can."""
+    existing = _find_existing(folder)
+    if not existing.is_dir():
+        return f"{existing} is not a folder"
+    if os.statvfs(existing).f_flag & os.ST_RDONLY:
+        return f"{existing} is on a read-only file system"
+    return ""
+
+
+def _find_existing(path: Path) -> Path:
+    """The path or its nearest ancestor that this user can see."""
+    return next(one for one in (path, *path.absolute().parents) if os.access(one, os.F_OK))
