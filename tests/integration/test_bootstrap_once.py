@@ -19,6 +19,7 @@ from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from qkms_node.config.node import load
 from qkms_node.config.sections import Member
+from qkms_node.service.cluster.bootstrap_mark import list_marks
 from qkms_node.service.cluster.member_file import load_members, member_file, save_members
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
@@ -103,6 +104,20 @@ def test_status_shows_what_an_emptied_node_waits_for(alone):
     assert "waits to rejoin" in alone.typed("qkms status --timeout 5")
 
 
+def test_only_node_does_not_start_on_an_empty_mount_point(alone):
+    config, node = load(config_path(alone, "node-1")), alone.nodes["node-1"]
+    until("the mark", lambda: list_marks(config))
+    node.kill()
+    disk = config.node.data_dir.rename(alone.folder / "disk")
+    config.node.data_dir.mkdir()
+    node.start()
+    assert node.wait_end() == 1
+    assert "node-1 has run before" in node.tail()
+    disk.rename(config.node.data_dir)  # fails unless the mount point is still empty
+    node.start()
+    assert "payments" in alone.typed("qkms keys list")
+
+
 def test_failed_node_logs_the_reason_and_exits_with_1(alone):
     alone.nodes["node-1"].kill()
     command = [sys.executable, "-c", FAILING_NODE, "serve", "--config", config_path(alone, "node-1")]
@@ -118,6 +133,7 @@ def test_backup_is_restored_into_the_emptied_cluster(grown):
     site.typed("qkms backup save keys.backup --passphrase-file passphrase")
     for node in site.nodes:
         empty(site, node)
+        overlay_file(config_path(site, node), {"node": {"cluster": {"await_restore": True}}}, "node")
     for process in site.nodes.values():
         process.start()
     site.typed("qkms backup restore keys.backup --passphrase-file passphrase")
@@ -141,6 +157,7 @@ def test_status_fails_for_separate_clusters(grown):
     site, _ = grown
     empty(site, "node-1")
     member_file(load(config_path(site, "node-1"))).unlink()
+    list_marks(load(config_path(site, "node-1")))[0].unlink()
     overlay_file(config_path(site, "node-1"), {"node": {"raft": {"listen": f"127.0.0.1:{first_port()}"}}}, "node")
     site.nodes["node-1"].start()
 

@@ -104,6 +104,14 @@ def test_node_negotiates_alpn_and_pre_shared_keys(site):
     assert b'"localSystemID":"router"' in done.stdout.replace(b" ", b"")
 
 
+def test_node_leaves_its_mark_beside_the_data_if_the_certificates_are_read_only(site):
+    def require_mark():
+        if not (site.folder / "example/node-1/example.node-1.bootstrapped").exists():
+            raise NotYet("no mark")
+
+    site.nodes["node-1"].wait_ready(require_mark)
+
+
 def test_agent_serves(site):
     with Client.from_profile(site.profile) as client:
         client.create_key("etcd")

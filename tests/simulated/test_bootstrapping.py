@@ -3,12 +3,14 @@
 import asyncio
 from unittest.mock import patch
 
+import pytest
 from msgspec.structs import replace
 
 from directed import simulated, wait_for_root
 from joining import add_voter, remove
 from proposals import REFUSED, Proposals, count_events, read_status
 from qkms_chaos.simulation.cluster.configuration import OPERATOR, get_member
+from qkms_node.service.cluster.bootstrap_mark import list_marks
 from qkms_node.service.cluster.member_file import load_members, member_file
 
 LONG_S = 30
@@ -97,3 +99,43 @@ async def test_an_emptied_node_without_its_member_file_stops_and_says_how_to_rej
         cluster = replace(first.config.cluster, joining=True, members=tuple(map(get_member, sim.hosts)))
         first.config = replace(first.config, cluster=cluster)
     await assert_serves(sim, first.name, encrypted)
+
+
+async def empty_all(sim):
+    """Returns the images of the disks, once the emptied nodes have had time to bootstrap."""
+    assert await sim.wait_until(lambda: all(list_marks(host.config) for host in sim.members), 2)
+    images = {}
+    for host in sim.members:
+        host.kill()
+        images[host] = host.disk.image()
+        host.replace_disk()
+    await asyncio.sleep(LONG_S)
+    assert [read_status(host).term for host in images] == [0] * len(images)
+    return images
+
+
+@simulated(policy="pqc_only")
+async def test_members_without_their_disks_wait_until_these_return(sim):
+    await sim.operator.create_key("payments")
+    encrypted = await sim.operator.encrypt("payments", b"secret")
+    images = await empty_all(sim)
+    assert "node-1 has run before" in str(await sim.operator.status("node-1"))
+    for host, image in images.items():
+        host.replace_disk(image)
+    warned = count_events(sim, sim.hosts["node-1"], "membership.rejoining")
+    await assert_serves(sim, "node-1", encrypted)
+    assert count_events(sim, sim.hosts["node-1"], "membership.rejoining") == warned
+
+
+@pytest.mark.parametrize("how", ["await_restore", "delete the mark"])
+@simulated(policy="pqc_only")
+async def test_emptied_members_bootstrap_when_asked(sim, how):
+    hosts = list(await empty_all(sim))
+    sim.truth.lose_cluster()
+    for host in hosts:
+        if how == "await_restore":
+            host.config = replace(host.config, cluster=replace(host.config.cluster, await_restore=True))
+        else:
+            list_marks(host.config)[0].unlink()
+        host.kill()
+    assert await sim.wait_until(lambda: all(host.node and read_status(host).leader_id for host in hosts), LONG_S)

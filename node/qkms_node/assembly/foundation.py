@@ -113,7 +113,7 @@ class Foundation:
             self.calls,
             self.gate,
         )
-        self.rejoining = Rejoining(config, self.members, self.store, self.freshness)
+        self.rejoining = Rejoining(config, self.members, self.store, self.freshness, self.replica)
         self.inventory = Inventory(config, self.store, self.proposer, self.revocations)
         self.refusals = RefusalCheck(self.freshness, self.store)
 

@@ -14,6 +14,7 @@ from qkms_node.consensus.model.replica import Replica, StateMachine
 from qkms_node.consensus.model.settings import MIB
 from qkms_node.ledger.state import State
 from qkms_node.pki.csr import node_uri
+from qkms_node.service.cluster.bootstrap_mark import may_bootstrap
 from qkms_node.service.cluster.member_file import load_members
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.cluster.site_file import load_sites
@@ -67,6 +68,7 @@ def make_replica_factory(config: Config, links: Links) -> Callable[[StateMachine
             ),
             joining=config.cluster.joining,
             remembered={m.id: m.raft_address for m in members.remembered},
+            may_bootstrap=may_bootstrap(config),
             dial=raft.dial,
             limits=Limits(snapshot_after_entries=raft.snapshot_after_entries, keep_entries=raft.keep_entries),
             keys=LinkKeySource(links, open_demanded) if uses_qkd(config) and raft.link_keys != "off" else None,

@@ -31,6 +31,7 @@ from qkms_node.config.node import Config, load
 from qkms_node.frontends.descriptors import raise_limit
 from qkms_node.memory_protection import protect_memory
 from qkms_node.pki.tls_files import recover_replacement
+from qkms_node.service.cluster.bootstrap_mark import require_data
 
 log = structlog.get_logger(__name__)
 
@@ -54,6 +55,7 @@ def serve(config: Config, path: Path) -> None:
     raise_limit()
     _log_as_json(config)
     exit_on_signals(config.node.id)
+    require_data(config)
     # Lock the folder before opening anything in it: a second process would overwrite the files of the first.
     with locked_folder(config.node.data_dir):
         _run(_serve(config, path))

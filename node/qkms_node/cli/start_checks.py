@@ -9,6 +9,7 @@ from qkms.fs.permissions import describe_exposure
 from qkms.fs.redaction import describe_secret_file
 from qkms_node.config.fields import ConfigError
 from qkms_node.config.node import Config
+from qkms_node.service.cluster.bootstrap_mark import DataMissing, require_data
 from qkms_node.service.cluster.member_file import load_members
 from qkms_node.service.root_store.roots import FILE_NAME as ROOT_STORE
 from qkms_node.service.root_store.seals.keyfile import KeyFileSeal
@@ -27,8 +28,13 @@ def find_start_errors(config: Config) -> Iterator[str]:
         yield f"node.data_dir: {problem}"
     try:
         load_members(config)
+        require_data(config)
     except ConfigError as error:
         yield f"cluster.members: {error}"
+    except DataMissing as error:
+        yield f"node.data_dir: {error}"
+    except OSError:
+        pass  # the folder belongs to the node's user
     yield from _seal_errors(config)
 
 

@@ -54,7 +54,7 @@ class SyncObjReplica:
     contains a configuration, the log decides and `members` is ignored. `dial` overrides the address at which
     this member dials some peers (id -> host:port), for example through a proxy. `keys` supplies the QKD keys
     that encrypt the traffic between members inside TLS, as set by `encryption`. `remembered`: members that this
-    one knew before it lost its log (`raft.bootstrap`).
+    one knew before it lost its log. For these and `may_bootstrap`, see `raft.bootstrap`.
 
     `cluster_id` keeps clusters that share a CA apart, on the wire and on disk. `data_dir` holds the journal and
     snapshots and belongs to one process at a time.
@@ -77,6 +77,7 @@ class SyncObjReplica:
         keys: PeerKeys | None = None,
         encryption: LinkEncryption | None = None,
         remembered: Mapping[str, str] | None = None,
+        may_bootstrap: bool = True,
     ) -> None:
         if node_id not in members and not joining:
             raise ValueError(f"{node_id} is not one of the members ({', '.join(sorted(members))})")
@@ -104,6 +105,7 @@ class SyncObjReplica:
             keys,
             encryption or LinkEncryption(),
             remembered or {},
+            may_bootstrap,
             self._noted,
             lambda: self.exempt,
             lambda: watch.step(Core.now()),

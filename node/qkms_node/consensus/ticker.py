@@ -46,6 +46,7 @@ class Member:
     keys: PeerKeys | None = None
     encryption: LinkEncryption = field(default_factory=LinkEncryption)
     remembered: Mapping[str, str] = field(default_factory=dict)
+    may_bootstrap: bool = True
     on_note: NoteListener = lambda _peer, _data: None
     get_exempt: Callable[[], frozenset[str]] = frozenset
     is_stalled: Callable[[], bool] = lambda: False  # whether the node's event loop hangs
@@ -120,6 +121,7 @@ class Ticker:
             Environment(routes, background, member.report, rng, answered=self._answer),
             joining=member.joining,
             remembered=member.remembered,
+            may_bootstrap=member.may_bootstrap,
         )
 
     def step(self) -> float:

@@ -6,6 +6,9 @@ other members too: all the configured ones may have lost their disks. So they al
 - remembered members, which this node knew before it lost its log, to confirm by a pre-vote that theirs is empty;
 - a short time, in which the members of a running cluster dial this node. One that it does not know prevents the
   bootstrap, also after a restart.
+
+All members together may also lack their disks only for the moment. So one that has had a log bootstraps again only
+if its operator asks for it: `may_bootstrap`.
 """
 
 from collections.abc import Iterable
@@ -22,8 +25,9 @@ class ClusterExists(Exception):
 class Bootstrap:
     """`awaited`: the remembered members that have not confirmed an empty log."""
 
-    def __init__(self, core: Core, remembered: Iterable[str]) -> None:
+    def __init__(self, core: Core, remembered: Iterable[str], may_bootstrap: bool) -> None:
         self._core = core
+        self._may_bootstrap = may_bootstrap
         self.awaited = frozenset(remembered)
         self._not_before = core.now() + core.timing.bootstrap_delay_s
         self._newcomer = core.journal.newcomer
@@ -33,7 +37,7 @@ class Bootstrap:
     def allowed(self) -> bool:
         """Whether this member may help to elect a first leader. One that joins only confirms its empty log."""
         blocked = self.awaited or self._newcomer.dialed_by or self._core.now() < self._not_before
-        return not (blocked and self._core.members.is_voter)
+        return (self._may_bootstrap and not blocked) or not self._core.members.is_voter
 
     def confirm_empty(self, peer: str) -> None:
         """Records that `peer` granted a pre-vote to this member's empty log."""

@@ -75,7 +75,8 @@ class Raft(SyncObj):  # type: ignore[misc]  # the library is untyped
     """The engine of one member. Construction loads the data on disk and raises if it cannot be trusted.
 
     `members` (id -> host:port) are the voters that bootstrap the cluster or, if `joining`, the members that may
-    admit this one. A configuration in the log takes precedence. `remembered`: see `bootstrap`.
+    admit this one. A configuration in the log takes precedence. For `remembered` and `may_bootstrap`, see
+    the module `bootstrap`.
     """
 
     def __init__(
@@ -92,6 +93,7 @@ class Raft(SyncObj):  # type: ignore[misc]  # the library is untyped
         *,
         joining: bool = False,
         remembered: Mapping[str, str] | None = None,
+        may_bootstrap: bool = True,
     ) -> None:
         first = NOBODY if joining else Configuration(dict(members))
         self.__environment = environment
@@ -110,7 +112,7 @@ class Raft(SyncObj):  # type: ignore[misc]  # the library is untyped
         others = [node_of(voter) for voter in first.voters if voter != node_id]
         super().__init__(node_of(node_id), others, configuration, transport=outbox)
         self.core = core = Core(self, journal, outbox, timing, limits, environment.report, environment.rng, first)
-        self.bootstrap = Bootstrap(core, remembered or {})
+        self.bootstrap = Bootstrap(core, remembered or {}, may_bootstrap)
         self.elections = Elections(core, journal.newcomer, self.bootstrap)
         self.round_trips = RoundTrips(core)
         self.proposals = Proposals(core)

@@ -1,10 +1,12 @@
-"""Keeps the member and site files current, and explains what a node without a ledger waits for."""
+"""Keeps the files outside `data_dir` current, and explains what a node without a ledger waits for."""
 
 import asyncio
 
 import structlog
 
 from qkms_node.config.node import Config
+from qkms_node.consensus.model.replica import Replica
+from qkms_node.service.cluster.bootstrap_mark import explain_missing_data, may_bootstrap, save_mark
 from qkms_node.service.cluster.member_file import member_file, save_members, select_unlisted
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.cluster.site_file import KnownSites, save_sites, site_file
@@ -19,13 +21,19 @@ PERIOD_S = 0.5
 class Rejoining:
     """`warning`: for the node's status; empty if there is none."""
 
-    def __init__(self, config: Config, members: Members, store: LedgerStore, freshness: Freshness) -> None:
+    def __init__(
+        self, config: Config, members: Members, store: LedgerStore, freshness: Freshness, replica: Replica
+    ) -> None:
+        self._replica = replica
         self._config = config
         self._members = members
         self._store = store
         self._freshness = freshness
         self._saved = members.remembered
         self._saved_sites = members.sites
+        self._is_marked = False
+        waits = not (config.cluster.joining or may_bootstrap(config))
+        self._missing_data = explain_missing_data(config) if waits else ""
         self.warning = ""
 
     async def run(self) -> None:
@@ -44,12 +52,18 @@ class Rejoining:
         with self._store.view() as state:
             empty = not state.members
             unlisted = select_unlisted(self._config, self._members.of(state).values())
+        if not empty and not self._is_marked:
+            await self._save_mark()
+        # The ledger is also empty while a node with a whole journal waits for its first leader.
+        missing = self._missing_data if empty and not self._replica.status().may_vote else ""
         if empty and self._saved:
             return (
                 f"this node has no data, and waits to rejoin {', '.join(member.id for member in self._saved)}. "
                 "If it was removed, add it again (qkms cluster add). If the cluster is gone for good and this "
                 f"node should bootstrap a new one, delete {path} and restart it"
-            )
+            ) + (f". Besides, {missing}" if missing else "")
+        if missing:
+            return f"this node waits for a leader: {missing}"
         if current and unlisted != self._saved:
             try:
                 await asyncio.to_thread(save_members, self._config, unlisted)
@@ -60,6 +74,17 @@ class Rejoining:
                 )
             self._saved = unlisted
         return await self._save_sites() if current and not empty else ""
+
+    async def _save_mark(self) -> None:
+        self._is_marked = True
+        try:
+            await asyncio.to_thread(save_mark, self._config)
+        except OSError as error:
+            log.warning(
+                "membership.mark_not_saved",
+                problem=f"{error.filename}: {error.strerror}; if data_dir is ever empty at a start, this node may "
+                "bootstrap a new cluster. Let it write beside data_dir, or set cluster.joining = true",
+            )
 
     async def _save_sites(self) -> str:
         with self._store.view() as state:

@@ -15,6 +15,7 @@ from qkms_dev.cluster.ports import free_ports
 from qkms_node.cli.check import errors, warnings
 from qkms_node.config.fields import ConfigError
 from qkms_node.config.node import Config, load
+from qkms_node.service.cluster.bootstrap_mark import save_mark
 from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
 
 KEY_FILE = 'mode = "keyfile"\nkey_file = "seal.key"'
@@ -216,3 +217,13 @@ def test_credentials_may_have_the_mode_of_a_kubernetes_secret(home, monkeypatch,
         (home / name).chmod(mode)
     monkeypatch.setattr(os, "geteuid", lambda: user)
     assert ["lets other users access it" in error for error in errors(config)] == [True] * refused
+
+
+def test_only_node_that_has_run_before_needs_its_data(tmp_path):
+    bootstrap_cluster(tmp_path / "new", ClusterSpec("example", [InitialNode("node-1", "127.0.0.1")], "example"))
+    home = tmp_path / "new/node-1"
+    save_mark(config := load(home / "node.toml"))
+    [error] = errors(config)
+    assert f"delete {home}/example.node-1.bootstrapped" in error
+    assert not list(errors(changed(home, "[cluster]\n", "[cluster]\nawait_restore = true\n")))
+    assert not list(errors(changed(home, "await_restore", "joining")))

@@ -52,7 +52,9 @@ def restart(config):
 
 async def remember(config, members, state, current=True):
     store = SimpleNamespace(view=lambda: nullcontext(state))
-    return await Rejoining(config, members, store, SimpleNamespace(bound_s=1, within=lambda _: current))._step()
+    freshness = SimpleNamespace(bound_s=1, within=lambda _: current)
+    replica = SimpleNamespace(status=lambda: SimpleNamespace(may_vote=True))
+    return await Rejoining(config, members, store, freshness, replica)._step()
 
 
 async def test_the_configuration_decides_first_and_then_the_newest_ledger_that_the_node_has_seen(config):
