@@ -99,6 +99,16 @@ async def test_a_sealed_leader_hands_over_once_another_can_use_the_root(sim):
     assert await stays(sim, 4 * ROOTLESS_S)
 
 
+@simulated()
+async def test_a_leader_whose_token_failed_hands_over_once_another_token_works(sim):
+    for host in sim.members:
+        host.node.base.roots.token_problem = "the PIN is needed"
+    assert await stays(sim, 3 * ROOTLESS_S)
+    recovered = list_followers(sim)[-1]
+    sim.hosts[recovered].node.base.roots.token_problem = ""
+    assert await leads(sim, recovered, ROOTLESS_S)
+
+
 @simulated(seal="peers", sites=Sites.parse("a:1,2 b:3", links="a-b"))
 async def test_a_leader_without_the_root_hands_over(sim):
     async with sim.qkd.hold(DEAD, "b"):

@@ -1,5 +1,6 @@
 /* A PKCS #11 library that passes all calls to the library at REAL. While the file HANG exists, the calls that reach a
- * token do not return, and write their process id to the file HUNG. Built by softhsm.py. */
+ * token do not return, and write their process id to the file HUNG. If the file LOSE exists, the next encryption or
+ * decryption removes it and finds all sessions closed. Each login adds a byte to LOGINS. Built by softhsm.py. */
 #include <dlfcn.h>
 #include <stdio.h>
 #include <unistd.h>
@@ -9,9 +10,25 @@ typedef ulong_t (*function)();
 struct list { unsigned char version[2]; function call[68]; };
 
 enum { FINALIZE = 1, GET_FUNCTION_LIST = 3, CLOSE_SESSION = 13, LOGIN = 18, LOGOUT = 19, ENCRYPT = 30, DECRYPT = 34 };
-enum { ARGUMENTS_BAD = 7 };
+enum { OPEN_SESSION = 12, CLOSE_ALL_SESSIONS = 14, ARGUMENTS_BAD = 7 };
 
 static struct list *real, ours;
+static ulong_t slot;
+
+static ulong_t open_session(ulong_t a, ulong_t b, ulong_t c, ulong_t d, ulong_t e) {
+    slot = a;
+    return real->call[OPEN_SESSION](a, b, c, d, e);
+}
+
+static void observe(int number) {
+    if (number == LOGIN) {
+        FILE *logins = fopen(LOGINS, "a");
+        fputc('.', logins);
+        fclose(logins);
+    }
+    if ((number == ENCRYPT || number == DECRYPT) && !unlink(LOSE))
+        real->call[CLOSE_ALL_SESSIONS](slot);
+}
 
 static void hang(void) {
     if (access(HANG, F_OK))
@@ -27,6 +44,7 @@ static void hang(void) {
 #define HANGING(NUMBER) \
     static ulong_t hanging_##NUMBER(ulong_t a, ulong_t b, ulong_t c, ulong_t d, ulong_t e) { \
         hang(); \
+        observe(NUMBER); \
         return real->call[NUMBER](a, b, c, d, e); \
     }
 #define EACH(DO) DO(FINALIZE) DO(CLOSE_SESSION) DO(LOGIN) DO(LOGOUT) DO(ENCRYPT) DO(DECRYPT)
@@ -41,6 +59,7 @@ ulong_t C_GetFunctionList(struct list **result) {
         return ARGUMENTS_BAD;
     ours = *real;
     ours.call[GET_FUNCTION_LIST] = (function)C_GetFunctionList;
+    ours.call[OPEN_SESSION] = (function)open_session;
     EACH(INSTALL)
     *result = &ours;
     return 0;

@@ -29,7 +29,8 @@ def with_ivs_of_its_own(folder: Path, *, silent: bool) -> Path | None:
 
 def hanging(folder: Path) -> Path | None:
     """Builds a wrapper that hangs while `folder`/hang exists (see hanging_token.c); None without a compiler."""
-    return _build_wrapper(folder, "hanging_token", f'-DHANG="{folder}/hang"', f'-DHUNG="{folder}/hung"')
+    files = (f'-D{name.upper()}="{folder / name}"' for name in ("hang", "hung", "lose", "logins"))
+    return _build_wrapper(folder, "hanging_token", *files)
 
 
 def _build_wrapper(folder: Path, name: str, *defines: str) -> Path | None:

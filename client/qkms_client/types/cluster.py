@@ -116,7 +116,10 @@ class RootEpoch:
 
 @dataclass(frozen=True)
 class SealStatus:
-    """The seal of a node. `stored`: whether it has a root store on disk, which its secret unseals."""
+    """The seal of a node. `stored`: whether it has a root store on disk, which its secret unseals.
+
+    `reason`: why it is sealed, or else why it cannot use its PKCS #11 token.
+    """
 
     mode: str
     sealed: bool

@@ -231,6 +231,7 @@ def _build_status(
     def list_warnings() -> list[str]:
         return [
             *base.gate.list_warnings(),
+            *base.roots.list_warnings(),
             *base.capacity.warnings,
             *base.versions.warnings(),
             *background.seeder.warnings,

@@ -48,6 +48,7 @@ from qkms_node.service.root_epochs.seed_keys import SeedKeys
 from qkms_node.service.root_epochs.seeder import Seeder
 from qkms_node.service.root_epochs.survey import Survey
 from qkms_node.service.root_epochs.voter import Voter
+from qkms_node.service.root_store.token_watch import watch_token
 from qkms_node.service.sites.attachment import Attachment
 from qkms_node.telemetry.backups import BackupState, BackupView
 from qkms_node.telemetry.issuers import IssuerState
@@ -154,6 +155,8 @@ class Background:
             "audit": self.anchorer.run,
             "certificates": self.certificates.run,
         }
+        if base.roots.mode == "pkcs11":
+            loops["token"] = partial(watch_token, base.roots, self.maintenance.wake)
         if self._unlocking is not None:
             loops["prefetch"] = self._unlocking.run
         if self._schedule is not None:
@@ -174,6 +177,8 @@ class Background:
         """Returns what the root epochs wait for at this node; empty: nothing."""
         if self._base.roots.sealed:
             return f"this node is sealed: {self._base.roots.reason}"
+        if warnings := self._base.roots.list_warnings():
+            return warnings[0]
         return next((step.waiting for step in self._root_steps if step.waiting), self.maintenance.problem)
 
     def _read_policy(self) -> str:

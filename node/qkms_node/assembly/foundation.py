@@ -75,7 +75,9 @@ class Foundation:
         self.spans = make_spans(config)
         self.replica = MeasuredReplica(make_replica(self.store), self.metrics, self.spans)
         self.metrics.collect_from(AuditState(self.calls, self.spool, self.store.view))
-        factory = SealFactory(config.seal, config.cluster.id, config.node.id, audit_folder / AUDIT_KEY_FILE)
+        factory = SealFactory(
+            config.seal, config.cluster.id, config.node.id, audit_folder / AUDIT_KEY_FILE, config.node.data_dir
+        )
         self.roots = RootStore(config.node.data_dir, factory, config.cluster.id, config.node.id)
         self.notes = Notes(self.replica)
         self.reports = Reports(config.node.id, self.notes, self.roots, links, monotonic_ms)

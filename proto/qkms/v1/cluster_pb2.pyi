@@ -833,7 +833,7 @@ class SealStatus(_message.Message):
     """keyfile, passphrase, peers or pkcs11."""
     sealed: _builtins.bool
     reason: _builtins.str
-    """Why the node is sealed, as text."""
+    """Why the node is sealed, as text. If it is not sealed: why it cannot use its token, or empty."""
     needs_secret: _builtins.bool
     """Whether Unseal requires a secret: the passphrase, or the PIN of the token."""
     stored: _builtins.bool

@@ -108,7 +108,7 @@ def _fetch_seals(client: Client, nodes: list[str], limit: float) -> dict[str, Se
 
 
 def _read_secret(seals: Iterable[SealStatus], source: str | None) -> bytes:
-    waiting = [status for status in seals if status.sealed and status.needs_secret]
+    waiting = [status for status in seals if (status.sealed or status.reason) and status.needs_secret]
     if source is None and not waiting:
         return b""
     if any(status.mode == "passphrase" and not status.stored for status in waiting):

@@ -3,6 +3,7 @@
     this leader                       hands over               to
     is a witness                      at once                  the best successor
     is sealed or lacks the root       after ROOTLESS_S         one that is able
+    cannot use its token              likewise                 likewise
     is outside the preferred site     unless it was chosen     an able one there, connected for SETTLED_S
 
 A node of the preferred site may keep losing its leadership, so each transfer there doubles the wait for the next.
@@ -104,7 +105,7 @@ class Leadership:
         term.connected_at = {peer: term.connected_at.get(peer, now_s) for peer in status.connected}
         with self._store.view() as state:
             root = state.roots.get(state.active_epoch)
-        if not self._roots.sealed and (root is None or self._roots.holds(root)):
+        if self._roots.can_store and (root is None or self._roots.holds(root)):
             term.had_root_at = now_s
         if now_s - self._preferred_at > FORGET_S:
             self._settled_s = SETTLED_S

@@ -24,6 +24,10 @@ class Report(Protocol):
         """Whether it is sealed."""
 
     @property
+    def token_failed(self) -> bool:
+        """Whether it cannot use its PKCS #11 token, and so could not store a new root."""
+
+    @property
     def epochs(self) -> tuple[int, ...]:
         """The epochs whose root it holds."""
 
@@ -74,7 +78,7 @@ class Successors:
         report = self._report_of(voter)
         if report is None:  # an older release sends none; the ledger knows what it once held
             return status.versions.get(voter, 0) < SITES and root is not None and voter in root.confirmed
-        return not report.sealed and (root is None or root.epoch in report.epochs)
+        return not (report.sealed or report.token_failed) and (root is None or root.epoch in report.epochs)
 
 
 def list_caught_up(status: ReplicaStatus) -> list[str]:

@@ -64,7 +64,7 @@ class NodeSeal:
         return SealView(
             mode=roots.mode,
             sealed=roots.sealed,
-            reason=roots.reason if roots.sealed else "",
+            reason=roots.reason if roots.sealed else roots.token_problem,
             needs_secret=roots.needs_secret,
             stored=roots.stored,
         )

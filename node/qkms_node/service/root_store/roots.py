@@ -10,12 +10,14 @@ operator seals it; the latter survives a restart, through the file `sealed` besi
 the order of epochs and which nodes get their roots.
 
 A token may hang, so whatever needs one is awaited from a thread. State and file change only on the event loop, and
-only if the store was not sealed during the wait.
+only if the store was not sealed during the wait. A token may also end its session. The store then stays open,
+since sealing would stop all nodes of one HSM together, but it can take no root until the next login.
 """
 
 import asyncio
 import threading
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -29,7 +31,15 @@ from qkms_node.keys.root import derive_kek
 from qkms_node.keys.secret import KeyEncryptionKey, RootSecret
 from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.service.root_store.seals.factory import SealFactory
-from qkms_node.service.root_store.seals.seal import Seal, SealError, SealRejected, SecretNeeded
+from qkms_node.service.root_store.seals.seal import (
+    PinRejected,
+    Seal,
+    SealError,
+    SealRejected,
+    SecretNeeded,
+    SessionLost,
+    SessionSeal,
+)
 
 FILE_NAME = "roots.sealed"
 MARK_NAME = "sealed"
@@ -73,7 +83,11 @@ class _Opened:
 
 
 class RootStore:
-    """Roots in wipeable memory. Raises RootStoreError if the store cannot be opened, unless it needs a secret."""
+    """Roots in wipeable memory. Raises RootStoreError if the store cannot be opened, unless it needs a secret.
+
+    A rejected PIN leaves it sealed too: a supervisor would restart the node until the token locks.
+    `token_problem`: why the token cannot be used; empty if it can, or if the store waits for an operator.
+    """
 
     def __init__(self, folder: Path, factory: SealFactory, cluster_id: str, node_id: str) -> None:
         self._path = folder / FILE_NAME
@@ -91,11 +105,14 @@ class RootStore:
         self._opening = asyncio.Lock()
         self.on_seal: Callable[[], None] = lambda: None
         self.reason = BY_OPERATOR
+        self.token_problem = ""
         if not self._mark.exists():
             try:
                 self._adopt(self._open(b"", self._next_wipe))
             except SecretNeeded as needed:
                 self.reason = str(needed)
+            except PinRejected as rejected:
+                self.reason = self.token_problem = str(rejected)
             except SealError as error:
                 raise RootStoreError(f"{self._path}: {error}") from error
 
@@ -108,6 +125,11 @@ class RootStore:
     def sealed(self) -> bool:
         """Whether the store has not been opened, so that no root is held."""
         return self._envelope_key is None
+
+    @property
+    def can_store(self) -> bool:
+        """Whether the store can take a new root."""
+        return not self.sealed and not self.token_problem
 
     @property
     def needs_secret(self) -> bool:
@@ -125,6 +147,11 @@ class RootStore:
         if self._envelope_key is None:
             raise self._refusal()
         return self._envelope_key
+
+    def list_warnings(self) -> list[str]:
+        """What an operator must correct before the next rotation."""
+        failed = self.token_problem and not self.sealed
+        return [f"this node cannot store a new root: {self.token_problem}"] if failed else []
 
     def holds(self, record: RootRecord) -> bool:
         """Whether this node has the root that the ledger committed to."""
@@ -195,6 +222,8 @@ class RootStore:
     async def unseal(self, secret: bytes, on_open: Callable[[], None] = lambda: None) -> bool:
         """Opens the store; returns False if it was open. Raises SealError, also if `seal` is called meanwhile.
 
+        An open store whose token has failed logs in again, and returns True.
+
         `secret`: the passphrase or PIN; if empty, the configured one is used. `on_open` is called even if the
         caller has given up by then.
         """
@@ -212,7 +241,11 @@ class RootStore:
 
     async def _unseal(self, secret: bytes, wiped: threading.Event, on_open: Callable[[], None]) -> bool:
         if not self.sealed:
-            return False
+            if not self.token_problem:
+                return False
+            await self._log_in(secret)
+            on_open()
+            return True
         try:
             if not wiped.is_set():
                 opened = await asyncio.to_thread(self._open, secret, wiped)
@@ -226,6 +259,25 @@ class RootStore:
             if not wiped.is_set():
                 raise
         raise SealError("it was sealed again while this call waited; unseal it once more if you want it open")
+
+    async def check_token(self) -> None:
+        """Updates `token_problem`, and logs in if that is needed and the node can read a PIN that may be right."""
+        if self._seal is not None:
+            with suppress(SealError, QkmsError):
+                await self._use(self._seal.seal, b"", retry_login=True)
+        elif self.token_problem and not self.needs_secret:
+            wiped = self._next_wipe
+            try:
+                await self.unseal(b"")
+            except SealError as error:
+                if self.sealed and not wiped.is_set():
+                    self.reason = self.token_problem = str(error)
+
+    async def _log_in(self, pin: bytes) -> None:
+        seal = self._require_seal()
+        assert isinstance(seal, SessionSeal)
+        await asyncio.to_thread(self._factory.use_pin, pin, seal.log_in)
+        self.token_problem = ""
 
     @property
     def stores(self) -> bool:
@@ -266,6 +318,7 @@ class RootStore:
         if self._seal is not None:
             self._seal.wipe()
         self._seal = None
+        self.token_problem = ""
         self.on_seal()
 
     def _open(self, secret: bytes, wiped: threading.Event) -> _Opened:
@@ -293,6 +346,7 @@ class RootStore:
             opened.wipe()
             raise
         self._seal, self._roots, self._envelope_key = opened.seal, opened.roots, opened.envelope_key
+        self.token_problem = ""
 
     async def _save(self, added: dict[RootId, RootSecret]) -> None:
         async with self._writing:
@@ -305,17 +359,32 @@ class RootStore:
                 replace_durably(self._path, sealed)
             self._roots |= added
 
-    async def _use(self, method: Callable[[bytes], bytes], data: bytes) -> bytes:
-        """Calls a method of the seal. Raises SealError, or QkmsError SEALED if the store is sealed meanwhile."""
+    async def _use(self, method: Callable[[bytes], bytes], data: bytes, *, retry_login: bool = False) -> bytes:
+        """Calls a method of the seal. Raises SealError, or QkmsError SEALED if the store is sealed meanwhile.
+
+        A login starts a process, so one that has failed is only repeated with `retry_login`.
+        """
         if self.mode != "pkcs11":
             return method(data)
         wiped = self._next_wipe
         try:
-            result = await asyncio.to_thread(method, data)
+            try:
+                result = await asyncio.to_thread(method, data)
+            except SessionLost as lost:
+                if self.needs_secret:
+                    raise SealError(f"{lost}; the PIN is needed to log in again: run `qkms unseal`") from None
+                if wiped.is_set() or (self.token_problem and not retry_login):
+                    raise SealError(self.token_problem) from None
+                await self._log_in(b"")
+                result = await asyncio.to_thread(method, data)
             if not wiped.is_set():
+                self.token_problem = ""
                 return result
-        except SealError:
+        except SealError as error:
             if not wiped.is_set():
+                if isinstance(error, PinRejected) or not isinstance(error, SealRejected):
+                    self.token_problem = str(error)
+                    raise SealError(str(error)) from error  # not SealRejected: the data may be intact
                 raise
         raise self._refusal()
 

@@ -37,6 +37,7 @@ class Report(msgspec.Struct, frozen=True, tag="report"):
     links: dict[str, LinkCondition] = {}
     trouble: str = ""
     addresses: tuple[str, ...] = ()
+    token_failed: bool = False
 
 
 class DirectEnvelope(msgspec.Struct, frozen=True, tag="envelope"):

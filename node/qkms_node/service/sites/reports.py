@@ -58,6 +58,7 @@ class Reports:
             links={peer: self._describe_link(peer) for peer in sorted(self._links.peers)},
             trouble=self.trouble[:MAX_TEXT],
             addresses=self.addresses,
+            token_failed=bool(self._roots.token_problem),
         )
 
     def _describe_link(self, peer: str) -> LinkCondition:

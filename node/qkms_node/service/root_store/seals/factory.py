@@ -1,8 +1,10 @@
 """Creates the seal configured in [seal], and reads its secret."""
 
 import threading
-from contextlib import suppress
+from collections.abc import Callable
+from contextlib import nullcontext, suppress
 from pathlib import Path
+from typing import TypeVar
 
 from qkms.errors import InvalidInput
 from qkms.fs.blocking import read_descriptor
@@ -15,23 +17,38 @@ from qkms.fs.redaction import describe_secret_file
 from qkms_node.config.sections import SealSection
 from qkms_node.service.root_store.seals.keyfile import KeyFileSeal
 from qkms_node.service.root_store.seals.passphrase import PassphraseSeal
-from qkms_node.service.root_store.seals.seal import Seal, SealError, SealRejected, SecretNeeded
+from qkms_node.service.root_store.seals.pin_file import PinFile
+from qkms_node.service.root_store.seals.seal import PinRejected, Seal, SealError, SealRejected, SecretNeeded
+
+Result = TypeVar("Result")
 
 
 class SealFactory:
     """Creates the seal of one node each time its root store is opened.
 
-    `outlasting`: another sealed file, which must still open after the root store was lost.
+    `outlasting`: another sealed file, which must still open after the root store was lost. `folder`: the root
+    store's, where the key's id on a token and a rejection of the PIN are recorded.
     """
 
     def __init__(
-        self, section: SealSection, cluster_id: str, node_id: str, outlasting: Path | None = None
+        self,
+        section: SealSection,
+        cluster_id: str,
+        node_id: str,
+        outlasting: Path | None = None,
+        folder: Path | None = None,
     ) -> None:
         self._outlasting = outlasting
         self._section = section
         self._cluster_id = cluster_id
         self._node_id = node_id
         self._descriptor_read = False
+        self._folder = folder
+        self._pin_file: PinFile | None = None
+        if section.mode == "pkcs11" and section.secret_file is not None:
+            self._pin_file = PinFile(
+                section.secret_file, f"token {section.token_label} of {section.module}", folder
+            )
 
     @property
     def mode(self) -> str:
@@ -56,7 +73,7 @@ class SealFactory:
 
         May take as long as Argon2id or the token needs; `abandoned` ends the wait for a token. Raises SealError.
         """
-        if not secret and self.mode in ("passphrase", "pkcs11"):
+        if not secret and self.mode == "passphrase":
             *earlier, secret = self._list_configured(stored)
             for attempt in earlier:
                 with suppress(SealRejected):
@@ -82,9 +99,20 @@ class SealFactory:
                     earlier=self._read_outlasting() if stored is None else b"",
                 )
             case "pkcs11":
-                return self._token(secret, abandoned, may_create_key=stored is None)
+                return self.use_pin(secret, lambda pin: self._token(pin, stored, abandoned))
             case "peers":
                 raise AssertionError("nothing is sealed in mode peers")
+
+    def use_pin(self, pin: bytes, log_in: Callable[[bytes], Result]) -> Result:
+        """Calls `log_in` with `pin`; if that is empty, with the configured one. Raises SealError."""
+        if pin:
+            return log_in(pin)
+        with self._pin_file.attempt() if self._pin_file else nullcontext():
+            *earlier, pin = self._list_configured(None)
+            for attempt in earlier:
+                with suppress(PinRejected):
+                    return log_in(attempt)
+            return log_in(pin)
 
     def _read_outlasting(self) -> bytes:
         try:
@@ -92,7 +120,7 @@ class SealFactory:
         except OSError:
             return b""
 
-    def _token(self, pin: bytes, abandoned: threading.Event | None, *, may_create_key: bool) -> Seal:
+    def _token(self, pin: bytes, stored: bytes | None, abandoned: threading.Event | None) -> Seal:
         try:
             from qkms_node.service.root_store.seals.hsm import TokenSeal
         except ImportError as error:
@@ -108,7 +136,8 @@ class SealFactory:
             pin,
             self._cluster_id,
             self._node_id,
-            may_create_key=may_create_key,
+            stored=stored,
+            folder=self._folder,
             abandoned=abandoned,
         )
 

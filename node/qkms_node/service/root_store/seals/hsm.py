@@ -6,7 +6,8 @@
 
 Uses envelope encryption, because tokens are slow and limit the size of their input. A call into a token's library
 cannot be interrupted, so the library runs in a worker process (`token_session`), which sees only the PIN and `k`.
-Needs the extra `pkcs11` of qkms-node.
+The file `roots.key-id` beside the store has the key's CKA_ID in hexadecimal. It is separate, so that earlier
+releases can read the store, and optional. Needs the extra `pkcs11` of qkms-node.
 """
 
 import os
@@ -14,25 +15,29 @@ import secrets
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from qkms.crypto import labels
+from qkms.fs.atomic import replace_durably
 from qkms_node.keys.local import LocalSealRejected, seal_local, unseal_local
 from qkms_node.keys.secret import LocalSealKey
 from qkms_node.service.root_store.seals import token_session
-from qkms_node.service.root_store.seals.seal import SealError
+from qkms_node.service.root_store.seals.seal import SealError, SealRejected, SessionLost
 from qkms_node.service.work.process import Worker
 
 FORMAT = b"\x03"
+KEY_ID_NAME = "roots.key-id"
 TIMEOUT_S = 20.0
 POLL_S = 0.05
 _KEY_END = 1 + token_session.WRAPPED_BYTES
 
 
 class TokenSeal:
-    """A logged-in session with the token. `may_create_key`: set if there is no store yet. Raises SealError.
+    """A logged-in session with the token. `stored`: the store, if there is one; `folder`: its folder.
 
+    Raises SealError.
     Calls block for up to TIMEOUT_S, or until another thread sets `abandoned` or calls `wipe`.
     """
 
@@ -45,7 +50,8 @@ class TokenSeal:
         cluster_id: str,
         node_id: str,
         *,
-        may_create_key: bool,
+        stored: bytes | None,
+        folder: Path | None = None,
         abandoned: threading.Event | None = None,
     ) -> None:
         self._cluster_id = cluster_id
@@ -55,16 +61,41 @@ class TokenSeal:
         self._wiped = False
         self._lock = threading.Lock()
         self._overdue = False
-        aad = labels.lp(labels.HSM_SEAL, cluster_id, node_id)
+        self._worker: Worker | None = None
+        self._names = module, token_label, key_label
+        self._sample = None if stored is None else _read_wrapped_key(stored)
+        self._key_id = recorded = _read_key_id(folder)
+        self.log_in(pin)
+        if folder is not None and self._key_id != recorded:
+            with suppress(OSError):  # the label finds the key too
+                replace_durably(folder / KEY_ID_NAME, f"{self._key_id.hex()}\n".encode())
+
+    def log_in(self, pin: bytes) -> None:
+        """Replaces the session, and keeps the key. A failure changes nothing. Raises SealError.
+
+        Takes a new process, because a library may not find a token again that was removed.
+        """
+        aad = labels.lp(labels.HSM_SEAL, self._cluster_id, self._node_id)
         try:
-            self._worker = Worker(os.environ)  # libraries find their configuration through variables
+            worker = Worker(os.environ)  # libraries find their configuration through variables
         except (OSError, EOFError) as error:
             raise SealError(f"cannot start a process for {self._where}: {type(error).__name__}") from None
+        unused: Worker | None = worker
         try:
-            self._call(token_session.log_in, module, token_label, key_label, pin, aad, may_create_key)
-        except BaseException:
-            self.wipe()
-            raise
+            worker.send(token_session.log_in, (*self._names, pin, aad, self._sample, self._key_id))
+            self._wait(worker, TIMEOUT_S)
+            value, failure = worker.receive()
+            if failure is not None:
+                raise failure
+            with self._lock:
+                self._require_open()
+                unused, self._worker, self._overdue = self._worker, worker, False
+                self._sample, self._key_id = value
+        except (OSError, EOFError):
+            raise SealError(f"the library of {self._where} has crashed at the login; check the token") from None
+        finally:
+            if unused is not None:
+                threading.Thread(target=unused.close, name="qkms-reaper", daemon=True).start()
 
     def seal(self, payload: bytes) -> bytes:
         """See Seal.seal."""
@@ -76,10 +107,8 @@ class TokenSeal:
 
     def open(self, data: bytes) -> bytes:
         """See Seal.open."""
-        if data[:1] != FORMAT or len(data) < _KEY_END:
-            raise SealError("the root store was not sealed in mode pkcs11; restore the previous [seal] mode")
         try:
-            with self._call(token_session.unwrap, data[1:_KEY_END]) as key:
+            with self._call(token_session.unwrap, _read_wrapped_key(data)) as key:
                 return unseal_local(key, data[_KEY_END:], cluster_id=self._cluster_id, node_id=self._node_id)
         except LocalSealRejected as error:
             raise token_session.rejection(self._where, error) from error
@@ -91,35 +120,56 @@ class TokenSeal:
 
     def _close(self) -> None:
         with self._lock:
-            self._worker.close()
+            if self._worker is not None:
+                self._worker.close()
 
     def _call(self, function: Callable[..., Any], *args: object) -> Any:
         with self._lock:
+            worker = self._worker
+            assert worker is not None
             try:
                 # After a timeout the session is kept, because the PIN is not, and the token may recover.
                 if self._overdue:
-                    self._wait(0.0)
-                    self._worker.receive()
-                self._worker.send(function, args)
+                    self._wait(worker, 0.0)
+                    worker.receive()
+                worker.send(function, args)
                 self._overdue = True
-                self._wait(TIMEOUT_S)
-                value, error = self._worker.receive()
+                self._wait(worker, TIMEOUT_S)
+                value, error = worker.receive()
                 self._overdue = False
             except (OSError, EOFError):
-                raise SealError(
-                    f"the library of {self._where} has crashed; seal and unseal this node, or restart it"
-                ) from None
+                raise SessionLost(f"the library of {self._where} has crashed") from None
+        # Libraries disagree on the code for a lost session, and this one has worked before.
+        if isinstance(error, SealError) and not isinstance(error, SealRejected):
+            raise SessionLost(str(error))
         if error is not None:
             raise error
         return value
 
-    def _wait(self, timeout_s: float) -> None:
+    def _wait(self, worker: Worker, timeout_s: float) -> None:
         deadline = time.monotonic() + timeout_s
-        while not (self._wiped or self._abandoned.is_set()):
-            if self._worker.responded(min(POLL_S, timeout_s)):
+        while True:
+            self._require_open()
+            if worker.responded(min(POLL_S, timeout_s)):
                 return
             if time.monotonic() >= deadline:
                 raise SealError(
                     f"{self._where} has not responded for {TIMEOUT_S:g} s; check the token and its connection"
                 )
-        raise SealError(f"the session with {self._where} was closed")
+
+    def _require_open(self) -> None:
+        if self._wiped or self._abandoned.is_set():
+            raise SealError(f"the session with {self._where} was closed")
+
+
+def _read_wrapped_key(data: bytes) -> bytes:
+    if data[:1] != FORMAT or len(data) < _KEY_END:
+        raise SealError("the root store was not sealed in mode pkcs11; restore the previous [seal] mode")
+    return data[1:_KEY_END]
+
+
+def _read_key_id(folder: Path | None) -> bytes:
+    try:
+        return bytes.fromhex((folder / KEY_ID_NAME).read_text()) if folder else b""
+    except (OSError, ValueError):
+        return b""

@@ -4,7 +4,7 @@ A seal encrypts the content of the root store for the disk, and decrypts it. Cre
 is not stored on the node; an operator then supplies it. The mode `peers` needs no seal, because it stores nothing.
 """
 
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
 
 class SealError(Exception):
@@ -25,6 +25,14 @@ class SealRejected(SealError):
     code = "SEAL_REJECTED"
 
 
+class PinRejected(SealRejected):
+    """A token has refused the login. Sending the same PIN again may lock its user."""
+
+
+class SessionLost(SealError):
+    """A token no longer works in the session that was opened; a new login may help."""
+
+
 class Seal(Protocol):
     """Seals and opens the root store's content."""
 
@@ -38,4 +46,13 @@ class Seal(Protocol):
 
     def wipe(self) -> None:
         """Wipes the secret of the seal, which cannot be used afterwards."""
+        ...
+
+
+@runtime_checkable
+class SessionSeal(Seal, Protocol):
+    """A seal whose methods may raise SessionLost."""
+
+    def log_in(self, pin: bytes) -> None:
+        """Replaces the session. Raises PinRejected, or another SealError."""
         ...

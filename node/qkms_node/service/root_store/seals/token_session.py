@@ -1,7 +1,9 @@
 """The session with a PKCS #11 token. Its functions run in the worker process of one `hsm.TokenSeal`.
 
-The key is found by its label. It is created, sensitive and not extractable, only while there is no store yet: a
-store whose key is missing must not get a new one silently. The PIN is used to log in and not kept.
+Labels are not unique: nodes that start together on one token may each create a key. So a store's key is the one
+that unwraps it. Those with the store's CKA_ID are tried first, then all with the label. A key is created,
+sensitive and not extractable, only while there is no store yet: a store whose key is missing must not get a new
+one silently. No key is ever changed or deleted. The PIN is used to log in and not kept.
 
 Some tokens, such as AWS CloudHSM, accept no IV for AES-GCM. They write their own IV into the given buffer, and
 refuse a buffer that is not zero. Before sealed data is returned, the token must unwrap its key once as a test.
@@ -17,18 +19,26 @@ from typing import Any
 import pkcs11
 
 from qkms_node.keys.secret import LocalSealKey
-from qkms_node.service.root_store.seals.seal import SealError, SealRejected
+from qkms_node.service.root_store.seals.seal import PinRejected, SealError, SealRejected
 
-IV_BYTES, KEY_BYTES, TAG_BYTES = 12, 32, 16
+IV_BYTES, KEY_BYTES, TAG_BYTES, ID_BYTES = 12, 32, 16, 16
 WRAPPED_BYTES = IV_BYTES + KEY_BYTES + TAG_BYTES
 
 _session: "_Session"
 
 
-def log_in(module: Path, token_label: str, key_label: str, pin: bytes, aad: bytes, may_create_key: bool) -> None:
-    """Opens the session of this process, until it exits. Raises SealError."""
+def log_in(
+    module: Path, token_label: str, key_label: str, pin: bytes, aad: bytes, sample: bytes | None, key_id: bytes
+) -> tuple[bytes, bytes]:
+    """Opens the session of this process, until it exits. Raises PinRejected, or another SealError.
+
+    `sample`: something that the key has wrapped; None for a new store. `key_id`: its CKA_ID, if known. Returns
+    both for the chosen key.
+    """
     global _session
-    _session = _Session(module, token_label, key_label, pin, aad, may_create_key)
+    _session = _Session(module, token_label, key_label, pin, aad)
+    key_id = _session.choose_key(sample, key_id)
+    return _session.probe(), key_id  # detects an unsuitable token now, not at the first root
 
 
 def wrap(key: LocalSealKey) -> bytes:
@@ -37,11 +47,8 @@ def wrap(key: LocalSealKey) -> bytes:
 
 
 def unwrap(wrapped: bytes) -> LocalSealKey:
-    """The inverse of `wrap`. Raises SealRejected."""
-    try:
-        return LocalSealKey(_session.unwrap(wrapped))
-    except pkcs11.PKCS11Error as error:
-        raise rejection(_session.where, error) from None
+    """The inverse of `wrap`. Raises SealRejected, or another SealError if the token fails."""
+    return LocalSealKey(_session.unwrap(wrapped))
 
 
 def describe(module: Path, token_label: str) -> str:
@@ -58,10 +65,9 @@ def rejection(where: str, error: Exception) -> SealRejected:
 
 
 class _Session:
-    def __init__(
-        self, module: Path, token_label: str, key_label: str, pin: bytes, aad: bytes, may_create_key: bool
-    ) -> None:
+    def __init__(self, module: Path, token_label: str, key_label: str, pin: bytes, aad: bytes) -> None:
         self._aad = aad
+        self._label = key_label
         self.where = describe(module, token_label)
         try:
             token = pkcs11.lib(str(module)).get_token(token_label=token_label)
@@ -70,8 +76,24 @@ class _Session:
             # Report only the kind of error: the library's message might repeat the PIN.
             raise _login_error(self.where, error) from None
         atexit.register(self._close)
-        self._key = self._find(key_label, may_create_key)
-        self.wrap(secrets.token_bytes(KEY_BYTES))  # detects an unsuitable token now, not at the first root
+
+    def choose_key(self, sample: bytes | None, key_id: bytes) -> bytes:
+        """See `log_in`."""
+        labelled = self._search(label=self._label)
+        if sample is None:
+            self._key = min(labelled, key=_read_id) if labelled else self._create_key()
+        elif keys := (self._search(key_id=key_id) if key_id else []) + labelled:
+            self._key = self._try_keys(keys, sample)[0]
+        else:
+            raise SealError(
+                f"{self.where} has no AES key {self._label}, which sealed the root store; use the token that has "
+                "the key, or remove the store to receive the roots from the cluster again"
+            )
+        return _read_id(self._key)
+
+    def probe(self) -> bytes:
+        """Wraps random bytes. Raises SealError."""
+        return self.wrap(secrets.token_bytes(KEY_BYTES))
 
     def _close(self) -> None:
         with suppress(pkcs11.PKCS11Error):
@@ -88,7 +110,7 @@ class _Session:
                 f"{self.where} failed to encrypt: {type(error).__name__}; check that the token is present"
             ) from error
         try:
-            opens = len(wrapped) == WRAPPED_BYTES and hmac.compare_digest(self.unwrap(wrapped), fresh)
+            opens = len(wrapped) == WRAPPED_BYTES and hmac.compare_digest(self._decrypt(self._key, wrapped), fresh)
         except pkcs11.PKCS11Error:
             opens = False
         if not opens:
@@ -114,30 +136,50 @@ class _Session:
         return bytes(iv) + bytes(wrapped)
 
     def unwrap(self, wrapped: bytes) -> bytes:
+        """Also tries the label's other keys: the audit key may date from a store that was lost."""
+        with suppress(pkcs11.PKCS11Error):
+            return self._decrypt(self._key, wrapped)
+        self.probe()  # a lost session must not pass for altered data, which callers discard
+        return self._try_keys(self._search(label=self._label), wrapped)[1]
+
+    def _try_keys(self, keys: list[Any], wrapped: bytes) -> tuple[Any, bytes]:
+        """Returns the first key that unwraps the data, and the result. Raises SealRejected."""
+        failure: Exception = pkcs11.NoSuchKey()
+        for key in keys:
+            try:
+                return key, self._decrypt(key, wrapped)
+            except pkcs11.PKCS11Error as error:
+                failure = error
+        raise rejection(self.where, failure)
+
+    def _decrypt(self, key: Any, wrapped: bytes) -> bytes:
+        if not isinstance(key, pkcs11.DecryptMixin):
+            raise pkcs11.FunctionNotSupported
         gcm = self._gcm(bytearray(wrapped[:IV_BYTES]))
-        opened = self._key.decrypt(wrapped[IV_BYTES:], mechanism=pkcs11.Mechanism.AES_GCM, mechanism_param=gcm)
+        opened: Any = key.decrypt(wrapped[IV_BYTES:], mechanism=pkcs11.Mechanism.AES_GCM, mechanism_param=gcm)
         return bytes(opened)
 
     def _gcm(self, iv: bytearray) -> pkcs11.GCMParams:
         """`iv` must be the buffer passed to the token, which may write to it."""
         return pkcs11.GCMParams(iv, self._aad, 128)  # type: ignore[arg-type]
 
-    def _find(self, label: str, may_create: bool) -> Any:  # the stubs lack a key type that encrypts
+    def _search(self, *, label: str = "", key_id: bytes = b"") -> list[Any]:  # the stubs lack a key that encrypts
+        attribute = pkcs11.Attribute
+        wanted = {attribute.CLASS: pkcs11.ObjectClass.SECRET_KEY, attribute.KEY_TYPE: pkcs11.KeyType.AES}
+        name: dict[Any, Any] = {attribute.ID: key_id} if key_id else {attribute.LABEL: label}
         try:
-            return self._session.get_key(pkcs11.ObjectClass.SECRET_KEY, pkcs11.KeyType.AES, label=label)
-        except pkcs11.NoSuchKey:
-            if not may_create:
-                raise SealError(
-                    f"{self.where} has no AES key {label}, which sealed the root store; use the token that has "
-                    "the key, or remove the store to receive the roots from the cluster again"
-                ) from None
+            return list(self._session.get_objects(wanted | name))
         except pkcs11.PKCS11Error as error:
-            raise SealError(f"{self.where}, key {label}: {type(error).__name__}") from error
+            raise SealError(f"{self.where}, key {self._label}: {type(error).__name__}") from error
+
+    def _create_key(self) -> Any:
+        label = self._label
         try:
             return self._session.generate_key(
                 pkcs11.KeyType.AES,
                 256,
                 label=label,
+                id=secrets.token_bytes(ID_BYTES),
                 store=True,
                 capabilities=pkcs11.MechanismFlag.ENCRYPT | pkcs11.MechanismFlag.DECRYPT,
                 template={pkcs11.Attribute.SENSITIVE: True, pkcs11.Attribute.EXTRACTABLE: False},
@@ -146,8 +188,18 @@ class _Session:
             raise SealError(f"{self.where} could not create AES key {label}: {type(error).__name__}") from error
 
 
+def _read_id(key: Any) -> bytes:
+    """Empty for a key without CKA_ID, as releases up to 0.3.0 created them."""
+    try:
+        return bytes(key.id)
+    except pkcs11.PKCS11Error:
+        return b""
+
+
 def _login_error(where: str, error: Exception) -> SealError:
     kind = type(error).__name__
     if kind in ("PinIncorrect", "PinInvalid", "PinLenRange", "UnicodeDecodeError"):
-        return SealRejected(f"{where} rejected the PIN; tokens lock after a few wrong attempts")
+        return PinRejected(f"{where} rejected the PIN; tokens lock after a few wrong attempts")
+    if kind in ("PinLocked", "PinExpired"):
+        return PinRejected(f"{where} rejected the PIN: {kind}; have the token's administrator reset it")
     return SealError(f"{where} cannot be used: {kind}; check [seal] module and token_label, and the token itself")

@@ -17,7 +17,8 @@ from qkms_node.service.root_store.seals.seal import SealError
 
 module, pin, *sealed = sys.argv[1:]
 try:
-    seal = TokenSeal(Path(module), "qkms", "root", pin.encode(), "cluster", "node-1", may_create_key=not sealed)
+    stored = bytes.fromhex(sealed[0]) if sealed else None
+    seal = TokenSeal(Path(module), "qkms", "root", pin.encode(), "cluster", "node-1", stored=stored)
     data = [bytes.fromhex(each) for each in sealed] or [seal.seal(b"payload"), seal.seal(b"payload")]
     assert {seal.open(each) for each in data} == {b"payload"}
     print(*(each.hex() for each in data))

@@ -1,0 +1,64 @@
+"""Keeps a node from sending a rejected PIN again, because tokens lock after a few wrong attempts.
+
+The file `pin.rejected` in the data folder identifies the PIN file by its inode and time of modification. It holds
+nothing derived from the content: a digest of a mistyped PIN would let its reader guess the right one offline.
+"""
+
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from qkms.fs.atomic import remove_durably, replace_durably
+from qkms_node.service.root_store.seals.seal import PinRejected
+
+FILE_NAME = "pin.rejected"
+
+
+class PinFile:
+    """The file `path`, with the PIN of the token that `token` names. `folder`: where a rejection is recorded."""
+
+    def __init__(self, path: Path, token: str, folder: Path | None) -> None:
+        self._path = path
+        self._token = token
+        self._record = folder / FILE_NAME if folder else None
+        self._lock = threading.Lock()
+        self._rejected = b""
+        if self._record is not None:
+            with suppress(FileNotFoundError):
+                self._rejected = self._record.read_bytes()
+
+    @contextmanager
+    def attempt(self) -> Iterator[None]:
+        """Surrounds reading the file and logging in. Raises PinRejected at once if that has failed before."""
+        with self._lock:
+            version = self._identify()
+            if version and version == self._rejected:
+                raise self._explain(f"{self._token} rejected the PIN")
+            try:
+                yield
+            except PinRejected as error:
+                self._remember(version)
+                raise self._explain(str(error)) from None
+            if self._rejected:
+                self._remember(b"")
+
+    def _identify(self) -> bytes:
+        """Leaves out the owner and mode, which a supervisor may set again at each start."""
+        try:
+            status = self._path.stat()
+        except OSError:
+            return b""
+        return f"{self._token}: {status.st_ino} {status.st_mtime_ns}\n".encode()
+
+    def _remember(self, version: bytes) -> None:
+        self._rejected = version
+        if self._record is not None:
+            with suppress(OSError):  # ending the node over a full disk would send the PIN again
+                if version:
+                    replace_durably(self._record, version)
+                else:
+                    remove_durably(self._record)
+
+    def _explain(self, problem: str) -> PinRejected:
+        return PinRejected(f"{problem}; correct seal.secret_file, which the node tries again only once it changes")

@@ -1,0 +1,153 @@
+"""Keys that share a label, sessions that a token closes, and PINs that it rejects."""
+
+import asyncio
+import subprocess
+import sys
+
+import pytest
+from msgspec.structs import replace
+from tests.unit.qkms_client.conftest import write_profile
+from tests.unit.qkms_node.service.root_store.test_hung_token import token  # noqa: F401
+from tests.unit.qkms_node.service.root_store.test_seal_modes import settled
+
+import softhsm
+from eventually import eventually
+from local_node import local_node
+from qkms_client import AsyncClient
+from qkms_client import errors as e
+from qkms_client.cli import secrets
+from qkms_client.cli.main import main
+from qkms_node.keys.secret import RootSecret
+from qkms_node.service.root_store import token_watch
+from qkms_node.service.root_store.roots import RootStore
+from qkms_node.service.root_store.seals.factory import SealFactory
+
+pytestmark = pytest.mark.slow
+
+LOG_IN = """
+import sys, pkcs11
+session = pkcs11.lib(sys.argv[1]).get_token(token_label="qkms").open(rw=True, user_pin=sys.argv[2])
+"""
+ADD_KEY = "session.generate_key(pkcs11.KeyType.AES, 256, label='qkms-root', store=True)\n"
+"""Without CKA_ID, as 0.3.0 creates it."""
+
+
+@pytest.fixture
+def hsm(request):
+    return request.getfixturevalue("token")
+
+
+def administer(script):
+    command = [sys.executable, "-c", LOG_IN + script, str(softhsm.module()), softhsm.PIN.decode()]
+    return subprocess.check_output(command, text=True).split()
+
+
+def open_store(folder, section):
+    folder.mkdir(exist_ok=True)
+    return RootStore(folder, SealFactory(section, "test", "node-1", folder=folder), "test", "node-1")
+
+
+def count_logins(hsm):
+    return (hsm.folder / "logins").stat().st_size
+
+
+def lose_sessions(hsm):
+    (hsm.folder / "lose").touch()
+
+
+async def test_stores_open_among_keys_with_one_label(tmp_path, hsm):
+    first = open_store(tmp_path / "first", hsm.section)
+    await first.store(1, b"one", RootSecret(bytes(32)))
+    audit_key = await first.encrypt_local(b"seeds", "audit")
+    first.wipe()
+    key_id = tmp_path / "first/roots.key-id"
+    named = key_id.read_text()
+    assert administer("print(session.get_key(label='qkms-root').id.hex())\n" + ADD_KEY * 2) == [named.strip()]
+
+    key_id.unlink()  # as in a store of 0.3.0
+    open_store(tmp_path / "first", hsm.section).wipe()
+    assert key_id.read_text() == named
+
+    second = open_store(tmp_path / "second", hsm.section)
+    assert not (tmp_path / "second/roots.key-id").exists(), "it has taken a key without an id"
+    assert await second.decrypt_local(audit_key, "audit") == b"seeds"
+    second.wipe()
+
+    rename = f"session.get_key(id=bytes.fromhex({named!r}))[pkcs11.Attribute.LABEL] = 'renamed'\n"
+    assert administer(rename + "print(len(list(session.get_objects())))") == ["3"]
+    for folder, held in (("first", [(1, b"one")]), ("second", [])):
+        again = open_store(tmp_path / folder, hsm.section)
+        assert (again.sealed, again.held()) == (False, held)
+        again.wipe()
+
+
+async def test_store_logs_in_again_with_its_pin_file(tmp_path, hsm):
+    roots = open_store(tmp_path, hsm.section)
+    audit_key = await roots.encrypt_local(b"seeds", "audit")
+    lose_sessions(hsm)
+    await roots.store(1, b"one", RootSecret(bytes(32)))
+    lose_sessions(hsm)
+    assert await roots.decrypt_local(audit_key, "audit") == b"seeds"
+    assert count_logins(hsm) == 3
+
+    hsm.section.secret_file.write_bytes(b"outdated")
+    lose_sessions(hsm)
+    for _ in range(3):
+        await roots.check_token()
+    assert "rejected the PIN" in roots.token_problem
+    assert (count_logins(hsm), roots.held()) == (4, [(1, b"one")])
+    hsm.section.secret_file.write_bytes(softhsm.PIN)
+    await roots.check_token()
+    assert roots.can_store
+    roots.wipe()
+
+
+@pytest.mark.node
+async def test_node_serves_and_asks_for_the_pin_before_a_rotation(tmp_path, hsm, monkeypatch):
+    monkeypatch.setattr(token_watch, "PERIOD_S", 0.05)
+    monkeypatch.setattr(secrets, "read_secret", lambda *_: softhsm.PIN)
+    section = replace(hsm.section, secret_file=None)
+    async with local_node(tmp_path, seal=section) as node, AsyncClient(node.profile()) as kms:
+
+        async def asks():
+            return any("the PIN is needed" in each for each in (await kms.status("node-1")).warnings)
+
+        async def rotated():
+            return (await kms.status("node-1")).active_root.epoch == 2
+
+        await kms.unseal("node-1", softhsm.PIN)
+        await settled(kms)
+        await kms.create_key("payments")
+        lose_sessions(hsm)
+        await eventually(asks)
+        await kms.rotate_root(expected_epoch=1)
+        with pytest.raises(e.UnsealRejected):
+            await kms.unseal("node-1", b"mistyped")
+        await kms.encrypt("payments", b"data")
+        command = ["unseal", "--all", "--profile", str(write_profile(node.profile(), tmp_path / "profile.toml"))]
+        await asyncio.to_thread(main, command, standalone_mode=False)
+        await eventually(rotated)
+        assert not await asks()
+
+
+@pytest.mark.node
+async def test_wrong_pin_file_is_sent_once_across_restarts(tmp_path, hsm, monkeypatch):
+    monkeypatch.setattr(token_watch, "PERIOD_S", 0.05)
+    hsm.section.secret_file.write_bytes(b"mistyped")
+    async with local_node(tmp_path, seal=hsm.section) as node, AsyncClient(node.profile()) as kms:
+        hsm.section.secret_file.chmod(0o600)
+        restarted = open_store(node.config.node.data_dir, hsm.section)
+        await restarted.check_token()
+        with pytest.raises(e.UnsealRejected):
+            await kms.unseal("node-1")
+        for seal in (restarted, (await kms.status("node-1")).seal):
+            assert seal.sealed
+            assert "rejected the PIN" in seal.reason
+        assert count_logins(hsm) == 1
+
+        restarted.seal()
+        hsm.section.secret_file.write_bytes(softhsm.PIN)
+        await settled(kms)
+        await restarted.check_token()
+        assert restarted.sealed, "only an operator undoes an operator's seal"
+        assert not (node.config.node.data_dir / "pin.rejected").exists()
