@@ -28,7 +28,8 @@ NOT_OURS = (
     *("var/*", "dist/", "site/", "raft-traffic/"),  # made by make and by chaos runs
     "google/*",  # in other repositories
     "qkms.invalid",  # the prefix of Go packages
-    "qkms.disk",  # a service of the health check
+    # Services of the health check.
+    *("qkms.read", "qkms.write", "qkms.ready", "qkms.certificate", "qkms.disk", "qkms.clock"),
     *("qkms.dev", "qkms.example*", "qkms.qkms.svc", "qkms.cdx.json"),  # host and file names
 )
 """Patterns of names that only look like those of the repository."""
