@@ -43,10 +43,11 @@ def read_identifiers(der: bytes) -> Identifiers:
     try:
         certificate = crypto.load_certificate(crypto.FILETYPE_ASN1, der)
         key = crypto.dump_publickey(crypto.FILETYPE_ASN1, certificate.get_pubkey())
+        begins = certificate.get_notBefore() or b""  # OpenSSL loads a certificate without parsing its times
     except crypto.Error:
         raise ValueError("the certificate cannot be read") from None
     serial = serials.format_serial(certificate.get_serial_number())
-    not_before = datetime.strptime((certificate.get_notBefore() or b"").decode(), "%Y%m%d%H%M%S%z")
+    not_before = datetime.strptime(begins.decode(), "%Y%m%d%H%M%S%z")
     first_issue_ms = serials.read_first_issue_ms(serial, int(not_before.timestamp() * 1000))
     return Identifiers(serial, hashlib.sha256(der).hexdigest(), hashlib.sha256(key).hexdigest(), first_issue_ms)
 
