@@ -1,11 +1,14 @@
 """Serves the plugin interface of Kubernetes, and asks a running plugin for its status."""
 
+import math
 import re
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 import grpc
 
@@ -23,6 +26,11 @@ from qkms_client.types.names import key_name
 VERSION = "v2"
 HEALTHY = "ok"
 THREADS = 8
+"""For Encrypt and Decrypt. Status has threads of its own, so that it never queues behind them."""
+STATUS_THREADS = 32
+DEADLINE_SHARE = 0.9
+"""How much of its deadline a call may wait for the cluster. The rest lets the caller learn why it failed."""
+MIN_TIMEOUT_S = 0.01
 CHECK_S = 10.0
 """Time between two checks of the key; while the plugin is unhealthy, checks follow each other faster."""
 FIRST_S = 1.0
@@ -71,7 +79,8 @@ class Plugin(kms_pb2_grpc.KeyManagementServiceServicer):
         """Decrypts what any plugin for the same key has encrypted."""
         uid = request.uid[:MAX_UID]
         with self._refusing("Decrypt", uid, context):
-            plaintext = self._keys.decrypt(request.ciphertext, _read_wrapped_key(request, self._keys.name), uid)
+            wrapped = _read_wrapped_key(request, self._keys.name)
+            plaintext = self._keys.decrypt(request.ciphertext, wrapped, uid, _choose_timeout(context))
         self._report("decrypted", uid=uid, key_id=request.key_id, offline=self._keys.is_offline)
         return pb.DecryptResponse(plaintext=plaintext)
 
@@ -104,9 +113,12 @@ class _Checks:
 def serve(keys: WrappingKeys, socket: Path, stop: threading.Event, report: EventSink) -> None:
     """Serves until `stop` is set. Raises SocketUnavailable."""
     server = grpc.server(ThreadPoolExecutor(THREADS))
-    with ThreadPoolExecutor(1) as thread:
+    with ThreadPoolExecutor(1) as thread, ThreadPoolExecutor(STATUS_THREADS) as status_threads:
         checks = _Checks(keys, thread)
-        kms_pb2_grpc.add_KeyManagementServiceServicer_to_server(Plugin(keys, checks.start, report), server)
+        plugin: Any = Plugin(keys, checks.start, report)
+        plugin.Status = partial(plugin.Status)  # a method takes no attributes
+        plugin.Status.experimental_thread_pool = status_threads  # as in gRPC's own health service
+        kms_pb2_grpc.add_KeyManagementServiceServicer_to_server(plugin, server)
         with serve_at(server, socket) as require_socket:
             while not stop.is_set():
                 require_socket()
@@ -142,9 +154,14 @@ def _read_wrapped_key(request: pb.DecryptRequest, name: str) -> bytes:
     return wrapped
 
 
+def _choose_timeout(context: grpc.ServicerContext) -> float:
+    left_s = context.time_remaining()
+    return math.inf if left_s is None else max(DEADLINE_SHARE * left_s, MIN_TIMEOUT_S)
+
+
 def _choose_code(error: Exception) -> grpc.StatusCode:
     if isinstance(error, _InvalidRequest):
         return grpc.StatusCode.INVALID_ARGUMENT
-    if isinstance(error, QkmsError) and error.category is not Category.UNAVAILABLE:
+    if isinstance(error, QkmsError) and error.category not in (Category.UNAVAILABLE, Category.UNANSWERED):
         return grpc.StatusCode.FAILED_PRECONDITION
     return grpc.StatusCode.UNAVAILABLE

@@ -12,6 +12,7 @@ Every call names its consistency. By default, the SDK would wait for a revision 
 STALE_OK is still bounded by the key's `max_staleness`.
 """
 
+import math
 import secrets
 import threading
 import time
@@ -39,6 +40,8 @@ ANNOUNCED_S = 3.0
 """How long after Status its key is still used by Encrypt."""
 FALLBACK_S = 1.0
 """Time limit of a call that the cache can replace; an API server waits 3 s by default."""
+MAX_WAITING = 4
+"""How many calls may wait for the cluster during an outage, so that they leave threads for the loaded keys."""
 
 
 class NotReady(Exception):
@@ -87,6 +90,7 @@ class WrappingKeys:
         self._unavailable = False
         self._problem = "the plugin has not reached the cluster yet"
         self._announced: tuple[WrappingKey, float] | None = None
+        self._waiting = threading.Semaphore(MAX_WAITING)
         self._reporting = threading.Lock()
         self._reported: tuple[str, bool] | None = None
         self._outage_s: float | None = None
@@ -151,14 +155,21 @@ class WrappingKeys:
         nonce = secrets.token_bytes(NONCE_BYTES)
         return nonce + AESGCM(current.key).encrypt(nonce, plaintext, None), current
 
-    def decrypt(self, ciphertext: bytes, wrapped: bytes, uid: str = "") -> bytes:
-        """Decrypts with the wrapping key that was stored with the data. Raises QkmsError."""
+    def decrypt(self, ciphertext: bytes, wrapped: bytes, uid: str = "", timeout: float = math.inf) -> bytes:
+        """Decrypts with the wrapping key that was stored with the data. Raises QkmsError, NotReady.
+
+        `timeout` shortens the wait for a key that is not loaded.
+        """
         found = None
         with suppress(CiphertextMalformed):  # the cluster names the problem
             found = None if self._expired else _try_keys(self._cache.find_keys(wrapped), ciphertext)
         if found is None or not self._unavailable:
             try:
-                key = self._cache.unwrap(wrapped, STALE_OK, FALLBACK_S if found else None, uid)
+                key = (
+                    self._cache.unwrap(wrapped, STALE_OK, FALLBACK_S, uid)
+                    if found
+                    else self._load(wrapped, timeout, uid)
+                )
                 found = _try_keys([key], ciphertext)
             except QkmsError as error:
                 if found is None or verdict(error) is Verdict.REFUSED:
@@ -170,6 +181,17 @@ class WrappingKeys:
         key, plaintext = found
         self._record_use(wrapped, key)
         return plaintext
+
+    def _load(self, wrapped: bytes, timeout: float, uid: str) -> bytes:
+        is_limited = self._unavailable
+        if is_limited and not self._waiting.acquire(blocking=False):
+            raise NotReady(f"the key is not loaded, and the cluster is unavailable: {self._problem}")
+        try:
+            shorter = timeout if timeout < self._client.profile.timeout_s else None
+            return self._cache.unwrap(wrapped, STALE_OK, shorter, uid)
+        finally:
+            if is_limited:
+                self._waiting.release()
 
     @property
     def _expired(self) -> bool:

@@ -327,6 +327,69 @@ def to_decrypt(made, **changed):
     return pb.DecryptRequest(**fields | changed)
 
 
+def test_decrypt_obeys_the_deadline_during_an_outage(kms, tmp_path):
+    request = encrypt_under_an_unloaded_version(kms, tmp_path)
+    request.uid = "waits"
+    with served(kms, tmp_path / "kms.sock") as stub, pytest.MonkeyPatch.context() as patch:
+        stub.Status(pb.StatusRequest())
+        limits = []
+
+        def decrypt(*_, timeout, correlation_id, **__):
+            if correlation_id == request.uid:
+                limits.append(timeout)
+            raise e.DeadlineExceeded("no node responds")
+
+        patch.setattr(kms, "decrypt", decrypt)
+        for timeout in (kms.profile.timeout_s / 2, None):
+            with pytest.raises(grpc.RpcError, match="no node responds") as caught:
+                stub.Decrypt(request, timeout=timeout)
+            assert caught.value.code() is grpc.StatusCode.UNAVAILABLE
+    assert 0 < limits[0] < kms.profile.timeout_s / 2
+    assert limits[1] is None, "the profile's limit"
+
+
+@pytest.mark.slow
+def test_calls_that_wait_for_the_cluster_block_neither_status_nor_loaded_keys(server, kms, tmp_path, monkeypatch):
+    request = encrypt_under_an_unloaded_version(kms, tmp_path)
+    decrypt, entered, released = kms.decrypt, threading.Semaphore(0), threading.Event()
+
+    def hang(*arguments, correlation_id, **options):
+        if correlation_id == "waits":
+            entered.release()
+            released.wait()
+        return decrypt(*arguments, **options)
+
+    def occupy(calls, waiting):
+        released.clear()
+        futures = [stub.Decrypt.future(request) for _ in range(calls)]
+        try:
+            assert all(entered.acquire(timeout=patient(10)) for _ in range(waiting))
+            assert stub.Status(pb.StatusRequest(), timeout=patient(10)).healthz == "ok"
+            if waiting < plugin.THREADS:
+                assert stub.Decrypt(loaded, timeout=patient(10)).plaintext == b"seed"
+        finally:
+            released.set()
+        return [future.code() for future in futures]
+
+    monkeypatch.setattr(kms, "decrypt", hang)
+    request.uid = "waits"
+    with served(kms, tmp_path / "kms.sock") as stub:
+        loaded = to_decrypt(stub.Encrypt(pb.EncryptRequest(plaintext=b"seed")))
+        with outage(server, kms):
+            stub.Decrypt(loaded)  # notices the outage
+            assert set(occupy(2 * plugin.THREADS, wrapping_keys.MAX_WAITING)) == {grpc.StatusCode.UNAVAILABLE}
+    entered = threading.Semaphore(0)
+    with served(kms, tmp_path / "kms.sock") as stub:
+        assert set(occupy(plugin.THREADS, plugin.THREADS)) == {grpc.StatusCode.OK}
+
+
+def encrypt_under_an_unloaded_version(kms, folder):
+    with served(kms, folder / "other.sock") as stub:
+        made = stub.Encrypt(pb.EncryptRequest(plaintext=b"seed"))
+    kms.rotate_key(kms.name)
+    return to_decrypt(made)
+
+
 def test_an_api_server_finds_the_socket_and_what_it_expects(kms, tmp_path):
     path = tmp_path / "kms.sock"
     with served(kms, path) as stub:
