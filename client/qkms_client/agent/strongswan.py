@@ -39,6 +39,7 @@ class StrongswanTarget(Target):
         """Unique ids of the SAs that do not use the installed key yet."""
         self._asked_s: float | None = None
         """When the wait for an SA with the installed key began."""
+        self._timeouts = 0
 
     def check(self) -> None:
         """See Target."""
@@ -65,7 +66,7 @@ class StrongswanTarget(Target):
                 found = [sa for sa in found if sa["uniqueid"] in self._outdated or not _has_ppk(sa)]
             self._outdated = frozenset(sa["uniqueid"] for sa in found)
             self._loaded = key.key_id
-            self._asked_s = None
+            self._asked_s, self._timeouts = None, 0
 
         self._call(load)
 
@@ -87,8 +88,10 @@ class StrongswanTarget(Target):
         overdue = self._asked_s is not None and now - self._asked_s > AUTHENTICATION_S
         if self._asked_s is None or overdue:
             self._asked_s = now
-            # Once overdue, the other end has had enough time to install the key, so any initiator may begin.
-            if begins or (overdue and any(map(_is_initiator, found))):
+            self._timeouts += overdue
+            # Once overdue, the other end has had enough time to install the key, so any initiator may begin. If
+            # that fails too, the roles may be mistaken, as with EAP after a rekeying.
+            if begins or self._timeouts > 1 or (overdue and any(map(_is_initiator, found))):
                 self._call(lambda session: _reauthenticate(session, found))
         if overdue:
             state = "still uses the previous key" if found else "is down"
@@ -126,7 +129,9 @@ class StrongswanTarget(Target):
 
 
 def _is_initiator(sa: dict[str, Any]) -> bool:
-    return bool(sa.get("initiator") == b"yes")
+    """Whether this end has set up the SA. vici's `initiator` only names the end that last rekeyed it."""
+    has_address, gave_address = bool(sa.get("local-vips")), bool(sa.get("remote-vips"))
+    return has_address if has_address != gave_address else bool(sa.get("initiator") == b"yes")
 
 
 def _has_ppk(sa: dict[str, Any]) -> bool:

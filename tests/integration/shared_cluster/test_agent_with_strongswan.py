@@ -167,7 +167,10 @@ def test_a_real_ike_sa_is_authenticated_under_keys_of_the_cluster(
 def test_the_initiator_reauthenticates_where_the_responder_cannot(
     healthy: World, ends: Sequence[End], tmp_path: Path
 ) -> None:
-    """With a virtual address only the end that requested it can reauthenticate; here it joins the sessions."""
+    """With a virtual address only the end that requested it can reauthenticate; here it joins the sessions.
+
+    That also holds after the gateway has rekeyed, when strongSwan calls the gateway the initiator.
+    """
     gateway, roaming = ends
     for end, other, more in (
         (gateway, roaming, {"pools": ["visitors"]}),
@@ -186,6 +189,15 @@ def test_the_initiator_reauthenticates_where_the_responder_cannot(
         first = wait_for("an SA under the PPK", lambda: established(roaming, "roaming"), WAITS_S)
         wait_for("another SA", lambda: another(roaming, first["uniqueid"], "roaming"), WAITS_S)
         wait_for("both agents to report it", lambda: has_installed(logs, 2), WAITS_S)
+    wait_for("the gateway to rekey", lambda: rekeyed(gateway, "roaming"), WAITS_S)
+    logs = tmp_path / "gateway later", tmp_path / "roaming later"
+    period = agents.long_period()
+    with (
+        agent(healthy, gateway, ("ledger", "payments"), logs[0], "roaming", period),
+        agent(healthy, roaming, ("payments", "ledger"), logs[1], "roaming", period),
+    ):
+        wait_for("an SA under a new PPK", lambda: has_installed(logs), WAITS_S)
+    assert "TARGET_FAILED" not in logs[0].read_text() + logs[1].read_text()
 
 
 def test_a_ppk_that_a_reload_dropped_is_loaded_again(healthy: World, ends: Sequence[End], tmp_path: Path) -> None:
@@ -232,6 +244,16 @@ def established(end: End, name: str = "tunnel") -> dict[str, Any]:
     if not found:
         raise NotYet("the SA is being replaced")
     return found[0]
+
+
+def rekeyed(end: End, name: str) -> None:
+    found = end.associations(name)
+    others = [sa for sa in found if sa.get("initiator") != b"yes"]
+    with end.ask() as session:
+        for sa in others:
+            session.rekey({"ike-id": sa["uniqueid"]})
+    if others or not found:
+        raise NotYet("the other end is the initiator")
 
 
 def pinged(end: End, source: str, address: str) -> None:
