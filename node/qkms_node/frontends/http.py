@@ -61,12 +61,13 @@ class Request:
 
 @dataclass(slots=True, repr=False)
 class Response:
-    """A response; `headers` besides length, type and caching."""
+    """A response; `headers` besides length, type and caching. `is_last`: the connection closes after it."""
 
     status: int
     body: bytes = b""
     headers: Mapping[str, str] = field(default_factory=dict)
     content_type: str = "application/json"
+    is_last: bool = False
 
 
 class HttpError(QkmsError):
@@ -130,7 +131,7 @@ class HttpConnection(RequestResponseProtocol):
             refusing = frontend.refuse(caller, request, _as_refusal(error, request))
             response = await self.turns.run(_choose_account(caller, request), refusing)
         is_read = self._body is not None
-        continues = self._keep_alive and (is_read or end is not None) and not self.draining
+        continues = self._keep_alive and (is_read or end is not None) and not (self.draining or response.is_last)
         self._body, self._keep_alive = None, False
         self.transport.write(_encode(response, with_body=request.method != "HEAD", last=not continues))
         if continues and not is_read and end is not None:

@@ -13,6 +13,7 @@ import pytest
 
 from forwarding import forwarding
 from other_programs import program
+from qkms_chaos.bench.vault import OFFLINE
 from qkms_client import Client, Grade, load_profile
 from qkms_dev.cluster.network import HOST
 from qkms_dev.cluster.ports import free_ports
@@ -21,6 +22,7 @@ from qkms_dev.cluster.waits import NotYet, patient, wait_for
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "integrations/vault.md"
+QUIET = OFFLINE | {"CHECKPOINT_DISABLE": "1"}
 SERVER = """
 disable_mlock = true
 api_addr = "http://{host}:{port}"
@@ -46,9 +48,9 @@ class Vault:
         (folder / "vault.hcl").write_text(SERVER.format(host=HOST, port=port, other=other, folder=data) + seal)
         self._vault = program("vault")
         self.address = f"http://{HOST}:{port}"
-        self._environment = os.environ | {"VAULT_ADDR": self.address}
+        self._environment = os.environ | QUIET | {"VAULT_ADDR": self.address}
         command = [self._vault, "server", "-config", str(folder / "vault.hcl")]
-        self.process = Process("vault", command, folder / "vault.log")
+        self.process = Process("vault", command, folder / "vault.log", QUIET)
 
     def run(self, *words):
         """The answer of a command; None before the server answers."""
@@ -127,6 +129,23 @@ async def test_a_vault_server_unseals_itself_after_a_rotation_and_without_any_on
             vault.process.kill()
 
 
+async def test_a_vault_server_starts_although_it_first_reaches_a_sealed_node(faces, healthy, new_key_id, tmp_path):
+    key, (sealed, *_) = new_key_id(), healthy.nodes
+    healthy.payments.create_key(key)
+    first, *_, last = (int(address.rpartition(":")[2]) for address in faces["vault"]["addresses"])
+    ports = iter([first] * 2)  # the balancer's check is late; Vault also connects to renew its token
+    healthy.operator.seal(sealed)
+    try:
+        async with forwarding(lambda: next(ports, last)) as balancer:
+            vault = Vault(tmp_path, read_seal(faces, key, f"https://{HOST}:{balancer}"))
+            try:
+                await to_thread(vault.start, {"initialized": False})
+            finally:
+                vault.process.kill()
+    finally:
+        healthy.operator.unseal(sealed)
+
+
 def test_inspect_detects_a_snapshot_taken_without_the_seal(faces, healthy, new_key_id, tmp_path):
     key, snapshot = new_key_id(), tmp_path / "snapshot"
     inspect = [program("vault"), "operator", "raft", "snapshot", "inspect", snapshot]
@@ -155,7 +174,7 @@ def test_inspect_detects_a_snapshot_taken_without_the_seal(faces, healthy, new_k
 def run(faces, healthy):
     """Runs a program with the address, token and CA in its environment; returns its output."""
     names = {"VAULT_ADDR": "address", "VAULT_TOKEN": "token", "VAULT_CACERT": "ca"}
-    environment = os.environ | {name: faces["vault"][field] for name, field in names.items()}
+    environment = os.environ | QUIET | {name: faces["vault"][field] for name, field in names.items()}
 
     def started(*words):
         done = subprocess.run(words, capture_output=True, text=True, env=environment, check=False)

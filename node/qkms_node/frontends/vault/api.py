@@ -1,6 +1,7 @@
 """The paths of Vault's API, each with its method. Everything else is answered as if it were not mounted."""
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
 import msgspec
@@ -84,11 +85,24 @@ class VaultApi:
         return (
             responses.encode_errors(error.status, error.message)
             if isinstance(error, HttpError)
-            else responses.encode_refusal(error)
+            else self._release_client(responses.encode_refusal(error))
         )
 
     async def serve(self, caller: Caller, request: Request) -> Response:
         """Handles one request."""
+        return self._release_client(await self._serve(caller, request))
+
+    def _release_client(self, response: Response) -> Response:
+        """Closes the connection if this node serves no keys, because Vault's client would retry on it forever.
+
+        A load balancer can choose another node only for a new connection.
+        """
+        if response.status != 503:
+            return response
+        node = self._read_status()
+        return replace(response, is_last=node.sealed or node.refuses or not node.has_quorum)
+
+    async def _serve(self, caller: Caller, request: Request) -> Response:
         path = request.path.removeprefix("/v1/").rstrip("/")
         try:
             method = "LIST" if request.method == "GET" and fields.flag(request.query, "list") else request.method
