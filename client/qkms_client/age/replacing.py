@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from qkms.fs.atomic import sync_folder
+from qkms.fs.targets import resolve_target
 
 TEMPORARY = re.compile(r"\.qkms-[0-9a-f]{16}")
 """Name of a file that is not complete. Only a killed process leaves one behind."""
@@ -66,8 +67,10 @@ class Original:
 def open_replacement(target: Path, original: Original | None = None) -> Iterator[BinaryIO]:
     """Yields a temporary file beside `target`, which replaces it at the end. Raises OSError.
 
-    It has mode 0600, or the attributes of the `original`.
+    It has mode 0600, or the attributes of the `original`. A symbolic link at `target` is written through.
     """
+    if original is None:
+        target = resolve_target(target)
     temporary = target.with_name(f".qkms-{secrets.token_hex(8)}")
     try:
         descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)

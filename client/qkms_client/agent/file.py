@@ -11,7 +11,8 @@ import subprocess
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from qkms.fs.atomic import write_durably
+from qkms.fs.atomic import replace_durably, write_temporary
+from qkms.fs.targets import resolve_target
 from qkms_client.agent.rotation import AgreedKey
 from qkms_client.agent.target import Target, TargetFailed
 
@@ -34,7 +35,10 @@ class FileTarget(Target):
 
     def check(self) -> None:
         """See Target."""
-        folder = self._path.parent
+        try:
+            folder = resolve_target(self._path).parent
+        except OSError as error:
+            raise TargetFailed(f"{error.filename}: {error.strerror}") from error
         if not folder.is_dir() or not os.access(folder, os.W_OK | os.X_OK):
             raise TargetFailed(f"{self._path}: cannot create a file there; check the folder and its owner")
 
@@ -42,9 +46,10 @@ class FileTarget(Target):
         """See Target."""
         content = self._encode(key.key)
         try:
-            if self._read() == content:
+            path = resolve_target(self._path)
+            if (old := self._read()) == content:
                 return
-            self._replace(content)
+            self._replace(path, old, content)
         except OSError as error:
             raise TargetFailed(f"{self._path}: {error.strerror}; check the folder and its owner") from error
         if self._command:
@@ -56,19 +61,16 @@ class FileTarget(Target):
         except FileNotFoundError:
             return None
 
-    def _replace(self, content: bytes) -> None:
-        temporary = self._path.with_name(self._path.name + ".new")
+    def _replace(self, path: Path, old: bytes | None, content: bytes) -> None:
+        temporary = path.with_name(path.name + ".new")
         try:
-            write_durably(temporary, content)
+            write_temporary(temporary, content)
+            if old is not None:
+                replace_durably(self._path.with_name(self._path.name + PREVIOUS), old)
         except OSError:
             temporary.unlink(missing_ok=True)
             raise
-        previous = self._path.with_name(self._path.name + PREVIOUS)
-        if self._path.exists():
-            # Link the old file first, so that the path always exists.
-            previous.unlink(missing_ok=True)
-            os.link(self._path, previous)
-        temporary.rename(self._path)
+        temporary.rename(path)
 
     def _run(self, key: AgreedKey) -> None:
         environment = os.environ | {"QKMS_KEY_ID": key.key_id, "QKMS_KEY_GRADE": key.grade}

@@ -19,6 +19,7 @@ import click
 
 from qkms.cli.exits import stdout_is_closed
 from qkms.cli.parameters import STREAM as STREAM
+from qkms.fs.targets import resolve_target
 
 _ROOM_BYTES = 4096
 
@@ -168,6 +169,7 @@ def new_folder(target: Path) -> Iterator[Path]:
 
 def replace_file(target: Path, text: str) -> None:
     """Replaces the content of a file atomically. Raises OSError."""
+    target = resolve_target(target)
     temporary = target.with_name(f".qkms-{os.urandom(8).hex()}")
     try:
         temporary.write_text(text)

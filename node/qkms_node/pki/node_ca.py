@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from qkms import tls
 from qkms.crypto.unreadable import UNREADABLE
-from qkms.fs.atomic import replace_durably, sync_folder
+from qkms.fs.atomic import remove_durably, replace_durably
 from qkms.fs.pem import PemText, normalize_pem
 from qkms.pki.authority import (
     Authority,
@@ -164,7 +164,7 @@ class NodeCa:
         except AuthorityUnusable:
             return
         try:
-            files.next_key.rename(files.key)
-            sync_folder(files.key.parent)
+            replace_durably(files.key, files.next_key.read_bytes())  # a rename would replace a symbolic link
+            remove_durably(files.next_key)
         except OSError as error:
-            raise AuthorityUnusable(f"{files.next_key} cannot be renamed: {error.strerror}") from None
+            raise AuthorityUnusable(f"{files.next_key} cannot be moved to {files.key}: {error.strerror}") from None

@@ -1,16 +1,23 @@
 """Writes files so that a crash leaves either the old or the new content, never a mixture.
 
 Used by all layers but the consensus engine, which has its own functions (`consensus.model.files`): these stop the
-node if the disk fails.
+node if the disk fails. Symbolic links stay, and pipes and devices are refused: see `targets`.
 """
 
 import os
 from pathlib import Path
 
+from qkms.fs.targets import resolve_target
+
 
 def write_durably(path: Path, content: bytes, mode: int = 0o600) -> None:
     """Writes a new file in place of any at `path`, with `mode` from the start, and syncs its content. Its name is
     durable only after `sync_folder`. Raises OSError."""
+    write_temporary(resolve_target(path), content, mode)
+
+
+def write_temporary(path: Path, content: bytes, mode: int = 0o600) -> None:
+    """Like `write_durably`, for a name that the caller will rename. Removes a link there, and never follows it."""
     path.unlink(missing_ok=True)
     with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
         file.write(content)
@@ -20,8 +27,9 @@ def write_durably(path: Path, content: bytes, mode: int = 0o600) -> None:
 
 def replace_durably(path: Path, content: bytes, mode: int = 0o600) -> None:
     """Replaces `path` with `content` and `mode`; a crash leaves the old or the new content. Raises OSError."""
+    path = resolve_target(path)
     temporary = path.with_name(path.name + ".new")
-    write_durably(temporary, content, mode)
+    write_temporary(temporary, content, mode)
     temporary.rename(path)
     sync_folder(path.parent)
 

@@ -14,8 +14,9 @@ from pathlib import Path
 from typing import Protocol
 
 from qkms import tls
-from qkms.fs.atomic import sync_folder, write_durably
+from qkms.fs.atomic import sync_folder, write_temporary
 from qkms.fs.pem import PemSource
+from qkms.fs.targets import resolve_target
 from qkms.pki import pem_pair
 
 TEMPORARY_SUFFIX = ".renewed"
@@ -51,7 +52,9 @@ def replace_pair(paths: PairPaths, certificate: bytes, private_key: bytes) -> No
     `recover_replacement` can complete this after a crash at any point.
     Raises OSError, and NotReplaced if nodes would refuse the new certificate.
     """
-    key_file, certificate_file = paths.private_key.resolve(), paths.certificate.resolve()
+    key_file, certificate_file = (
+        resolve_target(each.resolve()) for each in (paths.private_key, paths.certificate)
+    )
     if key_file == certificate_file:
         raise NotReplaced(f"{certificate_file} holds certificate and key; only separate files can be replaced")
     temporaries = _temporary_path(key_file), _temporary_path(certificate_file)
@@ -102,7 +105,7 @@ def check_handshake(ca: PemSource, certificate: PemSource, private_key: PemSourc
 def _write_like(path: Path, content: bytes, mode: int) -> None:
     """Writes the temporary file with owner and mode of `path`, or with `mode` if that does not exist."""
     temporary = _temporary_path(path)
-    write_durably(temporary, content)
+    write_temporary(temporary, content)
     with suppress(FileNotFoundError):
         old, new = path.stat(), temporary.stat()
         mode = stat.S_IMODE(old.st_mode)

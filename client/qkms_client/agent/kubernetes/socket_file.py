@@ -75,7 +75,7 @@ def _lock_folder(path: Path) -> Iterator[None]:
 
 
 def _require_free(path: Path) -> None:
-    if path.exists() and not path.is_socket():
+    if path.is_symlink() or (path.exists() and not path.is_socket()):
         raise SocketUnavailable(f"{path} exists and is not a socket; choose another path")
     with socket.socket(socket.AF_UNIX) as probe:
         probe.setblocking(False)

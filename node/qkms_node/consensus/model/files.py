@@ -11,6 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from qkms.fs.lock import FolderInUse, lock_folder
+from qkms.fs.targets import resolve_target
 
 
 class DiskFault(Exception):
@@ -61,8 +62,9 @@ def publish(temporary: Path, target: Path) -> None:
 
 def store(target: Path, data: bytes) -> None:
     """Writes a small file durably and atomically, replacing any file at `target`. Raises DiskFault."""
-    temporary = target.with_suffix(".tmp")
     try:
+        target = resolve_target(target)
+        temporary = target.with_suffix(".tmp")
         descriptor = os.open(temporary, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600)
     except OSError as error:
         raise DiskFault(f"{target}: cannot write the file: {error.strerror}") from error

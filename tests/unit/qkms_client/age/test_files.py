@@ -130,3 +130,12 @@ def test_bech32_matches_published_strings() -> None:
     ):
         with pytest.raises(ValueError, match=r"^its? "):
             bech32.decode(wrong)
+
+
+def test_target_that_is_a_link_stays_one(kms, tmp_path):
+    source, link, destination = (tmp_path / name for name in ("a.age", "link", "destination"))
+    source.write_bytes(sealed(kms, b"new"))
+    destination.write_bytes(b"old")
+    link.symlink_to(destination.name)
+    kms.open_file(source, link)
+    assert (link.is_symlink(), destination.read_bytes()) == (True, b"new")

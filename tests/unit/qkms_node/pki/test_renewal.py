@@ -65,7 +65,7 @@ def test_a_crash_during_a_replacement_leaves_a_matching_pair(
         return step
 
     with monkeypatch.context() as patched:
-        patched.setattr(pair_files, "write_durably", counted(atomic.write_durably))
+        patched.setattr(pair_files, "write_temporary", counted(atomic.write_temporary))
         patched.setattr(Path, "rename", counted(Path.rename))
         try:
             tls_files.replace_pair(paths, other.certificate.read_bytes(), other.private_key.read_bytes())
