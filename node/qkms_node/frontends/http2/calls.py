@@ -32,7 +32,7 @@ class CryptoCalls:
         self._methods[f"/{SERVICE}/Batch"] = api.batches.Batch, BatchRequest
         self._begun: dict[str, int] = {}
         self._deferred: dict[str, dict[Connection, None]] = {}
-        self._unsent: dict[Connection, list[bytes]] = {}
+        self._unsent: dict[Connection, None] = {}
 
     def unserved(self, path: str) -> str:
         """Refuses other services, and streams."""
@@ -72,17 +72,17 @@ class CryptoCalls:
 
     def _respond(self, connection: Connection, stream: Stream, call: AnyCall) -> None:
         if call.error is None:
-            frames = connection.respond(stream, call.take_response().SerializeToString())
+            connection.respond(stream, call.take_response().SerializeToString())
         elif self._screen.is_revoked(call.caller):
             # This sends the SDK to the main listener. Earlier releases look for a new certificate only there.
-            frames = connection.refuse(stream, grpc.StatusCode.UNAVAILABLE, call.error.message)
+            connection.refuse(stream, grpc.StatusCode.UNAVAILABLE, call.error.message)
         else:
-            frames = connection.fail(stream, call.error)
+            connection.fail(stream, call.error)
         if not self._unsent:
-            asyncio.get_running_loop().call_soon(self._write)
-        self._unsent.setdefault(connection, []).append(frames)
+            asyncio.get_running_loop().call_soon(self._flush)
+        self._unsent[connection] = None
 
-    def _write(self) -> None:
+    def _flush(self) -> None:
         unsent, self._unsent = self._unsent, {}
-        for connection, frames in unsent.items():
-            connection.write(b"".join(frames))
+        for connection in unsent:
+            connection.flush()

@@ -4,6 +4,8 @@ A complete request goes to `Calls.begin`, which answers with `respond` or `refus
 stream or the connection as RFC 9113 says. There are limits on what a peer can make this node hold or do: streams,
 headers, bodies, unread responses, and frames that advance no request, as in rapid resets and floods of PING
 or SETTINGS.
+
+All frames pass through one queue, so none overtakes a response that waits for `flush`.
 """
 
 import asyncio
@@ -101,6 +103,7 @@ class Connection(ListenerProtocol):
         self._sender = Sender()
         self._streams: dict[int, Stream] = {}
         self._buffer = b""
+        self._unsent: list[bytes] = []
         self._has_preface = False
         self._last = 0
         self._block: tuple[int, int, bytearray] | None = None  # stream, flags and content of unfinished headers
@@ -127,7 +130,7 @@ class Connection(ListenerProtocol):
             Setting.INITIAL_WINDOW_SIZE: STREAM_WINDOW,
             Setting.MAX_HEADER_LIST_SIZE: MAX_BLOCK,
         }
-        self.transport.write(settings(mine) + window_update(0, CONNECTION_WINDOW - 65_535))
+        self._write(settings(mine) + window_update(0, CONNECTION_WINDOW - 65_535))
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Cancels the calls in progress."""
@@ -181,31 +184,29 @@ class Connection(ListenerProtocol):
             self._fail(fault)
             return
         self._buffer = data[at:]
+        self._write()
         self._count_bytes()
 
     # Called by `Calls`.
 
-    def respond(self, stream: Stream, body: bytes) -> bytes:
-        """Ends a call; returns the frames to write now, so that many can be written together."""
-        if self.gone or self._remove(stream.number) is None:
-            return b""
-        return self._sender.response(stream.number, body)
+    def respond(self, stream: Stream, body: bytes) -> None:
+        """Ends a call. Its frames wait for `flush` at most, so that many can be written together."""
+        if not self.gone and self._remove(stream.number) is not None:
+            self._unsent.append(self._sender.response(stream.number, body))
 
-    def refuse(self, stream: Stream, status: grpc.StatusCode, text: str, details: bytes = b"") -> bytes:
+    def refuse(self, stream: Stream, status: grpc.StatusCode, text: str, details: bytes = b"") -> None:
         """Like `respond`, with an error."""
-        if self.gone or self._remove(stream.number) is None:
-            return b""
-        self._sender.forget(stream.number)
-        return refusal(stream.number, status.value[0], text, details)
+        if not self.gone and self._remove(stream.number) is not None:
+            self._sender.forget(stream.number)
+            self._unsent.append(refusal(stream.number, status.value[0], text, details))
 
-    def fail(self, stream: Stream, error: QkmsError) -> bytes:
+    def fail(self, stream: Stream, error: QkmsError) -> None:
         """Like `refuse`, with the details of an error."""
-        return self.refuse(stream, status_code(error), error.message, rich_status(error))
+        self.refuse(stream, status_code(error), error.message, rich_status(error))
 
-    def write(self, data: bytes) -> None:
-        """Writes frames, and closes the connection after the last call of a drain."""
-        if data and not self.gone:
-            self.transport.write(data)
+    def flush(self) -> None:
+        """Writes the queued frames, and closes the connection after the last call of a drain."""
+        self._write()
         self._count_bytes()
         self._finish()
 
@@ -213,7 +214,7 @@ class Connection(ListenerProtocol):
         """Accepts no further calls, and closes once those in progress are answered."""
         if not self.gone and not self._draining:
             self._draining = True
-            self.transport.write(goaway(self._last, Code.NO_ERROR, "this node is stopping"))
+            self._write(goaway(self._last, Code.NO_ERROR, "this node is stopping"))
             self._finish()
 
     def _count_bytes(self) -> None:
@@ -232,7 +233,7 @@ class Connection(ListenerProtocol):
             self.transport.close()
 
     def _fail(self, fault: ConnectionFault) -> None:
-        self.transport.write(goaway(self._last, fault.code, str(fault)))
+        self._write(goaway(self._last, fault.code, str(fault)))
         self.transport.close()
         self.connection_lost(None)
 
@@ -242,7 +243,7 @@ class Connection(ListenerProtocol):
             stream.task.cancel()
         self._sender.forget(number_)
         self._ignore_rest(number_)
-        self.transport.write(reset(number_, code))
+        self._write(reset(number_, code))
         self.resume_calls()
 
     def _ignore_rest(self, number_: int) -> None:
@@ -341,7 +342,7 @@ class Connection(ListenerProtocol):
         stream.body += content
         if len(stream.body) > MAX_BODY:
             too_large = f"the message is larger than max {MAX_BODY - 5} bytes"
-            self._write(self.refuse(stream, grpc.StatusCode.RESOURCE_EXHAUSTED, too_large))
+            self.refuse(stream, grpc.StatusCode.RESOURCE_EXHAUSTED, too_large)
             self._ignore_rest(number_)
         elif flags & Flag.END_STREAM:
             self._complete(stream)
@@ -353,7 +354,7 @@ class Connection(ListenerProtocol):
         try:
             self._calls.budget.take(self.caller.principal, size)
         except QkmsError as error:
-            self._write(self.fail(stream, error))
+            self.fail(stream, error)
             self._ignore_rest(stream.number)
             return False
         self._counted += size
@@ -428,7 +429,7 @@ class Connection(ListenerProtocol):
         self._streams[number_] = stream
         if head.is_grpc and (why := self._calls.unserved(head.path)):
             # At once: the client may wait for an answer before it sends anything.
-            self._write(self.refuse(stream, grpc.StatusCode.UNIMPLEMENTED, why))
+            self.refuse(stream, grpc.StatusCode.UNIMPLEMENTED, why)
             self._ignore_rest(number_)
         elif flags & Flag.END_STREAM:
             self._complete(stream)
@@ -447,11 +448,9 @@ class Connection(ListenerProtocol):
             self._remove(stream.number)
             self._write(self._sender.not_grpc(stream.number))
         elif len(body) < 5 or int.from_bytes(body[1:5], "big") != len(body) - 5:
-            self._write(self.refuse(stream, grpc.StatusCode.INTERNAL, "a unary call has one message"))
+            self.refuse(stream, grpc.StatusCode.INTERNAL, "a unary call has one message")
         elif body[0]:
-            self._write(
-                self.refuse(stream, grpc.StatusCode.UNIMPLEMENTED, "compressed messages are not supported")
-            )
+            self.refuse(stream, grpc.StatusCode.UNIMPLEMENTED, "compressed messages are not supported")
         elif self._held or not self._may_start():
             if self._charge(stream, min(len(body), MAX_FRAME)):  # its last frame
                 self._held[stream.number] = stream
@@ -477,18 +476,22 @@ class Connection(ListenerProtocol):
         if flags & Flag.ACK:
             self._require_size(payload, 0)
             return
-        released = b""
         for name, value in read_settings(payload):
             if name == Setting.ENABLE_PUSH and value > 1:
                 raise ConnectionFault(Code.PROTOCOL_ERROR, "ENABLE_PUSH out of range")
             if name == Setting.INITIAL_WINDOW_SIZE:
-                released += self._sender.resize(value)
+                self._sender.resize(value)
             if name == Setting.MAX_FRAME_SIZE:
                 self._sender.resize_frames(value)
-        self._write(frame(Type.SETTINGS, Flag.ACK, 0, b"") + released)
+        self._write(frame(Type.SETTINGS, Flag.ACK, 0, b"") + self._sender.released())
+        self.resume_calls()
 
-    def _write(self, data: bytes) -> None:
-        if data:
+    def _write(self, data: bytes = b"") -> None:
+        """Writes the queued frames, and then these."""
+        if self._unsent:
+            data = b"".join((*self._unsent, data))
+            self._unsent.clear()
+        if data and not self.gone:
             self.transport.write(data)
 
     def _require_opened(self, stream: int, what: str) -> None:

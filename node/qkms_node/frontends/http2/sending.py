@@ -166,14 +166,13 @@ class Sender:
             self._windows[stream] = window + more
         return self.released() if self._waiting else b""
 
-    def resize(self, window: int) -> bytes:
+    def resize(self, window: int) -> None:
         """Handles a new initial window, which also applies to open streams. Raises ConnectionFault."""
         if window > MAX_WINDOW:
             raise ConnectionFault(Code.FLOW_CONTROL_ERROR, "INITIAL_WINDOW_SIZE out of range")
         for stream in self._windows:
             self._windows[stream] += window - self._initial
         self._initial = window
-        return self.released() if self._waiting else b""
 
     def resize_frames(self, size: int) -> None:
         """Handles a new MAX_FRAME_SIZE. Raises ConnectionFault."""

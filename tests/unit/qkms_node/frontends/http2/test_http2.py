@@ -38,7 +38,8 @@ class Echo:
         if self.holds:
             self.held.append((connection, stream, body))
         else:
-            connection.write(connection.respond(stream, body))
+            connection.respond(stream, body)
+            connection.flush()
 
 
 class Wire(asyncio.Transport):
@@ -208,7 +209,8 @@ async def test_a_drain_lets_calls_finish() -> None:
     assert wire.frames()[-1][:3] == (f.Type.RST_STREAM, 0, 3)
     assert not wire.closed
     held, stream, body = echo.held[0]
-    held.write(held.respond(stream, body))
+    held.respond(stream, body)
+    held.flush()
     assert content(wire.frames(), 1)[5:] == b"slow"
     assert wire.closed
 
