@@ -60,10 +60,30 @@ class Round:
         self.remaining: list[SocketAddress] = []
         self.current: SocketAddress | None = None
         self._reached: SocketAddress | None = None
+        self._origin: SocketAddress | None = None
 
     def begin(self, addresses: list[SocketAddress]) -> None:
-        """Starts with the address at which the member responded last."""
+        """Starts with the address at which the member responded last, and ends with its origin."""
         self.remaining = sorted(addresses, key=lambda address: address != self._reached)
+        if self._origin is not None and self._origin not in addresses:
+            self.remaining.append(self._origin)
+        self._origin = None
+
+    def add_origin(self, address: str, host: str) -> None:
+        """Notes that the member at `address` has connected from the IP address `host`.
+
+        A name may still resolve to the member's previous address, or to none. So the origin is tried
+        once, after those. TLS checks who answers there.
+        """
+        name, port = split_address(address)
+        if _numeric(name, port) is None:
+            self._origin = _numeric(host.removeprefix("::ffff:"), port)
+
+    def extend(self) -> None:
+        """Adds the origin to a round in progress."""
+        if self._origin is not None and self._origin not in (self.current, *self.remaining):
+            self.remaining.append(self._origin)
+        self._origin = None
 
     def take(self) -> SocketAddress:
         """Returns the next address."""
@@ -72,7 +92,7 @@ class Round:
 
     def succeeded(self) -> None:
         """Ends the round, because the member has responded at `current`."""
-        self._reached, self.remaining = self.current, []
+        self._reached, self.remaining, self._origin = self.current, [], None
 
     def describe_current(self) -> str:
         """Returns `current` as host:port."""

@@ -14,6 +14,7 @@ import socket
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -256,9 +257,8 @@ class Mesh:
             try:
                 addresses = self._resolver.find(self._addresses[peer])
             except OSError as error:
-                route.backoff.failed(now)
                 self._report_dial(peer, self._addresses[peer], error.strerror or str(error))
-                return
+                addresses = []
             if addresses is None:
                 return
             route.round.begin(addresses)
@@ -317,6 +317,7 @@ class Mesh:
         if connection is route.dialed and not route.greeted:
             if not connection.tls_failed:
                 self._report_dial(connection.peer or "", route.round.describe_current(), why)
+            route.round.extend()
             if route.round.remaining:  # the next address is due at once, and the peer's own connection stays
                 route.dialed = None
                 return
@@ -374,6 +375,9 @@ class Mesh:
                 self._take_down(found, route, "the peer opened a new connection")
             connection.peer = found
             route.accepted = connection
+            if not route.greeted and found not in self._dial_instead:
+                with suppress(OSError):  # closed meanwhile
+                    route.round.add_origin(self._addresses[found], connection.sock.getpeername()[0])
             answer = Hello(self._cluster_id, self._id, found, self._requires_keys(found))
             self._sockets.queue(connection, [answer])
             route.backoff.reset(time.monotonic())

@@ -248,6 +248,23 @@ def test_every_address_of_a_name_is_dialed(authority, three_members, monkeypatch
     assert all("Connection refused" in fields["problem"] for fields in dials)
 
 
+@pytest.mark.parametrize("cached", [["127.0.0.2"], []])
+def test_a_member_is_dialed_at_its_origin_while_its_name_is_stale(authority, three_members, monkeypatch, cached):
+    look_up = socket.getaddrinfo
+
+    def resolve(name, *arguments, **options):
+        if name == "moved" and not cached:
+            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+        return look_up(cached[0] if name == "moved" else name, *arguments, **options)
+
+    monkeypatch.setattr(socket, "getaddrinfo", resolve)
+    named = {**three_members, "node-2": f"moved:{three_members['node-2'].rpartition(':')[2]}"}
+    one = start(named, "node-1", authority.node("node-1"))[0]
+    two = start(three_members, "node-2", authority.node("node-2"))[0]
+    with closing(one, two):
+        run([one, two], lambda: one.up and two.up)
+
+
 @pytest.mark.parametrize("delay_s", [0.0, 0.2])
 def test_wake_ends_the_current_or_the_next_wait(delay_s: float) -> None:
     sockets = Sockets(Recorder.__new__(Recorder), 1, 1, 1.0)  # nothing connects
