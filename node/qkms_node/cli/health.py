@@ -4,6 +4,7 @@ It connects to the node's own listener, with the node's certificate. So it needs
 profile, and no way through a firewall.
 """
 
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -52,6 +53,11 @@ def ask_health(config: Config, aspect: str) -> str:
         try:
             response = check(health_pb2.HealthCheckRequest(service=ASPECTS[aspect]), timeout=TIMEOUT_S)
         except grpc.RpcError as error:
+            if (end := tls_files.validity(config.tls)[1]) <= datetime.now(UTC):
+                raise Unhealthy(
+                    f"{config.node.id}: its certificate expired at {end:%Y-%m-%d %H:%M} UTC; renew it with "
+                    "`qkms cert renew FILE --ca FOLDER`, and replace the file or Secret"
+                ) from None
             raise Unhealthy(f"{config.node.id} does not answer at {address}: {_details(error)}") from None
     if response.status != health_pb2.HealthCheckResponse.SERVING:
         if config.me.witness and ASPECTS[aspect] in (READ, WRITE):

@@ -25,30 +25,49 @@ from qkms_node.assembly.node import Node
 from qkms_node.assembly.wiring import make_replica_factory
 from qkms_node.cli import check
 from qkms_node.cli.ending import STOP_SIGNALS, Failure, exit_on_signals
-from qkms_node.cli.options import NodeCommand, config_option, find_config, load_config
+from qkms_node.cli.options import BAD_INPUT, PATH, NodeCommand, config_option, find_config, load_config
 from qkms_node.config.fields import ConfigError
 from qkms_node.config.node import Config, load
 from qkms_node.frontends.descriptors import raise_limit
 from qkms_node.memory_protection import protect_memory
 from qkms_node.pki.tls_files import recover_replacement
 from qkms_node.service.cluster.bootstrap_mark import require_data
+from qkms_node.setup.secrets_folder import SecretsFolder
 
 log = structlog.get_logger(__name__)
 
 
 @click.command("serve", cls=NodeCommand)
 @config_option
-def command(config_file: Path | None) -> None:
+@click.option(
+    "--secrets",
+    type=PATH,
+    metavar="FOLDER",
+    help="The node's folder from init, mounted read-only. The folder of --config gets links to its secrets.",
+)
+def command(config_file: Path | None, secrets: Path | None) -> None:
     """Run the node.
 
     It logs JSON lines to stderr, drains and stops on SIGTERM or SIGINT, and reloads on SIGHUP.
     """
     queue_output(_report_dropped)  # first, because even an error in the configuration must not wait
     path = find_config(config_file)
-    serve(load_config(path), path)
+    supplied = _prepare_folder(secrets, path) if secrets is not None else None
+    serve(load_config(path), path, supplied)
 
 
-def serve(config: Config, path: Path) -> None:
+def _prepare_folder(secrets: Path, path: Path) -> SecretsFolder:
+    protect_memory()
+    try:
+        supplied = SecretsFolder(secrets, path)
+        supplied.prepare()
+    except ConfigError as error:
+        click.echo(f"qkms-node: {error}", err=True)
+        raise click.exceptions.Exit(BAD_INPUT) from None
+    return supplied
+
+
+def serve(config: Config, path: Path, supplied: SecretsFolder | None = None) -> None:
     """Returns when the node has stopped on request; exits with 1 if it failed. `path`: the file of `config`."""
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # until there is something to reload
     protect_memory()
@@ -58,10 +77,10 @@ def serve(config: Config, path: Path) -> None:
     require_data(config)
     # Lock the folder before opening anything in it: a second process would overwrite the files of the first.
     with locked_folder(config.node.data_dir):
-        _run(_serve(config, path))
+        _run(_serve(config, path, supplied))
 
 
-async def _serve(config: Config, path: Path) -> None:
+async def _serve(config: Config, path: Path, supplied: SecretsFolder | None) -> None:
     stop = asyncio.Event()
     failure = Failure(stop, config.rpc.drain_ms / 1000)
     recover_replacement(config.tls)
@@ -78,7 +97,12 @@ async def _serve(config: Config, path: Path) -> None:
     gc.set_threshold(25_000, 2, 50)
     failed = asyncio.create_task(node.wait_failed())
     stopped = asyncio.create_task(stop.wait())
-    await asyncio.wait([failed, stopped], return_when=asyncio.FIRST_COMPLETED)
+    following = [asyncio.create_task(supplied.follow())] if supplied is not None else []
+    await asyncio.wait([failed, stopped, *following], return_when=asyncio.FIRST_COMPLETED)
+    for task in following:
+        if task.done():
+            failure.note(f"following --secrets: {type(task.exception()).__name__}")
+        task.cancel()
     if failed.done():
         failure.note(failed.result())
     failed.cancel()

@@ -42,12 +42,11 @@ def find_start_warnings(config: Config) -> Iterator[str]:
     """Yields a warning for each folder that this user cannot write; the node may run as another."""
     if not os.access(folder := _find_existing(config.node.data_dir), os.W_OK | os.X_OK):
         yield f"node.data_dir: this user cannot write to {folder}; the node's user must be able to"
-    for folder in sorted({file.resolve().parent for file in (config.tls.certificate, config.tls.private_key)}):
-        if not os.access(folder, os.W_OK):
-            yield (
-                f"tls: {folder} is read-only, so the node cannot renew its certificate; replace the files before "
-                "it expires"
-            )
+    if not os.access(folder := config.tls.certificate.resolve().parent, os.W_OK):
+        yield (
+            f"tls: {folder} is read-only, so the node cannot renew its certificate; replace the files before it "
+            "expires"
+        )
 
 
 def _seal_errors(config: Config) -> Iterator[str]:

@@ -84,15 +84,21 @@ class Config(Section, frozen=True):
 
 def load(path: Path) -> Config:
     """Reads and validates `path`. Raises ConfigError."""
+    config = decode(path, path.resolve().parent)
+    _check(path, config)
+    return config
+
+
+def decode(path: Path, base: Path) -> Config:
+    """Reads `path` with paths relative to `base`, and checks only the types. Raises ConfigError."""
     try:
         text = to_utf8(path.read_bytes())
     except OSError as error:
         raise ConfigError(f"{path}: cannot be read: {error.strerror}") from error
     except UnicodeDecodeError as error:
         raise ConfigError(f"{path}: is damaged UTF-16 text: {error.reason} at byte {error.start}") from error
-    base = path.resolve().parent
     try:
-        config = msgspec.toml.decode(text, type=Config, dec_hook=lambda _, value: configured_path(base, value))
+        return msgspec.toml.decode(text, type=Config, dec_hook=lambda _, value: configured_path(base, value))
     except msgspec.MsgspecError as error:
         raise ConfigError(f"{path}: {_field_first(str(error))}") from None
     except UnicodeDecodeError as error:
@@ -101,8 +107,6 @@ def load(path: Path) -> Config:
         raise ConfigError(f"{path}: is nested too deeply") from None
     except ValueError:  # Python does not parse numbers with more than 4,300 digits
         raise ConfigError(f"{path}: contains a number with too many digits") from None
-    _check(path, config)
-    return config
 
 
 def _may_have_link(cluster: ClusterSection, me: Member) -> bool:

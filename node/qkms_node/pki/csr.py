@@ -9,7 +9,7 @@ from collections.abc import Collection
 from datetime import timedelta
 
 from cryptography import x509
-from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
@@ -31,6 +31,17 @@ def make_csr(trust_domain: str, node_id: str) -> tuple[bytes, bytes]:
         build_name(node_id), [x509.UniformResourceIdentifier(node_uri(trust_domain, node_id))]
     )
     return key, request.public_bytes(serialization.Encoding.DER)
+
+
+def make_csr_for(private_key: bytes, trust_domain: str, node_id: str) -> bytes:
+    """Creates a request (DER) for an existing key (PEM). Raises ValueError."""
+    key = serialization.load_pem_private_key(private_key, password=None)
+    if not isinstance(key, ec.EllipticCurvePrivateKey):
+        raise ValueError("tls.private_key cannot be replaced, and nodes sign only for EC P-256; supply such a key")
+    names = x509.SubjectAlternativeName([x509.UniformResourceIdentifier(node_uri(trust_domain, node_id))])
+    builder = x509.CertificateSigningRequestBuilder().subject_name(build_name(node_id))
+    request = builder.add_extension(names, critical=False).sign(key, hashes.SHA256())
+    return request.public_bytes(serialization.Encoding.DER)
 
 
 def check_csr(data: bytes, trust_domain: str, node_id: str, hosts: Collection[str]) -> ec.EllipticCurvePublicKey:

@@ -92,6 +92,11 @@ class NodeCa:
         Raises AuthorityUnusable, OSError.
         """
         files = self._choose_target()
+        if files.passphrase.is_symlink() and not files.passphrase.exists():
+            raise AuthorityUnusable(
+                f"{files.passphrase.readlink()} does not exist; add a file with a random passphrase there, which "
+                "keeps it off the volume of the key"
+            )
         if not files.next_key.exists():
             save_encrypted(generate_key(), files.next_key, files.passphrase)
         builder = (

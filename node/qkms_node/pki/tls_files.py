@@ -4,12 +4,14 @@
 otherwise keep the previous pair.
 """
 
+import os
 from dataclasses import dataclass
 from datetime import datetime
 
+from qkms import tls
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs import atomic
-from qkms.fs.pem import read_pem
+from qkms.fs.pem import PemText, read_pem
 from qkms.pki import pem_pair, renewal
 from qkms.tls import pair_files
 from qkms.tls.pair_files import TlsPaths as TlsPaths
@@ -80,6 +82,26 @@ def replace_pair(paths: TlsPaths, certificate: bytes, private_key: bytes) -> Non
         pair_files.replace_pair(paths, certificate, private_key)
     except pair_files.NotReplaced as error:
         raise TlsFilesInvalid(str(error)) from None
+
+
+def keeps_key(paths: TlsPaths) -> bool:
+    """Whether only the certificate can be replaced, because the key is on a read-only mount."""
+    certificate, key = (
+        os.access(path.resolve().parent, os.W_OK) for path in (paths.certificate, paths.private_key)
+    )
+    return certificate and not key
+
+
+def replace_certificate(paths: TlsPaths, certificate: bytes) -> None:
+    """Installs a new certificate (PEM) for the present key. Raises the same errors as `replace_pair`."""
+    try:
+        check_handshake(paths.ca, PemText(certificate), paths.private_key)
+    except (tls.TlsError, tls.TlsFilesError) as error:
+        raise TlsFilesInvalid(
+            f"{paths.certificate}: other nodes would refuse the new certificate ({error}); the old one stays; "
+            f"check {paths.ca}"
+        ) from None
+    atomic.replace_durably(paths.certificate.resolve(), certificate, 0o644)
 
 
 def _describe_read_error(error: Exception) -> str:

@@ -5,6 +5,8 @@ certificate: from its local CA, or from another node that can sign. It then repl
 and clients use the new certificate for their next connections; existing connections continue. When a sixth is left
 (15 days of 90), log, status and health warn until the certificate is renewed.
 
+A key on a read-only mount stays, and only its certificate is renewed.
+
 Renewal needs no quorum. The node never renews its certificates for KMEs, because a KME may recognise it by that
 exact certificate; it only warns of their expiry.
 """
@@ -23,7 +25,7 @@ from qkms_node.config.qkd import KmeSection
 from qkms_node.errors import QkmsError
 from qkms_node.pki import tls_files
 from qkms_node.pki.ca import Issued
-from qkms_node.pki.csr import make_csr
+from qkms_node.pki.csr import make_csr, make_csr_for
 from qkms_node.service.cluster.signing import Signing
 from qkms_qkd.http.tls import TlsFiles
 
@@ -103,12 +105,15 @@ class Certificates:
 
     async def _replace(self, *, only_if_moved: bool) -> None:
         try:
-            key, request = make_csr(self._tls.trust_domain, self._node_id)
+            key, request = self._create_request()
             issued = await self._renew(request)
             renewed = der_to_pem(issued.certificate, *issued.chain)
             if only_if_moved and needs_new_ca(renewed, read_pem(self._tls.ca)):
                 return
-            tls_files.replace_pair(self._tls, renewed, key)
+            if key is None:
+                tls_files.replace_certificate(self._tls, renewed)
+            else:
+                tls_files.replace_pair(self._tls, renewed, key)
         except (QkmsError, tls_files.TlsFilesInvalid, OSError, ValueError) as error:
             failure = error.message if isinstance(error, QkmsError) else str(error)
             if failure != self._failure:
@@ -118,6 +123,13 @@ class Certificates:
         self._failure = ""
         self._reload()
         log.info("certificate.renewed", until=self._end.isoformat())
+
+    def _create_request(self) -> tuple[bytes | None, bytes]:
+        """Returns the new key, or None if the present one stays, and the request."""
+        names = self._tls.trust_domain, self._node_id
+        if tls_files.keeps_key(self._tls):
+            return None, make_csr_for(tls_files.read(self._tls).private_key, *names)
+        return make_csr(*names)
 
     def _reload(self) -> None:
         seen = tls_files.stamp(self._tls)

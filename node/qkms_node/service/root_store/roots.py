@@ -397,6 +397,11 @@ class RootStore:
         )
 
 
+def replace_envelope_key(content: bytes) -> bytes:
+    """Returns the opened content of a store with the same roots, and a new envelope key. Raises SealError."""
+    return msgspec.msgpack.encode(_Content(HybridPrivateKey.generate().to_bytes(), _decode(content).roots))
+
+
 def _encode(envelope_key: HybridPrivateKey, roots: dict[RootId, RootSecret]) -> bytes:
     held = [_HeldRoot(epoch, commitment, bytes(root.reveal())) for (epoch, commitment), root in roots.items()]
     return msgspec.msgpack.encode(_Content(envelope_key.to_bytes(), held))

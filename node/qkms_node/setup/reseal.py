@@ -1,0 +1,32 @@
+"""Moves the sealed files of a stopped node from one seal key to another.
+
+Prefetched QKD keys are left behind: the node discards them, and draws others.
+"""
+
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+from qkms.fs.atomic import replace_durably
+from qkms_node.config.node import Config
+from qkms_node.service.audit import anchoring, audit_key
+from qkms_node.service.root_store import roots
+from qkms_node.service.root_store.seals.keyfile import KeyFileSeal
+from qkms_node.service.root_store.seals.seal import SealRejected
+
+
+def reseal(config: Config, old_key: Path, new_key: Path) -> None:
+    """Seals the root store and the audit key anew. Repeat it after a crash. Raises SealError, OSError."""
+    with ExitStack() as held:
+        old = KeyFileSeal(old_key, config.cluster.id, config.node.id)
+        held.callback(old.wipe)
+        new = KeyFileSeal(new_key, config.cluster.id, config.node.id)
+        held.callback(new.wipe)
+
+        def move(path: Path, convert: Callable[[bytes], bytes]) -> None:
+            with suppress(FileNotFoundError, SealRejected):  # not created yet, or moved before a crash
+                replace_durably(path, new.seal(convert(old.open(path.read_bytes()))))
+
+        # With the old envelope key, an old copy of the store would unwrap future roots from a copy of the ledger.
+        move(config.node.data_dir / roots.FILE_NAME, roots.replace_envelope_key)
+        move(config.node.data_dir / anchoring.FOLDER / audit_key.FILE_NAME, bytes)

@@ -1,0 +1,247 @@
+"""Keeps a node's secrets off its volume (`qkms-node serve --secrets`).
+
+The folder that `init` wrote is mounted read-only, as a Kubernetes Secret is. The node's own folder, on the volume,
+gets a link to each of its files. There are two copies, neither of them secret: node.toml, whose paths are relative
+to its real place, and the node's certificate, which the node renews for the linked key.
+
+A volume that was used without this has its secrets as files. Each becomes a link once that loses nothing:
+
+    TLS key, CA file     they are equal, or the supplied certificate is newer than the node's
+    intermediate CA      likewise
+    seal key             at a start, after the sealed files were moved to the supplied key
+    passphrase or PIN    they are equal
+
+Every step can be repeated after a crash.
+"""
+
+import asyncio
+import os
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
+from datetime import UTC, datetime
+from pathlib import Path
+
+import structlog
+
+from qkms.crypto.unreadable import UNREADABLE
+from qkms.fs.atomic import replace_durably, stamp, sync_folder
+from qkms.fs.lock import locked_folder
+from qkms.fs.pem import read_pem
+from qkms.pki.intermediates import CaFiles
+from qkms.pki.pem_pair import PairInvalid, check_pair
+from qkms.pki.renewal import validity
+from qkms.tls.pair_files import recover_replacement
+from qkms_node.config.fields import ConfigError
+from qkms_node.config.node import Config, decode
+from qkms_node.service.root_store.seals.seal import SealError
+from qkms_node.setup.reseal import reseal
+
+log = structlog.get_logger(__name__)
+
+PERIOD_S = 1.0
+
+
+class SecretsFolder:
+    """`source`: the supplied folder. `config_file`: the place of node.toml on the volume. Raises ConfigError."""
+
+    def __init__(self, source: Path, config_file: Path) -> None:
+        self._source, self._home = source.absolute(), config_file.parent.resolve()
+        self._config_file = self._home / config_file.name
+        if self._home.is_relative_to(source.resolve()) or source.resolve().is_relative_to(self._home):
+            raise ConfigError(f"--secrets: {source} must be outside the folder of --config, on another volume")
+        self._config: Config = decode(self._source / config_file.name, self._home)
+
+    def prepare(self) -> None:
+        """Fills the node's folder before a start. Raises ConfigError, FolderInUse, OSError."""
+        self._check()
+        data_dir = self._config.node.data_dir
+        with ExitStack() as held:
+            if data_dir.is_dir():
+                held.enter_context(locked_folder(data_dir))
+            self._home.mkdir(mode=0o700, parents=True, exist_ok=True)
+            _close_to_others(self._home)
+            self._move_seal()
+            recover_replacement(self._config.tls)
+            self.link()
+            replace_durably(self._config_file, self._supplied(self._config_file).read_bytes())
+
+    def link(self) -> None:
+        """Links the supplied files, and takes a newer certificate. The node may be running. Raises OSError."""
+        tls, seal, cas = self._config.tls, self._config.seal, self._list_cas()
+        self._take_identity()
+        for files in cas:
+            self._take_intermediate(files)
+        careful = {tls.ca, tls.private_key, seal.key_file, seal.secret_file}
+        careful.update(path for files in cas for path in (*files, files.chain))
+        for path in self._list_supplied():
+            is_copy = path in (self._config_file, tls.certificate)
+            if not is_copy and not (path in careful and self._differs(path)):
+                self._link(path)
+        # Even to nothing: otherwise the node would create this passphrase on the volume, beside its key.
+        if self._is_inside(passphrase := cas[0].passphrase) and not passphrase.exists():
+            self._link(passphrase)
+
+    def list_exposed(self) -> list[Path]:
+        """Returns the secrets that are still files on the volume."""
+        tls, seal = self._config.tls, self._config.seal
+        found = {tls.private_key, seal.key_file, seal.secret_file}
+        found.update(files.passphrase for files in self._list_cas())
+        for folder in self._source.iterdir():
+            if folder.is_dir():
+                found.update((self._home / folder.name).glob("*"))
+        return sorted(path for path in found if path is not None and self._is_inside(path) and _is_file(path))
+
+    async def follow(self) -> None:
+        """Applies each change of the supplied folder, and warns of secrets on the volume. Runs forever."""
+        seen, reported = None, ""
+        while True:
+            try:
+                if (now := stamp(*map(self._supplied, self._list_supplied()))) != seen:
+                    self.link()
+                    seen, reported = now, ""
+                    self._warn_of_exposed()
+            except OSError as error:
+                if reported != (reported := str(error)):
+                    log.error("node.reload_failed", problem=f"--secrets: {reported}")
+            await asyncio.sleep(PERIOD_S)
+
+    def _warn_of_exposed(self) -> None:
+        if exposed := self.list_exposed():
+            log.warning(
+                "node.secrets_on_volume",
+                files=[str(path) for path in exposed],
+                problem="a copy of this volume may open every key; see docs/operate/containers.md",
+            )
+
+    def _check(self) -> None:
+        data_dir, seal, tls = self._config.node.data_dir, self._config.seal, self._config.tls
+        if self._is_inside(data_dir) and self._supplied(data_dir).exists():
+            raise ConfigError(f"--secrets: {self._supplied(data_dir)} is a node's data; move it to {data_dir}")
+        for path in (tls.ca, tls.certificate, tls.private_key):
+            if self._is_inside(path) and not (path.exists() or self._is_supplied(path)):
+                raise ConfigError(f"--secrets: {self._supplied(path)} does not exist; add it")
+        key = seal.key_file
+        if (
+            seal.mode == "keyfile"
+            and key
+            and self._is_inside(key)
+            and not (key.exists() or self._is_supplied(key))
+        ):
+            raise ConfigError(
+                f"--secrets: {self._supplied(key)} does not exist. If this node had one, restore it. For a new "
+                f"node, create it: head -c 32 /dev/urandom > {key.name}"
+            )
+
+    def _move_seal(self) -> None:
+        key = self._config.seal.key_file
+        if self._config.seal.mode == "keyfile" and key is not None and self._differs(key):
+            try:
+                reseal(self._config, key, self._supplied(key))
+            except SealError as error:
+                raise ConfigError(f"--secrets: {error}") from None
+            self._link(key)
+
+    def _take_identity(self) -> None:
+        tls = self._config.tls
+        if not self._is_supplied(tls.certificate):
+            return
+        certificate = self._supplied(tls.certificate)
+        key = self._supplied(tls.private_key) if self._is_supplied(tls.private_key) else tls.private_key
+        if _is_pair(tls.certificate, tls.private_key):
+            is_better = self._differs(tls.certificate) and _is_as_new(certificate, tls.certificate)
+        else:
+            is_better = True
+        if not tls.certificate.exists() or (is_better and _is_pair(certificate, key)):
+            for path in filter(self._is_supplied, (tls.ca, tls.private_key)):
+                self._link(path)
+            replace_durably(tls.certificate, certificate.read_bytes())
+
+    def _take_intermediate(self, files: CaFiles) -> None:
+        paths = (*files, files.chain)  # the certificate last, because it decides whether to repeat this
+        is_offered = all(map(self._is_supplied, paths)) and self._differs(files.chain)
+        if is_offered and _is_as_new(self._supplied(files.chain), files.chain):
+            files.next_key.unlink(missing_ok=True)  # it may be under the previous passphrase
+            for path in paths:
+                self._link(path)
+
+    def _list_cas(self) -> list[CaFiles]:
+        section, found = self._config.ca, [CaFiles.beside(self._config.tls.private_key)]
+        if section is not None and section.key_file and section.passphrase_file:
+            found.append(CaFiles(section.key_file, section.passphrase_file))
+        return found
+
+    def _list_supplied(self) -> list[Path]:
+        """The place of each supplied file on the volume."""
+        return [self._home / path.relative_to(self._source) for path in _walk(self._source)]
+
+    def _is_inside(self, path: Path) -> bool:
+        return path.is_relative_to(self._home) and ".." not in path.parts
+
+    def _supplied(self, path: Path) -> Path:
+        return self._source / path.relative_to(self._home)
+
+    def _is_supplied(self, path: Path) -> bool:
+        return self._is_inside(path) and self._supplied(path).is_file()
+
+    def _differs(self, path: Path) -> bool:
+        """Whether the volume has a file of its own that is not the supplied one."""
+        return (
+            self._is_supplied(path) and _is_file(path) and path.read_bytes() != self._supplied(path).read_bytes()
+        )
+
+    def _link(self, path: Path) -> None:
+        """Replaces a file with a link, and then overwrites its content."""
+        target = self._supplied(path)
+        if path.is_symlink() and path.readlink() == target:
+            return
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        temporary = path.with_name(f"{path.name}.new")
+        temporary.unlink(missing_ok=True)
+        temporary.symlink_to(target)
+        with ExitStack() as held:
+            old = held.enter_context(path.open("r+b", 0)) if _is_file(path) and os.access(path, os.W_OK) else None
+            temporary.rename(path)
+            sync_folder(path.parent)
+            if old is not None and (status := os.fstat(old.fileno())).st_nlink == 0:
+                old.write(bytes(status.st_size))
+                os.fsync(old.fileno())
+
+
+def _walk(folder: Path) -> Iterator[Path]:
+    """Leaves out hidden entries, behind which Kubernetes swaps the content."""
+    for path in sorted(folder.iterdir()):
+        if not path.name.startswith("."):
+            yield from _walk(path) if path.is_dir() else [path]
+
+
+def _close_to_others(home: Path) -> None:
+    """Some volume drivers open all files to the pod's group at each start."""
+    for path in (home, *home.rglob("*")):
+        with suppress(PermissionError):  # another user's, such as lost+found
+            if not path.is_symlink() and (mode := path.stat().st_mode) & 0o077:
+                path.chmod(mode & 0o700)
+
+
+def _is_file(path: Path) -> bool:
+    return path.is_file() and not path.is_symlink()
+
+
+def _is_pair(certificate: Path, key: Path) -> bool:
+    try:
+        check_pair(read_pem(certificate), read_pem(key))
+    except (FileNotFoundError, PairInvalid):
+        return False
+    return True
+
+
+def _is_as_new(supplied: Path, own: Path) -> bool:
+    """A certificate that is valid now comes first, then the one that was issued later."""
+
+    def rank(path: Path) -> tuple[bool, float]:
+        try:
+            begin, end = validity(read_pem(path))
+        except UNREADABLE:
+            return False, 0.0
+        return begin <= datetime.now(UTC) < end, begin.timestamp()
+
+    return rank(supplied) >= rank(own)

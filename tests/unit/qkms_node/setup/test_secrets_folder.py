@@ -1,0 +1,220 @@
+"""`serve --secrets`: the volume gets links, follows the supplied folder, and loses nothing that it had."""
+
+import os
+import shutil
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+from cryptography import x509
+
+from pods import project
+from qkms.fs.atomic import write_durably
+from qkms.fs.lock import FolderInUse, locked_folder
+from qkms.pki.authority import Authority, AuthorityUnusable, Subject
+from qkms.pki.chains import to_pem
+from qkms.pki.intermediates import CaFiles, write_intermediate
+from qkms.pki.leaf import list_names
+from qkms_node.cli.check import errors
+from qkms_node.config.fields import ConfigError
+from qkms_node.config.node import load
+from qkms_node.keys.secret import RootSecret
+from qkms_node.pki import tls_files
+from qkms_node.pki.node_ca import NodeCa
+from qkms_node.service.audit.audit_key import load_audit_key
+from qkms_node.service.root_store.roots import RootStore
+from qkms_node.service.root_store.seals.factory import SealFactory
+from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
+from qkms_node.setup.existing_ca import open_existing_ca
+from qkms_node.setup.secrets_folder import SecretsFolder
+
+SPEC = ClusterSpec("example", [InitialNode(f"node-{n}", f"127.0.0.{n}") for n in (1, 2, 3)], "example")
+SUBJECT = Subject("spiffe://example/node/node-1", "node-1", ("127.0.0.1",))
+
+
+class Node:
+    """`given`: the operator's folder, from which each start takes the Secret. `home`: the folder on the volume."""
+
+    def __init__(self, folder, name="node-1"):
+        bootstrap_cluster(folder / "example", SPEC)
+        self.ca = folder / "example" / "ca"
+        self.given, self.secret, self.home = folder / "example" / name, folder / "secret", folder / "volume"
+
+    def add_seal_key(self):
+        write_durably(self.given / "seal.key", os.urandom(32))
+
+    def start(self):
+        project(self.secret, {path.name: path for path in self.given.iterdir()}, 0o400, os.getegid())
+        self.supplied = SecretsFolder(self.secret, self.home / "node.toml")
+        self.supplied.prepare()
+        config = load(self.home / "node.toml")
+        assert list(errors(config)) == []
+        return config
+
+    def open_roots(self):
+        config = load(self.home / "node.toml")
+        config.node.data_dir.mkdir(exist_ok=True)
+        return RootStore(config.node.data_dir, SealFactory(config.seal, "example", "node-1"), "example", "node-1")
+
+    def list_files(self):
+        return {path.name for path in self.home.iterdir() if path.is_file() and not path.is_symlink()}
+
+    def list_exposed(self):
+        return [path.name for path in self.supplied.list_exposed()]
+
+    def reissue(self, folder, age_days):
+        """Replaces the certificate in a folder by one of 90 days for the same key."""
+        old = x509.load_pem_x509_certificate((folder / "node.pem").read_bytes())
+        begin = datetime.now(UTC) - timedelta(days=age_days)
+        made = Authority.open(self.ca).sign_for_period(
+            old.public_key(), old.subject, list_names(old), begin, begin + timedelta(days=90)
+        )
+        (folder / "node.pem").write_bytes(to_pem([made]))
+        return to_pem([made])
+
+    def replace_key(self, folder):
+        for name, content in zip(("node.pem", "node.key"), Authority.open(self.ca).issue(SUBJECT), strict=True):
+            write_durably(folder / name, content)
+
+
+@pytest.fixture
+def node(tmp_path, monkeypatch):
+    with monkeypatch.context() as patched:
+        patched.setattr("qkms.pki.authority.CLOCK_SLACK", timedelta(hours=1))  # founded earlier
+        return Node(tmp_path)
+
+
+def test_a_new_volume_gets_no_secret(node):
+    node.add_seal_key()
+    node.start()
+    node.open_roots()
+    assert node.list_files() == {"node.toml", "node.pem"}
+    assert node.list_exposed() == []
+
+
+def test_a_new_volume_is_refused_without_a_seal_key(node):
+    with pytest.raises(ConfigError, match=r"secret/seal\.key does not exist.*head -c 32"):
+        node.start()
+    assert not node.home.exists()
+
+
+def test_the_folder_of_a_company_ca_needs_no_intermediate(tmp_path):
+    node = Node(tmp_path)
+    bootstrap_cluster(tmp_path / "company", SPEC, company_ca=True)
+    node.given = tmp_path / "company" / "node-1"
+    node.add_seal_key()
+    with pytest.raises(ConfigError, match=r"ca\.pem does not exist"):
+        node.start()
+    shutil.copy(node.ca / "ca.pem", node.given)
+    node.replace_key(node.given)
+    node.start()
+    assert node.list_files() == {"node.toml", "node.pem"}
+
+
+def test_a_folder_with_data_or_on_the_volume_is_refused(node):
+    with pytest.raises(ConfigError, match="must be outside"):
+        SecretsFolder(node.given, node.given / "node.toml")
+    (node.given / "data").mkdir()
+    with pytest.raises(ConfigError, match="is a node's data"):
+        SecretsFolder(node.given, node.home / "node.toml").prepare()
+
+
+@pytest.mark.parametrize(
+    ("own_age", "supplied_age", "wins"),
+    [(10, 70, "own"), (10, 100, "own"), (70, 10, "supplied"), (100, 0, "supplied")],
+)
+def test_the_newer_certificate_is_used(node, own_age, supplied_age, wins):
+    node.add_seal_key()
+    node.start()
+    issued = {"own": node.reissue(node.home, own_age), "supplied": node.reissue(node.given, supplied_age)}
+    assert node.start().tls.certificate.read_bytes() == issued[wins]
+
+
+def test_a_new_key_brings_its_certificate_even_if_that_is_older(node):
+    node.add_seal_key()
+    node.start()
+    node.replace_key(node.given)
+    older = node.reissue(node.given, 30)
+    assert tls_files.read(node.start().tls).certificate == older
+
+
+def test_an_old_volume_works_with_its_old_secret(node):
+    """The node has replaced its key and CA file since; the Secret's certificate has expired."""
+    shutil.copytree(node.given, node.home)
+    node.open_roots()
+    node.replace_key(node.home)
+    (node.home / "ca.pem").write_bytes((node.home / "ca.pem").read_bytes() * 2)
+    node.reissue(node.given, 100)
+    before = {name: (node.home / name).read_bytes() for name in node.list_files()}
+    for path in node.home.iterdir():
+        path.chmod(0o770)  # as some volume drivers do
+    node.start()
+    assert {name: (node.home / name).read_bytes() for name in before} == before
+    assert node.list_exposed() == ["node.key", "seal.key"]
+
+
+@pytest.mark.parametrize("crash_before", [None, *range(10)])
+async def test_an_old_volume_moves_to_new_secrets(node, monkeypatch, crash_before):
+    shutil.copytree(node.given, node.home)
+    old = node.open_roots()
+    await old.store(1, b"commitment", RootSecret(os.urandom(32)))
+    audit_key = await load_audit_key(node.home / "data" / "audit", old, "example", "node-1")
+    bootstrap_cluster(node.ca.parent, SPEC, ca=open_existing_ca(node.ca, None))
+    node.add_seal_key()
+    if crash_before is not None:
+        rename, steps = Path.rename, iter(range(crash_before, -1, -1))
+
+        def crash(path, target):
+            if path.is_relative_to(node.home) and not next(steps):
+                raise InterruptedError
+            return rename(path, target)
+
+        with monkeypatch.context() as patched, pytest.raises(InterruptedError):  # noqa: PT012
+            patched.setattr(Path, "rename", crash)
+            node.start()
+    node.start()
+    assert node.list_files() == {"node.toml", "node.pem"}
+    new = node.open_roots()
+    assert new.held() == old.held()
+    assert new.envelope_key.public != old.envelope_key.public
+    assert (
+        await load_audit_key(node.home / "data" / "audit", new, "example", "node-1")
+    ).public == audit_key.public
+
+
+def test_a_bad_seal_key_or_a_running_node_changes_nothing(node):
+    shutil.copytree(node.given, node.home)
+    node.open_roots()
+    files = node.list_files()
+    write_durably(node.given / "seal.key", os.urandom(32).hex().encode())
+    with pytest.raises(ConfigError, match="has 64 bytes"):
+        node.start()
+    node.add_seal_key()
+    with locked_folder(node.home / "data"), pytest.raises(FolderInUse):
+        node.start()
+    assert node.list_files() == files
+    assert not node.open_roots().sealed
+
+
+def test_an_intermediate_made_at_the_node_stays_until_a_newer_one_is_supplied(node):
+    root, files = Authority.open(node.ca), CaFiles(node.given / "ca.key", node.given / "ca.passphrase")
+    node.add_seal_key()
+    ca = NodeCa((config := node.start()).tls, config.ca)
+    request = x509.load_pem_x509_csr(ca.create_request("node-1"))
+    made = root.sign_intermediate(request.public_key(), "node-1", timedelta(days=400))
+    ca.install(ca.check_response(to_pem([made]), SUBJECT))
+    assert NodeCa(node.start().tls, config.ca).get_current().certificate == made
+    assert node.list_exposed() == []
+    files.passphrase.unlink()
+    supplied = write_intermediate(root, "node-1", files)
+    assert NodeCa(node.start().tls, config.ca).get_current().certificate == supplied
+
+
+def test_a_node_creates_no_passphrase_on_its_volume(tmp_path):
+    node = Node(tmp_path, "node-3")
+    node.add_seal_key()
+    with pytest.raises(AuthorityUnusable, match=r"secret/node-ca\.passphrase does not exist"):
+        NodeCa(node.start().tls, None).create_request("node-3")
+    write_durably(node.given / "node-ca.passphrase", os.urandom(16).hex().encode())
+    NodeCa(node.start().tls, None).create_request("node-3")
+    assert node.list_files() == {"node.toml", "node.pem", "node-ca.key.next"}
