@@ -63,3 +63,20 @@ spec:
   #   - ipBlock: {cidr: 10.0.0.1/32}
   #   ports:
   #   - {port: 9301}
+---
+# For logins, nodes fetch the keys of an issuer: from the API server, or from a platform such as GitHub.
+# Limit this with `to` if you know the addresses. Delete it if you have no issuers, or all have --jwks.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: issuers
+  namespace: qkms
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: qkms
+  policyTypes: [Egress]
+  egress:
+  - ports:
+    - {port: 443}
+    - {port: 6443}  # the API server's own port, to which its Service leads

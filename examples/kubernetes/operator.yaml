@@ -21,9 +21,23 @@ spec:
   containers:
   - name: shell
     image: registry.example/qkms  # your registry and tag
-    command: [sleep, infinity]
+    # A Secret is read-only, so the certificate is renewed in memory. A changed Secret replaces it.
+    command:
+    - sh
+    - -uc
+    - |
+      taken=
+      while true; do
+        given=$(cat /secret/* | cksum)
+        [ "$given" = "$taken" ] || { install -m 600 /secret/* /profile && taken=$given; }
+        qkms cert renew --if-needed
+        sleep 300
+      done
     env:
     - {name: QKMS_PROFILE, value: /profile/profile.toml}
+    readinessProbe:
+      exec:
+        command: [test, -e, /profile/profile.toml]
     resources:
       limits: {memory: 256Mi}
     securityContext:
@@ -32,9 +46,12 @@ spec:
       capabilities:
         drop: [ALL]
     volumeMounts:
-    - {name: profile, mountPath: /profile, readOnly: true}
+    - {name: secret, mountPath: /secret, readOnly: true}
+    - {name: profile, mountPath: /profile}
   volumes:
   - name: profile
+    emptyDir: {medium: Memory, sizeLimit: 1Mi}
+  - name: secret
     secret:
       secretName: operator
       defaultMode: 0440

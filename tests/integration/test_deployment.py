@@ -1,5 +1,6 @@
 """The files in examples/ for containers and Kubernetes give a working cluster."""
 
+import json
 import os
 import re
 import shlex
@@ -7,24 +8,34 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import textwrap
 import tomllib
 from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
 import kubernetes_validate
 import pytest
 import yaml
+from cryptography import x509
 
 from containers import Image, Mount, build, missing
 from documented_commands import Block, problem_of
 from pods import Pod, connected
+from qkms.fs.atomic import write_durably
+from qkms.pki.authority import Authority
+from qkms.pki.chains import to_pem
+from qkms.pki.leaf import list_names
+from qkms.pki.renewal import validity
 from qkms_dev.cluster.process import Process
-from qkms_dev.cluster.waits import NotYet, patient
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
 
 ROOT = Path(__file__).parents[2]
 BIN = Path(sys.executable).parent
 MANIFESTS = sorted((ROOT / "examples" / "kubernetes").rglob("*.yaml"))
+PAGE = ROOT / "docs" / "operate" / "containers.md"
 NODES = ("qkms-0", "qkms-1", "qkms-2")
 FETCH = """
 import ssl, sys, urllib.request
@@ -34,24 +45,47 @@ urllib.request.build_opener(urllib.request.HTTPSHandler(context=context)).open(s
 """
 
 
-def read_commands(*words: str) -> list[list[str]]:
-    """The commands of docs/operate/deploy.md that contain these words, from the program's name on."""
-    page = (ROOT / "docs" / "operate/deploy.md").read_text()
-    lines = Block("", "".join(re.findall(r"```(?:ba)?sh\n(.*?)```", page, re.DOTALL))).lines
-    ours = [re.search(r"(?<!tag )\bqkms(-node)? (--profile|init|health|status).*", f"{line} ") for line in lines]
-    commands = [found[0] for found in ours if found and all(word in found[0] for word in words)]
-    return [shlex.split(command, comments=True) for command in commands]
+def read_blocks(page=PAGE):
+    return [textwrap.dedent(block) for block in re.findall(r"```(?:ba)?sh\n(.*?)```", page.read_text(), re.DOTALL)]
 
 
-def test_the_page_shows_valid_commands() -> None:
-    assert len(read_commands()) >= 7
-    assert not [problem for command in read_commands() if (problem := problem_of(command))]
+def test_the_pages_show_valid_commands() -> None:
+    lines = Block("", "".join(read_blocks() + read_blocks(PAGE.with_name("deploy.md")))).lines
+    ours = (re.search(r"(?<!tag )\bqkms(-node)? (--profile|init|health|status).*", line) for line in lines)
+    commands = [shlex.split(found[0], comments=True) for found in ours if found]
+    assert len(commands) >= 7
+    assert not [problem for command in commands if (problem := problem_of(command))]
 
 
 def load_manifests() -> dict[tuple[str, str], Any]:
     """The objects of all manifests, by kind and name."""
     found = [one for path in MANIFESTS for one in yaml.safe_load_all(path.read_text())]
+    found = [item for one in found for item in one.get("items", [one])]
     return {(one["kind"], one["metadata"]["name"]): one for one in found}
+
+
+def pod_spec(name):
+    return load_manifests()["ReplicaSet", name]["spec"]["template"]["spec"]
+
+
+@pytest.mark.parametrize("name", NODES)
+def test_a_pod_gets_only_its_own_secret(name):
+    """As a whole: the folders of a company's CA lack some files."""
+    volumes = {volume.pop("name"): volume for volume in pod_spec(name)["volumes"]}
+    assert volumes == {
+        "data": {"persistentVolumeClaim": {"claimName": f"data-{name}"}},
+        "secret": {"secret": {"secretName": name, "defaultMode": 0o440}},
+        "listeners": {"secret": {"secretName": "listeners", "optional": True, "defaultMode": 0o440}},
+    }
+    assert ("PersistentVolumeClaim", f"data-{name}") in load_manifests()
+    assert not pod_spec(name)["automountServiceAccountToken"]
+
+
+def test_nodes_may_fetch_the_keys_of_issuers():
+    policy = load_manifests()["NetworkPolicy", "issuers"]["spec"]
+    labels = load_manifests()["ReplicaSet", "qkms-0"]["spec"]["template"]["metadata"]["labels"]
+    assert policy["podSelector"]["matchLabels"].items() <= labels.items()
+    assert {443, 6443} <= {port["port"] for rule in policy["egress"] if "to" not in rule for port in rule["ports"]}
 
 
 @pytest.mark.parametrize("version", ["1.30", kubernetes_validate.latest_version()])
@@ -64,7 +98,7 @@ def test_manifests_match_the_schemas_of_kubernetes(version: str) -> None:
 
 def test_every_port_has_a_service_and_a_rule_of_the_network_policy() -> None:
     found = load_manifests()
-    [container] = found["StatefulSet", "qkms"]["spec"]["template"]["spec"]["containers"]
+    [container] = pod_spec("qkms-0")["containers"]
     ports = {port["name"]: port["containerPort"] for port in container["ports"]}
     services = (found["Service", name]["spec"] for name in ("qkms", "integrations"))
     assert {port["name"]: port["port"] for service in services for port in service["ports"]} == ports
@@ -110,97 +144,190 @@ def require(command: Sequence[str]) -> None:
         raise NotYet(done.stdout + done.stderr)
 
 
-@pytest.fixture
-def pods(image: Image, tmp_path: Path) -> Iterator[dict[str, Pod]]:
-    """The three nodes of a new cluster and the operator's pod, as applied, but not started."""
-    found = load_manifests()
-    nodes = found["StatefulSet", "qkms"]["spec"]
-    domain = f"{nodes['serviceName']}.{found['Service', 'qkms']['metadata']['namespace']}.svc"
-    [command] = read_commands("init", "--node qkms-0=")
-    done = run([BIN / command[0], *command[1:], "--dir", tmp_path / "example"])
-    assert done.returncode == 0, done.stderr
-    [command] = read_commands("--host integrations")
-    done = subprocess.run([BIN / command[0], *command[1:]], cwd=tmp_path, capture_output=True, text=True)
-    assert done.returncode == 0, done.stderr
-    page = (ROOT / "docs/operate/deploy.md").read_text()
-    [sections] = re.findall(r"```toml\n(\[metrics].*?)```", page, re.DOTALL)
-    for name in NODES:
-        with (tmp_path / "example" / name / "node.toml").open("a") as config:
-            config.write(f"\n{sections}")
-    template = nodes["template"]["spec"] | {"volumeClaimTemplates": nodes["volumeClaimTemplates"]}
-    specs = dict.fromkeys(NODES, template) | {"operator": found["Pod", "operator"]["spec"]}
-    addresses = {name: f"192.0.2.{number}" for number, name in enumerate(specs, 1)}
-    hosts = tmp_path / "hosts"
-    lines = (f"{address} {name}.{domain}\n" for name, address in addresses.items())
-    hosts.write_text(f"127.0.0.1 localhost\n{addresses['qkms-0']} integrations.qkms.svc\n" + "".join(lines))
-    with connected(f"qkms-{os.getpid()}", addresses) as namespaces:
-        yield {
-            name: Pod(
-                name, spec, image, tmp_path / "volumes" / name, hosts, namespaces[name], tmp_path / "example"
-            )
-            for name, spec in specs.items()
+class Cluster:
+    """The pods of the manifests. `folder` is where the operator follows the page."""
+
+    def __init__(self, image, folder, network):
+        self.folder, self.network, self._image = folder, network, image
+        self.pods, self.running = {}, {}
+        self.specs = {name: pod_spec(name) for name in NODES}
+        self.specs["operator"] = load_manifests()["Pod", "operator"]["spec"]
+
+    def follow(self, *words):
+        """Runs the page's block with these words. Of `kubectl`, only `exec` does anything."""
+        [block] = (block for block in read_blocks() if all(word in block for word in words))
+        inside = shlex.join(self.pods["operator"].inside("WORDS")) if "operator" in self.pods else ":"
+        inside = inside.replace("WORDS", '"$@"')
+        kubectl = f'kubectl() {{ [ $1 = exec ] || return 0; until [ $1 = -- ]; do shift; done; {inside} "$@"; }}'
+        environment = os.environ | {"PATH": f"{BIN}:{os.environ['PATH']}"}
+        command = ["bash", "-euc", f"{kubectl}\n{block}"]
+        done = subprocess.run(command, cwd=self.folder, env=environment, capture_output=True, text=True)
+        assert done.returncode == 0, done.stdout + done.stderr
+
+    def start(self, name, spec=None):
+        if name in self.running:
+            assert self.running[name].terminate() == 0
+        volumes, secrets = self.folder / "volumes", self.folder / "example"
+        pod = self.pods[name] = Pod(name, spec or self.specs[name], self._image, volumes, self.network, secrets)
+        pod.prepare()
+        self.running[name] = Process(name, pod.main(), self.folder / f"{name}.log")
+        self.running[name].start()
+
+    def wait(self, name, probe="readinessProbe"):
+        self.running[name].wait_ready(lambda: require(self.pods[name].probe(probe)), timeout_s=60)
+
+    def operate(self, *words, data=b""):
+        command = self.pods["operator"].inside("qkms", "--timeout", str(patient(15.0)), *words)
+        done = subprocess.run(command, input=data, capture_output=True, timeout=patient(60))
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    def find_secrets(self):
+        """The files on the nodes' volumes that hold a private key in clear, or a secret of any node."""
+        patterns = ("*/*.key", "*/*.passphrase")
+        secrets = [path.read_bytes() for each in patterns for path in (self.folder / "example").glob(each)]
+        files = (path for path in self.folder.glob("volumes/data-*/**/*") if not path.is_symlink())
+        return {
+            path.name
+            for path in filter(Path.is_file, files)
+            if path.name == "seal.key" or any(one in path.read_bytes() for one in (b"BEGIN PRIVATE KEY", *secrets))
         }
+
+
+@pytest.fixture
+def cluster(image, tmp_path):
+    """After `init` and the page's sections for listeners; no pod runs yet."""
+    names = {name: f"{name}.qkms.qkms.svc" for name in NODES}
+    for name in NODES:
+        assert f"{pod_spec(name)['hostname']}.{pod_spec(name)['subdomain']}.qkms.svc" == names[name]
+    names["qkms-0"] += " integrations.qkms.svc"
+    with connected(f"qkms-{os.getpid()}", (*NODES, "operator"), tmp_path, names) as network:
+        made = Cluster(image, tmp_path, network)
+        made.follow("init --cluster")
+        made.follow("--host integrations")
+        [sections] = re.findall(r"```toml\n(\[metrics].*?)```", PAGE.read_text(), re.DOTALL)
+        for name in NODES:
+            with (tmp_path / "example" / name / "node.toml").open("a") as config:
+                config.write(f"\n{sections}")
+        try:
+            yield made
+        finally:
+            for process in made.running.values():
+                process.kill()
+
+
+def shorten(folder, name, left):
+    """Replaces the certificate in a folder of `example` by one of 90 days, of which `left` remains."""
+    authority, path = Authority.open(folder.parent / "ca"), folder / f"{name}.pem"
+    old, end = x509.load_pem_x509_certificate(path.read_bytes()), datetime.now(UTC) + left
+    made = authority.sign_for_period(old.public_key(), old.subject, list_names(old), end - timedelta(days=90), end)
+    path.write_bytes(to_pem([made]))
+
+
+def wait_for_renewal(path):
+    def check():
+        if not path.exists() or validity(path.read_bytes())[1] < datetime.now(UTC) + timedelta(days=80):
+            raise NotYet(f"{path} was not renewed")
+
+    wait_for("a renewed certificate", check, timeout_s=60)
 
 
 @pytest.mark.cluster
 @pytest.mark.slow
-def test_the_image_runs_the_folder_of_a_node(image: Image, tmp_path: Path) -> None:
-    """With its own command and health check, at an IP address."""
-    home, address = tmp_path / "example" / "node-1", "192.0.2.1"
-    done = run([BIN / "qkms-node", "init", f"--node=node-1={address}", "--dir", tmp_path / "example"])
-    assert done.returncode == 0, done.stderr
-    for path in (home, *home.iterdir()):
+@pytest.mark.parametrize("has_secrets", [False, True])
+def test_the_image_runs_the_folder_of_a_node(image, tmp_path, has_secrets):
+    """With its own health check, at an IP address; with its own command, and with that of the page."""
+    home = tmp_path / "example" / "node-1"
+    bootstrap_cluster(home.parent, ClusterSpec("example", [InitialNode("node-1", "192.0.2.1")], "example"))
+    mounts, words = [Mount(home, image.settings["VOLUME"])], image.words("CMD")
+    if has_secrets:
+        (tmp_path / "volume").mkdir()
+        write_durably(home / "seal.key", os.urandom(32))
+        mounts = [Mount(tmp_path / "volume", image.settings["VOLUME"]), Mount(home, "/etc/qkms", read_only=True)]
+        words = re.findall(r"^ +qkms (serve .*)", PAGE.read_text(), re.MULTILINE)[0].split()
+    for path in (mounts[0].source, home, *home.iterdir()):
         os.chown(path, *map(int, image.user.split(":")))
-    volume = Mount(home, image.settings["VOLUME"])
-    with connected(f"qkms-{os.getpid()}", {"node-1": address}) as namespaces:
-        network = [str(shutil.which("ip")), "netns", "exec", namespaces["node-1"]]
-        command = [*image.words("ENTRYPOINT"), *image.words("CMD")]
-        node = Process("node-1", [*network, *image.command(command, [volume])], tmp_path / "node.log")
+    with connected(f"qkms-{os.getpid()}", ["node-1"], tmp_path, {}) as network:
+        network.attach("node-1")
+        enter = [str(shutil.which("ip")), "netns", "exec", network.namespaces["node-1"]]
+        command = image.command([*image.words("ENTRYPOINT"), *words], mounts)
+        node = Process("node-1", [*enter, *command], tmp_path / "node.log")
         node.start()
         try:
-            node.wait_ready(lambda: require([*network, *image.command(image.words("HEALTHCHECK"), [volume])]))
+            node.wait_ready(lambda: require([*enter, *image.command(image.words("HEALTHCHECK"), mounts)]))
         finally:
             assert node.terminate() == 0
 
 
 @pytest.mark.cluster
 @pytest.mark.slow
-def test_the_manifests_run_the_image_as_a_cluster(pods: dict[str, Pod], tmp_path: Path) -> None:
-    """Nodes find each other by name, become ready, answer the operator, and keep keys when they start again."""
-    running = {name: Process(name, pods[name].main(), tmp_path / f"{name}.log") for name in NODES}
+def test_the_manifests_run_the_image_as_a_cluster(cluster):
+    """Nodes find each other, renew certificates, and keep their quorum when they start at new addresses."""
+    example, pods = cluster.folder / "example", cluster.pods
+    cluster.follow("seal.key", "namespace.yaml")
+    shorten(example / "operator", "operator", timedelta(days=1))
+    shorten(example / "qkms-1", "node", timedelta(days=1))
+    shorten(example / "qkms-2", "node", timedelta(days=-1))  # and it cannot sign
+    for name in NODES:
+        cluster.start(name)
+    wait_for_renewal(pods["qkms-1"].locate("data") / "node" / "node.pem")
+    cluster.running["qkms-2"].wait_ready(
+        lambda: require(["grep", "-q", "has expired", cluster.folder / "qkms-2.log"])
+    )
+    assert "its certificate expired" in run(pods["qkms-2"].probe("livenessProbe")).stderr
+    cluster.follow("cert renew example/qkms-2")
+    pods["qkms-2"].update_secrets()
+    for name in NODES:
+        cluster.wait(name)
 
-    def start(name: str) -> None:
-        pods[name].prepare()
-        running[name].start()
+    cluster.start("operator")
+    wait_for_renewal(pods["operator"].locate("profile") / "operator.pem")
+    cluster.operate("keys", "create", "orders")
+    for address in ("qkms-1.qkms.qkms.svc:9465/metrics", "integrations.qkms.svc:8200/v1/transit/keys/orders"):
+        require(pods["operator"].inside("python3", "-c", FETCH, f"https://{address}"))
+    checked = run(pods["qkms-1"].inside("qkms-node", "check", "--config", "/var/lib/qkms/node/node.toml"))
+    assert checked.returncode == 0
+    assert "tls" not in checked.stderr
 
-    def ready(name: str) -> None:
-        running[name].wait_ready(lambda: require(pods[name].probe("readinessProbe")), timeout_s=60)
+    cluster.network.stale.add(("qkms-0", "qkms-1"))
+    cluster.start("qkms-1")
+    cluster.wait("qkms-1", "livenessProbe")
+    assert cluster.running["qkms-2"].terminate() == 0
+    assert run(pods["qkms-2"].probe("livenessProbe")).returncode == 1
+    cluster.operate("keys", "rotate", "orders")
+    wait_for_renewal(pods["qkms-1"].locate("data") / "node" / "node.pem")  # the Secret's older one stays unused
+    assert not cluster.find_secrets()
 
-    def operator(*words: str) -> str:
-        done = run(pods["operator"].inside("qkms", "--timeout", str(patient(15.0)), *words))
-        assert done.returncode == 0, done.stderr
-        return done.stdout
 
-    pods["operator"].prepare()
-    try:
-        for name in NODES:
-            pods[name].prepare()
-            checked = run(pods[name].inside("qkms-node", "check", "--config", "/var/lib/qkms/node/node.toml"))
-            assert (checked.returncode, checked.stderr) == (0, "")
-            start(name)
-        for name in NODES:
-            ready(name)
-            # Kubernetes repeats a failed probe too: a busy node may take more than the five seconds of one.
-            running[name].wait_ready(lambda name=name: require(pods[name].probe("livenessProbe")))
-        assert all(f"{name} " in operator("status") for name in NODES)
-        operator("keys", "create", "orders")
-        for address in ("qkms-1.qkms.qkms.svc:9465/metrics", "integrations.qkms.svc:8200/v1/transit/keys/orders"):
-            require(pods["operator"].inside("python3", "-c", FETCH, f"https://{address}"))
-        assert running["qkms-1"].terminate() == 0
-        assert run(pods["qkms-1"].probe("livenessProbe")).returncode == 1
-        start("qkms-1")
-        ready("qkms-1")
-        assert "orders" in operator("keys", "list")
-    finally:
-        for node in running.values():
-            node.terminate()
+@pytest.mark.cluster
+@pytest.mark.slow
+def test_the_volumes_of_0_3_0_lose_their_secrets_and_keep_their_keys(cluster):
+    *_, old = yaml.safe_load_all((ROOT / "tests/vectors/kubernetes-nodes-d45fc42.yaml").read_text())
+    spec = old["spec"]["template"]["spec"]
+    for name in NODES:
+        claim = {
+            "name": "data",
+            "persistentVolumeClaim": {"claimName": f"data-{name}"},
+        }  # as a StatefulSet names it
+        cluster.start(name, spec | {"volumes": [*spec["volumes"], claim]})
+    cluster.start("operator")
+    cluster.wait("qkms-0")
+    cluster.operate("keys", "create", "orders")
+    ciphertext = cluster.operate("encrypt", "orders", data=b"kept")
+    assert {"seal.key", "node.key", "ca.passphrase", "listeners.key"} <= cluster.find_secrets()
+
+    cluster.follow("init --ca")
+    for name in NODES:
+        cluster.start(name)
+        cluster.wait(name)
+    assert not cluster.find_secrets()
+    assert not any("secrets_on_volume" in (cluster.folder / f"{name}.log").read_text() for name in NODES)
+    cluster.follow("cert revoke")
+    assert cluster.operate("decrypt", "orders", data=ciphertext) == b"kept"
+
+    def check_status():
+        found = json.loads(cluster.operate("status", "--json"))
+        if (seen := [(found[name]["open_epochs"], found[name]["warnings"]) for name in NODES]) != [([2], [])] * 3:
+            raise NotYet(str(seen))
+
+    wait_for("only the new root at every node", check_status, timeout_s=60)
