@@ -4,6 +4,7 @@ The section [ca] names its files. A new intermediate replaces them, unless they 
 only copy. Then, and at a node without that section, it goes beside `tls.private_key`, and takes precedence.
 """
 
+import os
 from datetime import timedelta
 from pathlib import Path
 from typing import Protocol
@@ -15,7 +16,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from qkms import tls
 from qkms.crypto.unreadable import UNREADABLE
-from qkms.fs.atomic import remove_durably, replace_durably
+from qkms.fs.atomic import remove_durably, replace_durably, sync_folder, write_temporary
 from qkms.fs.pem import PemText, normalize_pem
 from qkms.pki.authority import (
     Authority,
@@ -140,7 +141,7 @@ class NodeCa:
         """Installs what `check_response` has returned. The previous intermediate's key is gone. Raises OSError."""
         if authority is not self.get_current():
             files = self._choose_target()
-            replace_durably(files.chain, to_pem(authority.chain), 0o644)
+            _replace(files.chain, to_pem(authority.chain), 0o644)
             self._authority.reload()
 
     def _find_files(self) -> CaFiles | None:
@@ -169,7 +170,17 @@ class NodeCa:
         except AuthorityUnusable:
             return
         try:
-            replace_durably(files.key, files.next_key.read_bytes())  # a rename would replace a symbolic link
+            _replace(files.key, files.next_key.read_bytes(), 0o600)
             remove_durably(files.next_key)
         except OSError as error:
             raise AuthorityUnusable(f"{files.next_key} cannot be moved to {files.key}: {error.strerror}") from None
+
+
+def _replace(path: Path, content: bytes, mode: int) -> None:
+    """Writes through a symbolic link, but replaces one to a read-only mount, as `serve --secrets` creates."""
+    if path.is_symlink() and not os.access(path.resolve().parent, os.W_OK):
+        write_temporary(temporary := path.with_name(f"{path.name}.new"), content, mode)
+        temporary.rename(path)
+        sync_folder(path.parent)
+    else:
+        replace_durably(path, content, mode)

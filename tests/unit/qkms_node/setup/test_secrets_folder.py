@@ -196,7 +196,11 @@ def test_a_bad_seal_key_or_a_running_node_changes_nothing(node):
     assert not node.open_roots().sealed
 
 
-def test_an_intermediate_made_at_the_node_stays_until_a_newer_one_is_supplied(node):
+def test_an_intermediate_made_at_the_node_stays_until_a_newer_one_is_supplied(node, monkeypatch):
+    access = os.access  # only a mount is read-only for root
+    monkeypatch.setattr(
+        os, "access", lambda path, mode: access(path, mode) and node.secret not in Path(path).parents
+    )
     root, files = Authority.open(node.ca), CaFiles(node.given / "ca.key", node.given / "ca.passphrase")
     node.add_seal_key()
     ca = NodeCa((config := node.start()).tls, config.ca)
