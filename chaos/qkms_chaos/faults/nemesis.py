@@ -106,10 +106,11 @@ class Nemesis:
         self.happened: list[Happened] = []
         self.awaiter = Awaiter(world)
 
-    def run(self, steps: Sequence[Step]) -> None:
+    def run(self, steps: Sequence[Step], on_reaction: Callable[[], None] = lambda: None) -> None:
         """Injects each step at its time from now; returns after the last one, or after `stop`.
 
         After a fault that took long, the cluster still gets at least half of the planned time before the next one.
+        `on_reaction` is called after each step that waits for the cluster, and may hold the schedule for longer.
         """
         begun = ended = time.monotonic()
         before_s = 0.0
@@ -118,6 +119,8 @@ class Nemesis:
             if self._stop.wait(max(0.0, due - time.monotonic())):
                 return
             self.inject(step.fault)
+            if isinstance(step.fault, kinds.AwaitRoot | kinds.AwaitRefusal | kinds.AwaitLeader):
+                on_reaction()
             ended, before_s = time.monotonic(), step.at_s
 
     def stop(self) -> None:

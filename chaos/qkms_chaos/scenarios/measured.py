@@ -98,7 +98,8 @@ def _rotation(on: RunContext) -> tuple[FaultedRun, Verdict]:
         "ciphertexts": len(run.encrypted),
     }
     happened, bound_s = on.nemesis.happened, LOAD.max_staleness.total_seconds()
-    found = check_history_of_run(run.breaches(), happened, run.disagreement, run.ops, bound_s, on.world)
+    breaches = [*run.breaches(), *run.list_missing_events()]
+    found = check_history_of_run(breaches, happened, run.disagreement, run.ops, bound_s, on.world)
     return _course(on, run.begun, run.agreed), Verdict(found, figures | outcomes(run.ops))
 
 

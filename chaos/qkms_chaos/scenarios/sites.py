@@ -4,7 +4,6 @@ import random
 from collections.abc import Iterator, Sequence
 from functools import partial
 
-from qkms_chaos.checking.history import CHANGES, Outcome
 from qkms_chaos.faults.awaiting import RootSample
 from qkms_chaos.faults.kinds import (
     AnyFault,
@@ -20,7 +19,7 @@ from qkms_chaos.faults.kinds import (
 )
 from qkms_chaos.faults.schedule import Step
 from qkms_chaos.scenarios.scenario import FaultPlan, Finding, Scenario
-from qkms_chaos.workload.faulted import FaultedRun
+from qkms_chaos.workload.faulted import FaultedRun, list_unserved
 from qkms_chaos.workload.load import Load
 from qkms_chaos.workload.records import ACTIVATED
 from qkms_client.types import Grade
@@ -114,12 +113,9 @@ def _check_service(run: FaultedRun, step: str, *, during_cuts: bool = False) -> 
         if one.text != step or one.problem or (during_cuts and before.text != str(AskRoot())):
             continue
         until = run.happened[number + 1].begin
-        done = [op for op in run.ops if op.outcome is Outcome.OK and one.end <= op.start < until]
+        ops = (op for op in run.ops if one.end <= op.start < until)
         when = f"from {one.end - run.begun:.2f} s to {until - run.begun:.2f} s"
-        if not any(op.call in CHANGES for op in done):
-            yield f"no write was acknowledged {when}"
-        used = {op.key for op in done if op.call in ("encrypt", "decrypt")}
-        yield from (f"key {key} was not used {when}" for key in LOAD.keys if key not in used)
+        yield from (f"{missing} {when}" for missing in list_unserved(ops, LOAD.keys))
 
 
 _WAITS = "keys keep working. A new root waits, the leader names the link, and the root comes after the repair."

@@ -7,11 +7,12 @@ reads. These are ordinary operations of the history, so the final state is check
 import asyncio
 import threading
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
-from qkms_chaos.checking.history import Op, Recorder
-from qkms_chaos.faults.awaiting import RootSample
+from qkms_chaos.checking.history import CHANGES, Op, Outcome, Recorder
+from qkms_chaos.faults.awaiting import NOTICED_S, POLL_S, RootSample
 from qkms_chaos.faults.nemesis import Happened, Nemesis
 from qkms_chaos.faults.schedule import Step
 from qkms_chaos.workload.clients import create_keys, read_final_state, run_clients, watchers_of
@@ -20,7 +21,7 @@ from qkms_chaos.workload.records import RootStep, read_records, root_steps
 from qkms_chaos.workload.watching import Watcher, begin_all, finish_all
 from qkms_client import load_profile
 from qkms_client.types import Grade, NodeStatus
-from qkms_dev.cluster.waits import OnProgress, WaitExpired
+from qkms_dev.cluster.waits import NotYet, OnProgress, WaitExpired, wait_for
 from qkms_dev.cluster.world import World, world_of
 
 HEAL_TIMEOUT_S = 60.0
@@ -79,7 +80,7 @@ def run_faulted(
 
     def disturb() -> None:
         try:
-            nemesis.run([step for step in steps if step.at_s < seconds])
+            nemesis.run([step for step in steps if step.at_s < seconds], lambda: _wait_served(recorder, load))
         except BaseException as error:
             failure.append(error)
 
@@ -110,6 +111,26 @@ def run_faulted(
     run.ops, run.happened = recorder.ops, nemesis.happened
     run.root_samples = nemesis.awaiter.samples
     return run
+
+
+def list_unserved(ops: Iterable[Op], keys: Iterable[str]) -> list[str]:
+    """Returns what the operations lack to show that the cluster serves: a write, and a use of each key."""
+    done = [op for op in ops if op.outcome is Outcome.OK]
+    used = {op.key for op in done if op.call in ("encrypt", "decrypt")}
+    missing = [] if any(op.call in CHANGES for op in done) else ["no write was acknowledged"]
+    return missing + [f"key {key} was not used" for key in keys if key not in used]
+
+
+def _wait_served(recorder: Recorder, load: Load) -> None:
+    """Gives the clients of a slow machine the time to show that the cluster serves from now on."""
+    since = time.monotonic()
+
+    def probe() -> None:
+        if missing := list_unserved((op for op in recorder.ops if op.start >= since), load.keys):
+            raise NotYet("; ".join(missing))
+
+    with suppress(WaitExpired):  # the scenario's check names what is missing
+        wait_for("the clients to be served", probe, NOTICED_S, POLL_S)
 
 
 def _follow_the_root(world: World, run: FaultedRun) -> None:

@@ -10,6 +10,7 @@ import random
 import time
 import uuid
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 
@@ -23,7 +24,7 @@ from qkms_chaos.workload.load_client import Encrypted, LoadClient, decrypt_argum
 from qkms_chaos.workload.records import read_records
 from qkms_client import AsyncClient, Profile, QkmsError, batch, load_profile
 from qkms_client.types.secret import Decrypted
-from qkms_dev.cluster.waits import OnProgress, patient
+from qkms_dev.cluster.waits import NotYet, OnProgress, WaitExpired, patient, wait_for
 from qkms_dev.cluster.world import World
 
 CLIENTS = 32
@@ -62,6 +63,14 @@ class RotationRun:
         """Versions that became primary during the load."""
         return sum(op.call == "rotate" and op.outcome is Outcome.OK and op.key in KEYS for op in self.ops)
 
+    def list_missing_events(self) -> list[str]:
+        """Returns what the load has yet to do before the run can show anything."""
+        rotated = {op.key for op in self.ops if op.call == "rotate" and op.outcome is Outcome.OK}
+        missing = [f"{key} has not rotated" for key in KEYS if key not in rotated]
+        if not any(op.call == "decrypt" and op.reason == "VERSION_DESTROYED" for op in self.ops):
+            missing.append("no decryption with the destroyed version was refused")
+        return missing
+
     def breaches(self) -> list[str]:
         """No decryption fails for any reason, except under the destroyed version."""
         return [
@@ -75,8 +84,9 @@ class RotationRun:
 async def rotation_under_load(
     world: World, nemesis: Nemesis, recorder: Recorder, seconds: float, on_progress: OnProgress, seed: int
 ) -> RotationRun:
-    """Runs the load for `seconds`, then decrypts all ciphertexts and reads the records of every node.
+    """Runs the load, then decrypts all ciphertexts and reads the records of every node.
 
+    The load lasts for `seconds`, and on a slow machine until the faults and its own events have happened.
     Raises QkmsError, WaitExpired, ProcessDied.
     """
     run = RotationRun(recorder.ops)
@@ -88,17 +98,16 @@ async def rotation_under_load(
         operator = LoadClient("operator", client, rng, recorder, LOAD)
         old = await _prepare(operator, client, Caller("stager", recorder))
         run.begun = time.monotonic()
-        until = run.begun + seconds
         on_progress(f"{CLIENTS} clients for {seconds:g} s")
         try:
             async with asyncio.TaskGroup() as group:
+                schedule = group.create_task(asyncio.to_thread(_follow_schedule, world, nemesis, run, seconds))
                 for number_ in range(CLIENTS):
                     chooses = random.Random(rng.random())  # noqa: S311
-                    group.create_task(_client(profile, run, recorder, until, chooses, f"c{number_}", old))
+                    group.create_task(_client(profile, run, recorder, schedule, chooses, f"c{number_}", old))
                 for key in KEYS:
                     rotator = LoadClient(f"rotator of {key}", client, rng, recorder, LOAD)
-                    group.create_task(_rotate(rotator, key, until))
-                group.create_task(asyncio.to_thread(_disturb, world, nemesis, run, seconds))
+                    group.create_task(_rotate(rotator, key, schedule))
         except ExceptionGroup as failed:
             raise failed.exceptions[0] from None
     run.disagreement = await asyncio.to_thread(world.observer.disagreement, AGREE_S)
@@ -135,14 +144,14 @@ async def _client(
     profile: Profile,
     run: RotationRun,
     recorder: Recorder,
-    until: float,
+    schedule: asyncio.Task[None],
     rng: random.Random,
     name: str,
     old: Encrypted,
 ) -> None:
     async with AsyncClient(profile) as client:
         one = LoadClient(name, client, rng, recorder, LOAD)
-        while time.monotonic() < until:
+        while not schedule.done():
             await one.encrypt(rng.choice(LOAD.keys), rng.choices(LEVELS, SHARES)[0])
             if rng.random() < DECRYPTS_DESTROYED or not one.encrypted:
                 await one.decrypt(old)
@@ -152,16 +161,28 @@ async def _client(
         run.encrypted += one.encrypted
 
 
-async def _rotate(rotator: LoadClient, key: str, until: float) -> None:
-    while time.monotonic() < until:
+async def _rotate(rotator: LoadClient, key: str, schedule: asyncio.Task[None]) -> None:
+    while not schedule.done():
         begin = time.monotonic()
         await rotator.rotate(key)
         await asyncio.sleep(max(0.0, begin + ROTATE_EVERY_S - time.monotonic()))
 
 
+def _follow_schedule(world: World, nemesis: Nemesis, run: RotationRun, seconds: float) -> None:
+    """Returns when the load may end."""
+
+    def probe() -> None:
+        if missing := run.list_missing_events():
+            raise NotYet("; ".join(missing))
+
+    _disturb(world, nemesis, run, seconds)
+    time.sleep(max(0.0, run.begun + seconds - time.monotonic()))
+    with suppress(WaitExpired):  # the verdict names what is missing
+        wait_for("the events of the load", probe, TIMEOUT_S, ROTATE_EVERY_S)
+
+
 def _disturb(world: World, nemesis: Nemesis, run: RotationRun, seconds: float) -> None:
     """Creates a new root epoch, restarts a follower, and creates another epoch."""
-
     for share, what in ((0.2, "epoch"), (0.45, "restart"), (0.7, "epoch")):
         time.sleep(max(0.0, run.begun + share * seconds - time.monotonic()))
         begin = time.monotonic()

@@ -38,6 +38,14 @@ def test_only_successful_rotations_of_the_loaded_keys_count() -> None:
     assert RotationRun(ops).rotations == 1
 
 
+def test_the_load_needs_a_rotation_of_each_key_and_a_refusal():
+    rotations = [Op("r", "rotate", key, 1.0, 1.1, OK) for key in KEYS]
+    gone = decrypt(DESTROYED, 1, REFUSED, "VERSION_DESTROYED")
+    assert RotationRun([*rotations, gone]).list_missing_events() == []
+    assert RotationRun([*rotations[1:], gone]).list_missing_events() == [f"{ROTATING} has not rotated"]
+    assert RotationRun(rotations).list_missing_events() == ["no decryption with the destroyed version was refused"]
+
+
 def revoked_at(*uses: tuple[str, float, Outcome]) -> RevocationRun:
     """A version whose disabling was acknowledged at 8.2 s, and later uses of it."""
     disabled = Op("operator", "disable", KEY, 8.0, 8.2, OK, {"version": 1})
