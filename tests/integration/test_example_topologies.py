@@ -71,12 +71,13 @@ def rotate_under(shell, leader):
     return wait_for(f"{leader} to seed a root", attempt, 180)
 
 
+@pytest.mark.parametrize("leaders", ["last", pytest.param("all", marks=pytest.mark.soak)])
 @pytest.mark.parametrize("name", NAMES)
-def test_example_rotates_a_qkd_root_under_every_leader(shell, name):
+def test_example_rotates_a_qkd_root(shell, name, leaders):
     text = shell.run(f"qkms-kme example {name}")
     follow_init(shell, text)
     holders = [node.id for node in parse_topology(text.encode()).nodes if not node.witness]
-    for leader in holders:
+    for leader in holders if leaders == "all" else holders[-1:]:
         path = rotate_under(shell, leader)["path"]
         crossings = [hop for hop in path if hop["sender_site"] != hop["receiver_site"]]
         assert {bool(hop["qkd_key_id"]) for hop in crossings} == {True}

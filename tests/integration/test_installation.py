@@ -16,6 +16,8 @@ pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[2]
 SOURCE = f"git+file://{ROOT}" if (ROOT / ".git").exists() else ROOT.as_uri()
+UNCOMPILED = {"PIP_COMPILE": "0"}
+"""pip would spend most of its time compiling modules that are never imported."""
 USE = """
 from qkms_client.testing import MemoryServer
 with MemoryServer() as server, server.client("payments") as kms:
@@ -39,7 +41,7 @@ class Environment:
             capture_output=True,
             text=True,
             timeout=patient(300),
-            env=environment,
+            env=environment | UNCOMPILED,
         )
 
     def install(self, what: str) -> None:
@@ -73,7 +75,7 @@ def uv(*arguments: str, folder: Path) -> None:
     """Runs uv, with which the tests themselves are installed; tools go into `folder`."""
     program = shutil.which("uv") or str(ROOT / ".tools" / "bin" / "uv")
     places = {"UV_TOOL_DIR": "tools", "UV_TOOL_BIN_DIR": "bin", "PIPX_HOME": "tools", "PIPX_BIN_DIR": "bin"}
-    environment = os.environ | {name: str(folder / place) for name, place in places.items()}
+    environment = os.environ | UNCOMPILED | {name: str(folder / place) for name, place in places.items()}
     done = subprocess.run([program, *arguments], capture_output=True, text=True, cwd=ROOT, env=environment)
     assert done.returncode == 0, done.stderr
 

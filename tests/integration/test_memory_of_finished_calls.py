@@ -1,4 +1,8 @@
-"""A served node does not grow with the calls that it has finished: 1,000 of each outcome, on each frontend."""
+"""A served node does not grow with the calls that it has finished: 1,000 of each outcome, on each frontend.
+
+CI runs each frontend and each outcome at least once, and `make soak` every pair. `test_memory_of_calls.py` checks
+every pair in a node of its own process.
+"""
 
 import http.client
 import json
@@ -9,7 +13,7 @@ from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from datetime import timedelta
-from itertools import chain
+from itertools import chain, product
 
 import grpc
 import pytest
@@ -131,7 +135,26 @@ class Target:
         assert len(others) <= (20 if expected == "RATE_LIMITED" else 0), others[0]  # its bucket refills
 
 
-FRONTENDS = pytest.mark.parametrize("frontend", ["vault", "rpc", "crypto", "batch", "kmip", "xks"])
+FRONTENDS = ("vault", "rpc", "crypto", "batch", "kmip", "xks")
+OUTCOMES = {
+    "allowed": None,
+    "denied": "PERMISSION_DENIED",
+    "limited": "RATE_LIMITED",
+    "missing": "KEY_NOT_FOUND",
+    "-!-": "INVALID_FIELD",
+}
+PAIRS_IN_CI = {
+    ("vault", "denied"),
+    ("rpc", "denied"),
+    ("crypto", "limited"),
+    ("batch", "missing"),
+    ("kmip", "allowed"),
+    ("xks", "-!-"),
+}
+
+
+def soak(*values):
+    return pytest.param(*values, marks=pytest.mark.soak)
 
 
 @contextmanager
@@ -161,35 +184,28 @@ def target(make_world):
         yield target
 
 
-@FRONTENDS
 @pytest.mark.parametrize(
-    ("key", "code"),
-    [
-        ("allowed", None),
-        ("denied", "PERMISSION_DENIED"),
-        ("limited", "RATE_LIMITED"),
-        ("missing", "KEY_NOT_FOUND"),
-        ("-!-", "INVALID_FIELD"),
-    ],
+    ("frontend", "key"), [pair if pair in PAIRS_IN_CI else soak(*pair) for pair in product(FRONTENDS, OUTCOMES)]
 )
-def test_outcomes(target, frontend, key, code):
+def test_outcomes(target, frontend, key):
     # Vault's encrypt goes on to create a missing key, and XKS has its own name for invalid fields.
     special = {("vault", "missing"): "keys.create", ("xks", "-!-"): "ValidationException"}
-    target.check(frontend, key, special.get((frontend, key), code))
+    target.check(frontend, key, special.get((frontend, key), OUTCOMES[key]))
 
 
-@pytest.mark.parametrize("frontend", ["rpc", "crypto", "batch", "xks"])
+@pytest.mark.parametrize("frontend", ["crypto", soak("rpc"), soak("batch"), soak("xks")])
 def test_plaintexts_that_are_too_large(target, frontend):
     target.check(frontend, "allowed", "too long" if frontend == "xks" else "PLAINTEXT_TOO_LARGE", bytes(70_000))
 
 
+@pytest.mark.parametrize("calls", [64, soak(224)])
 @pytest.mark.parametrize(("size", "code"), [(1_900_000, None), (2_200_000, "PLAINTEXT_TOO_LARGE")])
-def test_transit_requests_of_megabytes(target, size, code):
-    target.check("vault", "allowed", code, bytes(size), calls=224, growth_mib=40)
+def test_transit_requests_of_megabytes(target, size, code, calls):
+    target.check("vault", "allowed", code, bytes(size), calls=calls, growth_mib=40)
 
 
-def test_sealed_and_stale_nodes(make_world):
-    frontends = FRONTENDS.args[1]
+@pytest.mark.parametrize("frontends", [("crypto",), soak(FRONTENDS)], ids=["one", "all"])
+def test_sealed_and_stale_nodes(make_world, frontends):
     with serve(make_world, 3, raft={"barrier_timeout_ms": 20}) as target:
         world = target.world
         world.operator.create_key("strict", max_staleness=timedelta(0), exportable=True)

@@ -20,6 +20,8 @@ from tests.unit.qkms_client.conftest import write_profile
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 ROOT = Path(__file__).parents[3]
 PAGE = (ROOT / "docs/develop/processes.md").read_text()
 ASGI, WSGI, POLL = re.findall(r"^```python\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
@@ -195,7 +197,7 @@ def test_a_child_does_not_wait_for_a_lease_that_its_parent_is_fetching(profile):
     assert run("-W", "ignore::DeprecationWarning", "-c", FORK_IN_FLIGHT) == ["1"]
 
 
-@pytest.mark.parametrize("count", [12, pytest.param(500, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("count", [12, pytest.param(500, marks=pytest.mark.soak)])
 def test_dropped_clients_leak_nothing(profile, count):
     found = run("-W", "ignore:This process", ROOT / "tests/support/dropping_program.py", profile, str(count))
     assert found == ["parent ok", "child ok", "tasks 0", "asyncio ok", "loops ok"]

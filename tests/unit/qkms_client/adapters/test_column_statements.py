@@ -16,6 +16,8 @@ from column_statements import Lowered, define_models, fill, run
 from qkms_client import errors as e
 from qkms_client.sqlalchemy import EncryptedBytes, EncryptedString, blind_index
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 SECRET = "hunter" + "2"
 only_postgresql = pytest.mark.parametrize("create_engine", ["postgresql"], indirect=True)
 
@@ -69,7 +71,7 @@ def check(pair, *, same=(), refused=()):
 @pytest.mark.filterwarnings("ignore::sqlalchemy.exc.SAWarning")
 @pytest.mark.parametrize(
     "seeds",
-    [pytest.param(range(200), id="few"), pytest.param(range(200, 3000), id="many", marks=pytest.mark.slow)],
+    [pytest.param(range(200), id="few"), pytest.param(range(200, 3000), id="many", marks=pytest.mark.soak)],
 )
 def test_generated_statements_are_refused_or_right(compare, seeds):
     plain, encrypted = compare()

@@ -10,9 +10,9 @@ import pytest
 from tests.unit.qkms_node.consensus.conftest import MakeCluster
 from tests.unit.qkms_node.consensus.toy_load import Load, check_truth
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
-KILLS = (5, pytest.param(20, marks=pytest.mark.slow), pytest.param(100, marks=pytest.mark.soak))
+KILLS = (10, pytest.param(100, marks=pytest.mark.soak))
 ALWAYS_COMPACTING = {
     "snapshot_after_entries": 20,
     "keep_entries": 5,

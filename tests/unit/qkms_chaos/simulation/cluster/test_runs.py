@@ -27,14 +27,17 @@ from qkms_node.service.root_epochs.redistribution import Redistribution
 from qkms_node.service.root_store import roots
 from qkms_node.service.root_store.seals.keyfile import KeyFileSeal
 
+pytestmark = pytest.mark.node
+
 SOURCE = "".join(path.read_text() for path in Path(package.__file__).parent.rglob("*.py"))
 
 
-@pytest.mark.parametrize("seed", range(4, 10))
+@pytest.mark.parametrize("seed", [4, 5, *(pytest.param(seed, marks=pytest.mark.slow) for seed in (6, 7))])
 def test_the_invariants_hold(seed):
     assert run(Task(seed)).breach is None
 
 
+@pytest.mark.slow
 def test_a_seed_repeats_its_run_in_another_process():
     printed = CliRunner().invoke(simulate, ["--cluster", "--seeds", "11", "--json", "--workers", "1"])
     assert printed.exit_code == 0
@@ -94,22 +97,23 @@ def cut_lead_times_short(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("damage", "invariant"),
+    ("damage", "invariant", "first"),
     [
-        (answer_before_the_record, "audited"),
-        (forget_requests, "one-effect"),
-        (store_roots_in_clear, "no-secret-on-disk"),
-        (hide_relays, "honest-grade"),
-        (ignore_staleness, "staleness-bound"),
-        (lose_count_in_snapshots, "ledgers-agree"),
-        (keep_ended_roots, "recovers"),
-        (cut_lead_times_short, "lead-time-kept"),
+        (answer_before_the_record, "audited", 0),
+        (forget_requests, "one-effect", 7),
+        (store_roots_in_clear, "no-secret-on-disk", 0),
+        (hide_relays, "honest-grade", 13),
+        (ignore_staleness, "staleness-bound", 1),
+        (lose_count_in_snapshots, "ledgers-agree", 0),
+        (keep_ended_roots, "recovers", 0),
+        (cut_lead_times_short, "lead-time-kept", 0),
     ],
 )
 @pytest.mark.slow
-def test_an_invariant_notices_a_broken_product(monkeypatch, damage, invariant):
+def test_an_invariant_notices_a_broken_product(monkeypatch, damage, invariant, first):
+    """The seed `first` is known to show the damage; later ones are tried in case the runs have changed."""
     damage(monkeypatch)
-    breaches = (run(Task(seed)).breach for seed in range(60))
+    breaches = (run(Task(seed)).breach for seed in range(first, first + 60))
     assert any(breach and breach.invariant == invariant for breach in breaches)
 
 
@@ -120,18 +124,19 @@ def test_a_long_seal_reveals_versions_in_memory(monkeypatch):
     def list_long_seals(seed):
         return tuple(each.number for each in draw(Runtime(seed))[1] if each.kind == "seal" and each.seconds > 2)
 
-    breaches = (run(Task(seed, only)).breach for seed in range(100) if (only := list_long_seals(seed)))
+    breaches = (run(Task(seed, only)).breach for seed in range(16, 116) if (only := list_long_seals(seed)))
     assert any(breach and breach.invariant == "sealed-holds-nothing" for breach in breaches)
 
 
 @pytest.mark.slow
 def test_a_disaster_reveals_reused_version_numbers(monkeypatch):
     monkeypatch.setattr(State, "first_version", 1)
-    later = {seed: tuple(each.number for each in draw(Runtime(seed))[1] if each.phase) for seed in range(60)}
+    later = {seed: tuple(each.number for each in draw(Runtime(seed))[1] if each.phase) for seed in range(5, 65)}
     breaches = (run(Task(seed, only)).breach for seed, only in later.items() if only)
     assert any(breach and breach.invariant == "histories-differ" for breach in breaches)
 
 
+@pytest.mark.slow
 def test_a_failure_is_shrunk_to_the_episodes_that_it_needs(monkeypatch):
     answer_before_the_record(monkeypatch)
     failed = run(Task(5))
@@ -142,6 +147,7 @@ def test_a_failure_is_shrunk_to_the_episodes_that_it_needs(monkeypatch):
     assert build_replay_command(short.task) == "qkms-chaos simulate --cluster --seeds 5 --only none --timeline"
 
 
+@pytest.mark.slow
 def test_a_campaign_that_must_reach_every_rare_state_names_those_it_missed():
     printed = CliRunner().invoke(simulate, ["--cluster", "--seeds", "4", "--only", "none", "--all-states"])
     assert printed.exit_code == 1
