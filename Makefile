@@ -33,7 +33,7 @@ export PYTHONDONTWRITEBYTECODE :=
 
 .DEFAULT_GOAL := help
 .PHONY: help demo up unit test test-all test-tools lint docs reference coverage chaos soak fuzz bench-consensus bench-snapshots \
-	bench-api bench-services bench-logins bench-keys bench-pulses pictures stubs protos go sync-client check-stubs dist packages wireguard toxiproxy h2spec others compiler softhsm tunnels
+	bench-api bench-services bench-logins bench-keys bench-pulses pictures stubs protos go sync-client check-types check-source check-stubs dist packages wireguard toxiproxy h2spec others compiler softhsm tunnels
 
 help: ## show the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/make \1#\2/p' Makefile | while IFS='#' read -r target text; do \
@@ -45,21 +45,27 @@ demo: .venv/.programs ## tour a fresh cluster of three nodes and three KMEs; exi
 up: .venv/.clients ## run a cluster in var/cluster until Ctrl-C; run again to resume it
 	@$(RUN) qkms-chaos up
 
-unit: .venv/.synced ## run only the fast tests, which start and simulate no node and need no root
+unit: .venv/.synced ## run only the cheap tests that start and simulate no node
 	$(TESTS) --hypothesis-profile=quick -m "not node and not cluster and not slow and not soak" tests/unit
 
-test: lint ## run the linters, then all but the slow tests; tests that need a missing tool are skipped
+test: lint ## run the linters, the cheap tests, two simulated clusters and a real one; five minutes
 	$(TESTS) -m "not slow and not soak"
 
-test-all: test ## run `test`, then the slow tests: faults, QKD links and tunnels on separate clusters
-	$(TESTS) -m "slow and not soak"
+test-all: test ## run `test`, then the slow tests, and list the ten slowest; tests that need a missing tool are skipped
+	$(TESTS) -m "slow and not soak" --durations=10
 
 test-tools: packages go wireguard toxiproxy h2spec others ## install tools for some tests: Debian packages (as root) and others
 
-lint: .venv/.synced check-stubs docs ## run ruff, mypy --strict, and the checks of imports, generated files and links
+# mypy takes one core for as long as all other checks together.
+lint: .venv/.synced ## run ruff, mypy --strict, and the checks of imports, generated files and links
+	@$(MAKE) --no-print-directory --assume-old=$< --jobs=2 check-types check-source check-stubs docs
+
+check-types: .venv/.synced
+	$(RUN) mypy $(SOURCE)
+
+check-source: .venv/.synced
 	$(RUN) ruff check .
 	$(RUN) ruff format --check .
-	$(RUN) mypy $(SOURCE)
 	$(RUN) lint-imports
 	$(RUN) python -m scripts.reference --check
 
@@ -81,7 +87,7 @@ coverage: .venv/.synced ## require that the tests of keys, ledger and policy cov
 chaos: .venv/.synced toxiproxy ## run every chaos scenario once, on every network this machine supports
 	@$(RUN) qkms-chaos run-all
 
-soak: .venv/.synced toxiproxy ## run 27,000 simulations, the longest tests, and full-length scenarios
+soak: .venv/.synced toxiproxy ## run 27,000 simulations, the full repetitions of tests, and full-length scenarios
 	$(RUN) qkms-chaos simulate --profile all --nodes 3 --seeds 0:1540
 	$(RUN) qkms-chaos simulate --profile all --nodes 5 --seeds 0:385
 	$(RUN) qkms-chaos simulate --cluster --seeds 0:2000 --all-states

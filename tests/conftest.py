@@ -1,8 +1,7 @@
-"""Settings of the whole test suite: deadlines, grouping of tests by process, markers, and skipped tests."""
+"""Settings of the whole test suite: deadlines, grouping by process, the check of markers, and skipped tests."""
 
 import gc
 import os
-import subprocess
 from collections.abc import Generator
 from typing import Any
 
@@ -10,22 +9,17 @@ import pytest
 from xdist.scheduler import LoadFileScheduling
 
 from other_programs import OPTIONAL
+from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import VARIABLE
+from qkms_node.assembly.node import Node
 from skipped_pauses import SkippedPauses
 
 SHARED = "tests/integration/shared_cluster"
 
 NO_SKIPS = "QKMS_NO_SKIPS"
 
-NODE_FIXTURES = {"cluster", "sdk", "pair", "quiet_pair", "kme"}
-NODE_MODULES = {
-    "local_node",
-    "agent_ends",
-    "qkms_client.testing.server",
-    "qkms_node.consensus.net.mesh",
-    "tests.unit.qkms_qkd.kme_network",
-}
-SIMULATIONS = ("directed", "tests.unit.qkms_node.consensus.raft_world", "qkms_chaos.simulation")
+OUTSIDE_UNIT = ("node", "cluster", "slow", "soak")
+"""The markers of the tests that `make unit` leaves out."""
 
 # Waits end as soon as their condition holds; the factor is for slow or busy machines.
 os.environ.setdefault(VARIABLE, "5")
@@ -61,15 +55,18 @@ def skipped_pauses(monkeypatch: pytest.MonkeyPatch) -> SkippedPauses:
     return SkippedPauses(monkeypatch)
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Marks all tests of files that start nodes or programs or simulate them, which `make unit` leaves out."""
-    for item in items:
-        names = vars(getattr(item, "module", None) or object)
-        modules = {getattr(value, "__module__", None) or "" for value in names.values()}
-        starts = names.get("subprocess") is subprocess or bool(modules & NODE_MODULES)
-        starts = starts or any(module.startswith(SIMULATIONS) for module in modules)
-        if starts or NODE_FIXTURES & set(getattr(item, "fixturenames", ())):
-            item.add_marker("node")
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    """Fails a test of `make unit` that starts a node or a KME, also through a fixture."""
+
+    def refuse(*_: object, **__: object) -> None:
+        raise RuntimeError(f"{item.nodeid} starts a node or a KME: mark it with `node` or `cluster`")
+
+    with pytest.MonkeyPatch.context() as patch:
+        if not any(map(item.get_closest_marker, OUTSIDE_UNIT)):
+            patch.setattr(Node, "__init__", refuse)
+            patch.setattr(Process, "start", refuse)
+        return (yield)
 
 
 @pytest.hookimpl(wrapper=True)

@@ -5,10 +5,11 @@ import pytest
 from qkms_chaos.bench import logins
 from qkms_dev.cluster.waits import patient
 
+pytestmark = pytest.mark.slow
+
 PODS = 200
 
 
-@pytest.mark.slow
 @pytest.mark.cluster
 @pytest.mark.parametrize("vault", [False, True], ids=["sdk", "vault"])
 def test_every_pod_gets_in_without_filling_the_ledger(tmp_path, monkeypatch, vault):

@@ -4,8 +4,9 @@ import pytest
 
 from qkms_chaos.bench import services
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 @pytest.mark.cluster
 def test_every_service_renews_its_lease(tmp_path, monkeypatch):
     monkeypatch.setattr(services, "PERIOD_S", 1.0)

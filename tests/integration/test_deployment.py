@@ -32,6 +32,8 @@ from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 BIN = Path(sys.executable).parent
 MANIFESTS = sorted((ROOT / "examples" / "kubernetes").rglob("*.yaml"))
@@ -233,7 +235,6 @@ def wait_for_renewal(path):
 
 
 @pytest.mark.cluster
-@pytest.mark.slow
 @pytest.mark.parametrize("has_secrets", [False, True])
 def test_the_image_runs_the_folder_of_a_node(image, tmp_path, has_secrets):
     """With its own health check, at an IP address; with its own command, and with that of the page."""
@@ -260,7 +261,6 @@ def test_the_image_runs_the_folder_of_a_node(image, tmp_path, has_secrets):
 
 
 @pytest.mark.cluster
-@pytest.mark.slow
 def test_the_manifests_run_the_image_as_a_cluster(cluster):
     """Nodes find each other, renew certificates, and keep their quorum when they start at new addresses."""
     example, pods = cluster.folder / "example", cluster.pods
@@ -300,7 +300,6 @@ def test_the_manifests_run_the_image_as_a_cluster(cluster):
 
 
 @pytest.mark.cluster
-@pytest.mark.slow
 def test_the_volumes_of_0_3_0_lose_their_secrets_and_keep_their_keys(cluster):
     *_, old = yaml.safe_load_all((ROOT / "tests/vectors/kubernetes-nodes-d45fc42.yaml").read_text())
     spec = old["spec"]["template"]["spec"]

@@ -17,7 +17,7 @@ from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from wiretap import X25519MLKEM768, Wiretap, negotiated_group
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 
 class Tapped(Loopback):

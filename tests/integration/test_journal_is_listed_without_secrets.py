@@ -10,7 +10,7 @@ import pytest
 from qkms_dev.cluster.waits import patient
 from qkms_dev.cluster.world import World
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 
 def test_the_journal_of_a_node_is_listed(make_world: Callable[..., AbstractContextManager[World]]) -> None:

@@ -8,7 +8,7 @@ import pytest
 from qkms_dev.cluster.driver import Cluster
 from qkms_dev.cluster.layout import open_layout
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 
 @pytest.fixture(scope="module")

@@ -10,9 +10,12 @@ import pytest
 UNITS = sorted((Path(__file__).parents[2] / "examples" / "systemd").glob("*.service"))
 MAX_EXPOSURE = "20"  # 2.0 on a scale to 10; systemd calls everything above 5 at least medium
 
-pytestmark = pytest.mark.skipif(
-    shutil.which("systemd-analyze") is None, reason="systemd is not installed: run `make test-tools` as root"
-)
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(
+        shutil.which("systemd-analyze") is None, reason="systemd is not installed: run `make test-tools` as root"
+    ),
+]
 
 
 def analyze(*arguments: str) -> subprocess.CompletedProcess[str]:

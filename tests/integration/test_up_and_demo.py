@@ -19,7 +19,7 @@ from qkms_dev.cluster.observe import Observer
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from qkms_dev.demo.steps import STEPS
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 UP_S = 90.0
 STOP_S = patient(30.0)
@@ -90,7 +90,6 @@ def state_of(folder: Path) -> tuple[int, list[object]]:
         return agreed.revision, [root, agreed.key_count, keys, versions]
 
 
-@pytest.mark.slow
 def test_up_reports_its_state_stops_on_sigterm_and_resumes(folder: Path, tmp_path: Path) -> None:
     first, second = tmp_path / "first.txt", tmp_path / "second.txt"
     with up(folder, first) as driver:
@@ -117,7 +116,6 @@ def test_up_reports_its_state_stops_on_sigterm_and_resumes(folder: Path, tmp_pat
     assert members_running(folder) == []
 
 
-@pytest.mark.slow
 def test_a_second_up_in_the_same_folder_is_refused(folder: Path, tmp_path: Path) -> None:
     with up(folder, tmp_path / "one.txt") as driver:
         wait_words(tmp_path / "one.txt", driver, "Starting the nodes".lower())

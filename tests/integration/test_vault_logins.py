@@ -12,6 +12,8 @@ from frontend_node import frontend_node
 from issuers import PRINCIPAL, Issuer
 from other_programs import program
 
+pytestmark = pytest.mark.slow
+
 ISSUER = Issuer(algorithm="RS256")
 
 
@@ -41,7 +43,6 @@ async def test_command_line(tmp_path):
         assert "auth/jwt/login" in await run("login -method=userpass username=bob password=x", 2)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("method", ["jwt", "kubernetes"])
 async def test_agent_logs_in_again_when_its_token_ends(tmp_path, method):
     binary, jwt, sink = program("vault"), tmp_path / "jwt", tmp_path / "sink"

@@ -4,9 +4,13 @@ import asyncio
 import json
 from subprocess import PIPE
 
+import pytest
+
 from frontend_node import frontend_node
 from local_node import BOB
 from other_programs import program
+
+pytestmark = pytest.mark.slow
 
 
 async def test_token_and_status_commands(tmp_path):

@@ -10,6 +10,8 @@ from qkms.audit import number_of
 from qkms_client import AuditChain, errors
 from qkms_client.formats import audit_export
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 
 async def anchor_all(sim):
     for number in range(3):

@@ -13,6 +13,8 @@ from qkms_chaos.simulation.cluster.configuration import OPERATOR, get_member
 from qkms_node.service.cluster.bootstrap_mark import list_marks
 from qkms_node.service.cluster.member_file import load_members, member_file
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 LONG_S = 30
 """Many election timeouts, and longer than any wait of the bootstrap."""
 

@@ -3,9 +3,13 @@
 import asyncio
 from functools import partial
 
+import pytest
+
 from directed import simulated
 from qkms_chaos.simulation.cluster.rpc.transport import reset
 from qkms_client.aio.batching import STREAM_THRESHOLD
+
+pytestmark = pytest.mark.node
 
 
 @simulated(nodes=1, policy="pqc_only")

@@ -8,6 +8,8 @@ import pytest
 from directed import simulated, wait_for_root
 from qkms_chaos.simulation.cluster.configuration import OPERATOR, PASSPHRASE
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 NODES = ("node-1", "node-2", "node-3")
 
 

@@ -14,6 +14,8 @@ from qkms_client.errors import ProfileInvalid
 from qkms_client.transport.following import POLL_S, UNUSED_S
 from qkms_client.types.access import AuditChain
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 FOUNDERS = ("node-1", "node-2", "node-3")
 
 

@@ -2,7 +2,11 @@
 
 import asyncio
 
+import pytest
+
 from directed import list_followers, simulated, wait_for_root
+
+pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 HOUR_S = 3_600
 

@@ -11,6 +11,8 @@ from qkms_chaos.simulation.cluster.qkd.defects import ERROR_500, HTML, OLD_KEYS,
 from qkms_chaos.simulation.cluster.qkd.network import QkdPlan
 from qkms_client.types import Grade, LinkState
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 
 async def check_serves(sim, *nodes):
     for node in nodes:

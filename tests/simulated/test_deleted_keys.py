@@ -14,6 +14,8 @@ from qkms_node.api.caller import Caller
 from qkms_node.api.handlers.transit_keys import KeyRequest, NewKey, TransitRecord
 from single_attempts import call_node
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 NAME = "keys/orders"
 
 

@@ -14,6 +14,8 @@ from directed import list_followers, simulated, wait_for_root
 from proposals import REFUSED, Proposals, count_events, read_barrier, read_names, wait_for_successor
 from qkms_node.assembly import wiring
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 SNAPSHOTS = {"snapshot_after_entries": 10, "keep_entries": 2}
 LONG_TAIL = {"entry_bytes": 60, "entries_in_flight": 10_000, "window_messages": 10_000}
 """An entry for each command, and no limit on the uncommitted ones."""

@@ -4,6 +4,8 @@ import pytest
 
 from directed import simulated
 
+pytestmark = pytest.mark.node
+
 
 @pytest.mark.parametrize("plan", [{"round_trip_ms": 80}, {"round_trip_ms": 300}], ids=str)
 @simulated(heartbeat_ms=40)

@@ -13,6 +13,8 @@ from qkms_client.sessions.relayed import answer_message, offer_message
 from qkms_node.config.sections import AccessSection, Rule
 from single_attempts import call_node
 
+pytestmark = pytest.mark.node
+
 INITIATOR, RESPONDER = Identity("service", "payments"), Identity("service", "ledger")
 OPEN = AccessSection(rules=(Rule(principals=("*",), actions=("*",)),))
 

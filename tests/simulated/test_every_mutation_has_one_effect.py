@@ -8,6 +8,7 @@ import asyncio
 from hashlib import sha256
 from uuid import uuid4
 
+import pytest
 from msgspec.structs import replace
 
 from directed import list_followers, simulated, wait_for_root
@@ -25,6 +26,8 @@ from qkms_node.config.sections import AccessSection, CaSection, Rule
 from qkms_node.pki.csr import make_csr
 from single_attempts import METHODS, call_node
 from vault_backups import make_backup
+
+pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 MUTATIONS = {
     method.name: name for name, method in METHODS.items() if "request_id" in method.input_type.fields_by_name

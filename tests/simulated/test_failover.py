@@ -13,6 +13,8 @@ from qkms_client import VersionState
 from qkms_client.transport.latency import MIN_FAILOVER_S, MIN_MUTATION_FAILOVER_S
 from qkms_client.transport.routing import DEMOTED_S
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 SLACK_S = 0.05
 
 

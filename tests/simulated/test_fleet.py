@@ -2,8 +2,12 @@
 
 import asyncio
 
+import pytest
+
 from directed import list_followers, simulated
 from outages import killed
+
+pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 
 @simulated(policy="pqc_only")

@@ -10,6 +10,8 @@ from qkms_chaos.simulation.cluster.qkd.site import DEAD
 from qkms_client.errors import GradeTooLow, RootNotReady
 from qkms_client.types import Grade
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 
 @simulated(nodes=2, ready=False)
 async def test_require_qkd_refuses_keys_and_reports_why_until_the_kme_is_back(sim):

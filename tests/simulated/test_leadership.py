@@ -2,11 +2,15 @@
 
 import asyncio
 
+import pytest
+
 from directed import list_followers, simulated
 from proposals import read_status
 from qkms_chaos.simulation.cluster.qkd.site import DEAD
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_node.service.cluster.leadership import ROOTLESS_S, SETTLED_S
+
+pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 WITNESS_FIRST = Sites.parse("w:1! a:2 b:3", links="a-b")
 """Among equals, the lowest id succeeds a leader."""

@@ -1,8 +1,12 @@
 """What a node does about its audit after it has lost files."""
 
+import pytest
+
 from directed import list_followers, simulated, wait_for_root
 from outages import killed
 from qkms_node.service.root_store.roots import FILE_NAME
+
+pytestmark = pytest.mark.node
 
 
 @simulated(policy="pqc_only", seal="passphrase")

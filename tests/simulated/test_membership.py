@@ -4,11 +4,15 @@ import asyncio
 from contextlib import ExitStack
 from uuid import uuid4
 
+import pytest
+
 from directed import list_followers, simulated, wait_for_root
 from joining import add_learner, add_voter, remove
 from proposals import REFUSED, Proposals, read_barrier, read_status, wait_for_agreement
 from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_client import MemberRole, linearizable
+
+pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 
 async def list_roles(sim):

@@ -13,6 +13,8 @@ from qkms_client import QkmsError
 from qkms_client import errors as e
 from single_attempts import call_node
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 BOUND = timedelta(seconds=6)
 SLACK_S = 0.05
 

@@ -4,12 +4,16 @@ import asyncio
 from base64 import b64decode
 from itertools import product
 
+import pytest
+
 from directed import list_followers, simulated, wait_for_root
 from outages import killed, wait_for_rest
 from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_node.service.keys.key_imports import MAX_VERSIONS
 from single_attempts import call_node
 from vault_backups import encrypt, make_backup
+
+pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 
 async def read_wrapping_keys(sim, nodes=None):

@@ -16,6 +16,8 @@ from qkms_client.errors import LoginRefused, PermissionDenied, ProfileInvalid, U
 from qkms_client.transport.following import POLL_S
 from qkms_node.service.cluster.endpoints import Endpoints
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 FOUNDERS, SUCCESSORS = ("node-1", "node-2", "node-3"), ("node-4", "node-5", "node-6")
 ENDPOINTS = {node: get_member(node).rpc_address for node in FOUNDERS}
 with_logins = simulated(policy="pqc_only", logins=True)

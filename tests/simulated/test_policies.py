@@ -6,6 +6,8 @@ from directed import simulated
 from qkms.pki.development import Identity
 from qkms_client import AuditChain, Rule, errors, linearizable
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 PAYMENTS = Identity("service", "payments")
 
 

@@ -23,6 +23,8 @@ from qkms_client.errors import EpochConflict, StoreExhausted
 from qkms_client.types import AlarmSeverity, EventType, Grade, LinkAlarmKind, LinkState
 from qkms_node.config.qkd import AlarmsSection
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 NOTICE_S = HEARTBEAT_S + 4
 """The far KME hears of a fault with the next heartbeat, and its node with the next poll."""
 

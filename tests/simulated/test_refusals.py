@@ -11,6 +11,8 @@ from qkms_client import Rule
 from qkms_client.consistency import STALE_OK
 from qkms_client.errors import PermissionDenied
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 
 @simulated(policy="pqc_only")
 async def test_a_node_decides_again_if_its_ledger_changed_while_it_waited_in_vain(sim):

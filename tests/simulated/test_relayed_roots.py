@@ -12,6 +12,8 @@ from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client.errors import QberTooHigh, RelaysRefused, RootNotReady
 from qkms_client.types import Grade
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 
 def set_relays(config, allowed=False):
     return replace(config, qkd=replace(config.qkd, allow_relays=allowed))

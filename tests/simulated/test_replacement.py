@@ -12,6 +12,8 @@ from qkms_client import Grade, MemberRole, errors, linearizable
 from qkms_client import ReplacementAction as Action
 from qkms_client.types import RootPolicy
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 
 async def replace(sim, old, new):
     """Takes every step, and stops the old node; returns the changes and the warnings."""

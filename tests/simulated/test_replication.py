@@ -18,6 +18,8 @@ from proposals import (
 )
 from qkms_node.consensus.model.replica import NotCommitted
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 TICK_S = 0.05
 """How late a replica may notice that a timeout has passed."""
 

@@ -11,6 +11,8 @@ from qkms_chaos.simulation.cluster.configuration import OPERATOR, get_member
 from qkms_client import VersionState, errors
 from qkms_node.ledger.members.cluster_version import SERVICES
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 HOUR = timedelta(hours=1)
 
 

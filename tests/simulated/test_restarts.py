@@ -9,6 +9,8 @@ from directed import simulated, wait_for_root
 from outages import killed, wait_for_rest
 from qkms_client.aio.batching import STREAM_THRESHOLD
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 CONTEXT = {"tenant": "acme"}
 
 

@@ -2,10 +2,14 @@
 
 import asyncio
 
+import pytest
+
 from directed import list_followers, simulated
 from joining import add_learner
 from outages import killed
 from qkms_node.service.root_epochs.rewrapper import SETTLE_MS
+
+pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 
 @simulated(policy="pqc_only", spares=1)

@@ -3,6 +3,7 @@
 import asyncio
 import io
 
+import pytest
 from msgspec.structs import replace
 
 from directed import simulated
@@ -10,6 +11,8 @@ from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client.formats.backup_file import read_info
 from qkms_node.config.backup import BackupSection
+
+pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 INTERVAL_S = 36
 

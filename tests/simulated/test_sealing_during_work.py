@@ -2,9 +2,13 @@
 
 import asyncio
 
+import pytest
+
 from directed import list_followers, simulated
 from outages import paused
 from qkms_chaos.simulation.cluster.checks.sealing import SETTLED_S
+
+pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 
 @simulated(heartbeat_ms=1_000)  # a node then waits for seconds before it gives up on its leader

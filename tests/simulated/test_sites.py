@@ -16,6 +16,8 @@ from qkms_client.types import EpochState, Grade, RootPolicy, Site, SiteLink
 from qkms_node.service.sites.attachment import Attachment
 from qkms_qkd.errors import LinkError
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 ONE_LINK = {"text": "a:1,2 b:3", "links": "a-b"}
 WITNESS = {"text": "a:1 b:2 w:3!", "links": "a-b"}
 CHAIN = {"text": "a:1 b:2 c:3", "links": "a-b b-c"}

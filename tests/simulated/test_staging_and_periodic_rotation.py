@@ -14,6 +14,8 @@ from qkms_client import STALE_OK, VersionState
 from qkms_client import errors as e
 from single_attempts import call_node
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 STALENESS = timedelta(seconds=3)
 PERIOD = timedelta(seconds=5)
 LEAD = timedelta(seconds=2)

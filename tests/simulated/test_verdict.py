@@ -18,6 +18,8 @@ from qkms_client.verdict.credentials import Caller
 from qkms_client.verdict.judge import judge
 from qkms_node.audit.chain_files import ChainFiles
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 
 async def ask(sim, nodes=()):
     responses = await sim.connect(OPERATOR, nodes).status_of_all()
@@ -59,7 +61,6 @@ async def assert_tolerates(sim, groups, number):
     pytest.fail(f"the cluster takes more than {number} failures")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("plan", "sealed", "expected"),
     [

@@ -11,6 +11,8 @@ from qkms_chaos.simulation.cluster.configuration import OPERATOR, get_member
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client import Grade, errors
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 THREE = Sites.parse("a:1 b:2 w:3!", links="a-b")
 FIVE = Sites.parse("a:1,2 b:3,4 w:5!", links="a-b")
 

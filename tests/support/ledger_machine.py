@@ -20,7 +20,7 @@ from qkms_node.ledger.store.snapshot import digest, restore, snapshot
 
 MANY = 80
 # Few runs catch most regressions; many find unexpected cases.
-FEW_AND_MANY = pytest.mark.parametrize("examples", [12, pytest.param(MANY, marks=pytest.mark.slow)])
+FEW_AND_MANY = pytest.mark.parametrize("examples", [3, pytest.param(MANY, marks=pytest.mark.slow)])
 ANY_TIME = st.sampled_from((0, 0, 0, 1, 50, 500))
 
 

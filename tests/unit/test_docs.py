@@ -86,6 +86,7 @@ def find_unindexed(docs: Path) -> list[str]:
 
 
 @pytest.mark.parametrize("page", sorted(fnmatch.filter(list_paths(), "*.md")))
+@pytest.mark.slow
 def test_names_in_page_exist(page: str) -> None:
     assert find_missing((ROOT / page).read_text()) == []
 

@@ -15,7 +15,7 @@ from decoders import DECODERS
 from decoders.table import Decoder
 
 pytestmark = [
-    # The library still accepts these certificates, but warns that a later version will not.
+    pytest.mark.slow,
     pytest.mark.filterwarnings("ignore::cryptography.utils.CryptographyDeprecationWarning"),
 ]
 

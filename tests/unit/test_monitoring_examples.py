@@ -16,6 +16,8 @@ from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import MetricsSection
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 MONITORING = ROOT / "examples" / "monitoring"
 ALERTS = MONITORING / "alerts.yml"
 DAY_S = 86_400

@@ -13,7 +13,7 @@ from qkms_chaos.canary import search_tree
 from qkms_dev.cluster.waits import patient
 from qkms_dev.cluster.world import World
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 MESSAGE = b"attack at dawn"
 TIMEOUT_S = patient(10.0)

@@ -12,7 +12,7 @@ from qkms_client import AuditChain
 from qkms_dev.cluster.waits import NotYet, wait_for
 from signed_by_aws import CALLER
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 FIELDS = ("ciphertext", "ciphertextMetadata", "initializationVector", "authenticationTag")
 

@@ -22,7 +22,7 @@ from qkms_dev.cluster.waits import patient
 from qkms_dev.cluster.world import World
 from refusal import refusal_of
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 LIMIT = 65_536
 TIMEOUT_S = patient(10.0)

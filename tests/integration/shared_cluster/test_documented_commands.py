@@ -47,6 +47,8 @@ from qkms_dev.cluster.world import World
 from qkms_dev.up import print_access_commands
 from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
 
+pytestmark = pytest.mark.slow
+
 # By the beginning of the command line; the longest match applies.
 ONLY_PARSED = {
     "make": "installs, measures or tests; checked against the Makefile",

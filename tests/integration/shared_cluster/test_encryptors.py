@@ -22,7 +22,7 @@ from qkms_qkd.conformance.command import TABLES
 from qkms_qkd.http.tls import client_context
 from qkms_qkd.kme.__main__ import main as qkms_kme
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 A, B, C, D = SAES = ("sae:a", "sae:b", "sae:c", "sae:d")
 NOT_FOUND = "one or more keys specified are not found on KME"
@@ -193,7 +193,6 @@ async def test_policy_limits_the_rate_and_requires_a_grade(cluster: World) -> No
     assert (graded.status, graded.reason) == (503, "GRADE_TOO_LOW")
 
 
-@pytest.mark.slow
 async def test_each_key_is_delivered_once_to_each_party_while_nodes_and_kmes_are_killed(
     cluster: World, tmp_path: Path
 ) -> None:

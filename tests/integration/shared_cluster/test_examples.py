@@ -14,7 +14,7 @@ import pytest
 from qkms_dev.cluster.waits import patient
 from qkms_dev.cluster.world import World
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
 

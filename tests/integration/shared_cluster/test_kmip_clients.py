@@ -32,7 +32,7 @@ from qkms_dev.cluster.waits import patient
 from qkms_node.frontends.kmip.names import KEY_COMPROMISE, Operation, Reason, State, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type, decode, encode, structure
 
-pytestmark = [pytest.mark.cluster, pytest.mark.filterwarnings("ignore::DeprecationWarning")]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.filterwarnings("ignore::DeprecationWarning")]
 
 AES, MASK = enums.CryptographicAlgorithm.AES, enums.CryptographicUsageMask
 GCM = {"cryptographic_algorithm": AES, "block_cipher_mode": enums.BlockCipherMode.GCM, "tag_length": 16}

@@ -13,7 +13,7 @@ from other_programs import program
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 RANDOM = Algorithm.AEAD_AES_256_CBC_HMAC_SHA_512_Random
 

@@ -29,7 +29,7 @@ from qkms_dev.cluster.world import World
 from qkms_node.api.catalog import SERVICES
 from refusal import NotRefused, refusal_of
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 TIMEOUT_S = patient(5.0)
 FOR_MEMBERS = "EnrolService"  # covered by its own tests

@@ -9,7 +9,7 @@ import pytest
 
 from qkms_dev.cluster.waits import patient
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 DOCS = Path(__file__).resolve().parents[3] / "docs"
 
 

@@ -8,7 +8,7 @@ from qkms_chaos.canary import search_tree
 from qkms_chaos.workload.canaries import make_canaries
 from qkms_dev.cluster.world import World
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 
 def test_no_canary_is_found_in_any_file(healthy: World, new_key_id: Callable[[], str]) -> None:

@@ -23,7 +23,7 @@ from qkms_node.consensus.model.messages import Hello
 from qkms_node.consensus.net.frames import frame
 from refusal import refusal_of
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 TIMEOUT_S = patient(5.0)
 

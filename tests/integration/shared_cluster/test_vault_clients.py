@@ -13,7 +13,7 @@ from hvac import exceptions
 
 from qkms_client import AuditChain
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 
 def text(value):

@@ -12,7 +12,7 @@ from hvac.exceptions import InvalidRequest
 from qkms_client.errors import ActivationTooEarly, VersionNotValidated
 from qkms_dev.cluster.waits import NotYet, wait_for
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 KINDS = ENCRYPTION, SIGNING, HMAC, PUBLIC = "encryption-key", "signing-key", "hmac-key", "public-key"
 
 

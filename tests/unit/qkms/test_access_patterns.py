@@ -21,6 +21,7 @@ def find_actions(nodes):
     return {text for text in texts if re.fullmatch(r"[a-z]+\.[a-z_]+", text)}
 
 
+@pytest.mark.slow
 def test_actions_equal_those_that_the_node_checks():
     """An action is a literal that is passed to a check, directly or through a constant of its module."""
     checked, keyless = set(), set()

@@ -1,6 +1,6 @@
 """The committed vectors match their generators, which use no product code.
 
-The recorded ledger logs are an exception: they are recorded with the release that they belong to.
+Ledger logs and command schemas are exceptions: they are recorded with the release that they belong to.
 """
 
 import ast
@@ -25,7 +25,7 @@ def test_vectors_are_fresh(generator: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "path", sorted({*FOLDER.glob("*.py")} - {FOLDER / "record_ledger_logs.py"}), ids=lambda path: path.stem
+    "path", sorted({*FOLDER.glob("*.py")} - {*FOLDER.glob("record_*.py")}), ids=lambda path: path.stem
 )
 def test_generators_are_independent_of_the_product(path: Path) -> None:
     nodes = list(ast.walk(ast.parse(path.read_text())))

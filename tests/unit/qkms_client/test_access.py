@@ -22,6 +22,8 @@ from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 from qkms_node.config import sections
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 OPERATOR = "spiffe://qkms.dev/service/operator"
 PAYMENTS = "spiffe://qkms.dev/service/payments"
 REPORT = "spiffe://qkms.dev/service/report"

@@ -30,6 +30,8 @@ from qkms_node.keys.algorithms import ALGORITHMS, ENCRYPTION, KEMS, MACS, SIGNAT
 from qkms_node.keys.scheme import RandomBytes
 from qkms_node.keys.secret import VersionSecret
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 MESSAGE = b"attack at dawn"
 PSS = padding.PSS(padding.MGF1(SHA256()), 32)
 OAEP = padding.OAEP(padding.MGF1(SHA256()), SHA256(), None)
@@ -413,7 +415,6 @@ async def test_both_clients_have_the_same_calls(kms: Sdk, keys: Mapping[str, str
     assert made.algorithm == Algorithm.HMAC_SHA256
 
 
-@pytest.mark.slow
 async def test_generating_a_slow_key_does_not_block_the_node(
     server: MemoryServer, keys: Mapping[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -14,6 +14,8 @@ from qkms_node.cli.archive_audit import run
 from qkms_node.config.sections import AuditSection
 from qkms_node.service.audit.anchoring import FOLDER
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 BEGIN = datetime(2026, 1, 1, tzinfo=UTC)
 COUNT = 9_000
 

@@ -29,6 +29,8 @@ from qkms_client.types import Algorithm, Encrypted
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 RULES = (Rule(principals=("*",), actions=("*",)), Rule(("*/mallory",), ("crypto.*",), effect="deny"))
 STREAM_THRESHOLD = 10 * batching.STREAM_THRESHOLD
 

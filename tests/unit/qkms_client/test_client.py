@@ -287,6 +287,7 @@ async def test_a_backup_comes_from_a_node_that_can_be_reached(cluster: ScriptedC
         )
 
 
+@pytest.mark.slow
 async def test_the_timeout_of_a_backup_ends_the_wait_for_a_silent_node(cluster: ScriptedCluster, sdk: Sdk) -> None:
     async def stall(request: Message, number: int) -> AsyncIterator[Message]:
         if cluster.total("ClusterService/Backup") > 1:

@@ -15,6 +15,8 @@ from qkms_client.testing import MemoryServer
 from qkms_client.types import EpochState, Level, MemberRole, Role, SessionState
 from qkms_dev.cluster.waits import patient
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[MemoryServer]:

@@ -13,6 +13,8 @@ from qkms_client.errors import InvalidField, PlaintextTooLarge, QkmsError, RateL
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 
+pytestmark = pytest.mark.node
+
 PAGES = [Path(__file__).parents[3] / "docs/develop" / name for name in ("sdk.md", "testing.md")]
 
 

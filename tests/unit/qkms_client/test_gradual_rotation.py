@@ -26,6 +26,8 @@ from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 HOUR = timedelta(hours=1)
 CACHE_S = 0.5
 
@@ -216,7 +218,6 @@ async def test_older_nodes_serve_the_set_without_the_next_version(kms, key, clus
         await sdk("begin_rotation", key)
 
 
-@pytest.mark.slow
 def test_a_restore_starts_the_lead_time_again_and_searches_span_the_jump_in_numbers():
     def wait_until_published(kms):
         deadline = time.monotonic() + patient(15)

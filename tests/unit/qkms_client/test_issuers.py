@@ -19,6 +19,8 @@ from qkms_node.access.claims import ClaimRefused, render_principal, require_clai
 from qkms_node.api.convert.issuers import parse_edits, parse_settings
 from qkms_node.errors import InvalidField
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 # ruff: noqa: F811
 SERVICES = "spiffe://qkms.dev/service/"
 SETTINGS = {

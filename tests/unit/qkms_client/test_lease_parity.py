@@ -16,6 +16,8 @@ from qkms_client.testing import MemoryServer
 from qkms_client.transport import call
 from qkms_dev.cluster.waits import patient
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 KEYS = st.sampled_from(["cards", "tenants", "unleased"])
 DATA = st.sampled_from([0, 1, 9, MAX_DATA_BYTES, MAX_DATA_BYTES + 1]).map(bytes)
 TEXTS = st.sampled_from(

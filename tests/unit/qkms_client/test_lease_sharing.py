@@ -22,6 +22,8 @@ from qkms_client.transport.lease_refusals import Refusals, Scope, classify
 from qkms_client.types.access import RateLimit, Rule
 from qkms_dev.cluster.waits import patient
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 ACME, OTHER = {"tenant": "acme"}, {"tenant": "other"}
 USES = ("crypto.lease", "crypto.encrypt", "crypto.decrypt")
 RULES = [

@@ -17,6 +17,8 @@ from qkms_client.types.access import AuditChain
 from qkms_client.types.enums import Grade
 from qkms_dev.cluster.waits import patient
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 CONTEXT = {"tenant": "acme"}
 
 

@@ -11,6 +11,8 @@ from qkms_client import Grade, lease_book
 from qkms_client.flows import crypto as flows
 from qkms_dev.cluster.waits import patient
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 
 @pytest.fixture
 def server(monkeypatch):

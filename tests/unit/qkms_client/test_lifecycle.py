@@ -19,6 +19,8 @@ from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 NOW = timedelta(0)
 MATERIAL = bytes(range(32))
 

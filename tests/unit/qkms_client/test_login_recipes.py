@@ -18,6 +18,8 @@ from qkms_client.cli.main import main
 from qkms_client.errors import LoginRefused, PermissionDenied
 from qkms_node.config.sections import Rule
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 PAGE = (Path(__file__).resolve().parents[3] / "docs" / "operate" / "logins.md").read_text()
 GITHUB, GITLAB = Issuer("https://token.actions.githubusercontent.com"), Issuer("https://gitlab.com")
 KUBERNETES = Issuer("https://kubernetes.default.svc.cluster.local")

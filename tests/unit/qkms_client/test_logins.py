@@ -33,6 +33,8 @@ from qkms_client.transport.directory import Endpoint
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 
 class Platform:
     """A node with the issuer `ci` and the key `cards`. `asked` counts the tokens that clients have taken."""

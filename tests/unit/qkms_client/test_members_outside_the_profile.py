@@ -18,6 +18,8 @@ from qkms_client.cli.main import main
 from qkms_client.transport import call
 from qkms_dev.cluster.waits import patient
 
+pytestmark = pytest.mark.slow
+
 COMMANDS = {
     "ClusterService/Seal": ("seal", "--all"),
     "ClusterService/Unseal": ("unseal", "--all"),

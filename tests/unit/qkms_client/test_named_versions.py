@@ -15,6 +15,8 @@ from qkms_client import errors as e
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 
+pytestmark = pytest.mark.node
+
 ALGORITHMS = {"sign": "ED25519", "mac": "HMAC_SHA256"}
 
 

@@ -14,6 +14,8 @@ from qkms_client.agent.kubernetes import wrapping_keys
 from qkms_client.agent.kubernetes.wrapping_keys import WrappingKeys
 from qkms_dev.cluster.waits import patient
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 
 @pytest.fixture
 def server():
@@ -27,7 +29,6 @@ def server():
         yield running
 
 
-@pytest.mark.slow
 def test_a_service_waits_for_the_restore_then_drops_its_leases(server, caplog):
     with server.client("payments") as kms, kms.watch_keys("cards") as events, ThreadPoolExecutor() as pool:
         cards = kms.leased_key("cards")
@@ -60,7 +61,6 @@ def test_a_client_that_starts_in_a_history_reports_no_change(server, caplog):
     assert not [message for message in caplog.messages if "new history" in message]
 
 
-@pytest.mark.slow
 def test_the_kubernetes_plugin_serves_from_its_cache_until_the_restore(server, monkeypatch):
     monkeypatch.setattr(wrapping_keys, "FALLBACK_S", patient(3))
     with server.client("etcd") as kms:

@@ -19,6 +19,8 @@ from qkms_node.frontends.kmip.names import Operation, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type
 from qkms_node.service.crypto import macs
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 ALGORITHMS = {"sign": "ED25519", "mac": "HMAC_SHA256"}
 
 

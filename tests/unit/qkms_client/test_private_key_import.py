@@ -31,6 +31,8 @@ from qkms_client import errors as e
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 MESSAGE = b"attack at dawn"
 OAEP = padding.OAEP(padding.MGF1(SHA256()), SHA256(), None)
 PSS = padding.PSS(padding.MGF1(SHA256()), 32)
@@ -144,14 +146,7 @@ def proven(client: Client, key: str, algorithm: str, private: Any) -> None:
             public.verify(client.sign(key, MESSAGE).signature, MESSAGE)
 
 
-@pytest.mark.parametrize(
-    "algorithm",
-    [
-        *BY_OPENSSL,
-        *(name for name in BY_LIBRARY if name != "RSA_4096_OAEP_SHA256"),
-        pytest.param("RSA_4096_OAEP_SHA256", marks=pytest.mark.slow),
-    ],
-)
+@pytest.mark.parametrize("algorithm", [*BY_OPENSSL, *BY_LIBRARY])
 def test_a_key_of_another_program_works_here_and_elsewhere_after_an_export(
     here: Client, elsewhere: Client, key: str, algorithm: str
 ) -> None:

@@ -18,6 +18,8 @@ from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 
+pytestmark = pytest.mark.node
+
 TENANT = {"tenant": "acme"}
 
 

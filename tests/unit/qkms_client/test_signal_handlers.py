@@ -13,6 +13,8 @@ from qkms_client.errors import ClientClosed
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 PROGRAM = Path(__file__).parents[2] / "support/interrupted_program.py"
 every_runtime = pytest.mark.parametrize("runtime", ["threads", "gevent"])
 
@@ -43,7 +45,6 @@ def test_close_at_every_line_of_a_leased_encryption(run, runtime):
     assert run("leased", runtime) > 10
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("call", "runtime"),
     [("remote", "threads"), ("remote", "gevent"), ("watch", "threads"), ("closing", "threads")],
@@ -52,7 +53,6 @@ def test_close_at_every_line_of_other_calls(run, call, runtime):
     assert run(call, runtime) > 50
 
 
-@pytest.mark.slow
 def test_calls_at_every_line_of_calls(run):
     assert run("calls") > 100
 

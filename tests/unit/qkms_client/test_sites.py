@@ -12,6 +12,8 @@ from qkms.v1 import cluster_pb2, crypto_pb2, key_pb2
 from qkms_client import DeclaredTopology, RootPolicy, Site, SiteLink
 from qkms_client import errors as e
 
+pytestmark = pytest.mark.node
+
 ENCRYPT, STATUS = "CryptoService/Encrypt", "ClusterService/GetStatus"
 
 

@@ -12,6 +12,8 @@ from qkms.cli.exits import run_and_report
 from qkms.fs.lock import FolderInUse, locked_folder
 from sample_files import KME_TOML
 
+pytestmark = pytest.mark.slow
+
 PROGRAMS = ("qkms", "qkms_agent", "qkms_node", "qkms_kme", "qkms_chaos")
 
 

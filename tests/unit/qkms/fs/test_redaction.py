@@ -23,6 +23,8 @@ from qkms_node.api.call import resource_of
 from qkms_node.config import node
 from qkms_qkd.http.tls import TlsFiles, TlsFilesError, client_context
 
+pytestmark = pytest.mark.node
+
 PEM = private_pem(ec.derive_private_key(3**150, ec.SECP256R1())).decode()
 BODY = PEM.splitlines()[2]
 SECRETS = {

@@ -200,6 +200,7 @@ def dial(own=GOOD, ca=ROOT, host=HOST, **options):
 @pytest.mark.parametrize("maximum", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3], ids=["1.2", "1.3"])
 @pytest.mark.parametrize("role", ["server", "client"])
 @pytest.mark.parametrize("name", CASES)
+@pytest.mark.slow
 def test_verdict_equals_that_of_ssl(tmp_path, name, role, maximum):
     peer, accepted, ca, host, options = CASES[name]
 

@@ -9,6 +9,8 @@ from processes import at_work_on
 from qkms_chaos.bench import consensus
 from qkms_chaos.bench.consensus import bench_consensus
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.cluster
 def test_measures_and_leaves_nothing_behind(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

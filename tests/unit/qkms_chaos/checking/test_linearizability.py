@@ -85,6 +85,7 @@ def agrees(seed: int) -> Result:
 
 @settings(max_examples=150, deadline=None)
 @given(seed=st.integers(0, 2**40))
+@pytest.mark.slow
 def test_the_search_agrees_with_trying_every_order(seed: int) -> None:
     agrees(seed)
 

@@ -13,6 +13,8 @@ from qkms_node.consensus.raft import proposals
 from qkms_node.consensus.raft.members import Members
 from qkms_node.consensus.raft.read_rounds import Rounds
 
+pytestmark = pytest.mark.slow
+
 SEEDS = 80
 """The first seed is known to show the bug; the others are tried in case the engine has changed."""
 Plant = Callable[[pytest.MonkeyPatch], None]

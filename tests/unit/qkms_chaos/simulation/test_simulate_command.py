@@ -11,6 +11,8 @@ from qkms_chaos.simulation import command
 from qkms_chaos.simulation.campaign import Tally, shrink
 from qkms_chaos.simulation.run import Outcome, Task, run
 
+pytestmark = pytest.mark.slow
+
 
 def _run_stock(task: Task, *, trace: bool = False) -> Outcome:
     return run(task, STOCK, trace=trace)

@@ -12,6 +12,8 @@ from qkms_chaos.simulation.command import replay_command
 from qkms_chaos.simulation.faults import PROFILES
 from qkms_chaos.simulation.run import Task, run
 
+pytestmark = pytest.mark.slow
+
 SEEDS_PER_PROFILE = {"3": 6, "5": 2}
 
 
@@ -23,7 +25,6 @@ def test_a_known_seed_of_every_profile_breaks_nothing() -> None:
         assert outcome.barriers > 5
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("nodes", SEEDS_PER_PROFILE)
 def test_fresh_random_seeds_break_nothing(nodes: str, capsys: pytest.CaptureFixture[str]) -> None:
     first = SystemRandom().randrange(10**9)

@@ -16,6 +16,8 @@ from qkms_chaos.simulation.faults import PROFILES, Profile
 from qkms_chaos.simulation.oracles import Violation
 from qkms_chaos.simulation.run import Task, run
 
+pytestmark = pytest.mark.slow
+
 SEEDS = 60
 CUT = "a tail is cut only on a conflict"
 STORED = "stored is kept"

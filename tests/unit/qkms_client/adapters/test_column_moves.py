@@ -26,7 +26,7 @@ from qkms_dev.cluster.waits import patient
 EMAILS = ["ada@example.com", "ève@example.com", "", None, "bob@example.com"]
 ADA = EMAILS[0]
 only_sqlite = pytest.mark.parametrize("create_engine", ["sqlite"], indirect=True)
-pytestmark = pytest.mark.filterwarnings("ignore:.*expression-based index")
+pytestmark = [pytest.mark.node, pytest.mark.slow, pytest.mark.filterwarnings("ignore:.*expression-based index")]
 
 
 @pytest.fixture

@@ -33,6 +33,8 @@ from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 ADA, BOB, EVE = "ada@example.com", "bob@example.com", "ève@example.com"
 
 

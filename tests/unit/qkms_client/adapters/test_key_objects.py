@@ -24,6 +24,8 @@ from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 NOW = datetime.now(UTC) - timedelta(minutes=5)
 LATER = NOW + timedelta(days=1)
 CA = x509.Name.from_rfc4514_string("CN=ca")

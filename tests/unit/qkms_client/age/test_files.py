@@ -15,6 +15,8 @@ from qkms_client.age import bech32
 from qkms_client.age.payload import CHUNK
 from qkms_client.age.plugin import parse_recipient, recipient
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 SIZES = [0, 1, CHUNK - 1, CHUNK, CHUNK + 1, 3 * CHUNK]
 
 

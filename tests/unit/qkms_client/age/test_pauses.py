@@ -18,6 +18,8 @@ from qkms_client.age.plugin import recipient
 from qkms_client.age.stanzas import Stanza
 from qkms_client.testing.server import NODE_ID
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 PLAIN = os.urandom(2 * CHUNK + 5)
 
 

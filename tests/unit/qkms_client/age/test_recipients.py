@@ -18,6 +18,8 @@ from qkms_client.testing import MemoryServer
 from qkms_client.types import Algorithm
 from qkms_client.types.access import RateLimit, Rule
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 FILE_KEY = os.urandom(16)
 needs_age = pytest.mark.skipif(shutil.which("age") is None, reason="needs age: make test-tools")
 

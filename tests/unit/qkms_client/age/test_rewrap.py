@@ -23,6 +23,8 @@ from qkms_client.cli import failure, sealed_files
 from qkms_client.testing import MemoryServer
 from qkms_client.types.access import Rule
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 PLAIN = os.urandom(2 * CHUNK + 5)
 
 

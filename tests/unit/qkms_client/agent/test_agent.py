@@ -29,6 +29,8 @@ from qkms_client.errors import InvalidField, SessionNotEstablished
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[MemoryServer]:

@@ -25,6 +25,8 @@ from qkms_client.agent.main import main
 from qkms_client.testing.server import OPERATOR, MemoryServer
 from qkms_dev.cluster.waits import patient
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 STALENESS = timedelta(seconds=30)
 HOUR_S = 3_600.0
 

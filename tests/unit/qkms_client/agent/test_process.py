@@ -17,6 +17,8 @@ from qkms_client.agent.rotation import AgreedKey, Tunnel
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 PERIOD_S = 600.0
 
 

@@ -23,7 +23,7 @@ from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.node, pytest.mark.slow]
 # Shells start background jobs with SIGINT ignored, and these tests may be one.
 PROGRAM = (
     *(sys.executable, "-c"),

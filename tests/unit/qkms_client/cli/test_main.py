@@ -24,6 +24,8 @@ from qkms_client.types import Grade
 from qkms_client.types.secret import DataKey
 from qkms_dev.cluster.waits import patient
 
+pytestmark = pytest.mark.slow
+
 EVERY_BYTE = bytes(range(256)) + b"\r\n\x00"
 CANARY = b"canary-canary-canary-canary-0123"
 REQUEST_ID = "7f1c6d52-2b43-4d5f-8a86-0b1f5a5d9f01"

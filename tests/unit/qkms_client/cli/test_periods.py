@@ -58,6 +58,7 @@ def test_usual_or_confirmed_period_is_silent(line):
 @pytest.mark.cluster
 @pytest.mark.parametrize(("answer", "outcome"), [("n", "nothing was sent"), ("y", "PROFILE_INVALID")])
 @pytest.mark.parametrize("command", ["create k --rotation-period 90s", "destroy k 1 --grace 7"])
+@pytest.mark.slow
 def test_a_short_period_needs_confirmation_at_a_terminal(command, answer, outcome):
     ours, theirs = pty.openpty()
     line = f"keys {command} --profile /nonexistent"

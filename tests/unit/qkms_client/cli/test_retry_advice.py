@@ -22,6 +22,8 @@ from qkms_client.testing import MemoryServer
 from qkms_client.transport.flow import Event, Send
 from qkms_dev.cluster.waits import patient
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 Run = Callable[..., Result]
 
 ISSUER = "K --url https://localhost:1 --audience a --claim sub=b --principal spiffe://qkms.dev/service/b"

@@ -24,6 +24,8 @@ from qkms_client.formats.key_material import Format, decode_material
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 TYPED = "Grüße aus Zürich"
 TEXT_FILES = {
     "byte order mark": f"{TYPED}\r\n".encode("utf-8-sig"),

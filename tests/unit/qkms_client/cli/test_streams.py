@@ -24,6 +24,8 @@ from qkms_client.errors import ProfileInvalid
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 
+pytestmark = pytest.mark.node
+
 CONTROLS = "é\r\x1b]0;x\x07\x9b\x7f\u202e\u2028"
 ESCAPED = r"é\r\u001b]0;x\u0007\u009b\u007f\u202e\u2028"
 

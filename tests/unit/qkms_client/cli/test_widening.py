@@ -21,6 +21,8 @@ from qkms_client.cli.widening.limits import compare_key
 from qkms_client.cli.widening.policies import compare_rules
 from qkms_node.access import policy
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 # ruff: noqa: F811
 ISSUER = (
     "issuer create N --url https://localhost:1 --audience qkms --claim owner=4711 --claim 'ref=v*' "

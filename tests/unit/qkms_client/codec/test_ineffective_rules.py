@@ -16,6 +16,8 @@ from qkms_client import Rule
 from qkms_client.cli.main import main
 from qkms_client.errors import InvalidField
 
+pytestmark = pytest.mark.node
+
 __all__ = ["name", "server"]
 
 ALLOW = '[[rules]]\nactions = ["crypto.*"]\n'

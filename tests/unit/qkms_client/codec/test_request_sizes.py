@@ -19,6 +19,8 @@ from qkms_client.transport.methods import RevisionToken
 from qkms_client.transport.routing import Router
 from qkms_node.frontends import messages
 
+pytestmark = pytest.mark.node
+
 HUGE = bytes(10 * MAX_REQUEST_BYTES)
 
 

@@ -24,6 +24,8 @@ from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 
+pytestmark = pytest.mark.node
+
 MESSAGE = b"header.payload"
 PSS = padding.PSS(padding.MGF1(SHA256()), 32)
 CURVES = {

@@ -41,6 +41,7 @@ def expected(pem: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.slow
 def test_every_format_of_openssl_is_read(kind: str) -> None:
     pem = private_key(kind)
     wanted = expected(pem)

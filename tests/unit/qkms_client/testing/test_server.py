@@ -26,6 +26,8 @@ from qkms_client.consistency import STALE_OK
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 
+pytestmark = pytest.mark.node
+
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[MemoryServer]:

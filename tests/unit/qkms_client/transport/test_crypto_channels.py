@@ -17,6 +17,8 @@ from qkms_dev.cluster.waits import patient
 from qkms_node.frontends.http2.calls import CryptoCalls
 from qkms_node.frontends.listener import Listener
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 
 @pytest.fixture
 async def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[LocalNode]:

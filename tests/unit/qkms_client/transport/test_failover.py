@@ -107,6 +107,7 @@ async def test_mutations_follow_the_leader(cluster: ScriptedCluster, sdk: Sdk) -
     assert len(cluster.nodes["node-2"].requests(CREATE)) == 1
 
 
+@pytest.mark.slow
 async def test_a_mutation_on_a_silent_cluster_has_an_unknown_outcome(cluster: ScriptedCluster, kind: str) -> None:
     cluster.on_all(ROTATE, key_pb2.RotateKeyRequest, lambda r, _n: rotated(r))
     for node in cluster.nodes.values():

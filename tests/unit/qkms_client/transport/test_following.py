@@ -25,6 +25,8 @@ from qkms_client.transport import directory, following
 from qkms_client.transport.member_file import list_remembered
 from qkms_dev.cluster.waits import patient
 
+pytestmark = pytest.mark.slow
+
 LIST, GET, CREATE = "ClusterService/ListEndpoints", "KeyService/GetKey", "KeyService/CreateKey"
 
 

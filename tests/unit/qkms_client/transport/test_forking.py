@@ -5,6 +5,7 @@ import json
 import sys
 from pathlib import Path
 
+import pytest
 from tests.unit.qkms_client.conftest import ScriptedCluster, header, write_profile
 
 import forking_program
@@ -31,6 +32,7 @@ print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
 """
 
 
+@pytest.mark.slow
 async def test_a_client_works_in_threads_and_child_processes(cluster: ScriptedCluster, tmp_path: Path) -> None:
     got = key_pb2.GetKeyResponse(header=header(1), key=key_pb2.Key(name="keys/payments", primary_version=7))
     cluster.on_all("KeyService/GetKey", key_pb2.GetKeyRequest, lambda *_: got)

@@ -27,6 +27,8 @@ from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import CaSection, Rule
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 BOB = Identity("service", "bob")
 RULES = (
     Rule(principals=("*",), actions=("*",), keys=("*",)),

@@ -18,6 +18,8 @@ from qkms_client.types import Algorithm
 from qkms_dev.cluster.waits import patient
 from qkms_node.config import sections as settings
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 
 class Odd:
     """A type that no call accepts."""

@@ -57,6 +57,7 @@ def count_by_trying(nodes, groups):
 
 @settings(max_examples=500, deadline=None)
 @given(clusters())
+@pytest.mark.slow
 def test_tolerated_failures_equal_brute_force(nodes):
     verdict = judge(respond(nodes), NOW, CALLER)
     sites = [[node for node in nodes if node.site == site] for site in {node.site for node in nodes}]

@@ -13,6 +13,8 @@ import pytest
 from qkms_dev.cluster.process import Process, ProcessDied, ProcessHangs
 from qkms_dev.cluster.waits import NotYet, WaitExpired, wait_for
 
+pytestmark = pytest.mark.slow
+
 READY_THEN_IDLE = "import signal, sys; print('ready', flush=True); signal.pause()"
 DEAF_TO_SIGTERM = (
     "import signal; signal.signal(signal.SIGTERM, signal.SIG_IGN); print('ready', flush=True)\n"

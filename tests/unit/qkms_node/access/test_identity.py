@@ -17,6 +17,8 @@ from qkms.v1.cluster_pb2_grpc import ClusterServiceStub
 from qkms_node.access.identity import principal
 from qkms_node.errors import QkmsError
 
+pytestmark = pytest.mark.node
+
 ADMIN = "spiffe://qkms.dev/operator/admin"
 
 

@@ -12,6 +12,8 @@ from qkms_node.access.policy import Call, Rule, Rules, decide
 from qkms_node.frontends.kmip.names import Operation, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type
 
+pytestmark = pytest.mark.node
+
 LONGEST = "Team:" + "x" * 250
 
 

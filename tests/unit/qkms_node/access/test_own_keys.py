@@ -33,6 +33,8 @@ from qkms_node.service.keys.object_ids import choose_object_id
 from qkms_node.service.keys.versions import Versions
 from qkms_node.service.restore.replay.narrowing import narrow_policy
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 CAROL = Identity("service", "carol")
 OWN = RuleRecord(("*",), own_keys=True)
 

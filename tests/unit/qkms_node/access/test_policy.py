@@ -90,6 +90,7 @@ def with_rule(rules: Rules, rule: Rule) -> Rules:
 
 
 @given(worlds, _denies, calls)
+@pytest.mark.slow
 def test_adding_a_deny_never_widens(rules: Rules, deny: Rule, call: Call) -> None:
     before, after = decide(rules, call, NOW), decide(with_rule(rules, deny), call, NOW)
     assert before.allowed or not after.allowed
@@ -107,6 +108,7 @@ def test_adding_an_allow_never_narrows(rules: Rules, allow: Rule, call: Call) ->
 
 
 @given(worlds, calls, st.randoms())
+@pytest.mark.slow
 def test_the_order_of_rules_is_irrelevant(rules: Rules, call: Call, random: object) -> None:
     shuffled_rules, shuffled_grants = list(rules.rules), list(rules.grants)
     random.shuffle(shuffled_rules)
@@ -117,6 +119,7 @@ def test_the_order_of_rules_is_irrelevant(rules: Rules, call: Call, random: obje
 
 
 @given(worlds, calls)
+@pytest.mark.slow
 def test_explain_agrees_with_decide(rules: Rules, call: Call) -> None:
     found = explain(rules, call, NOW)
     assert found.decision == decide(rules, call, NOW)
@@ -135,6 +138,7 @@ def test_explain_agrees_with_decide(rules: Rules, call: Call) -> None:
 
 
 @given(worlds, grants, calls)
+@pytest.mark.slow
 def test_a_grant_never_exceeds_its_grantors_current_rights(rules: Rules, grant: Grant, call: Call) -> None:
     added = dataclasses.replace(rules, grants=(*rules.grants, grant))
     before, after = decide(rules, call, NOW), decide(added, call, NOW)

@@ -18,7 +18,7 @@ from qkms_dev.cluster.waits import patient
 from qkms_node.api.handlers.batches import MAX_STREAM_CALLS
 from qkms_node.config.sections import Rule
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = [pytest.mark.node, pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
 RULES = (
     Rule(principals=("*/alice",), actions=("*",)),

@@ -17,6 +17,8 @@ from qkms_client import AsyncClient, Grade, QkmsError, RateLimit
 from qkms_client import Rule as PolicyRule
 from qkms_node.config.sections import Rule
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 CRYPTO = ("crypto.*",)
 POLICIES = (
     (PolicyRule(CRYPTO),),

@@ -43,6 +43,8 @@ from qkms_node.setup import join as joining
 from qkms_node.setup.join import JoinOptions, join, review_config
 from qkms_node.setup.join_input import JoinFailed, parse_token
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 
 @dataclass
 class Cluster:

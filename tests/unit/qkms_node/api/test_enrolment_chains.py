@@ -12,6 +12,8 @@ from qkms.pki.intermediates import CaFiles, write_intermediate
 from qkms_node.pki import tls_files
 from qkms_node.pki.csr import make_csr
 
+pytestmark = pytest.mark.node
+
 # ruff: noqa: F811
 
 

@@ -19,6 +19,8 @@ from qkms_node.pki.csr import make_csr
 from qkms_node.service.cluster.shared_config import SharedConfig
 from qkms_node.setup.join_input import JoinFailed
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 HSM = '[seal]\nmode = "pkcs11"\nmodule = "/opt/hsm.so"\ntoken_label = "qkms"\n'
 
 

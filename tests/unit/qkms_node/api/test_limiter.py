@@ -13,6 +13,8 @@ from local_node import ALICE, BOB, LocalNode, local_node
 from qkms.v1 import cluster_pb2, cluster_pb2_grpc, crypto_pb2, crypto_pb2_grpc, key_pb2, key_pb2_grpc
 from qkms_node.config.sections import LimitsSection
 
+pytestmark = pytest.mark.node
+
 MOST = 8
 
 

@@ -58,6 +58,8 @@ from qkms_node.config.sections import LimitsSection, Rule
 from qkms_node.pki.csr import make_csr
 from qkms_node.pki.logins import read_login
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 ISSUER = Issuer()
 P256_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 

@@ -20,6 +20,8 @@ from qkms_node.frontends.kmip.ttlv import Item, Type
 from qkms_node.ledger.commands import StartHistory
 from qkms_node.service.keys import watch
 
+pytestmark = pytest.mark.node
+
 
 @pytest.fixture
 async def node(tmp_path):

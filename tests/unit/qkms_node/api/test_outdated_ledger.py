@@ -23,6 +23,8 @@ from qkms_node.ledger import commands
 from qkms_node.service.keys.watch import token
 from qkms_node.service.ledger.freshness import Freshness
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 ENCRYPT = crypto_pb2.EncryptRequest(name="keys/cards", plaintext=b"x")
 WEAK = [
     common_pb2.Consistency(level=common_pb2.STALE_OK),

@@ -29,6 +29,8 @@ from qkms_node.frontends.kmip.ttlv import Item, Type
 from qkms_node.keys.algorithms import SIGNATURES
 from qkms_node.service.crypto import encryption
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 CALLER, RANDOM = Caller("rpc", ALICE.uri), pb.RandomBytesRequest(length=1)
 TRACE = "0af7651916cd43dd8448eb211c80319c"
 TRACEPARENT = (("traceparent", f"00-{TRACE}-b7ad6b7169203331-01"),)

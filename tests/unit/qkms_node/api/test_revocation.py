@@ -29,6 +29,8 @@ from qkms_node.ledger.certificates.records import Selector
 from qkms_node.ledger.members.cluster_version import RECOVERY, cluster_version
 from qkms_node.service.certificates.administrator import proof_file
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 NODE = Identity("node", "node-1")
 SECRET = bytes(range(32))
 

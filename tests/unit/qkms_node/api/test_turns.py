@@ -88,6 +88,7 @@ async def test_cancellation_reaches_a_waiting_coroutine_at_once(loop):
     assert loop.order == ["held", "other", "other", "cleaned up"]
 
 
+@pytest.mark.slow
 async def test_a_failed_future_reaches_the_coroutine_and_leaves_no_cycle(loop):
     def fail_soon():
         future = asyncio.get_running_loop().create_future()

@@ -17,7 +17,7 @@ from qkms_node.api.convert import messages
 from qkms_node.ledger import state
 from qkms_node.service.keys import watch as watching
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = [pytest.mark.node, pytest.mark.asyncio(loop_scope="module")]
 
 WATCHERS = 1_000
 ROUNDS = 5

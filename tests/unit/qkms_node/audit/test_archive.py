@@ -19,6 +19,8 @@ from qkms_node.cli.archive_audit import run
 from qkms_node.config.sections import AuditSection
 from qkms_node.ledger.access import audit
 
+pytestmark = pytest.mark.node
+
 START = Head(0, calls_genesis("c", "node-1"))
 LATER = 1e12
 

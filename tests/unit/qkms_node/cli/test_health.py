@@ -13,6 +13,8 @@ from qkms_node.cli.health import Unhealthy, ask_health
 from qkms_node.config.node import Config
 from qkms_node.config.sections import SealSection
 
+pytestmark = pytest.mark.node
+
 
 @pytest.fixture(autouse=True)
 def _patience(monkeypatch: pytest.MonkeyPatch) -> None:

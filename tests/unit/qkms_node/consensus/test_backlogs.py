@@ -13,7 +13,7 @@ import unhurried
 from eventually import eventually
 from relays import Relays
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 MB = 1_000_000
 NO_COMPACTION = {"snapshot_after_entries": 1 << 40, "snapshot_after_bytes": 1 << 40}
@@ -46,8 +46,8 @@ def forget_peak(member: ToyMember) -> None:
     ("name", "commands", "size", "reset", "limits"),
     [
         ("log", 3_000, 1_000, False, NO_COMPACTION),
-        pytest.param("log", 12_500, 8_000, True, NO_COMPACTION, marks=pytest.mark.slow),
-        pytest.param("kept", 12_500, 8_000, True, COMPACTION, marks=pytest.mark.slow),
+        ("log", 12_500, 8_000, True, NO_COMPACTION),
+        ("kept", 12_500, 8_000, True, COMPACTION),
     ],
     ids=["3,000 x 1 KB through the log", "100 MB through the log", "100 MB by a snapshot"],
 )

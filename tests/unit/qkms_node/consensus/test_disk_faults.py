@@ -11,7 +11,7 @@ from tests.unit.qkms_node.consensus.toy_load import REFUSED, Load, check_truth, 
 
 from eventually import eventually
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 SMALL_SEGMENTS = {"segment_bytes": 4000}
 COMPACTING = {"snapshot_after_entries": 20, "keep_entries": 5, "segment_bytes": 8000}
@@ -26,9 +26,6 @@ FAULTS = {
 }
 
 
-ALONE_SLOW = ("a new segment finds the disk full", "a sync fails", "the sync of the folder fails")
-
-
 async def the_one(cluster: ToyCluster, role: str) -> ToyMember:
     leader = await cluster.leader()
     return leader if role == "leader" else cluster.besides(leader)[0]
@@ -41,14 +38,8 @@ def takes_no_snapshots(member: ToyMember) -> None:
     member.config.write_text(json.dumps(settings))
 
 
-@pytest.mark.parametrize(
-    ("role", "fault"),
-    [
-        ("leader", "a sync fails"),
-        *(pytest.param("leader", fault, marks=pytest.mark.slow) for fault in FAULTS if fault != "a sync fails"),
-        *(pytest.param("follower", fault, marks=pytest.mark.slow) for fault in FAULTS),
-    ],
-)
+@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("role", ["leader", "follower"])
 async def test_a_member_with_a_failing_disk_stops_and_recovers(
     make_cluster: MakeCluster, disk_shim: Path, role: str, fault: str
 ) -> None:
@@ -74,14 +65,7 @@ async def test_a_member_with_a_failing_disk_stops_and_recovers(
     await check_truth(cluster, load)
 
 
-@pytest.mark.parametrize(
-    "fault",
-    [
-        "a write finds the disk full",
-        "the sync of a new segment fails",
-        *(pytest.param(fault, marks=pytest.mark.slow) for fault in ALONE_SLOW),
-    ],
-)
+@pytest.mark.parametrize("fault", FAULTS)
 async def test_a_lone_member_acknowledges_only_stored_writes(
     make_cluster: MakeCluster, disk_shim: Path, three_members: dict[str, str], fault: str
 ) -> None:
@@ -126,10 +110,10 @@ async def test_a_start_on_a_full_disk_fails_with_the_reason(
 @pytest.mark.parametrize(
     ("fault", "failures"),
     [
-        pytest.param("create /snapshots/ 0 3 ENOSPC", 3, marks=pytest.mark.slow),
+        ("create /snapshots/ 0 3 ENOSPC", 3),
         ("write /snapshots/ 0 6 ENOSPC", 3),  # each write is tried twice, the second time when the file is closed
-        pytest.param("sync /snapshots/ 0 3 EIO", 3, marks=pytest.mark.slow),
-        pytest.param("rename /snapshots/ 0 3 EIO", 3, marks=pytest.mark.slow),
+        ("sync /snapshots/ 0 3 EIO", 3),
+        ("rename /snapshots/ 0 3 EIO", 3),
         ("sync /data/snapshots$ 0 3 EIO", 3),
     ],
     ids=["full at the creation", "full at a write", "sync of the file", "rename", "sync of the folder"],
@@ -165,8 +149,8 @@ async def test_a_snapshot_that_cannot_be_written_is_reported_and_retried_later(
     "fault",
     [
         "write arriving 3 1 ENOSPC",
-        pytest.param("sync arriving 0 1 EIO", marks=pytest.mark.slow),
-        pytest.param("rename /snapshots/ 0 1 EIO", marks=pytest.mark.slow),
+        "sync arriving 0 1 EIO",
+        "rename /snapshots/ 0 1 EIO",
     ],
 )
 async def test_a_received_snapshot_that_cannot_be_stored_stops_the_member(

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from tests.unit.qkms_node.consensus.conftest import MakeCluster
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 TINY = {"snapshot_after_entries": 10, "keep_entries": 2, "segment_bytes": 2000}
 
@@ -53,7 +53,7 @@ async def test_snapshots_and_later_segments_survive_a_power_loss(
     assert names_at_risk(member.disk.calls()) == set()
 
 
-@pytest.mark.parametrize("calls", [6, *(pytest.param(calls, marks=pytest.mark.slow) for calls in (1, 4, 12, 15))])
+@pytest.mark.parametrize("calls", [1, 4, 6, 12, 15])
 async def test_a_restart_syncs_names_left_by_a_killed_start(
     make_cluster: MakeCluster, disk_shim: Path, three_members: dict[str, str], calls: int
 ) -> None:

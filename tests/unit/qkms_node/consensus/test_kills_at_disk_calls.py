@@ -15,9 +15,9 @@ from tests.unit.qkms_node.consensus.test_kills_at_any_moment import ALWAYS_COMPA
 from tests.unit.qkms_node.consensus.toy_cluster import ToyMember
 from tests.unit.qkms_node.consensus.toy_load import Load, check_truth
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
-DEATHS = (pytest.param(20, marks=pytest.mark.slow), pytest.param(100, marks=pytest.mark.soak))
+DEATHS = (20, pytest.param(100, marks=pytest.mark.soak))
 # Part of the path -> number of calls on it to choose from. A compaction or a start makes about ten.
 AT = {"/journal/": 30, "/snapshots/": 10, "/data/": 40}
 DIES_WITHIN_S = 0.5

@@ -9,7 +9,7 @@ from tests.unit.qkms_node.consensus.toy_load import code_of
 
 import unhurried
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 
 async def test_every_member_takes_proposals_and_serves_reads(

@@ -68,6 +68,7 @@ def write(world: World, name: str, count: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.slow
 def test_invariants_hold_under_random_faults(make_world: MakeWorld, seed: int) -> None:
     world = make_world(seed, nodes=5 if seed % 4 == 3 else 3)
     disturb(world, turns=60)

@@ -24,7 +24,7 @@ from qkms_node.frontends.kmip.names import Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type, decode, encode, structure
 from signed_by_aws import ask
 
-pytestmark = pytest.mark.skipif(shutil.which("openssl") is None, reason="needs openssl")
+pytestmark = [pytest.mark.node, pytest.mark.skipif(shutil.which("openssl") is None, reason="needs openssl")]
 
 NODE, OPERATOR = Identity("node", "node-1").uri, Identity("operator", "admin").uri
 NAMES = {

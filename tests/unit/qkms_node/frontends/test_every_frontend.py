@@ -38,6 +38,8 @@ from qkms_node.frontends.vault.api import ROUTES
 from qkms_node.ledger import commands
 from qkms_node.ledger.kmip.records import Usage
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 EVERYTHING = Rule(("*",))
 MAX_CALLS = 4
 

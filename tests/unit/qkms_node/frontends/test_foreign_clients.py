@@ -32,6 +32,8 @@ from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import TrustDomain
 from qkms_node.pki.logins import MARK, read_login
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 LISTENERS = ("rpc", "crypto", "vault", "kmip", "metrics")
 
 

@@ -140,6 +140,7 @@ AMBIGUOUS = {
 
 
 @pytest.mark.parametrize("case", AMBIGUOUS)
+@pytest.mark.slow
 async def test_ambiguous_or_oversized_request_ends_the_connection(served, echo, case):
     data, status = AMBIGUOUS[case]
     reader, _ = await sent(served, data + b"GET /smuggled HTTP/1.1\r\nHost: h\r\n\r\n")
@@ -307,6 +308,7 @@ async def test_a_stop_cuts_requests_that_take_too_long(served, echo):
     assert await is_closed(reader)
 
 
+@pytest.mark.slow
 async def test_any_bytes_are_answered(served, monkeypatch):
     monkeypatch.setattr(request_response, "ARRIVAL_S", 0.01)
     chance, context = random.Random(1), served.client()

@@ -27,6 +27,8 @@ from qkms_node.frontends.kmip.names import Operation, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type
 from qkms_node.keys.algorithms import SIGNATURES
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 SIGN = pb.SignRequest(name="keys/k", message=b"message")
 
 

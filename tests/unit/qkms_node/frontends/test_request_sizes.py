@@ -1,6 +1,10 @@
 """Each HTTP listener reads a body of its documented size, and refuses one byte more."""
 
+import pytest
+
 from frontend_node import frontend_node
+
+pytestmark = pytest.mark.node
 
 LIMITS = (
     ("vault", "v1/transit/random", 4 << 20, 413),

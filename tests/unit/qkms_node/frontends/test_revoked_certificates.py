@@ -23,6 +23,8 @@ from qkms_dev.cluster.waits import patient
 from qkms_node.config.tls import XksSection
 from qkms_node.frontends import listener
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 BY_PRINCIPAL = CertificateSelector(principal=BOB.uri)
 
 

@@ -27,6 +27,8 @@ from qkms_node.frontends.vault import api as vault
 from qkms_node.frontends.vault import responses
 from qkms_node.frontends.xks import requests as xks
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 REQUESTS = 6
 DATA = bytes(6_000)
 LARGE = pb.EncryptRequest(name="keys/k", plaintext=DATA)

@@ -5,6 +5,7 @@ from datetime import UTC, datetime, timedelta
 
 import grpc
 import httpx
+import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -15,6 +16,8 @@ from qkms.v1 import crypto_pb2, crypto_pb2_grpc
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule
 from qkms_node.telemetry.files import earliest_expiry
+
+pytestmark = pytest.mark.node
 
 RULES = (Rule(principals=("*",), actions=("*",)),)
 ECDSA_WITH_SHA256 = bytes.fromhex("300a06082a8648ce3d040302")

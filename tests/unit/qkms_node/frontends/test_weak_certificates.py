@@ -21,6 +21,8 @@ from qkms_node.config.sections import TlsSection
 from qkms_node.ledger.certificates.records import CertificateId
 from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 PSS = ["-sha1", "-sigopt", "rsa_padding_mode:pss"]
 
 

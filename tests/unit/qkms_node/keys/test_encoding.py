@@ -101,6 +101,7 @@ def test_exported_material_can_be_imported_again(algorithm: str) -> None:
 
 
 @pytest.mark.parametrize("algorithm", BY_LIBRARY)
+@pytest.mark.slow
 def test_keys_written_by_the_library_are_imported_and_exported_unchanged(algorithm: str) -> None:
     outside = pkcs8(made(algorithm))
     assert taken(algorithm, outside) == (spki(made(algorithm)), outside)

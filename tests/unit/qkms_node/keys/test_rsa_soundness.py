@@ -68,6 +68,7 @@ def refusal(numbers: Numbers, bits: int = BITS) -> str:
     return str(refused.value)
 
 
+@pytest.mark.slow
 def test_a_generated_key_is_valid_with_either_private_exponent() -> None:
     key = drawn(0)
     check_rsa(key.key(), BITS, secrets.token_bytes)

@@ -65,6 +65,7 @@ def parameters(*options: str) -> bytes:
     return der.whole(found, der.SEQUENCE)
 
 
+@pytest.mark.slow
 def test_an_rsa_key_restricted_to_pss_is_imported_as_a_plain_one(signing: PrivateKeyInfo) -> None:
     library = load_der_private_key(signing.to_bytes(), None)
     usual = library.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption())
@@ -74,6 +75,7 @@ def test_an_rsa_key_restricted_to_pss_is_imported_as_a_plain_one(signing: Privat
     assert "RSA restricted to PSS signatures, not RSA" in refusal("RSA_3072_OAEP_SHA256", signing.to_bytes())
 
 
+@pytest.mark.slow
 def test_unsupported_pss_parameters_are_refused(signing: PrivateKeyInfo) -> None:
     for options in (
         ("-pkeyopt", "rsa_pss_keygen_md:sha512"),

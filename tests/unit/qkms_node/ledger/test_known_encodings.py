@@ -82,6 +82,7 @@ def test_another_valid_encoding_is_refused(monkeypatch, old, new, feature):
 
 
 @pytest.mark.parametrize(("command", "status"), [("check", 2), ("serve", 1)])
+@pytest.mark.slow
 def test_a_node_does_not_start_with_another_encoding(tmp_path, command, status):
     bootstrap_cluster(tmp_path / "new", ClusterSpec("example", [InitialNode("node-1", "127.0.0.1")], "example"))
     home = tmp_path / "new/node-1"

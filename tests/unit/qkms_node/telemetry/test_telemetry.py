@@ -27,6 +27,8 @@ from qkms_node.config.sections import MetricsSection, TracingSection
 from qkms_node.telemetry.traces import NoSpans
 from sample_files import NODE_TOML
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 SECRETIVE = "unmistakable-name"
 TRACE = "0af7651916cd43dd8448eb211c80319c"
 PARENT = f"00-{TRACE}-b7ad6b7169203331-01"

@@ -24,7 +24,7 @@ from qkms_qkd.conformance.runner import DeviationError, Harness, Party, Recommen
 from qkms_qkd.http.responses import HttpResponse
 from qkms_qkd.http.tls import TlsFiles
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 PROTOCOLS = sorted(TABLES)
 
 

@@ -250,6 +250,7 @@ def draw_until(home: Path, last: int) -> tuple[int, list[str]]:
 
 
 @pytest.mark.cluster
+@pytest.mark.slow
 async def test_a_kill_between_any_two_steps_loses_at_most_one_key_and_repeats_none(tmp_path: Path) -> None:
     killed = 0
     for last in range(30):
@@ -276,6 +277,7 @@ async def test_a_kill_between_any_two_steps_loses_at_most_one_key_and_repeats_no
 
 
 @pytest.mark.cluster
+@pytest.mark.slow
 def test_two_processes_at_once_never_draw_the_same_key(tmp_path: Path) -> None:
     site(tmp_path, "node-1", *OURS)
     command = [sys.executable, "-c", DRAW, str(tmp_path), "1000"]

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from tests.unit.qkms_qkd.kme_network import KmeNetwork, qkms_kme
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 
 def test_help_explains_the_configuration_and_the_faults() -> None:

@@ -10,7 +10,7 @@ from tests.unit.qkms_qkd.kme_network import KmeNetwork, eventually
 from qkms_dev.cluster.waits import patient
 from qkms_qkd.errors import LinkError
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 
 @pytest.mark.parametrize(

@@ -23,6 +23,7 @@ def planned(capsys, *arguments):
     return status, capsys.readouterr()
 
 
+@pytest.mark.slow
 def test_the_example_says_who_depends_on_what(capsys, tmp_path):
     picture = tmp_path / "plan.svg"
     status, said = planned(capsys, EXAMPLE, "--json", "--plot", picture)

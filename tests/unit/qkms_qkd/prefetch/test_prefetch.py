@@ -111,6 +111,7 @@ def some(number: int) -> list[QkdKey]:
 
 
 @pytest.mark.cluster
+@pytest.mark.slow
 async def test_below_the_low_mark_the_stock_is_filled_to_the_high_mark(pair: KmeNetwork, tmp_path: Path) -> None:
     rules = Rules()
     async with (
@@ -134,6 +135,7 @@ async def test_below_the_low_mark_the_stock_is_filled_to_the_high_mark(pair: Kme
 
 
 @pytest.mark.cluster
+@pytest.mark.slow
 async def test_the_stock_serves_while_the_kme_is_down(pair: KmeNetwork, tmp_path: Path) -> None:
     async with (
         pair.both_ends(HERE, THERE) as (_, slave),
@@ -154,6 +156,7 @@ async def test_the_stock_serves_while_the_kme_is_down(pair: KmeNetwork, tmp_path
 
 
 @pytest.mark.cluster
+@pytest.mark.slow
 async def test_nothing_is_drawn_from_the_reserve_or_without_consent(pair: KmeNetwork, tmp_path: Path) -> None:
     pair.cut(HERE, THERE)
     stored = pair.stored(HERE, THERE)
@@ -183,6 +186,7 @@ async def put(folder: Path, keys: list[QkdKey]) -> None:
 
 
 @pytest.mark.cluster
+@pytest.mark.slow
 def test_each_kill_loses_at_most_one_key_and_repeats_none(tmp_path: Path) -> None:
     keys = {key.key_id: key.key for key in some(120)}
     asyncio.run(put(tmp_path / "p", [QkdKey(key_id, key) for key_id, key in keys.items()]))
@@ -315,6 +319,7 @@ async def test_a_locked_store_is_empty_and_another_key_starts_a_new_one(tmp_path
 
 
 @pytest.mark.cluster
+@pytest.mark.slow
 async def test_draws_go_to_the_kme_if_the_store_fails(pair: KmeNetwork, tmp_path: Path) -> None:
     async with ahead(pair, tmp_path / "p", Watermarks(2, 4, HOUR_S)) as link:
         await holds(link, 4)

@@ -7,7 +7,7 @@ from tests.unit.qkms_qkd.kme_network import KmeNetwork
 from key_sizes import check_key_size
 from qkms_qkd.http.tls import client_context
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 BODIES: dict[str, dict[str, object] | None] = {
     "lists under names of its own": {"number": 1, "size": 256, "additional_target_sae_ids": []},

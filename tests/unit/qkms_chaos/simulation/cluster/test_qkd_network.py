@@ -24,6 +24,8 @@ from qkms_qkd.kme.network.pads import PadStore
 from qkms_qkd.kme.store.database import Database
 from qkms_qkd.kme.store.pool import Pool
 
+pytestmark = pytest.mark.slow
+
 CHAIN = QkdPlan(topology="chain")
 SKIP = QkdPlan(protocol="skip")
 

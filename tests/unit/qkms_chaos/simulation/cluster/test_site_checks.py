@@ -17,6 +17,8 @@ from qkms_node.service.qkd.link_policy import LinkPolicy
 from qkms_node.service.root_epochs.redistribution import Redistribution
 from qkms_node.service.sites.notes import Notes
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 ONE_LINK = Sites.parse("a:1,2 b:3", "a-b")
 
 

@@ -7,6 +7,8 @@ from qkms_chaos.simulation.cluster.plan import Plan
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_qkd.errors import LinkError
 
+pytestmark = pytest.mark.node
+
 
 def test_the_notation_names_sites_witnesses_and_spares():
     sites = Sites.parse("a:1,2 b:3,+5 w:4!", links="a-b", preferred="a")

@@ -21,6 +21,8 @@ from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 
+pytestmark = pytest.mark.node
+
 MESSAGE = bytes(range(256)) + b"\r\n\0"
 
 

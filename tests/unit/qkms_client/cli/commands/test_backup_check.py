@@ -21,6 +21,8 @@ from qkms_client.cli import failure
 from qkms_client.cli.main import main
 from qkms_node.pki import tls_files
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 
 @pytest.fixture
 def saved(qkms, tmp_path):  # noqa: F811

@@ -34,6 +34,8 @@ from qkms_node.config.sections import EnrolSection, Rule
 from qkms_node.ledger.members.cluster_version import RECOVERY, cluster_version
 from qkms_node.service.certificates.inventory import Inventory
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 BOB = Identity("service", "bob")
 RULES = (
     Rule(principals=("*",), actions=("*",), keys=("*",)),

@@ -23,6 +23,8 @@ from qkms_node.cli import recover_admin
 from qkms_node.cli.main import main as qkms_node
 from qkms_node.config.sections import CaSection
 
+pytestmark = pytest.mark.node
+
 either = pytest.mark.parametrize(
     ("begin", "problem"), [(-48 * HOUR, "has expired on"), (HOUR, "is valid only from")]
 )

@@ -15,6 +15,8 @@ from qkms_client.cli.main import main
 from qkms_node.cli import recover_admin
 from qkms_node.cli.main import main as qkms_node
 
+pytestmark = pytest.mark.node
+
 
 @pytest.fixture
 def qkms(node, tmp_path, monkeypatch):  # noqa: F811

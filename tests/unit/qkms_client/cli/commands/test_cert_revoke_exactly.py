@@ -25,6 +25,8 @@ from qkms_node.ledger.certificates.records import CertificateId, Selector, Sourc
 from qkms_node.ledger.members.cluster_version import SERVICES, SUPPORTED
 from qkms_node.service.access.tokens import generate_token, hash_token, token_id
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 
 class Site:
     """A node whose Vault listener has a `client_ca`."""

@@ -20,6 +20,8 @@ from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import EnrolSection
 
+pytestmark = pytest.mark.node
+
 Line = Callable[..., Result]
 
 

@@ -10,6 +10,8 @@ from tests.unit.qkms_client.cli.commands.test_cluster import profile, qkms, serv
 from qkms_client import Client, errors
 from qkms_dev.cluster.waits import patient
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 REPLACE = ("replace", "memory-1", "node-4")
 ADDRESSES = ("--raft-address", "127.0.0.4:5", "--rpc-address", "127.0.0.4:6")
 

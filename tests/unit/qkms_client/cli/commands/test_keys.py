@@ -26,6 +26,8 @@ from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 from vault_backups import make_backup
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 Run = Callable[..., Result]
 MATERIAL = bytes(range(32))
 

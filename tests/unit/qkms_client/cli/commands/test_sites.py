@@ -155,6 +155,7 @@ async def test_first_link_keeps_what_was_discovered(qkms, chain):
         ("root policy prefer_qkd", "root policy --from-nodes"),
     ],
 )
+@pytest.mark.slow
 async def test_repeated_change_sends_nothing(qkms, cluster, lines):
     for line in lines:
         assert json.loads((await qkms(f"{line} --json")).stdout)["changed"]
@@ -194,6 +195,7 @@ async def test_moved_node_leaves_its_neighbour_behind(qkms, chain):
         ((), "sites unlink b c --yes", ""),
     ],
 )
+@pytest.mark.slow
 async def test_risky_change_says_so(qkms, before, line, risk):
     for step in before:
         await qkms(step)
@@ -245,6 +247,7 @@ async def test_released_cluster_must_be_upgraded(qkms, chain, line):
         ("--site e", "over a QKD link: add --kme-url kme-e=https://HOST:PORT"),
     ],
 )
+@pytest.mark.slow
 async def test_add_prints_the_steps_for_its_place(qkms, place, words):
     await qkms("sites add e")
     await qkms("sites link c e --kme e=kme-e")
@@ -285,6 +288,7 @@ async def test_promote_waits_for_the_root(qkms, cluster, chain):
     assert "waiting for node-4 to get the root" in (await qkms("cluster promote node-4")).stderr
 
 
+@pytest.mark.slow
 async def test_aborted_attempt_is_not_the_root(qkms, chain):
     chain.root = {"epoch": 7, "state": "ABORTED", "grade": "QKD_PQC", "reason": "no key", "relays": ["hut"]}
     for command in ("status", "root show"):

@@ -19,6 +19,7 @@ def stamped(world: World, name: str) -> float:
 
 @pytest.mark.parametrize("error_ms", [YEARS_MS, -YEARS_MS, 120_000])
 @pytest.mark.parametrize("nodes", [3, 5])
+@pytest.mark.slow
 def test_a_leaders_wrong_clock_does_not_set_the_time(make_world: MakeWorld, error_ms: int, nodes: int) -> None:
     world = make_world(nodes=nodes)
     assert world.run(10, until=lambda: leader_of(world))
@@ -49,6 +50,7 @@ def test_a_voter_with_a_wrong_clock_does_not_stay_the_leader(make_world: MakeWor
 
 
 @pytest.mark.parametrize("error_ms", [YEARS_MS, -YEARS_MS])
+@pytest.mark.slow
 def test_time_continues_without_a_majority_of_clocks(make_world: MakeWorld, error_ms: int) -> None:
     world = make_world()
     assert world.run(10, until=lambda: leader_of(world))

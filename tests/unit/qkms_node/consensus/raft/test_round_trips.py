@@ -30,6 +30,7 @@ def test_a_failover_at_200_ms_takes_one_term_and_eight_round_trips(voters, silen
     assert {failover.terms for failover in found} == {1}
 
 
+@pytest.mark.slow
 def test_a_failover_after_a_crash_at_80_ms_takes_eight_round_trips():
     assert all(fail_over(3, evenly(0.08), seed, silently=False).seconds <= 8 * 0.08 for seed in range(5))
 
@@ -89,6 +90,7 @@ def test_a_frozen_peer_is_silent_until_it_answers_again():
         assert not leader._raft.round_trips.silent
 
 
+@pytest.mark.slow
 def test_a_slow_voter_stretches_the_timers_up_to_a_bound_and_only_while_connected():
     with running(3, evenly(0.0)) as world:
         slow = follower_of(world)
@@ -115,6 +117,7 @@ def test_peers_that_never_answer_a_ping_leave_the_configured_timers():
 
 
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.slow
 def test_voters_that_reach_no_majority_do_not_hold_back_the_one_that_does(seed):
     with running(5, evenly(0.02), seed) as world:
         hub = world.nodes[max(name for name, node in world.nodes.items() if not node.leads)]
@@ -136,6 +139,7 @@ def elect_without_leader(world, witnesses_by_node):
 
 
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.slow
 def test_voters_that_disagree_about_witnesses_do_not_split_their_votes(seed):
     with running(3, evenly(0.2), seed) as world:
         low, high = (node for node in world.nodes.values() if not node.leads)

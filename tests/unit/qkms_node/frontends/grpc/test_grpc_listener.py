@@ -5,6 +5,7 @@ import subprocess
 from ipaddress import ip_address
 
 import grpc
+import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from eventually import eventually
@@ -15,6 +16,8 @@ from qkms_node.api.handlers import batches
 from qkms_node.frontends.grpc import server
 from qkms_node.frontends.grpc.eviction import choose
 from qkms_node.frontends.grpc.health import HealthService
+
+pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 RANDOM = crypto_pb2.RandomBytesRequest(length=1)
 

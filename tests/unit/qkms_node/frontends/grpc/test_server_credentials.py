@@ -17,6 +17,8 @@ from cryptography import x509
 from qkms.pki.development import DevelopmentPki, Identity, Material
 from qkms_node.frontends.grpc.credentials import ReloadingCredentials
 
+pytestmark = pytest.mark.slow
+
 NODE = Identity("node", "node-1")
 CLIENTS = 16
 HANDSHAKES = 2 * CLIENTS  # each one is slow, because it finds changed files

@@ -23,7 +23,7 @@ RULES = (
     Rule(principals=("*",), actions=("*",)),
     Rule(principals=("*/bob",), actions=("crypto.*",), keys=("cards",), effect="deny"),
 )
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = [pytest.mark.node, pytest.mark.asyncio(loop_scope="module")]
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

@@ -239,6 +239,7 @@ async def port() -> AsyncIterator[int]:
 
 @pytest.mark.node
 @pytest.mark.skipif(H2SPEC is None, reason="needs h2spec: make test-tools")
+@pytest.mark.slow
 async def test_h2spec_finds_nothing(port: int) -> None:
     command = (str(H2SPEC), "-h", "127.0.0.1", "-p", str(port), "-o", str(int(patient(2))))
     run = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)

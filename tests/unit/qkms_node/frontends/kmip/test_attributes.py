@@ -13,6 +13,8 @@ from qkms_node.frontends.kmip.attributes import build_custom
 from qkms_node.frontends.kmip.names import CONTINUE, Operation, Reason, State, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type, structure
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 ADD, MODIFY, DELETE = Operation.ADD_ATTRIBUTE, Operation.MODIFY_ATTRIBUTE, Operation.DELETE_ATTRIBUTE
 
 

@@ -33,6 +33,8 @@ from qkms_node.keys.version import CHECK_KEY_INPUT
 from qkms_node.ledger.kmip.records import Usage
 from vault_backups import make_backup
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 KEY, IV, DATA = bytes(range(32)), bytes(range(100, 116)), b"sixteen bytes ok"
 CBC = {"block_cipher_mode": Mode.CBC, "padding_method": Padding.PKCS5}
 GCM, ECB = {"block_cipher_mode": Mode.GCM}, {"block_cipher_mode": Mode.ECB}

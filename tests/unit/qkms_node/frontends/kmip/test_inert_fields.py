@@ -13,6 +13,8 @@ from qkms_node.frontends.kmip.names import State
 from qkms_node.frontends.kmip.tags import Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type, structure
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 SYMMETRIC = ObjectType.SYMMETRIC_KEY
 KEY, IV = secrets.token_bytes(32), secrets.token_bytes(12)
 EXTENSION = Item(0x540001, Type.TEXT, "vendor")

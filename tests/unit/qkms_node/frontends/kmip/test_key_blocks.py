@@ -48,6 +48,8 @@ from qkms_node.ledger.commands import StartHistory
 from qkms_node.ledger.kmip.records import Usage
 from qkms_node.service.keys.key_imports import KeyImports
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 KEY, KEK = bytes(range(32)), bytes(range(50, 82))
 RSA = rsa.generate_private_key(65537, 2048)
 PKCS8 = RSA.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption())

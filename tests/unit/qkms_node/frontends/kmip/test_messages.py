@@ -13,6 +13,8 @@ from qkms_node.frontends.kmip.objects import Objects
 from qkms_node.frontends.kmip.table import build_version
 from qkms_node.frontends.kmip.ttlv import Item, Type, decode, encode, structure
 
+pytestmark = pytest.mark.node
+
 UNDO = Item(Tag.BATCH_ERROR_CONTINUATION_OPTION, Type.ENUMERATION, 3)
 
 

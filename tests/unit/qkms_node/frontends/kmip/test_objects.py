@@ -17,6 +17,8 @@ from qkms_node.ledger.commands import RaiseVersion, encode_command
 from qkms_node.ledger.members.cluster_version import INTEGRATIONS, cluster_version
 from qkms_node.service.ledger.proposer import Proposer
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 ABSENT = Item(Tag.UNIQUE_IDENTIFIER, Type.TEXT, "absent")
 GROUP, OTHER_GROUP = attribute("Object Group", "a"), attribute("Object Group", "b")
 CUSTOM = attribute("x-db", "orders")

@@ -9,6 +9,8 @@ from qkms.pki.development import Identity
 from qkms_client import Rule
 from qkms_node.frontends.kmip.names import CONTINUE, Operation, Reason, Tag
 
+pytestmark = pytest.mark.node
+
 ONE, TWO = Identity("service", "one"), Identity("service", "two")
 
 

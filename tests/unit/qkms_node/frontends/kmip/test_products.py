@@ -28,6 +28,8 @@ from qkms_node.frontends.kmip.names import State
 from qkms_node.frontends.kmip.tags import Tag
 from qkms_node.ledger.kmip.records import Usage
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 SYMMETRIC, SECRET = ObjectType.SYMMETRIC_KEY, ObjectType.SECRET_DATA
 BOTH_WAYS, EXPORT, PASSWORD = Usage.ENCRYPT | Usage.DECRYPT, 0x40, Number(1)
 AES = {"cryptographic_algorithm": Algorithm.AES}

@@ -16,6 +16,8 @@ from qkms_node.frontends.kmip.ttlv import Item, Type
 from qkms_node.ledger.kmip.records import Usage
 from qkms_node.service.keys import versions
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 DATA = Item(Tag.DATA, Type.BYTES, bytes(16))
 
 

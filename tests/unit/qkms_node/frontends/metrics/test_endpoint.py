@@ -21,6 +21,8 @@ from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import MetricsSection, Rule
 from qkms_node.frontends.descriptors import METRICS_CONNECTIONS
 
+pytestmark = pytest.mark.node
+
 RULES = (
     Rule(principals=(ALICE.uri,), actions=("metrics.read", "audit.query", "cluster.status")),
     Rule(principals=(BOB.uri,), actions=("keys.*", "crypto.*")),

@@ -35,6 +35,8 @@ from qkms_node.pki.tls_files import replace_pair
 from qkms_node.service.sae_keys import pair_name
 from qkms_qkd.http.tls import TlsFiles, client_context
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 A, B = "sae:a", "sae:b"
 NODE = "node-1"
 HOUR_MS = 3600 * 1000

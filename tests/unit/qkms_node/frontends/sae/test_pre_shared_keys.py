@@ -14,6 +14,8 @@ from qkms.tls.psk import accept_psks, read_psks
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 KEY = bytes(range(100, 132)).hex()
 ROUTERS = Rule(principals=(f"external:psk/{A}",), actions=("northbound.*",), keys=(f"saePairs/{A}/{B}",))
 EVERYBODY = Rule(principals=("*",), actions=("*",))

@@ -19,6 +19,8 @@ from qkms_node.ledger.members.cluster_version import INTEGRATIONS, required_vers
 from qkms_node.service.restore.replay.credentials import CredentialReplay
 from qkms_node.service.restore.replay.records import Mutation
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 RULES = (Rule(principals=(ALICE.uri,), actions=("*",)), Rule(principals=(BOB.uri,), actions=("crypto.random",)))
 TERRAFORM = {
     "ttl": "1200s",

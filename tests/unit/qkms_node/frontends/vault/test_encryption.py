@@ -15,6 +15,8 @@ from qkms_node.service.crypto.transit_encryption import MAX_PLAINTEXT_BYTES
 from qkms_node.service.keys.versions import Versions
 from vault_backups import make_backup
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 MOVED = {case["title"]: case for case in cases("vault.json")}
 HI, A, B = "aGk=", "YQ==", "Yg=="
 

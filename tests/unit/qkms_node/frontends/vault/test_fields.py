@@ -7,6 +7,8 @@ from local_node import ANYTHING
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.vault import fields
 
+pytestmark = pytest.mark.node
+
 
 def seconds(body, name):
     return fields.duration(body, name).total_seconds()

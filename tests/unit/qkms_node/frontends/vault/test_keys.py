@@ -24,6 +24,8 @@ from qkms_node.ledger.members import cluster_version
 from qkms_node.ledger.store.references import missing_record
 from qkms_node.service.keys import deletion, mounts, transit
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 TEXT = b64encode(b"dear Alice").decode()
 EVERYTHING = Rule(("*",))
 

@@ -19,6 +19,8 @@ from qkms_node.ledger import commands as c
 from qkms_node.ledger.issuers.records import IssuerSettings
 from qkms_node.service.access.tokens import Tokens
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 ISSUER = Issuer()
 
 

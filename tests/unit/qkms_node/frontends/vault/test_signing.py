@@ -19,6 +19,8 @@ from qkms_node.keys.version import CHECK_KEY_INPUT
 from qkms_node.ledger.members.cluster_version import RECOVERY
 from vault_backups import make_backup
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 MESSAGE = b"attack at dawn"
 INPUT = b64encode(MESSAGE).decode()
 

@@ -12,6 +12,8 @@ from qkms_node.errors import InvalidField
 from qkms_node.frontends.http import Request
 from qkms_node.frontends.vault.system import PUBLIC, NodeStatus, serve_public
 
+pytestmark = pytest.mark.node
+
 CODES = {"activecode": "201", "sealedcode": "202", "uninitcode": "203", "haunhealthycode": "205"}
 RULES = (
     Rule(principals=(ALICE.uri,), actions=("*",)),

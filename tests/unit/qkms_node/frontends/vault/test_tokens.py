@@ -23,6 +23,8 @@ from qkms_node.ledger.access import tokens as token_rules
 from qkms_node.ledger.members.cluster_version import SUPPORTED, cluster_version
 from qkms_node.service.access.tokens import Tokens
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 CAROL = Identity("service", "carol")
 RULES = (
     Rule(principals=(ALICE.uri,), actions=("*",)),

@@ -19,6 +19,8 @@ from qkms_node.config.sections import Rule
 from qkms_node.service.keys.key_imports import MAX_VERSIONS
 from vault_backups import encode, encrypt, make_backup, secret, text
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 DATA = text(b"data")
 
 

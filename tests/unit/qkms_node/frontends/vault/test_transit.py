@@ -7,6 +7,8 @@ import pytest
 from frontend_node import frontend_node
 from qkms_node.frontends.vault import fields
 
+pytestmark = pytest.mark.node
+
 
 @pytest.fixture
 async def node(tmp_path):

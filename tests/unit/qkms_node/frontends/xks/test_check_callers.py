@@ -7,6 +7,7 @@ from asyncio import to_thread
 from functools import partial
 from pathlib import Path
 
+import pytest
 import tomli_w
 
 import frontend_node
@@ -17,6 +18,8 @@ from qkms_node.config.sections import Rule
 from qkms_node.config.tls import IntegrationsSection, XksSection
 from qkms_node.frontends.xks.credentials import Credential
 from signed_by_aws import CALLER, ask
+
+pytestmark = pytest.mark.node
 
 PAGE = Path(__file__).parents[5] / "docs/integrations/xks.md"
 KEY = "A" * 20, base64.b64encode(bytes(32)).decode()

@@ -11,6 +11,8 @@ from qkms_node.audit.chain_files import ChainFiles
 from qkms_node.config.sections import AuditSection
 from qkms_node.config.tls import XksSection
 
+pytestmark = pytest.mark.node
+
 
 async def observe(node):
     """Returns the node's status, after checking that ping and Encrypt agree with it."""

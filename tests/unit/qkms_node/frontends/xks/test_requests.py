@@ -13,6 +13,8 @@ from qkms_node.keys.origin import Format, Origin
 from qkms_node.ledger.keys.records import VersionRecord
 from signed_by_aws import CALLER
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 ENCRYPT = {"encryptionAlgorithm": "AES_GCM", "plaintext": "aGk="}
 RELEASED = {
     "ciphertext": "A+U=",

@@ -19,6 +19,8 @@ from qkms_node.config.tls import IntegrationsSection, XksSection
 from qkms_node.frontends.xks.credentials import Credentials
 from signed_by_aws import CALLER, ask
 
+pytestmark = pytest.mark.node
+
 KEY = "A" * 20, "s" * 43
 FILE = f'[[credentials]]\naccess_key_id = "{KEY[0]}"\nsecret_access_key = "{KEY[1]}"\nprincipal = "aws"\n'
 RULES = (Rule(principals=(ALICE.uri, "aws"), actions=("*",)),)

@@ -77,6 +77,7 @@ class ImportsInAnyOrder(RuleBasedStateMachine):
 
 
 @FEW_AND_MANY
+@pytest.mark.slow
 def test_imports_in_any_order(examples):
     run_alike(ImportsInAnyOrder, examples)
 

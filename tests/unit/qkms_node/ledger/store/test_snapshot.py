@@ -82,6 +82,7 @@ def sum_of(state: State) -> Sum:
 
 @settings(max_examples=30, deadline=None)
 @given(ACTS)
+@pytest.mark.slow
 def test_a_restored_state_is_equal_and_stays_equal(acts: list[Act]) -> None:
     world = acted(acts)
     restored = World(restore(snapshot(world.state)), world.time_ms)
@@ -107,6 +108,7 @@ def test_the_sum_matches_the_records(acts: list[Act]) -> None:
 
 @settings(max_examples=30, deadline=None)
 @given(ACTS, ACTS, st.integers(1, 5))
+@pytest.mark.slow
 def test_a_snapshot_does_not_change_while_it_is_read(before: list[Act], after: list[Act], at_once: int) -> None:
     world = acted(before)
     wanted = digest(world.state), list(snapshot(world.state))
@@ -205,6 +207,7 @@ def test_a_truncated_snapshot_is_refused() -> None:
 
 @given(ACTS, st.integers(80, 2_000))
 @settings(max_examples=20, deadline=None)
+@pytest.mark.slow
 def test_split_chunks_restore_the_same_state(acts: list[Act], limit: int) -> None:
     state = acted(acts).state
     chunks = list(snapshot(state))

@@ -6,6 +6,7 @@ import time
 from pathlib import Path
 
 import httpx
+import pytest
 
 from eventually import eventually
 from local_node import LocalNode, config, local_node
@@ -19,6 +20,8 @@ from qkms_node.audit.archive import delete_archived
 from qkms_node.audit.chain_files import segments
 from qkms_node.config.sections import AuditSection, MetricsSection
 from qkms_node.service.audit.archiving import Archiver
+
+pytestmark = pytest.mark.node
 
 SECOND = 1 / 86_400
 DAY_S = 86_400

@@ -23,6 +23,8 @@ from qkms_node.audit.refusals import ONE_BY_ONE
 from qkms_node.config.sections import AuditSection, Rule
 from qkms_node.service.ledger.freshness import Freshness
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 CANARY = "canary-of-a-context-value"
 health_stub: Any = health_pb2_grpc.HealthStub
 

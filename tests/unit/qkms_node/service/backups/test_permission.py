@@ -10,6 +10,8 @@ from qkms_client import AsyncClient, AuditChain, errors
 from qkms_client.formats.backup_file import read_info
 from qkms_node.config.sections import Rule
 
+pytestmark = pytest.mark.node
+
 RULES = (
     Rule(principals=(ALICE.uri,), actions=("*",)),
     Rule(principals=(BOB.uri,), actions=("backup.save_to_recovery_key",)),

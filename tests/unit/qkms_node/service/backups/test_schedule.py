@@ -23,6 +23,8 @@ from qkms_node.assembly import background
 from qkms_node.config.backup import BackupSection
 from qkms_node.service.backups import audit_copy, folder, schedule
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 HOUR_MS = 3_600_000
 
 

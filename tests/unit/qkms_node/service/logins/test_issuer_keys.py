@@ -13,6 +13,8 @@ from qkms_dev.cluster.waits import patient
 from qkms_node.service.logins import fetching, issuer_keys
 from qkms_node.service.logins.fetching import FetchFailed, fetch_keys
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 
 @pytest.fixture
 async def server(tmp_path):

@@ -21,6 +21,8 @@ from qkms_node.ledger.state import State
 from qkms_node.ledger.store.queues import Queue
 from qkms_node.service.maintenance.loop import _mark, supervise
 
+pytestmark = pytest.mark.node
+
 HINTS = typing.get_type_hints(State) | {
     "keys": dict[str, KeyRecord],
     "tokens": dict[str, TokenRecord],

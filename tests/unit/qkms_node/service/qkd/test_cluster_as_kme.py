@@ -21,6 +21,8 @@ from qkms_qkd.links.factory import LinkOpener, LinkSource, open_link
 from qkms_qkd.prefetch.rows import KeyRows, LinkId
 from qkms_qkd.storage import WrappingKey
 
+pytestmark = pytest.mark.node
+
 STATUS = {"key_size": 256, "stored_key_count": 9}
 
 

@@ -143,6 +143,7 @@ async def hang(_):
         (lambda site: site.export("NaN"), "not a number"),
     ],
 )
+@pytest.mark.slow
 async def test_a_silenced_source_raises_an_alarm_and_stops_keys(site, silence, reason):
     await site.start(site.source)
     silence(site)

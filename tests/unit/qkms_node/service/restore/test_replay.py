@@ -89,6 +89,7 @@ def change_key(world, draw):
 
 
 @pytest.mark.parametrize("version", [7, 8])
+@pytest.mark.slow
 def test_versions_serve_as_they_did_at_the_end_of_the_log(version):
     for seed in range(150):
         draw, world = random.Random(seed), begin(version)
@@ -164,6 +165,7 @@ def decide_all(state):
     )
 
 
+@pytest.mark.slow
 def test_access_has_every_later_deny_and_no_later_allow():
     for seed in range(60):
         draw, world = random.Random(seed), begin()

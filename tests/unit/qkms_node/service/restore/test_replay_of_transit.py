@@ -2,6 +2,7 @@
 
 import random
 
+import pytest
 from tests.unit.qkms_node.ledger.keys.test_importing import importing
 from tests.unit.qkms_node.ledger.keys.test_transit_model import creation, upgraded
 from tests.unit.qkms_node.service.restore.test_replay import catch_up, save, texts
@@ -39,6 +40,7 @@ def summarize(state, now_ms):
     return keys, versions, dict(state.mounts.items()), [due for due in state.due if due[0] > now_ms]
 
 
+@pytest.mark.slow
 def test_keys_and_mounts_are_as_they_were_at_the_end_of_the_log():
     for seed in range(100):
         draw, world = random.Random(seed), upgraded()

@@ -31,6 +31,8 @@ from qkms_node.ledger.commands import DisableKey, EnableKey, RevokeCertificates
 from qkms_node.service.keys.voters import Voters
 from qkms_node.service.restore import commit, preparation
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 SECRET = b"a long passphrase for backups"
 
 

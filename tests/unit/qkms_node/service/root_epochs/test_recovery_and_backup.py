@@ -23,6 +23,8 @@ from qkms_client.types import EpochState, NodeStatus
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import SealSection
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 PEERS = SealSection(mode="peers")
 PASSPHRASE = b"a long passphrase for backups"
 CHEAP = 8192

@@ -337,6 +337,7 @@ async def test_the_policy_can_be_to_wait_for_an_empty_store(tmp_path: Path) -> N
 
 @pytest.mark.parametrize("reported", [True, False], ids=["the status says so", "the KME does not tell"])
 @pytest.mark.parametrize("policy", ["require_qkd", "prefer_qkd"])
+@pytest.mark.slow
 async def test_with_refuse_an_exhausted_store_refuses_each_request_once(
     tmp_path: Path, policy: str, reported: bool
 ) -> None:
@@ -534,6 +535,7 @@ async def test_a_leader_gets_a_root_that_a_removed_member_had_sealed_for_it(tmp_
     assert cluster.active == 2, "the new leader replaces the root that the removed member knows"
 
 
+@pytest.mark.slow
 async def test_retries_for_a_rejected_root_envelope_back_off(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
     for _ in range(4):

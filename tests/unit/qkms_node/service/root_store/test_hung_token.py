@@ -23,6 +23,8 @@ from qkms_node.service.root_store.roots import RootStore, RootStoreError
 from qkms_node.service.root_store.seals import hsm
 from qkms_node.service.root_store.seals.factory import SealFactory
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 
 @dataclass
 class Token:

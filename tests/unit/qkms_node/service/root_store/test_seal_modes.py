@@ -28,6 +28,8 @@ from qkms_node.service.root_store.roots import RootStore, RootStoreError
 from qkms_node.service.root_store.seals.factory import SealFactory
 from qkms_node.service.root_store.seals.passphrase import read_header
 
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
 PASSPHRASE = b"correct horse battery staple"
 WITH_STORE = ("keyfile", "passphrase", "passphrase from a file", "pkcs11", "pkcs11 with a PIN file")
 

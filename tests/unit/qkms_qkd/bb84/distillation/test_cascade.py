@@ -46,6 +46,7 @@ def noisy(bits: int, qber: float, rng: np.random.Generator) -> tuple[Bits, Bits]
 
 
 @pytest.mark.parametrize("qber", [0.01, 0.02, 0.033, 0.05, 0.08])
+@pytest.mark.slow
 def test_efficiency_at_ten_kilobits(qber: float) -> None:
     rng = np.random.default_rng(1)
     told = entropy = 0.0

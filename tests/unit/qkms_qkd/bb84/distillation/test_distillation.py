@@ -185,6 +185,7 @@ def test_without_a_key_in_common_the_block_is_discarded(written: Notes) -> None:
     ids=lambda value: getattr(value, "__name__", None),
 )
 @pytest.mark.parametrize("change", [FlippedBit(), Garbage(), Twice()], ids=["flipped", "garbage", "twice"])
+@pytest.mark.slow
 def test_a_tampered_message_costs_the_block(
     written: Notes, form: type[Message], which: int, by_alice: bool, change: Change
 ) -> None:
@@ -269,6 +270,7 @@ def test_a_party_without_the_secret_gets_no_key(written: Notes) -> None:
         assert block.parity_bits == 0
 
 
+@pytest.mark.slow
 def test_a_higher_error_rate_in_the_key_basis_is_detected(written: Notes) -> None:
     """The eavesdropper measures in one basis only, so the test basis has no extra errors."""
     sent, found = written

@@ -33,6 +33,7 @@ def test_full_intercept_resend_causes_a_quarter_of_errors() -> None:
 
 
 @pytest.mark.parametrize(("fraction", "qber"), [(0.1, 0.0567), (1.0, 0.2664)])
+@pytest.mark.slow
 def test_intercept_resend_on_a_real_link(fraction: float, qber: float) -> None:
     found = measured(InterceptResend(fraction))
     assert abs(found["QBER, signal"].measured - qber) < 4 * found["QBER, signal"].standard_error

@@ -37,6 +37,7 @@ PUBLISHED = [
 
 
 @pytest.mark.parametrize(("km", "pulses", "gain", "qber", "rate"), PUBLISHED)
+@pytest.mark.slow
 def test_published_figures_within_four_standard_errors(
     km: float, pulses: int, gain: float, qber: float, rate: float
 ) -> None:
@@ -77,6 +78,7 @@ BRIGHT = Setup(
     [NoAttack(), InterceptResend(0.6), PhotonNumberSplitting(0.8), Blinding(0.5)],
     ids=lambda one: one.name,
 )
+@pytest.mark.slow
 def test_clicks_have_the_distribution_of_a_plain_loop(attack: Attack) -> None:
     """Both samplers produce the same tables of clicks."""
     fast = _tables(*notes(BRIGHT, 1_000_000, attack, seed=5))
@@ -146,6 +148,7 @@ def test_dead_time_holds_across_stretches() -> None:
     assert sum(found.pulses for _, found in parts) == sum(sum(sent.sent) for sent, _ in parts) == 20_000
 
 
+@pytest.mark.slow
 def test_memory_is_bounded_however_many_pulses() -> None:
     rng = np.random.default_rng(4)
     tracemalloc.start()

@@ -70,6 +70,7 @@ def test_each_attack_ends_without_a_key(
     assert "Key: " not in out
 
 
+@pytest.mark.slow
 def test_a_plot_as_png(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     path = tmp_path / "link.png"
     assert run_command([*NO_KEY, "--plot", str(path)]) == 0
@@ -131,6 +132,7 @@ def test_the_benchmark_measures_both_on_one_link(capsys: pytest.CaptureFixture[s
 
 
 @pytest.mark.cluster
+@pytest.mark.slow
 def test_a_serving_kme_does_not_load_numpy() -> None:
     code = "import sys, qkms_qkd.kme.__main__; sys.exit('numpy' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0

@@ -63,6 +63,7 @@ def test_errors_name_the_field(old: str, new: str, said: str) -> None:
 
 
 @pytest.mark.cluster
+@pytest.mark.slow
 def test_the_commands_report_an_invalid_file(tmp_path: Path) -> None:
     file = tmp_path / "network.toml"
     file.write_text(GOOD.replace("length_km = 50", "length_km = -1"))
@@ -77,6 +78,7 @@ def test_the_commands_report_an_invalid_file(tmp_path: Path) -> None:
 
 
 @pytest.mark.cluster
+@pytest.mark.slow
 def test_the_map_shows_links_and_routes(tmp_path: Path) -> None:
     file = tmp_path / "network.toml"
     file.write_text(GOOD)
@@ -142,6 +144,7 @@ def served(tmp_path: Path) -> Iterator[Served]:
 
 
 @pytest.mark.cluster
+@pytest.mark.slow
 async def test_a_key_crosses_three_sites_served_by_one_command(served: Served) -> None:
     eventually("all sites are ready", lambda: served.log.read_text().count("kme.ready") == 3)
     master, slave = served.link(1, 3), served.link(3, 1)

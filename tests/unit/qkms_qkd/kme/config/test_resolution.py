@@ -72,6 +72,7 @@ def wait_logged(network, event):
 
 
 @pytest.mark.cluster
+@pytest.mark.slow
 async def test_all_connections_move_to_a_new_ca_without_a_restart(running):
     old = running.authority
     new = TestAuthority(old.ca.parent)
@@ -91,6 +92,7 @@ async def test_all_connections_move_to_a_new_ca_without_a_restart(running):
 
 
 @pytest.mark.cluster
+@pytest.mark.slow
 def test_sighup_reloads_and_survives_unusable_files(running):
     (running.folder / "pki" / "kme-kme-1.key").write_bytes(running.operator.private_key.read_bytes())
     running.signal("kme-1", signal.SIGHUP)

@@ -9,7 +9,7 @@ from qkms_qkd.errors import LinkError
 from qkms_qkd.etsi014.client import Etsi014Link
 from qkms_qkd.link import QkdKey
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 
 async def test_a_drawn_key_is_collected_equal_at_the_other_end(quiet_pair: KmeNetwork) -> None:

@@ -8,7 +8,7 @@ from tests.unit.qkms_qkd.kme_network import KmeNetwork, eventually
 
 from qkms_qkd.errors import LinkError
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 DAY_S = 86_400.0
 
 

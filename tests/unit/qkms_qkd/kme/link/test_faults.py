@@ -3,7 +3,7 @@
 import pytest
 from tests.unit.qkms_qkd.kme_network import KmeNetwork, eventually
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 
 def stock_is_steady(pair: KmeNetwork) -> bool:

@@ -16,6 +16,8 @@ from qkms_qkd.kme.faults import Faults
 from qkms_qkd.kme.link import pulse_production
 from qkms_qkd.kme.link.pulse_production import PulseProduction
 
+pytestmark = pytest.mark.slow
+
 RATE = 300_000.0
 """Pulses per second: a block of a second gives a key."""
 

@@ -14,7 +14,7 @@ from qkms_qkd.kme.link import channel
 from qkms_qkd.kme.network import relaying
 from qkms_qkd.kme.process import serve
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 LINKS = [("kme-1", "kme-2"), ("kme-2", "kme-3")]
 STORED = 6
 

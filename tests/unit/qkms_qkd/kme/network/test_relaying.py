@@ -8,7 +8,7 @@ from tests.unit.qkms_qkd.kme_network import KmeNetwork
 
 from qkms_qkd.errors import LinkError
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 RING = [("kme-1", "kme-2"), ("kme-2", "kme-3"), ("kme-1", "kme-4"), ("kme-3", "kme-4")]
 
 

@@ -13,6 +13,8 @@ from tests.unit.qkms_qkd.kme_network import KmeNetwork, eventually
 from qkms_qkd.link import QkdKey
 from qkms_qkd.storage import KeyWrapError, WrappingKey, load_wrapping_key
 
+pytestmark = pytest.mark.slow
+
 
 def files(pair: KmeNetwork) -> list[Path]:
     """Everything that the KMEs wrote."""

@@ -151,6 +151,7 @@ def test_every_asking_pair_gets_at_least_its_part(asked: list[tuple[Any, int]], 
 
 
 @pytest.mark.cluster
+@pytest.mark.slow
 def test_a_pair_over_its_quota_is_refused_at_either_end(tmp_path: Path) -> None:
     quota = '[[quotas]]\nsaes = ["node-1", "node-2"]\nkeys_per_minute = 4\n'
     network = KmeNetwork(tmp_path, 2, keys=quota)
@@ -174,6 +175,7 @@ def test_a_pair_over_its_quota_is_refused_at_either_end(tmp_path: Path) -> None:
 
 
 @pytest.mark.cluster
+@pytest.mark.slow
 def test_a_greedy_pair_leaves_the_other_its_part(tmp_path: Path) -> None:
     network = KmeNetwork(tmp_path, 2, max_stored=60)  # an even number, so that nothing is left of two equal parts
     try:
