@@ -6,6 +6,7 @@ from functools import partial
 import pytest
 
 import frontend_node
+from eventually import eventually
 from qkms_dev.cluster.ports import free_ports
 from qkms_node.audit.chain_files import ChainFiles
 from qkms_node.config.sections import AuditSection
@@ -65,7 +66,11 @@ async def test_a_node_that_serves_without_its_audit_is_degraded(tmp_path, monkey
     async with frontend_node.frontend_node(tmp_path, audit=AuditSection(on_failure="warn")) as node:
         await node.admin.create_key("archive")
         fill_disk(node, monkeypatch)
-        assert await observe(node) == "DEGRADED"
+
+        async def is_degraded():  # with "warn", a call does not wait until its record has failed
+            return await observe(node) == "DEGRADED"
+
+        await eventually(is_degraded)
 
 
 async def test_ping_listen_serves_nothing_else(tmp_path, monkeypatch):
