@@ -21,11 +21,11 @@ from qkms.fs.lock import is_locked
 from qkms.fs.pem import read_pem
 from qkms.fs.permissions import describe_exposure
 from qkms.fs.redaction import redact
+from qkms.net.sockets import open_listeners, resolve
 from qkms.pki.authority import AuthorityUnusable
 from qkms.pki.leaf import host_names, list_names, list_uris
 from qkms.pki.pem_pair import PairInvalid, check_pair
 from qkms.pki.refusals import explain_unfit_key
-from qkms.sockets import open_listeners, resolve
 from qkms.tls import TlsError, TlsFilesError, client_context
 from qkms.tls.psk import read_psks
 from qkms_node.access.rule_warnings import check_configured

@@ -15,7 +15,7 @@ from math import inf
 
 import structlog
 
-from qkms.sockets import open_listeners
+from qkms.net.sockets import open_listeners
 from qkms.tls import Chain, Context, Session
 from qkms.tls.reload import Reloader
 from qkms_node.access.identity import certificate_principal, psk_principal

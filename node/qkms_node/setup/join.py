@@ -34,8 +34,8 @@ from qkms.fs.paths import configured_path
 from qkms.fs.pem import normalize_pem
 from qkms.fs.redaction import redact
 from qkms.fs.text import to_utf8
+from qkms.net.sockets import open_connection
 from qkms.redacted import Redacted
-from qkms.sockets import open_connection
 from qkms.tls import Session, unverified_context
 from qkms.tls.blocking import handshake_over
 from qkms.tls.node_identity import DIRECT

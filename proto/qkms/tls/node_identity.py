@@ -16,9 +16,9 @@ from qkms import tls
 from qkms.addresses import split_address
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.pem import PemSource, PemText, read_pem
+from qkms.net.sockets import open_connection
 from qkms.pki.leaf import list_uris
 from qkms.pki.refusals import Refusal, explain_refusal
-from qkms.sockets import open_connection
 from qkms.tls.blocking import handshake_over, receive_over
 
 DIRECT = (("grpc.enable_http_proxy", 0),)

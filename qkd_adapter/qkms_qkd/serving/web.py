@@ -17,7 +17,7 @@ import msgspec
 import structlog
 from aiohttp import web
 
-from qkms.sockets import open_listeners
+from qkms.net.sockets import open_listeners
 from qkms_qkd.http.identity import PeerCertificate, principal
 from qkms_qkd.serving import messages
 from qkms_qkd.serving.messages import Api, Request, Response, Route

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Protocol
 
 from qkms.addresses import split_address
-from qkms.sockets import SocketAddress, open_listeners, start_connection
+from qkms.net.sockets import SocketAddress, open_listeners, start_connection
 from qkms.tls import Context
 from qkms_node.consensus.model.messages import Received
 from qkms_node.consensus.net.connection import Connection, ConnectionLost

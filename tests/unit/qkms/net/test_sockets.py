@@ -8,7 +8,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from qkms.sockets import open_connection, open_listeners
+from qkms.net.sockets import open_connection, open_listeners
 from qkms_dev.cluster.waits import patient
 
 

@@ -1,0 +1,1 @@
+"""Networking below TLS."""
