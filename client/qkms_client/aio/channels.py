@@ -11,9 +11,11 @@ _channels: WeakSet[grpc.aio.Channel] = WeakSet()
 _is_inherited = False
 
 
-def open_channel(address: str, credentials: grpc.ChannelCredentials, proxy: str) -> grpc.aio.Channel:
+def open_channel(
+    address: str, credentials: grpc.ChannelCredentials, proxy: str, *, crypto: bool = False
+) -> grpc.aio.Channel:
     """Creates a channel in the running event loop."""
-    _channels.add(channel := grpc.aio.secure_channel(address, credentials, options=options(proxy)))
+    _channels.add(channel := grpc.aio.secure_channel(address, credentials, options=options(proxy, crypto=crypto)))
     return channel
 
 

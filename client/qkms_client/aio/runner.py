@@ -192,7 +192,10 @@ class AsyncRunner(ClientState):
                 function()
                 return Event(time.monotonic())
             case Send():
-                return await self._send(step)
+                begun, event = time.monotonic(), await self._send(step)
+                if self._connections.is_silent(step.endpoint, event, begun):
+                    self._retire_silent(step.endpoint)
+                return event
             case Race():
                 winner = await self._race(step)
                 return Event(time.monotonic(), endpoint=winner)
@@ -275,10 +278,10 @@ class AsyncRunner(ClientState):
         except NotSent:
             return
         if not self._closed:
-            self._connections.crypto.opened(endpoint, self._create_channel(address))
+            self._connections.crypto.opened(endpoint, self._create_channel(address, crypto=True))
 
-    def _create_channel(self, address: str) -> grpc.aio.Channel:
-        return open_channel(address, self._credentials.current(), self.profile.proxy)
+    def _create_channel(self, address: str, *, crypto: bool = False) -> grpc.aio.Channel:
+        return open_channel(address, self._credentials.current(), self.profile.proxy, crypto=crypto)
 
     async def _send_alone(self, channel: grpc.aio.Channel, step: Send) -> tuple[Event, Metadata]:
         """The result and the trailing metadata."""
@@ -349,6 +352,11 @@ class AsyncRunner(ClientState):
         if isinstance(event.error, NotSent):
             self._connections.retire([endpoint], self.profile.timeout_s)
         return event
+
+    def _retire_silent(self, endpoint: str) -> None:
+        """Makes the next attempt connect again. A channel with an open stream stays, because its pings test it."""
+        if not any(each.is_open and each.endpoint == endpoint for each in self._open_streams):
+            self._connections.retire([endpoint], self.profile.timeout_s)
 
     def _renew(self, now: float) -> None:
         if outdated := self._list_outdated(now):

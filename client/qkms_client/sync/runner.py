@@ -232,7 +232,10 @@ class Runner(ClientState):
                 function()
                 return Event(time.monotonic())
             case Send():
-                return self._send(step)
+                begun, event = time.monotonic(), self._send(step)
+                if self._connections.is_silent(step.endpoint, event, begun):
+                    self._retire_silent(step.endpoint)
+                return event
             case Race():
                 winner = self._race(step)
                 return Event(time.monotonic(), endpoint=winner)
@@ -323,8 +326,8 @@ class Runner(ClientState):
                     running -= 1
         return ""
 
-    def _create_channel(self, address: str) -> grpc.Channel:
-        return open_channel(address, self._credentials.current(), self.profile.proxy)
+    def _create_channel(self, address: str, *, crypto: bool = False) -> grpc.Channel:
+        return open_channel(address, self._credentials.current(), self.profile.proxy, crypto=crypto)
 
     def _open_crypto(self, endpoint: str, port: str) -> None:
         try:
@@ -333,7 +336,7 @@ class Runner(ClientState):
             self._credentials.probe(address, PROBE_S, node)
         except NotSent:
             return
-        made = self._create_channel(address)
+        made = self._create_channel(address, crypto=True)
         with self._lock:
             if not self._closed.is_set():
                 self._connections.crypto.opened(endpoint, made)
@@ -385,6 +388,12 @@ class Runner(ClientState):
             with self._lock:
                 self._connections.retire([endpoint], self.profile.timeout_s)
         return event
+
+    def _retire_silent(self, endpoint: str) -> None:
+        """Makes the next attempt connect again. A channel with an open stream stays, because its pings test it."""
+        with self._lock:
+            if not any(each.is_open and each.endpoint == endpoint for each in self._open_streams):
+                self._connections.retire([endpoint], self.profile.timeout_s)
 
     def _renew(self, now: float) -> None:
         if outdated := self._list_outdated(now):

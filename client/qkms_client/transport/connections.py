@@ -4,7 +4,9 @@ import time
 from collections.abc import Iterable
 from typing import Generic
 
-from qkms_client.transport.crypto_channels import Channel, CryptoChannels
+from qkms_client.errors import DeadlineExceeded
+from qkms_client.transport.crypto_channels import Channel, CryptoChannels, is_connection_error
+from qkms_client.transport.flow import Event
 
 
 class Connections(Generic[Channel]):
@@ -14,6 +16,19 @@ class Connections(Generic[Channel]):
         self.main: dict[str, Channel] = {}
         self.crypto: CryptoChannels[Channel] = CryptoChannels()
         self._retired: list[tuple[float, Channel]] = []
+        self._trusted_at: dict[str, float] = {}  # when a node last responded, or was found silent
+
+    def is_silent(self, endpoint: str, event: Event, begun: float) -> bool:
+        """Records how an attempt ended. Returns whether it timed out without any response from its node meanwhile.
+
+        Then a load balancer or NAT may have forgotten the connections. Of concurrent attempts, only the first
+        gets True, so that the others do not retire the new connection.
+        """
+        is_timeout = isinstance(event.error, DeadlineExceeded)
+        is_silent = is_timeout and self._trusted_at.get(endpoint, begun) <= begun
+        if is_silent or not is_connection_error(event):
+            self._trusted_at[endpoint] = event.time
+        return is_silent
 
     def disconnect(self, endpoints: list[str], grace_s: float) -> None:
         """Like `retire`, and lets the nodes' crypto ports be tried again without delay."""

@@ -47,11 +47,13 @@ class _OwnChannel:
         return self._inner.next_call_event()
 
 
-def open_channel(address: str, credentials: grpc.ChannelCredentials, proxy: str) -> grpc.Channel:
+def open_channel(
+    address: str, credentials: grpc.ChannelCredentials, proxy: str, *, crypto: bool = False
+) -> grpc.Channel:
     """Creates a blocking channel. Make its calls with `call_unary`, and close it."""
     cooperate()
     with CALLS:
-        channel = grpc.secure_channel(address, credentials, options=options(proxy))
+        channel = grpc.secure_channel(address, credentials, options=options(proxy, crypto=crypto))
     if _is_patched():
         _adopt(channel)
     if cooperate():

@@ -32,6 +32,8 @@ HANDSHAKE_MS = 10_000
 IDLE_MS = 30 * 60_000
 AGE_MS = 24 * 3_600_000
 """After this time a client connects again for new calls; those in progress, such as watches, continue."""
+PING_MS = 30_000
+"""Pings find dead clients, and keep a load balancer or NAT from forgetting an idle connection."""
 MIN_STREAMS = 4_096
 MAX_PENDING = 8_192
 
@@ -97,7 +99,8 @@ class GrpcListeners:
                 # Calls that Python has yet to accept. Beyond these, gRPC cancels those of any caller.
                 "server.max_pending_requests": MAX_PENDING,
                 "server.max_pending_requests_hard_limit": 2 * MAX_PENDING,
-                "keepalive_time_ms": 30_000,
+                "keepalive_time_ms": PING_MS,
+                "keepalive_permit_without_calls": 1,
                 "http2.min_ping_interval_without_data_ms": 5_000,
                 # Otherwise the windows grow to megabytes, for every stream that is not read yet.
                 "http2.bdp_probe": 0,

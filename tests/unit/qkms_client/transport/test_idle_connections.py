@@ -1,0 +1,102 @@
+"""Clients behind a load balancer that forgets idle connections without telling either end."""
+
+import asyncio
+from collections import Counter
+from contextlib import AsyncExitStack, suppress
+from dataclasses import replace
+from functools import partial
+
+import pytest
+from tests.unit.qkms_client.conftest import Sdk
+
+from eventually import eventually
+from local_node import local_node
+from qkms_client.errors import DeadlineExceeded
+from qkms_client.transport.connections import Connections
+from qkms_client.transport.crypto_channels import MIN_RESPONSES, CryptoChannels
+from qkms_client.transport.flow import Event
+from qkms_dev.cluster.waits import patient
+
+HOST = "127.0.0.1"
+
+
+class Balancer:
+    """Passes a node's two ports on."""
+
+    def __init__(self):
+        self.open, self.forgotten = {}, set()
+        self.replies = Counter()
+        """How often clients have sent something, by port."""
+
+    async def accept(self, port, reader, writer):
+        responses, onward = await asyncio.open_connection(HOST, port)
+        self.open[writer] = onward
+        await asyncio.gather(self.relay(reader, onward, writer, port), self.relay(responses, writer, writer, None))
+
+    async def relay(self, source, sink, connection, port):
+        with suppress(OSError):
+            while data := await source.read(65_536):
+                self.replies[port] += 1
+                if connection not in self.forgotten:
+                    sink.write(data)
+        sink.close()
+
+
+@pytest.fixture
+async def connect(tmp_path, kind, monkeypatch):
+    """Yields a function that returns a balancer, its ports, and a client that has used both."""
+    for runner in ("aio", "sync"):
+        monkeypatch.setattr(f"qkms_client.{runner}.runner.PROBE_S", patient(5))
+    async with AsyncExitStack() as stack:
+
+        async def start():
+            node, balancer = await stack.enter_async_context(local_node(tmp_path)), Balancer()
+            ports = [int(each.rpartition(":")[2]) for each in (node.address, node.config.rpc.crypto_listen)]
+            servers = [await asyncio.start_server(partial(balancer.accept, port), HOST, 0) for port in ports]
+            for server in servers:
+                stack.callback(server.close)
+            main, crypto = (server.sockets[0].getsockname()[1] for server in servers)
+            wanted = CryptoChannels.wanted  # a real balancer has the node's port numbers, on another host
+            monkeypatch.setattr(CryptoChannels, "wanted", lambda *given: wanted(*given) and str(crypto))
+            kms = Sdk(replace(node.profile(), endpoints={"node-1": f"{HOST}:{main}"}, pin_endpoints=True), kind)
+            stack.push_async_callback(kms.close)
+            for _ in range(MIN_RESPONSES + 1):
+                await kms("random_bytes", 8)
+            return balancer, ports, kms
+
+        yield start
+
+
+@pytest.mark.node
+async def test_one_timeout_replaces_both_connections(connect):
+    balancer, _, kms = await connect()
+    balancer.forgotten.update(balancer.open)
+    with pytest.raises(DeadlineExceeded):
+        await kms("random_bytes", 8, timeout=0.2)
+    assert not kms.client._connections.main
+    await kms("random_bytes", 8)
+
+
+@pytest.mark.node
+@pytest.mark.slow
+async def test_idle_connections_carry_pings(connect, monkeypatch):
+    monkeypatch.setattr("qkms_node.frontends.grpc.server.PING_MS", 200)
+    monkeypatch.setattr("qkms_client.transport.channel_options.CRYPTO_PING_MS", 200)
+    balancer, ports, _ = await connect()
+    balancer.replies.clear()
+    connections = len(balancer.open)
+
+    async def has_pings():
+        return min(balancer.replies[port] for port in ports) >= 4  # gRPC's default is two pings without data
+
+    await asyncio.wait_for(eventually(has_pings), patient(10))
+    assert len(balancer.open) == connections
+
+
+def test_only_the_first_timeout_at_a_silent_node_reconnects():
+    connections, late = Connections(), DeadlineExceeded("late")
+    assert not connections.is_silent("node", Event(2), begun=1)
+    assert not connections.is_silent("node", Event(4, error=late), begun=1)
+    assert connections.is_silent("node", Event(6, error=late), begun=3)
+    assert not connections.is_silent("node", Event(8, error=late), begun=5)
+    assert connections.is_silent("node", Event(10, error=late), begun=7)
