@@ -23,9 +23,9 @@ def reseal(config: Config, old_key: Path, new_key: Path) -> None:
         new = KeyFileSeal(new_key, config.cluster.id, config.node.id)
         held.callback(new.wipe)
 
-        def move(path: Path, convert: Callable[[bytes], bytes]) -> None:
+        def move(path: Path, change: Callable[[bytes], bytes]) -> None:
             with suppress(FileNotFoundError, SealRejected):  # not created yet, or moved before a crash
-                replace_durably(path, new.seal(convert(old.open(path.read_bytes()))))
+                replace_durably(path, new.seal(change(old.open(path.read_bytes()))))
 
         # With the old envelope key, an old copy of the store would unwrap future roots from a copy of the ledger.
         move(config.node.data_dir / roots.FILE_NAME, roots.replace_envelope_key)
