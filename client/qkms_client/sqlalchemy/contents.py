@@ -109,7 +109,8 @@ def _is_null(node: Node) -> bool:
     if node.kind == "bindparam":  # literal(None); no other value has this type
         bind = node.element
         return bool(bind.unique and bind.value is None and not bind.callable and bind.type._isnull)
-    return node.kind == "null"
+    is_raw = node.kind == "textclause" or (node.kind == "column" and node.element.is_literal)
+    return node.kind == "null" or (is_raw and node.sql.strip().upper() == "NULL")
 
 
 def _is_raw(node: Node) -> bool:

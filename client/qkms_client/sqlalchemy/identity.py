@@ -24,8 +24,10 @@ _Assumed = dict[Node, tuple[Terms, Terms]]
 """For each UNION that is being derived, what is given and what is assumed to follow, in case it is recursive."""
 
 _CONSTANT = re.compile(r"'[^']*'|0|[1-9][0-9]*")
+_TRUTH = {"true": "1", "false": "0", "1": "1", "0": "0"}
 _STRICT = (operators.eq, operators.ne, operators.lt, operators.le, operators.gt, operators.ge, operators.like_op)
 """These comparisons are never true for NULL."""
+_RANGES = (operators.between_op, operators.not_between_op)
 
 
 def is_identified(node: Node, others: Iterable[Node]) -> bool:
@@ -112,6 +114,9 @@ def _derive_union(union: Node, given: Terms, assumed: _Assumed) -> Terms:
 def _list_constants(outputs: Iterable[Node]) -> list[str]:
     """Returns the constants that tell the branches apart, as in `polymorphic_union`, or nothing."""
     texts = [each.literal or each.sql for each in map(scopes.unwrap, outputs)]
+    # Beside a boolean, a database may take 1 or 't' for true.
+    if all(text.lower() in _TRUTH for text in texts):
+        texts = [_TRUTH[text.lower()] for text in texts]
     are_different = len({text.strip("'") for text in texts}) == len(texts)
     return texts if are_different and all(map(_CONSTANT.fullmatch, texts)) else []
 
@@ -183,7 +188,7 @@ def _split(conditions: Iterable[Node]) -> Iterator[Node]:
 def _list_not_null(comparison: Node) -> list[Node]:
     """Returns the operands that are not NULL if a comparison is true."""
     operator, (left, right) = comparison.element.operator, comparison.children
-    if operator is operators.in_op or (operator is operators.is_not and right.kind == "null"):
+    if operator in (operators.in_op, *_RANGES) or (operator is operators.is_not and right.kind == "null"):
         return [left]
     # Beside anything else may stand ALL(), which is true if it has no rows.
     is_simple = all(scopes.unwrap(each).kind in ("column", "bindparam") for each in (left, right))

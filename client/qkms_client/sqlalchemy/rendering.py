@@ -43,7 +43,7 @@ class Node:
     is_qualified: bool = False
     """Whether a column is rendered with its table."""
     literal: str | None = None
-    """The value of a parameter as SQL, if `render` was given it, and it is a plain string or integer."""
+    """The value of a parameter as SQL, if `render` was given it, and it is a plain string, integer or boolean."""
     memo: dict[object, Any] = field(default_factory=dict)
 
     def add(self, kind: str, element: Any) -> "Node":
@@ -98,6 +98,8 @@ def _render_literal(value: Any, kind: Any) -> str | None:
     """Other types may send different values as the same one."""
     if type(value) is str and type(kind) in (sa.String, sa.Unicode, sa.Text):
         return f"'{value}'"
+    if type(value) is bool and type(kind) is sa.Boolean:
+        return str(value).lower()
     return str(value) if type(value) is int and type(kind) is sa.Integer else None
 
 

@@ -127,6 +127,41 @@ def test_unions_are_followed_to_their_columns(compare):
     )
 
 
+def test_raw_null_boolean_tags_and_ranges(compare):
+    def append(m, other):
+        return sa.union_all(sa.select(m.User.id, m.User.email), sa.select(m.User.id, other))
+
+    def tag(m, *tags):
+        pairs = zip((m.User.__table__, m.archive), tags, strict=True)
+        return sa.union(*(sa.select(table.c.id, table.c.email, each.label("tag")) for table, each in pairs))
+
+    def group(m, condition):
+        columns = m.Order.user_id, m.User.email
+        return sa.select(*columns).select_from(orm.outerjoin(m.User, m.Order)).where(condition).group_by(*columns)
+
+    check(
+        compare(),
+        same=[
+            lambda m: append(m, sa.literal_column("NULL")),
+            lambda m: append(m, sa.literal_column("null").label("email")),
+            lambda m: append(m, sa.text("NULL")),
+            lambda m: tag(m, sa.true(), sa.false()),
+            lambda m: tag(m, sa.literal(True), sa.literal(False)),
+            lambda m: tag(m, sa.literal_column("TRUE"), sa.literal_column("FALSE")),
+            lambda m: group(m, m.Order.id.between(1, 99)),
+            lambda m: group(m, ~m.Order.id.between(98, 99)),
+        ],
+        refused=[
+            lambda m: append(m, sa.literal_column("'NULL'")),
+            lambda m: tag(m, sa.literal(True), sa.literal(True)),
+            lambda m: tag(m, sa.true(), sa.literal(True)),
+            lambda m: tag(m, sa.literal(True), sa.literal_column("'t'")),
+            lambda m: group(m, m.User.id.between(1, 99)),
+            lambda m: group(m, m.Order.id.between(1, 99) | m.Order.id.is_(None)),
+        ],
+    )
+
+
 def test_only_the_key_of_its_own_row_identifies_a_value(compare):
     def group(*columns, source=None):
         query = sa.select(*columns, sa.func.count()).group_by(*columns)
