@@ -108,7 +108,7 @@ ELSEWHERE = {
     "the member file: test_member_file": {"qkms_node.service.cluster.member_file"},
     "ledger rows, checked by the snapshot": {"qkms_node.ledger.roots.restore"},
     "its own constants": {"qkms_node.ledger.store.known_encodings"},
-    "files that the node has written itself": {"qkms_node.service.root_store.seals.hsm", "qkms_node.setup.reseal"},
+    "files that the node has written itself": {"qkms_node.service.root_store.seals.hsm"},
     "between a node and its own worker processes": {"qkms_node.service.work.messages"},
     "this KME's own database": {
         *("qkms_qkd.kme.delivery.faulty_supply", "qkms_qkd.kme.store.link_store", "qkms_qkd.kme.network.shares"),
