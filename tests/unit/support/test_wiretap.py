@@ -10,7 +10,7 @@ import pytest
 
 from qkms.pki.development import DevelopmentPki, Identity, Material
 from qkms_dev.cluster.waits import NotYet, wait_for
-from wiretap import X25519, X25519MLKEM768, Wiretap, negotiated_group
+from wiretap import X25519MLKEM768, Wiretap, negotiated_group
 
 
 def material(folder: Path) -> Material:
@@ -45,10 +45,10 @@ def say_hello(files: Material, address: str) -> bytes:
         return connection.recv(100)
 
 
-@pytest.mark.parametrize(("curve", "group"), [("X25519", X25519), ("secp384r1", 0x0018)])
+@pytest.mark.parametrize(("curve", "group"), [("prime256v1", 0x0017), ("secp384r1", 0x0018)])
 def test_the_group_of_a_handshake_is_read_even_after_a_retry(tmp_path: Path, curve: str, group: int) -> None:
     files = material(tmp_path)
-    # The client sends a key share only for X25519, so P-384 requires a HelloRetryRequest.
+    # The client sends one key share, so at least one of these groups requires a HelloRetryRequest.
     with tls_echo(files, ssl.TLSVersion.TLSv1_3, curve) as server, Wiretap(server.getsockname()) as tap:
         assert say_hello(files, tap.address) == b"hello"
         [recording] = tap.recordings
