@@ -10,7 +10,7 @@ import pytest
 from eventually import eventually
 from frontend_node import frontend_node
 from issuers import PRINCIPAL, Issuer
-from other_programs import program
+from other_programs import QUIET, program
 
 pytestmark = pytest.mark.slow
 
@@ -19,7 +19,7 @@ ISSUER = Issuer(algorithm="RS256")
 
 def list_variables(front, home):
     ca = str(front.node.authority.certificate_path)
-    return {"HOME": str(home), "VAULT_ADDR": front.url("vault", ""), "VAULT_CACERT": ca, "CHECKPOINT_DISABLE": "1"}
+    return {"HOME": str(home), "VAULT_ADDR": front.url("vault", ""), "VAULT_CACERT": ca, **QUIET}
 
 
 async def test_command_line(tmp_path):

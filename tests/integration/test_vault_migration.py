@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, load_pem_publ
 
 from differential.run import vault_server
 from frontend_node import frontend_node
-from other_programs import program
+from other_programs import QUIET, program
 from qkms_client import VersionFormat
 from qkms_dev.cluster.waits import patient
 from vault_backups import text
@@ -190,7 +190,7 @@ async def test_commands_of_the_page(server, vault, node, tmp_path):
             (str(Path(sys.executable).parent), str(Path(program("vault")).parent), os.environ["PATH"])
         ),
         "HOME": str(tmp_path),
-        "CHECKPOINT_DISABLE": "1",
+        **QUIET,
         "QKMS_PROFILE": "profile.toml",
         "ciphertext": ciphertext,
     }

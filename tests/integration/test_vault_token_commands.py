@@ -8,7 +8,7 @@ import pytest
 
 from frontend_node import frontend_node
 from local_node import BOB
-from other_programs import program
+from other_programs import QUIET, program
 
 pytestmark = pytest.mark.slow
 
@@ -21,6 +21,7 @@ async def test_token_and_status_commands(tmp_path):
             "VAULT_ADDR": front.url("vault", ""),
             "VAULT_CACERT": str(front.node.authority.certificate_path),
             "VAULT_FORMAT": "json",
+            **QUIET,
         }
 
         async def run(line, token=front.token, code=0):

@@ -8,8 +8,12 @@ from pathlib import Path
 
 import pytest
 
+from qkms_chaos.bench.vault import OFFLINE
+
 FOLDER = Path(__file__).resolve().parents[2] / ".tools" / "others" / "bin"
 OPTIONAL = "this optional program is not installed: "
+QUIET = OFFLINE | {"CHECKPOINT_DISABLE": "1"}
+"""Environment variables that switch off Vault's telemetry and its look-ups of cloud metadata."""
 
 
 def program(name: str) -> str:

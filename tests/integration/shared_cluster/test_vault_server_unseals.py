@@ -12,8 +12,7 @@ import httpx
 import pytest
 
 from forwarding import forwarding
-from other_programs import program
-from qkms_chaos.bench.vault import OFFLINE
+from other_programs import QUIET, program
 from qkms_client import Client, Grade, load_profile
 from qkms_dev.cluster.network import HOST
 from qkms_dev.cluster.ports import free_ports
@@ -22,7 +21,6 @@ from qkms_dev.cluster.waits import NotYet, patient, wait_for
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "integrations/vault.md"
-QUIET = OFFLINE | {"CHECKPOINT_DISABLE": "1"}
 SERVER = """
 disable_mlock = true
 api_addr = "http://{host}:{port}"

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import httpx
 
-from other_programs import program
+from other_programs import QUIET, program
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient
@@ -27,7 +27,7 @@ def vault_server(folder):
     """Yields the options of an httpx client for a new development server with the transit engine."""
     [port] = free_ports(1)
     flags = "-dev", "-dev-no-store-token", "-dev-root-token-id=root", f"-dev-listen-address=127.0.0.1:{port}"
-    environment = {"HOME": str(folder), "CHECKPOINT_DISABLE": "1"}
+    environment = {"HOME": str(folder), **QUIET}
     process = Process("vault", [program("vault"), "server", *flags], folder / "vault.log", environment)
     options = {
         "base_url": f"http://127.0.0.1:{port}/v1/",

@@ -68,6 +68,7 @@ async def connect(tmp_path, kind, monkeypatch):
 
 
 @pytest.mark.node
+@pytest.mark.slow
 async def test_one_timeout_replaces_both_connections(connect):
     balancer, _, kms = await connect()
     balancer.forgotten.update(balancer.open)
