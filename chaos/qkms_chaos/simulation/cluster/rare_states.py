@@ -35,5 +35,6 @@ RARE_STATES = (
     "the topology is declared anew",
     "an eavesdropper opens a key of grade PQC",
     "an eavesdropper opens a recovery envelope",
+    "an eavesdropper opens a backup",
     *OF_KMES,
 )

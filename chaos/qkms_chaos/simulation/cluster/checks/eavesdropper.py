@@ -1,16 +1,28 @@
-"""An attacker who records all traffic between sites and with witnesses, and breaks all but QKD, AES and SHA-256.
+"""An attacker who records all traffic between sites and with witnesses, has every backup, and breaks all but QKD,
+AES and SHA-256.
 
 It looks for envelopes in the recorded bytes, so it does not matter which message carries one. It trusts neither
-the sites nor the paths in the ledger; it reads there only which grades are claimed.
+the sites nor the paths in the ledger; it reads there only which grades are claimed. Whatever it opens may open
+more, so it repeats its attack until it learns nothing new.
 """
 
+from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import cast
 
+from qkms.crypto.backup import ChunkDecryptor, FrameReader, read_preamble, unwrap_file_key
 from qkms.crypto.hybrid_encryption import decrypt_with
-from qkms.crypto.kem import HybridCiphertext, HybridPrivateKey, HybridPublicKey, SharedSecrets, encapsulate
+from qkms.crypto.kem import (
+    MLKEM_CIPHERTEXT_BYTES,
+    HybridCiphertext,
+    HybridPrivateKey,
+    HybridPublicKey,
+    SharedSecrets,
+    encapsulate,
+)
+from qkms.errors import BackupRejected, SealedRejected
 from qkms_chaos.simulation.cluster.checks.envelopes import Envelopes, Wrapped
 from qkms_chaos.simulation.cluster.cluster import Cluster
 from qkms_chaos.simulation.cluster.configuration import CLUSTER_ID
@@ -20,76 +32,140 @@ from qkms_node.keys.root_envelope import EnvelopeRejected, unwrap_root
 from qkms_node.keys.secret import SECRET_BYTES, QkdSecret, RootSecret
 from qkms_node.keys.version import VersionBinding, WrapRejected, unwrap_version
 from qkms_node.ledger.commands import AnyCommand, Outcome
-from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.ledger.state import State
+from qkms_node.service.cluster.backup import Capture
+from qkms_node.service.restore.upload import read_header, read_roots
 
 
 @dataclass(frozen=True)
 class _BrokenKey:
-    """Stands in for a private key: it knows the shared secrets of every ciphertext."""
+    """Stands in for a private key: it knows the shared secrets of a ciphertext."""
 
     public: HybridPublicKey
-    secrets: dict[HybridCiphertext, SharedSecrets]
+    secrets: SharedSecrets
 
     def decapsulate(self, ciphertext: HybridCiphertext) -> SharedSecrets:
-        return self.secrets[ciphertext]
+        return self.secrets
 
 
 class Eavesdropper:
-    """Holds `qkd-between-sites`."""
+    """Holds `qkd-between-sites`. What it opens appears in the timeline."""
 
     def __init__(self, cluster: Cluster, envelopes: Envelopes) -> None:
         self._cluster = cluster
         self._envelopes = envelopes
         self._traffic = bytearray()
-        self._secrets: dict[HybridCiphertext, SharedSecrets] = {}
+        self._backups: defaultdict[Capture, bytearray] = defaultdict(bytearray)  # also unfinished ones
+        self._broken: dict[bytes, _BrokenKey] = {}  # by ML-KEM ciphertext
         self._epochs: dict[bytes, RootRecord] = {}  # by commitment; also those that are forgotten or lost
+        self._roots: dict[bytes, RootSecret] = {}  # by commitment
+        self._materials: dict[bytes, bytes] = {}  # of key versions, by check value
         cluster.network.taps.append(self._record)
         cluster.truth.listeners.append(self._note_epoch)
+        take = Capture._take
 
         def watch(public: HybridPublicKey) -> tuple[HybridCiphertext, SharedSecrets]:
-            ciphertext, self._secrets[ciphertext] = result = encapsulate(public)
+            ciphertext, secrets = result = encapsulate(public)
+            self._broken[ciphertext.mlkem] = _BrokenKey(public, secrets)
             return result
 
+        def copy(capture: Capture, piece: bytearray) -> bytes:
+            self._backups[capture] += piece
+            return take(capture, piece)
+
         cluster.runtime.substitute(encapsulate, watch)
+        cluster.runtime.patch(Capture, "_take", copy)
 
     def attack(self) -> None:
         """Opens all that it can, and reports a breach if that includes a root or version of grade QKD_PQC."""
-        runtime, opened = self._cluster.runtime, {}
-        for wrapped in self._envelopes.for_nodes:
-            if self._has_seen(wrapped.envelope.sealed):
-                for epoch, root in self._identify(self._open(wrapped)):
-                    opened[epoch.epoch] = root
-                    if epoch.grade is not Grade.PQC:
-                        runtime.breach(
-                            "qkd-between-sites",
-                            f"an eavesdropper opens root epoch {epoch.epoch} of grade {epoch.grade.name} with the "
-                            f"envelope from {wrapped.maker} for {wrapped.bound.node_id}",
-                        )
-        for name, version in self._unwrap_versions(opened):
-            runtime.reach("an eavesdropper opens a key of grade PQC")
-            if version.grade is Grade.QKD_PQC:
-                runtime.breach("qkd-between-sites", f"an eavesdropper opens {name} of grade QKD_PQC")
-        self._attack_recovery()
+        self._open_node_envelopes()
+        known = None
+        while known != (known := (len(self._roots), len(self._materials), len(self._backups))):
+            self._open_recovery_envelopes()
+            self._open_backups()
+            self._unwrap_versions()
 
-    def _attack_recovery(self) -> None:
-        runtime, in_use = (
-            self._cluster.runtime,
-            {root.commitment: root for root in self._cluster.truth.roots_in_use},
-        )
+    def _open_node_envelopes(self) -> None:
+        for wrapped in self._envelopes.for_nodes:
+            if self._has_seen(wrapped.envelope.sealed) and (root := self._open(wrapped)):
+                way = f"the envelope from {wrapped.maker} for {wrapped.bound.node_id}"
+                for epoch in self._learn(root, way):
+                    self._breach(f"opens root epoch {epoch.epoch} of grade {epoch.grade.name} with {way}")
+
+    def _open_recovery_envelopes(self) -> None:
+        in_use = {root.commitment: root for root in self._cluster.truth.roots_in_use}
         for wrapped in self._envelopes.for_recovery:
             if not self._has_seen(wrapped.sealed[-2 * SECRET_BYTES :]):
                 continue
-            root = RootSecret(decrypt_with(self._break(wrapped.public), wrapped.sealed, wrapped.purpose))
-            for epoch, _ in self._identify(root):
-                if epoch.grade is not Grade.PQC and epoch.commitment in in_use:
-                    runtime.reach("an eavesdropper opens a recovery envelope")
-                    if not in_use[epoch.commitment].recovery_sealed:
-                        runtime.breach(
-                            "qkd-between-sites",
-                            f"a recovery envelope exposes epoch {epoch.epoch}, and its status does not say so",
-                        )
+            root = RootSecret(decrypt_with(self._break(wrapped.sealed), wrapped.sealed, wrapped.purpose))
+            for epoch in self._learn(root, "a recovery envelope"):
+                self._cluster.runtime.reach("an eavesdropper opens a recovery envelope")
+                if epoch.commitment in in_use and not in_use[epoch.commitment].recovery_sealed:
+                    self._breach(f"opens a recovery envelope of epoch {epoch.epoch}, which the status hides")
+
+    def _open_backups(self) -> None:
+        for capture, file in list(self._backups.items()):
+            if records := self._decrypt_backup(bytes(file)):
+                del self._backups[capture]
+                self._cluster.runtime.reach("an eavesdropper opens a backup")
+                self._traffic += b"".join(records[1:])
+                for root in read_roots(records[0], CLUSTER_ID).values():
+                    self._learn(root, "a backup")
+
+    def _decrypt_backup(self, file: bytes) -> list[bytes]:
+        """Returns the records of a backup, as far as it was written; none if it cannot be opened."""
+        encoded, before = read_preamble(file)
+        header = read_header(encoded)
+        wrapped = header.sealed_file_key
+        try:
+            file_key = unwrap_file_key(self._break(wrapped), wrapped, header.cluster_id, header.recovery_set_id)
+        except SealedRejected:
+            return []
+        chunks = ChunkDecryptor(file_key, before)
+        plaintext = chunks.feed(file[len(before) :])
+        with suppress(BackupRejected):
+            plaintext += chunks.finish()
+        return FrameReader().feed(plaintext)
+
+    def _unwrap_versions(self) -> None:
+        keks = defaultdict(list)  # histories may give one number to several roots
+        for check, root in self._roots.items():
+            epoch = self._epochs[check]
+            keks[epoch.epoch].append((epoch, derive_kek(root, epoch.epoch)))
+        wrapped = {
+            version.wrapped: (facts.keys[key], version)
+            for facts in self._cluster.truth.history
+            for (key, _), version in facts.versions.items()
+            if version.wrapped and version.epoch in keks
+        }
+        for key, version in wrapped.values():
+            if version.check_value in self._materials or not self._has_seen(version.wrapped):
+                continue
+            bound = VersionBinding(key.key_id, version.version, key.algorithm, version.epoch)
+            for epoch, kek in keks[version.epoch]:
+                with suppress(WrapRejected):
+                    material = unwrap_version(kek, version.wrapped, bound)
+                    self._materials[version.check_value] = bytes(material.reveal())
+                    self._trace(f"keys/{key.key_id}/versions/{version.version}", f"root epoch {version.epoch}")
+                    if version.grade is Grade.PQC:
+                        self._cluster.runtime.reach("an eavesdropper opens a key of grade PQC")
+                    elif version.grade is Grade.QKD_PQC and epoch.grade is Grade.PQC:
+                        self._breach(f"opens version {version.version} of keys/{key.key_id} of grade QKD_PQC")
+
+    def _learn(self, root: RootSecret, way: str) -> list[RootRecord]:
+        """Keeps a root, unless it was never staged. Returns its epoch if that is new and claims QKD."""
+        new = [epoch for epoch in self._identify(root) if epoch.commitment not in self._roots]
+        for epoch in new:
+            self._roots[epoch.commitment] = root
+            self._trace(f"rootEpochs/{epoch.epoch}", way)
+        return [epoch for epoch in new if epoch.grade is not Grade.PQC]
+
+    def _trace(self, name: str, way: str) -> None:
+        self._cluster.runtime.trace("eavesdropper", f"opens {name}", f"with {way}")
+
+    def _breach(self, deed: str) -> None:
+        self._cluster.runtime.breach("qkd-between-sites", f"an eavesdropper {deed}")
 
     def _record(self, sender: str, receiver: str, data: bytes) -> None:
         sites = self._cluster.plan.topology
@@ -105,13 +181,14 @@ class Eavesdropper:
         middle = len(data) // 2
         return data[:middle] in self._traffic or data[middle:] in self._traffic
 
-    def _break(self, public: HybridPublicKey) -> HybridPrivateKey:
-        return cast(HybridPrivateKey, _BrokenKey(public, self._secrets))
+    def _break(self, ciphertext: bytes) -> HybridPrivateKey:
+        return cast(HybridPrivateKey, self._broken[ciphertext[:MLKEM_CIPHERTEXT_BYTES]])
 
     def _open(self, wrapped: Wrapped) -> RootSecret | None:
+        private = self._break(wrapped.envelope.ciphertext.mlkem)
         for key in self._list_keys(wrapped.bound.qkd_key_id):
             with suppress(EnvelopeRejected):
-                return unwrap_root(wrapped.envelope, wrapped.bound, self._break(wrapped.public), key)
+                return unwrap_root(wrapped.envelope, wrapped.bound, private, key)
         return None
 
     def _list_keys(self, key_id: str) -> list[QkdSecret | None]:
@@ -122,22 +199,7 @@ class Eavesdropper:
         known = [delivery.key for delivery in deliveries if not delivery.is_quantum]
         return [QkdSecret(key) for key in (bytes(SECRET_BYTES), *known)]
 
-    def _identify(self, root: RootSecret | None) -> Iterator[tuple[RootRecord, RootSecret]]:
-        """Yields the epoch of this root, unless it was never staged."""
+    def _identify(self, root: RootSecret) -> Iterator[RootRecord]:
         for epoch in self._epochs.values():
-            if root is not None and commitment(root, CLUSTER_ID, epoch.epoch) == epoch.commitment:
-                yield epoch, root
-
-    def _unwrap_versions(self, roots: dict[int, RootSecret]) -> Iterator[tuple[str, VersionRecord]]:
-        wrapped = {
-            version.wrapped: (facts.keys[key], version)
-            for facts in self._cluster.truth.history
-            for (key, _), version in facts.versions.items()
-            if version.wrapped and version.epoch in roots
-        }
-        for key, version in wrapped.values():
-            if self._has_seen(version.wrapped):
-                bound = VersionBinding(key.key_id, version.version, key.algorithm, version.epoch)
-                with suppress(WrapRejected):
-                    unwrap_version(derive_kek(roots[version.epoch], version.epoch), version.wrapped, bound)
-                    yield f"keys/{key.key_id}/versions/{version.version}", version
+            if commitment(root, CLUSTER_ID, epoch.epoch) == epoch.commitment:
+                yield epoch
