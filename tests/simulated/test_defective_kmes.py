@@ -91,16 +91,15 @@ async def test_a_defective_kme_of_a_follower_aborts_the_epoch(sim, defect):
 
 
 @simulated()
-async def test_a_silent_kme_of_a_follower_affects_only_that_follower(sim):
+async def test_a_silent_kme_of_a_follower_delays_the_root_and_stops_no_node(sim):
     leader, (follower, third) = sim.leader.name, list_followers(sim)
     await sim.operator.create_key("orders")
     async with sim.qkd.hold(("silent", follower), follower):
         await sim.operator.rotate_root()
-        assert await sim.wait_until(lambda: sim.truth.active_epoch == 2, 20)
-        await check_complains(sim, follower, f"kme-{follower}")
+        await check_complains(sim, leader, f"kme-{follower}")
         version = (await sim.operator.rotate_key("orders")).version
-        assert (version.root_epoch, version.grade) == (2, Grade.QKD_PQC)
-        await check_serves(sim, leader, third)
+        assert (version.root_epoch, version.grade) == (1, Grade.QKD_PQC)
+        await check_serves(sim, leader, follower, third)
     await check_recovers(sim)
 
 

@@ -111,7 +111,7 @@ class Background:
                 config, config.backup, base.members, store, roots, freshness, self.backup, now_ms
             )
         base.metrics.collect_from(BackupState(self.read_backups, now_ms))
-        rewrapper = Rewrapper(store, roots, proposer, monotonic_ms)
+        rewrapper = Rewrapper(store, roots, survey, proposer, monotonic_ms)
         self._root_steps = self.voter, seeder, redistribution, rewrapper
         self.seeder = seeder
         validator = VersionValidator(config.node.id, store, roots, self.materials, proposer)

@@ -2,9 +2,11 @@
 
 Each batch is one log entry with a compare-and-swap per version, so a new leader can continue, and two leaders at
 once are harmless. The ledger itself records the progress. The first batch waits until every member holds the
-new epoch; otherwise some could not use the rewrapped versions. Versions stay in their epoch until a suitable one
-is active if their grade is higher than the active epoch's, or if their keys demand better QKD keys than it used
-(`provenance_rules`).
+new epoch, for up to SETTLE_MS; otherwise some could not use the rewrapped versions. No batch is moved while that
+would stop a running site, even after a removal: rewrapping hides nothing from a node that knew the old root.
+
+Versions stay in their epoch until a suitable one is active if their grade is higher than the active epoch's, or if
+their keys demand better QKD keys than it used (`provenance_rules`).
 """
 
 import asyncio
@@ -27,6 +29,7 @@ from qkms_node.ledger.roots.rewrap import movable
 from qkms_node.ledger.store.tables import Captured
 from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.ledger.store import LedgerStore
+from qkms_node.service.root_epochs.survey import Survey
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.stopwatch import Stopwatch
 
@@ -50,10 +53,16 @@ class Rewrapper:
     """Takes the next rewrapping step. Call it while this node leads and holds the active root."""
 
     def __init__(
-        self, store: LedgerStore, roots: RootStore, proposer: Proposer, monotonic_ms: Callable[[], int]
+        self,
+        store: LedgerStore,
+        roots: RootStore,
+        survey: Survey,
+        proposer: Proposer,
+        monotonic_ms: Callable[[], int],
     ) -> None:
         self._store = store
         self._roots = roots
+        self._survey = survey
         self._proposer = proposer
         self._monotonic_ms = monotonic_ms
         self._active = Stopwatch(monotonic_ms)
@@ -74,6 +83,13 @@ class Rewrapper:
         if active is None or not retired or not self._roots.holds(active):
             return
         if self._active.read_ms(active.epoch) < SETTLE_MS and not members <= set(active.confirmed):
+            return
+        if sites := self._survey.take().find_left_behind([root.epoch for root in retired], active.confirmed):
+            names = ", ".join(f"site {site}" for site in sites)
+            self.waiting = (
+                f"key versions are not rewrapped while root epoch {active.epoch} has not reached {names}"
+            )
+            await self._destroy_unused(retired)
             return
         if self._epoch != active.epoch:
             self._epoch, self._queue, self._check_ms = active.epoch, [], 0

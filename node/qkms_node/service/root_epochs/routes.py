@@ -117,6 +117,37 @@ class Routes:
         senders = reached if self.has_sites else [self.me]
         return {voter: self._explain_gap(voter, senders) for voter in self.list_unserved(reached, self.voters)}
 
+    def find_left_behind(self, old_epochs: Collection[int], holders: Collection[str]) -> dict[str, list[str]]:
+        """The running nodes of each site in which one of them holds an old root, and none is among `holders`.
+
+        Such a site serves keys now, and would stop if they moved to the root of `holders`.
+        """
+        sites = {site: list(filter(self.is_running, nodes)) for site, nodes in self.topology.sites.items()}
+        return {
+            site: nodes
+            for site, nodes in sites.items()
+            if not any(node in holders for node in nodes)
+            and any(epoch in self.reports[node].epochs for node in nodes for epoch in old_epochs)
+        }
+
+    def find_unreachable_sites(self, active_epoch: int) -> dict[str, str]:
+        """The sites that a QKD root seeded by this node would leave behind, and why."""
+        reached = self.reach([self.me], Hop.RELAYED_LINK, self.receivers)
+        sites = self.find_left_behind([active_epoch], reached) if self.has_sites else {}
+        return {site: self._explain_gap(nodes[0], reached) for site, nodes in sites.items()}
+
+    def find_unconfirmed_sites(self, staged: RootRecord) -> dict[str, list[str]]:
+        """The sites that the activation of an epoch would leave behind, with their running nodes."""
+        sites = self.find_left_behind([staged.base_epoch], staged.confirmed) if self.has_sites else {}
+        if staged.grade is not Grade.PQC:
+            return sites
+        # Learners get such a root from the ledger as soon as it is active.
+        return {site: nodes for site, nodes in sites.items() if any(node in staged.voters for node in nodes)}
+
+    def has_running_voter(self, site: str) -> bool:
+        """Whether a voter in a site can take a root now."""
+        return any(self.topology.site_of[node] == site and self.is_running(node) for node in self.voters)
+
     def list_neighbours(self) -> list[str]:
         """The voters for which this node draws a key when it seeds a root."""
         hops = {voter: self.find_hop(self.me, voter) for voter in self.voters if voter != self.me}
@@ -154,11 +185,14 @@ class Routes:
         if root.state is EpochState.STAGED:
             if not self.has_sites:
                 return []
-            # Learners wait for the activation, unless the root must pass through them.
+            # Learners wait for the activation, unless the root must pass through them, or their site needs it.
+            # Never with grade PQC: such a root has no path, so the ledger would overlook their removal.
             voters = [node for node in root.voters if node in self.receivers]
             reached = self.reach(self.list_holders(root), Hop.DOUBTFUL_LINK, voters) | root.shares.keys()
-            is_cut = root.grade is not Grade.PQC and self.list_unserved(reached, voters)
-            among = [node for node in (among if is_cut else voters) if node not in root.rejected]
+            needs_learners = root.grade is not Grade.PQC and (
+                self.list_unserved(reached, voters) or self.find_left_behind([root.base_epoch], reached)
+            )
+            among = [node for node in (among if needs_learners else voters) if node not in root.rejected]
         return [node for node in among if node != self.me and node not in root.confirmed]
 
     def find_turn(self, root: RootRecord, receiver: str) -> int | None:
@@ -216,6 +250,9 @@ class Routes:
             if (link := self.reports[sender].links.get(voter)) and link.problem:
                 text = link.problem if sender == self.me else f"at {sender}, {link.problem}"
                 problems.setdefault(self.topology.site_of.get(sender), text)
+        if not problems and (silent := [n for n in senders if self.find_hop(n, voter) is Hop.DOUBTFUL_LINK]):
+            own = self.reports[voter].links.get(silent[0], LinkCondition(False))
+            return f"at {voter}, {own.problem or f'no KME answers about {silent[0]}'}"
         if not problems and self.has_sites and self.topology.is_joined_by_detour(self.me, voter):
             return "its links lead only to nodes that are down, sealed or cut off too"
         if not problems:

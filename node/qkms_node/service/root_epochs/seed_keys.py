@@ -3,6 +3,9 @@
 This state is lost with the leader: the next one measures anew how long QKD has been failing. A refusal is stored
 in the ledger, so that a request gets one answer, whichever node leads. Retries back off. A refusal is not repeated
 while it stands, and keys are drawn as soon as the links have some. `seeder` decides when an epoch is needed.
+
+No keys are drawn while a site that serves keys could not get the root, unless the cluster itself needs the epoch.
+If only learners run in that site, the epoch waits under every policy: their link must not lower the root's grade.
 """
 
 from collections.abc import Callable, Mapping
@@ -79,6 +82,9 @@ class SeedKeys:
         if problems and self._is_refused():
             await self._refuse(_join_problems(problems))
             return None
+        if not problems and (sites := self._find_unreachable_sites(routes)):
+            self.wait_for_learners(_join_problems(sites))
+            return None
         if self._monotonic_ms() < self._retry_ms:
             self.waiting = self.trouble
             return None
@@ -95,10 +101,21 @@ class SeedKeys:
         return None
 
     def _find_problems(self, routes: Routes) -> dict[str, str]:
-        """Returns the voters that are out of reach, and notes whether only keys are lacking."""
+        """Returns the voters or their sites that are out of reach, and notes whether only keys are lacking."""
         if problems := routes.find_gaps():
             self._exhausted = not routes.find_gaps(Hop.EXHAUSTED_LINK)
+        elif problems := self._find_unreachable_sites(routes, with_voters=True):
+            self._exhausted = False
         return problems
+
+    def _find_unreachable_sites(self, routes: Routes, *, with_voters: bool = False) -> dict[str, str]:
+        with self._store.view() as state:
+            epoch, is_urgent = state.active_epoch, state.root_needed
+        return {
+            f"site {site} would stop serving keys": why
+            for site, why in ({} if is_urgent else routes.find_unreachable_sites(epoch)).items()
+            if not with_voters or routes.has_running_voter(site)
+        }
 
     async def _draw_for_neighbours(self, routes: Routes) -> tuple[dict[str, AdmittedKey], Routes]:
         """Returns the keys and the routes that remain. Each draw shows more of its link, and may change them."""
@@ -124,6 +141,13 @@ class SeedKeys:
         self._retry_ms = self._monotonic_ms() + backoff_ms
         if self._failing_since_ms is None:
             self._failing_since_ms = self._monotonic_ms()
+
+    def wait_for_learners(self, trouble: str) -> None:
+        """Records that only a site of learners holds up the epoch, which does not count towards a fallback."""
+        if trouble != self.trouble:
+            log.warning("root.waiting", reason=trouble)
+        self.trouble = self.waiting = trouble
+        self._failing_since_ms = None
 
     def recover(self) -> None:
         """Resets the failure state."""

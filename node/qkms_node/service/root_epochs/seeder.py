@@ -10,6 +10,10 @@ Each pass reads the ledger and takes the next step that is due:
     staged too long                             ->  AbortRoot
     no keys, and the policy is to refuse        ->  RefuseRoot (root_epochs.seed_keys)
 
+A site that serves keys must not be left without the new root. So the leader seeds only while a working route leads
+to it, and activates only once it has confirmed. An epoch that the cluster itself needs, as after a removal, waits
+for neither; the `rewrapper` then keeps the existing versions usable there.
+
 All progress is in the ledger, so a new leader continues where the old one stopped. The leader stores the new root
 durably before staging it. It wraps the root for its neighbours, which pass it on (`redistribution`). Its QKD keys
 are mixed into the root and never replace it.
@@ -145,10 +149,11 @@ class Seeder:
     async def _settle(self, staged: RootRecord, routes: Routes) -> None:
         self._staged.read_ms(staged.epoch)
         with self._store.view() as state:
-            pending = explain_unconfirmed(state, staged)
+            pending, is_urgent = explain_unconfirmed(state, staged), state.root_needed
         unsent = routes.list_unsent(staged)
+        behind = {} if is_urgent else routes.find_unconfirmed_sites(staged)
         # The times count from the last hop into a new site, because a long route takes several.
-        age_ms = self._progress.read_ms((staged.epoch, len(unsent)))
+        age_ms = self._progress.read_ms((staged.epoch, len(unsent), len(behind)))
         complete = set(staged.confirmed) >= set(staged.voters)
         # Before the move to QKD, a voter needs time to find that its KME does not answer, and to reject the epoch.
         gains_qkd = staged.grade is not Grade.PQC and self.is_below_policy()
@@ -157,16 +162,29 @@ class Seeder:
             await self._abort(staged, "; ".join(f"{node}: {why}" for node, why in rejections.items()))
         elif split := explain_split(staged, routes.topology):
             await self._abort(staged, split)
-        elif not pending and not unsent and (complete or age_ms > straggler_ms):
+        elif not pending and not unsent and not behind and (complete or age_ms > straggler_ms):
             outcome = await self._proposer.execute(ActivateRoot(staged.epoch))
             log.info("root.activated", epoch=staged.epoch, grade=staged.grade.name, note=outcome.note)
             self._keys.recover()
             self._links_good.reset()
         elif age_ms > self._config.root.confirm_timeout_ms:
-            await self._abort(staged, _explain_timeout(staged, unsent, routes) or pending)
+            if behind and not (pending or unsent):
+                await self._abort_for_sites(staged, behind, routes)
+            else:
+                await self._abort(staged, _explain_timeout(staged, unsent, routes) or pending)
         else:
-            missing = ", ".join(sorted(set(staged.voters) - set(staged.confirmed)))
-            self.waiting = pending or f"root epoch {staged.epoch} is on its way to {missing}"
+            missing = [f"site {site}" for site in behind] or sorted(set(staged.voters) - set(staged.confirmed))
+            self.waiting = pending or f"root epoch {staged.epoch} is on its way to {', '.join(missing)}"
+
+    async def _abort_for_sites(self, staged: RootRecord, behind: dict[str, list[str]], routes: Routes) -> None:
+        reason = "; ".join(
+            f"site {site} would stop serving keys: "
+            + staged.rejected.get(nodes[0], f"{', '.join(nodes)} did not confirm the root in time")
+            for site, nodes in behind.items()
+        )
+        await self._abort(staged, reason)
+        if not any(map(routes.has_running_voter, behind)):
+            self._keys.wait_for_learners(reason)
 
     async def _abort(self, staged: RootRecord, reason: str) -> None:
         log.error("root.aborted", epoch=staged.epoch, reason=reason)
@@ -193,7 +211,7 @@ class Seeder:
             [Seed(psk.key_id, psk.secret) for psk in seeds.keys.values()],
         )
         check = commitment(root, self._config.cluster.id, epoch)
-        # Learners get the root after activation, so that they cannot delay it.
+        # Learners get the root from its holders (`Routes.list_wanting`).
         peers = (
             [node for node in routes.voters if node != self._node_id] if seeds.grade is Grade.PQC else seeds.keys
         )

@@ -15,6 +15,7 @@ from qkms_node.ledger.roots.records import LinkEnds
 from qkms_node.ledger.sites import topology
 from qkms_node.service.qkd.link_policy import LinkPolicy
 from qkms_node.service.root_epochs.redistribution import Redistribution
+from qkms_node.service.root_epochs.routes import Routes
 from qkms_node.service.sites.notes import Notes
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
@@ -134,6 +135,7 @@ def test_a_root_that_is_active_in_one_site_is_noticed(monkeypatch):
     async def steer(sim):
         await sim.operator.transfer_leadership("node-1")
         monkeypatch.setattr(path, "explain_too_few_sites", lambda *_: "")
+        monkeypatch.setattr(Routes, "find_left_behind", lambda *_: {})
         async with sim.qkd.hold(("silent", "node-3"), "b"):
             await sim.operator.rotate_root()
             await asyncio.sleep(5)

@@ -158,7 +158,7 @@ class Site:
             config, store, self.roots, self.survey, keys, self.redistribution, proposer, policy, now_ms, now_ms
         )
         self.recovery = Recovery(config, Guard((ANYTHING,)), store, self.roots, proposer)
-        self.rewrapper = Rewrapper(cluster.store, self.roots, proposer, lambda: cluster.now_ms)
+        self.rewrapper = Rewrapper(store, self.roots, self.survey, proposer, now_ms)
 
 
 class Cluster:
