@@ -160,6 +160,8 @@ def _begin(cluster: Membership, request: Request, old: Member | None, predecesso
     if new.id == predecessor.id and new.rpc_address != predecessor.rpc_address:
         warnings.append(f"a profile that lists {new.id} keeps that address; change it to {new.rpc_address}")
     if old is not None and shared:
+        if old.removal_risk:
+            warnings.append(f"until {new.id} runs, {describe_removal_risk(old)}")
         why = f"remove {old.id}, which is down, to free its {shared}"
         return step(Action.REMOVE, why, warnings=tuple(warnings))
     return step(Action.ADD, f"add {new.id} as a learner", warnings=tuple(warnings))
@@ -189,7 +191,7 @@ def _continue(cluster: Membership, old: Member | None, predecessor: Member, new:
         return step(Action.ADD, f"make the learner {new.id} the successor", successor=replace(new, site=""))
     if obstacle := _find_obstacle(cluster, new):
         return step(Action.WAIT, _add_trouble(obstacle, new))
-    if old is not None and old.role and (obstacle := _find_last_duty(cluster, old, new)):
+    if old is not None and old.role and (obstacle := _find_last_duty(cluster, old, new) or _find_gap(old)):
         return step(Action.WAIT, obstacle)
     must_promote = predecessor.role is MemberRole.VOTER and new.role is MemberRole.LEARNER
     if old is not None and not old.role:
@@ -245,6 +247,13 @@ def _find_last_duty(cluster: Membership, old: Member, new: Member) -> str:
     return ""
 
 
+def _find_gap(old: Member) -> str:
+    """What would keep the root that `old` knows from being replaced."""
+    if not old.removal_risk:
+        return ""
+    return f"a route for the next root: {old.removal_risk}; to go on anyway, run qkms cluster remove {old.id}"
+
+
 def _must_make_room(cluster: Membership, old: Member) -> bool:
     voters = sum(member.role is MemberRole.VOTER for member in cluster.members.values())
     return old.role is MemberRole.VOTER and voters >= MAX_VOTERS
@@ -283,6 +292,14 @@ def _count_failures(members: Iterable[Member]) -> dict[str, int]:
         sites.setdefault(member.site or member.id, set()).add(member.id)
     groups = {"node": [{member.id} for member in nodes], "site": list(sites.values())}
     return {kind: count_tolerated(each, voters, voters & running, serving) for kind, each in groups.items()}
+
+
+def describe_removal_risk(member: Member) -> str:
+    """Warns that no root with QKD could follow the removal of a member."""
+    return (
+        f"the root that {member.id} knows would stay in use for new key versions, or under prefer_qkd be replaced "
+        f"by one without QKD: {member.removal_risk}"
+    )
 
 
 def describe_retired_signer(node_id: str) -> str:

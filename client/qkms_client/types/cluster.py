@@ -25,7 +25,8 @@ class Member:
     is connected, but has not answered for seconds.
 
     `replaces`: the member whose successor it is. `duties`, such as signing or vault, and `seal_mode`: empty until
-    every node runs 0.2.0. `epochs`: the root epochs in use that it holds.
+    every node runs 0.2.0. `epochs`: the root epochs in use that it holds. `removal_risk`: why no root with QKD
+    could follow its removal; only `list_members` has it, from 0.4.0 on.
     """
 
     id: str
@@ -49,6 +50,7 @@ class Member:
     duties: tuple[str, ...] = ()
     seal_mode: str = ""
     epochs: tuple[int, ...] = ()
+    removal_risk: str = ""
 
 
 @dataclass(frozen=True)

@@ -10,6 +10,7 @@ CRITICAL = ("no-response", "two-histories", "no-quorum", "no-keys")
 
 _OF_NODES = {
     "root-below-policy": r"^root epoch \d+ (.*below policy|passed without QKD)",
+    "root-known-to-removed": r"^root epoch \d+ is known to ",
     "certificate-expiring": r"^the certificate ",
     "ca-expiring": r"^the CA of \S+ expires",
     "cannot-sign": r"^\S+ cannot sign: ",

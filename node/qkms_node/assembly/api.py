@@ -235,6 +235,7 @@ def _build_status(
             *base.capacity.warnings,
             *base.versions.warnings(),
             *background.seeder.warnings,
+            *background.survey.list_warnings(),
             *background.attachment.list_warnings(),
             *rules.collect(),
             *background.issuer_keys.list_warnings(),

@@ -86,7 +86,7 @@ class Background:
         self.voter = Voter(config, store, roots, links, base.notes, proposer, time.monotonic)
         self.attachment = attachment = Attachment(config, base.members, store, links, proposer)
         base.reports.addresses = attachment.addresses
-        survey = Survey(config.node.id, base.members, store, replica, base.reports)
+        self.survey = survey = Survey(config.node.id, base.members, store, replica, base.reports)
         redistribution = Redistribution(config, store, roots, links, base.notes, proposer, time.monotonic)
         seed_keys = SeedKeys(config.root, store, links, survey, redistribution, proposer, monotonic_ms)
         seeder = Seeder(

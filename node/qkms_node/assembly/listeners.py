@@ -65,6 +65,7 @@ class Listeners:
             store,
             proposer,
             freshness,
+            background.survey.list_removal_risks,
         )
         self.api = build_api(base, background, self._archiving, self._watch, roster)
         metrics = ConnectionMetrics(base.metrics.registry)

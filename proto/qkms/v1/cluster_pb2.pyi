@@ -170,6 +170,7 @@ class Member(_message.Message):
     DUTIES_FIELD_NUMBER: _builtins.int
     SEAL_MODE_FIELD_NUMBER: _builtins.int
     EPOCHS_FIELD_NUMBER: _builtins.int
+    REMOVAL_RISK_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     rpc_address: _builtins.str
     """host:port of the member's gRPC listener."""
@@ -205,6 +206,10 @@ class Member(_message.Message):
     replaces: _builtins.str
     """The member whose successor it is; empty if it was simply added."""
     seal_mode: _builtins.str
+    removal_risk: _builtins.str
+    """Only in ListMembers, from 0.4.0 on: why no root with QKD could follow its removal, as the links are now. Its
+    successor counts as a voter.
+    """
     @_builtins.property
     def add_time(self) -> _timestamp_pb2.Timestamp: ...
     @_builtins.property
@@ -241,10 +246,11 @@ class Member(_message.Message):
         duties: _abc.Iterable[_builtins.str] | None = ...,
         seal_mode: _builtins.str = ...,
         epochs: _abc.Iterable[_builtins.int] | None = ...,
+        removal_risk: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_behind", b"_behind", "_qkd_sealed", b"_qkd_sealed", "add_time", b"add_time", "behind", b"behind", "qkd_sealed", b"qkd_sealed"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_behind", b"_behind", "_qkd_sealed", b"_qkd_sealed", "acting_role", b"acting_role", "add_time", b"add_time", "added_by", b"added_by", "behind", b"behind", "connected", b"connected", "duties", b"duties", "epochs", b"epochs", "holds_root", b"holds_root", "id", b"id", "joined", b"joined", "qkd_sealed", b"qkd_sealed", "raft_address", b"raft_address", "replaces", b"replaces", "role", b"role", "rpc_address", b"rpc_address", "sae_id", b"sae_id", "seal_mode", b"seal_mode", "silent", b"silent", "site", b"site", "trouble", b"trouble", "witness", b"witness"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_behind", b"_behind", "_qkd_sealed", b"_qkd_sealed", "acting_role", b"acting_role", "add_time", b"add_time", "added_by", b"added_by", "behind", b"behind", "connected", b"connected", "duties", b"duties", "epochs", b"epochs", "holds_root", b"holds_root", "id", b"id", "joined", b"joined", "qkd_sealed", b"qkd_sealed", "raft_address", b"raft_address", "removal_risk", b"removal_risk", "replaces", b"replaces", "role", b"role", "rpc_address", b"rpc_address", "sae_id", b"sae_id", "seal_mode", b"seal_mode", "silent", b"silent", "site", b"site", "trouble", b"trouble", "witness", b"witness"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__behind: _TypeAlias = _typing.Literal["behind"]  # noqa: Y015
     _WhichOneofArgType__behind: _TypeAlias = _typing.Literal["_behind", b"_behind"]  # noqa: Y015

@@ -47,6 +47,7 @@ def test_the_successor_gets_the_ports_the_declared_site_and_the_witness_flag():
         ([successor(holds_root=False, epochs=())], "to get the root"),
         ([node(1, epochs=(1, 2)), successor(VOTER, epochs=(2,))], "to get the root of epoch 1"),
         ([successor(VOTER, acting_role=LEARNER, trouble="not now")], "to become a voter (not now)"),
+        ([node(1, removal_risk="no link"), successor()], "a route for the next root: no link"),
         ([node(1, duties=("signing",)), successor()], "qkms cert intermediate node-4"),
         (
             [node(1, duties=("enrolment",)), node(2, duties=("enrolment",), connected=False), successor()],
@@ -68,6 +69,11 @@ def test_a_dead_member_holds_nothing_up_but_its_lost_duties_are_named():
     warning, retired = done.warnings
     assert "revoke its CA" in retired
     assert (done.action, "lacks the duty signing" in warning) == (Action.DONE, True)
+
+
+def test_a_member_that_must_go_first_goes_with_a_warning_about_the_route():
+    step = plan(node(1, connected=False, removal_risk="no link"), new="node-1")
+    assert (step.action, step.warnings[-1].endswith("no link")) == (Action.REMOVE, True)
 
 
 def test_a_client_keeps_the_only_node_that_it_can_call():

@@ -17,7 +17,7 @@ from qkms_client.cli.output import print_json, print_lines, table, warn
 from qkms_client.cli.waiting import wait_for
 from qkms_client.errors import PermissionDenied, QkmsError
 from qkms_client.flows.sites import require_sites
-from qkms_client.replacement import SIGNING, describe_retired_signer
+from qkms_client.replacement import SIGNING, describe_removal_risk, describe_retired_signer
 from qkms_client.sync.client import Client
 from qkms_client.types import Member, MemberChange, MemberRole
 
@@ -74,6 +74,12 @@ def _confirm_loss_of_roots(node_id: str, members: list[Member]) -> None:
             f"key versions under it without {', '.join(absent)}"
         )
     confirm(consequence, "qkms status says why the other members lack it")
+
+
+def _confirm_loss_of_routes(node_id: str, members: list[Member]) -> None:
+    for member in members:
+        if member.id == node_id and member.removal_risk:
+            confirm(describe_removal_risk(member), "first repair or add a link (qkms sites), or replace the node")
 
 
 def _follow_replay(client: Client, settings: Settings, change: MemberChange, verb: str, no_wait: bool) -> None:
@@ -164,18 +170,20 @@ def promote(settings: Settings, node_id: str, no_wait: bool, request_id: UUID | 
 @cluster.command()
 @click.argument("node_id")
 @no_wait
-@click.option("--yes", is_flag=True, help="Remove even the only connected holder of a root epoch, without asking.")
+@click.option("--yes", is_flag=True, help="Do not ask, even if a root epoch or a QKD route would be lost.")
 @options.request_id
 @options.common
 def remove(settings: Settings, node_id: str, no_wait: bool, yes: bool, request_id: UUID | None) -> None:
     """Remove a member.
 
-    A leader hands over leadership first. A new root epoch follows, which the removed member never sees.
+    A leader hands over leadership first. A new root epoch follows, which the removed member never sees. The
+    command asks first if no QKD route for that root would remain; a script gets a warning.
     """
     with settings.client() as client:
         found = _try_list_members(client)
         if not yes:
             _confirm_loss_of_roots(node_id, found)
+            _confirm_loss_of_routes(node_id, found)
         change = client.remove_member(node_id, request_id=request_id)
         if any(member.id == node_id and SIGNING in member.duties for member in found):
             warn(describe_retired_signer(node_id))

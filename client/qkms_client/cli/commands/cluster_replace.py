@@ -76,8 +76,9 @@ def replace(
     NEW the id, an address or the SAE id of OLD, stop OLD first; it is then removed first.
 
     The command warns before the cluster can take fewer failures. It keeps OLD while that is the only node that
-    signs certificates or enrols nodes. It waits for --timeout, or else as long as the token is valid. If it stops
-    for any reason, run it again: it continues from the cluster's state.
+    signs certificates or enrols nodes, and while no QKD root could follow its removal. It waits for --timeout, or
+    else as long as the token is valid. If it stops for any reason, run it again: it continues from the cluster's
+    state.
 
     With --json, it prints one object for each step; `action` is ADD, WAIT, PROMOTE, REMOVE or DONE.
 

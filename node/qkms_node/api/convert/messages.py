@@ -173,6 +173,7 @@ def member(view: MemberView) -> cluster_pb2.Member:
     message.epochs.extend(view.epochs)
     _add_settings(message, view.settings)
     message.silent = view.silent
+    message.removal_risk = view.removal_risk
     if view.qkd_sealed is not None:
         message.qkd_sealed = view.qkd_sealed
     if view.behind is not None:

@@ -4,8 +4,8 @@ Each mutation only changes the records, once per request_id; the leader carries 
 authorised by its own policy action `cluster.*`.
 """
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
 
 from msgspec import UNSET
 
@@ -43,7 +43,7 @@ class MemberView:
     """A member as this node sees it. `record` is None if it is being removed; only a leader knows `behind`.
 
     `qkd_sealed`: whether all Raft traffic with this member is encrypted under QKD keys inside TLS; None for this
-    node.
+    node. `removal_risk`: why no QKD root could follow its removal.
     """
 
     node_id: str
@@ -61,6 +61,7 @@ class MemberView:
     epochs: tuple[int, ...] = ()
     settings: SettingsRecord | None = None
     silent: bool = False
+    removal_risk: str = ""
 
 
 class Roster:
@@ -76,6 +77,7 @@ class Roster:
         store: LedgerStore,
         proposer: Proposer,
         freshness: Freshness,
+        list_removal_risks: Callable[[], Mapping[str, str]],
     ) -> None:
         self._node_id = node_id
         self._guard = guard
@@ -85,14 +87,16 @@ class Roster:
         self._store = store
         self._proposer = proposer
         self._freshness = freshness
+        self._list_removal_risks = list_removal_risks
 
     async def list(self, principal: str, wanted: Consistency) -> Sequence[MemberView]:
         """Returns all members that are recorded or in the Raft configuration, by id."""
         await admit(self._guard, self._freshness, wanted, principal, "cluster.members")
-        return self.list_local()
+        risks = self._list_removal_risks()
+        return [replace(view, removal_risk=risks.get(view.node_id, "")) for view in self.list_local()]
 
     def list_local(self) -> Sequence[MemberView]:
-        """Like `list`, from this node's current state."""
+        """Like `list`, from this node's current state, and without the risks of removals."""
         status = self._replica.status()
         with self._store.view() as state:
             records = dict(self._members.of(state))

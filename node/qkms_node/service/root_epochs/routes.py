@@ -254,7 +254,7 @@ class Routes:
             own = self.reports[voter].links.get(silent[0], LinkCondition(False))
             return f"at {voter}, {own.problem or f'no KME answers about {silent[0]}'}"
         if not problems and self.has_sites and self.topology.is_joined_by_detour(self.me, voter):
-            return "its links lead only to nodes that are down, sealed or cut off too"
+            return "its links lead only to nodes that are removed, down, sealed or cut off too"
         if not problems:
             others = f" from {', '.join(senders)} (qkms sites)" if self.has_sites else ""
             return f"there is no QKD link to {voter}{others}"

@@ -7,6 +7,7 @@ from qkms_node.consensus.model.replica import Replica
 from qkms_node.ledger.sites.topology import has_sites
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.ledger.store import LedgerStore
+from qkms_node.service.root_epochs.removals import explain_exposure, list_removal_risks
 from qkms_node.service.root_epochs.routes import Routes
 from qkms_node.service.sites.reports import Reports
 
@@ -42,6 +43,17 @@ class Survey:
             connected=status.connected | {self._node_id},
             reports=self._reports.collect(),
         )
+
+    def list_removal_risks(self) -> dict[str, str]:
+        """By member, why no QKD root could follow its removal."""
+        routes = self.take()
+        with self._store.view() as state:
+            return list_removal_risks(state, routes)
+
+    def list_warnings(self) -> list[str]:
+        """Warns while a removed member knows the active root."""
+        with self._store.view() as state:
+            return list(filter(None, [explain_exposure(state, self._members.topology(state))]))
 
 
 @lru_cache(maxsize=256)

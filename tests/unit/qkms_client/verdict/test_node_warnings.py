@@ -23,7 +23,7 @@ from qkms_node.service.cluster import certificates, status, versions
 from qkms_node.service.cluster.signing import Signing
 from qkms_node.service.ledger.capacity import Capacity
 from qkms_node.service.restore.gate import AWAITING
-from qkms_node.service.root_epochs import seeder
+from qkms_node.service.root_epochs import removals, seeder
 from qkms_node.service.sites.attachment import Attachment, RootPolicy
 from statuses import NEW_DISK, NOW
 
@@ -45,6 +45,13 @@ def write_root_below_policy(monkeypatch):
     )
     root = Given(epoch=2, path=[Given(qkd_key_id="", sender="n1", receiver="n2")])
     yield seeder.explain_split(root, Given(count_sites=lambda _: 2))
+
+
+def write_root_known_to_removed(_):
+    for voters in (("n1", "n2"), ("n1",)):
+        roots = {1: Given(epoch=1, voters=voters, path=())}
+        state = Given(roots=roots, active_epoch=1, root_needed=True, members={"n1": 0}, former_members={"n2": 0})
+        yield removals.explain_exposure(state, None)
 
 
 def write_certificate_expiring(_):
@@ -131,6 +138,7 @@ def write_may_not_vote(_):
 
 WRITERS = {
     "root-below-policy": write_root_below_policy,
+    "root-known-to-removed": write_root_known_to_removed,
     "certificate-expiring": write_certificate_expiring,
     "ca-expiring": lambda _: write_signing(""),
     "cannot-sign": lambda _: write_signing("is revoked"),

@@ -100,7 +100,7 @@ async def replace_member(episode: EpisodeContext) -> None:
         return
     busy |= {old, new}
     plan = partial(cluster.operator.plan_replacement, old.name, new.name, host=new.name, timeout=CALL_S)
-    while (action := (await cluster.retry(plan)).action) is not ReplacementAction.DONE:
+    while (action := (step := await cluster.retry(plan)).action) is not ReplacementAction.DONE:
         if action is ReplacementAction.ADD:
             await _join(episode, new, replaces=old.name)
         elif action is ReplacementAction.PROMOTE:
@@ -109,6 +109,11 @@ async def replace_member(episode: EpisodeContext) -> None:
             busy -= {old, new}
             await remove_member(episode)
             if old.name in cluster.truth.members:  # it is beyond the fault budget now
+                return
+            busy |= {old, new}
+        elif step.predecessor and step.predecessor.removal_risk:
+            busy -= {old, new}
+            if not _stays_connected(episode, leaving=old):  # the successor is elsewhere, so the wait has no end
                 return
             busy |= {old, new}
         await asyncio.sleep(episode.rng.uniform(0, 1))

@@ -354,6 +354,18 @@ def script_removal(cluster, epochs, down=()):
     cluster.on_all("ClusterService/RemoveMember", pb.RemoveMemberRequest, lambda *_: pb.RemoveMemberResponse())
 
 
+@pytest.mark.parametrize(("answer", "is_removed"), [(None, True), (False, False)])
+async def test_a_removal_that_leaves_no_route_asks_or_warns(cluster, qkms, monkeypatch, answer, is_removed):
+    script_removal(cluster, {})
+    response, asked = pb.ListMembersResponse(members=[{"id": "node-2", "removal_risk": "no route"}]), []
+    cluster.on_all("ClusterService/ListMembers", pb.ListMembersRequest, lambda *_: response)
+    monkeypatch.setattr("qkms_client.cli.confirmation.is_interactive", lambda: answer is not None)
+    monkeypatch.setattr("click.confirm", lambda question, **_: asked.append(question) or answer)
+    done = await qkms("cluster remove node-2 --no-wait", code=0 if is_removed else 2)
+    assert "the root that node-2 knows would stay in use" in done.stderr + "".join(asked)
+    assert cluster.total("ClusterService/RemoveMember") == is_removed
+
+
 async def test_a_holder_that_is_down_does_not_make_a_removal_safe(cluster, qkms):
     script_removal(cluster, {"node-1": [1, 2], "node-2": [2], "node-3": [1, 2]}, down=["node-3"])
     warned = (await qkms("cluster remove node-1 --no-wait")).stderr
