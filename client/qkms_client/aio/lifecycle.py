@@ -290,7 +290,7 @@ class AsyncLifecycleCalls(AsyncRunner):
         version; `enable_version` reverts that. After `quiet`, if no member has refused a call that
         needed it, the next call schedules the destruction with the cluster's grace period; `restore_version`
         reverts that. A member that the profile lacks and that does not respond is left out: check `unreached`.
-        Requires `audit.query`. Raises VersionIsPrimary.
+        Requires `audit.query`. Raises VersionIsPrimary, also for the first version of a KMIP object.
 
         Only calls are checked, so backups and other data that nobody reads meanwhile are lost with the version.
         Find sealed files with `inspect_file`, and move them with `rewrap_file`.

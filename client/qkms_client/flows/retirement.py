@@ -5,6 +5,7 @@ Each call reads the state from the cluster and takes the next step if it is due,
 
 from datetime import datetime, timedelta
 
+from qkms.key_ids import is_object_id
 from qkms.v1 import key_pb2 as pb
 from qkms_client.errors import (
     AuditUnavailable,
@@ -42,9 +43,14 @@ def retire_version(
     name = version_name(key, version)
     parent, _, number = name.partition("/versions/")
     known = yield from get_key(rules, parent, None, timeout)
+    found = yield from list_versions(rules, parent, None, timeout)
+    if _is_object(known) and found and found[0].version == int(number) and found[0].state not in _DESTROYING:
+        raise VersionIsPrimary(
+            f"{name} is a KMIP object, the only version that its client can get: let the client replace it with "
+            "ReKey, and then revoke and destroy it"
+        )
     if known.primary_version == int(number):
         raise VersionIsPrimary(f"{name} is the primary version: rotate the key, and rewrap what is under this one")
-    found = yield from list_versions(rules, parent, None, timeout)
     current = next((each for each in found if each.version == int(number)), None)
     if current is None:
         raise VersionNotFound(f"there is no {name}")
@@ -66,6 +72,10 @@ def retire_version(
     destroy = pb.DestroyVersionRequest(request_id=request_ids[1], name=current.name)
     scheduled = yield from change_version(rules, destroy, pb.DestroyVersionResponse, timeout)
     return Retirement(scheduled, since, since + quiet, (), nodes, unreached)
+
+
+def _is_object(key: Key) -> bool:
+    return is_object_id(key.key_id) and key.labels.get("kmip") == "object"
 
 
 def _require_unsearched(key: Key, version: KeyVersion) -> None:

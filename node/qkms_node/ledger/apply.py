@@ -23,6 +23,7 @@ from qkms_node.ledger.issuers import rules as issuer_rules  # noqa: F401
 from qkms_node.ledger.keys import (
     discarding,
     importing,  # noqa: F401
+    safeguards,
     staging,
     versions,
 )
@@ -56,6 +57,7 @@ def apply(state: State, command: c.AnyCommand, time_ms: int) -> c.Outcome:
                 return remembered
         if isinstance(command, c.ClientCommand):
             ownership.check_ownership(state, command.request)
+        safeguards.check_safeguards(state, command)
         quotas.check_quota(state, command)
         outcome = RULES[type(command)](state, command)
     except Refusal as refusal:

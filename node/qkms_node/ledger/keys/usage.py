@@ -15,6 +15,7 @@ from qkms_node.ledger.keys.numbers import first_number, iterate_numbers
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.transitions import DECRYPTS, ENCRYPTS
 from qkms_node.ledger.kmip.labels import DEACTIVATED, is_object
+from qkms_node.ledger.kmip.objects import is_destroyed
 from qkms_node.ledger.roots.provenance import require_version, requirements_of
 from qkms_node.ledger.state import Refusal, State
 
@@ -24,6 +25,8 @@ class Use(Enum):
 
     PROTECT = "protect"
     PROCESS = "process"
+    EXPORT = "be exported"
+    """Like PROCESS, but not the later versions of a destroyed KMIP object."""
     RETRIEVE = "be retrieved"
     """KMIP's Get. Like PROCESS, but the specification also serves a compromised object."""
     PUBLISH = "be published"
@@ -43,7 +46,20 @@ def version_for(state: State, key_id: str, number: int | None, use: Use) -> tupl
     version = state.version(key_id, key.primary if number is None else number)
     _require_state(key, version, use)
     require_recent(key, version, use)
+    if use in (Use.PROTECT, Use.EXPORT):
+        require_undestroyed(state, key)
     return key, version
+
+
+def require_undestroyed(state: State, key: KeyRecord) -> None:
+    """Refuses a destroyed KMIP object with VERSION_DESTROYED. Earlier releases may have given it more versions."""
+    if is_destroyed(state, key):
+        raise Refusal(
+            "VERSION_DESTROYED",
+            f"keys/{key.key_id} is a destroyed KMIP object: its later versions only decrypt and verify; "
+            "use another key",
+            state=VersionState.DESTROYED.name,
+        )
 
 
 def require_recent(key: KeyRecord, version: VersionRecord, use: Use) -> None:

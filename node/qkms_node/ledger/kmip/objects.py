@@ -47,6 +47,14 @@ def exists(state: State, key: KeyRecord) -> bool:
     return version is not None and version.state not in ENDED
 
 
+def is_destroyed(state: State, key: KeyRecord) -> bool:
+    """Whether a key is an object that was destroyed after it had been in use."""
+    if not labels.is_object(key):
+        return False
+    version = state.versions.get((key.key_id, first_number(state, key.key_id)))
+    return version is not None and version.state in ENDED and bool(version.activate_ms)
+
+
 def require_names_checked(state: State, names: Iterable[Name], revision: int) -> None:
     """Refuses with KEY_EXISTS if an object with one of the names was created or changed after `revision`."""
     for name in names:

@@ -57,7 +57,7 @@ class DirectCrypto(KeyUseCases):
         """Parameters that would let the caller decrypt or forge other data need `crypto.decrypt` as well."""
         selection = self._admit_target(target, "crypto.encrypt")
         family = _STORED if _has_type(selection, PUBLIC_KEY) else _list_ciphers(selection)
-        used = self._versions.to_protect(selection, family, "wrap" if wraps else "encrypt", counted=True)
+        used = self._versions.to_protect_over_kmip(selection, family, "wrap" if wraps else "encrypt")
         require_context(used, {})
         how = _choose(target, used)
         with _translate_errors():
@@ -86,9 +86,7 @@ class DirectCrypto(KeyUseCases):
 
     def sign(self, target: Target[SignatureOptions], message: bytes) -> bytes:
         """Signs with RSA."""
-        used = self._versions.to_protect(
-            self._admit_target(target, "crypto.sign"), RSA_GENERAL, "sign", counted=True
-        )
+        used = self._versions.to_protect_over_kmip(self._admit_target(target, "crypto.sign"), RSA_GENERAL, "sign")
         options = _choose(target, used)
         with _translate_errors():
             used.scheme.check(message, options)
@@ -108,7 +106,7 @@ class DirectCrypto(KeyUseCases):
     def mac(self, target: Target[str], data: bytes) -> bytes:
         """Computes an HMAC; the parameter is one of HASHES."""
         selection = self._admit_target(target, "crypto.mac")
-        used = self._versions.to_protect(selection, _list_mac_keys(selection), "mac", counted=True)
+        used = self._versions.to_protect_over_kmip(selection, _list_mac_keys(selection), "mac")
         return _compute_mac(target, used, data)
 
     def verify_mac(self, target: Target[str], data: bytes, mac: bytes) -> bool:

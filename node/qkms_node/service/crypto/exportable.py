@@ -14,7 +14,7 @@ class ExportableKeys(KeyUseCases):
     def export(self, principal: str, key_id: str, number: int, *, hmac_key: bool = False) -> bytes:
         """Returns the material of a version. `hmac_key`: the key of its HMACs instead."""
         selection, _ = self._admit(principal, "keys.export", key_id, number, LINEARIZABLE)
-        used = self._versions.to_process(selection, WITH_HMAC_KEY if hmac_key else ALGORITHMS, "export")
+        used = self._versions.to_export(selection, WITH_HMAC_KEY if hmac_key else ALGORITHMS)
         require_exportable(used.key)
         if hmac_key:
             return read_hmac_key(used)

@@ -107,7 +107,7 @@ class ImportExport:
             exact=wanted.level in EXACT,
         )
         with self._store.view() as state:
-            key, version = version_for(state, key_id, number, Use.PROCESS)
+            key, version = version_for(state, key_id, number, Use.EXPORT)
             root = state.roots[version.epoch]
         require_exportable(key)
         purpose = f"keys/{key_id}/versions/{version.version}"
@@ -121,7 +121,7 @@ class ImportExport:
         # Access may have been withdrawn, or the version disabled, while the job was queued.
         self._guard.still(principal, "keys.export", key_id)
         with self._store.view() as state:
-            version_for(state, key_id, version.version, Use.PROCESS)
+            version_for(state, key_id, version.version, Use.EXPORT)
         return wrapped, method, version
 
     async def _unwrap_import(self, principal: str, key_id: str, import_id: str, wrapped: bytes) -> NewVersion:

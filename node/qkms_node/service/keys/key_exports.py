@@ -21,7 +21,7 @@ from qkms_node.ledger.keys.conditions import require_enabled
 from qkms_node.ledger.keys.numbers import iterate_numbers
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.transitions import DECRYPTS
-from qkms_node.ledger.keys.usage import Use, version_for
+from qkms_node.ledger.keys.usage import Use, require_undestroyed, version_for
 from qkms_node.service.access.authorization import admit
 from qkms_node.service.keys.import_export import WRAP_MS, require_exportable
 from qkms_node.service.keys.key_imports import PER_TURN, ForeignVersion, check_count, check_entry_size, check_size
@@ -92,7 +92,7 @@ class KeyExports:
                 numbers = iterate_numbers(state, key_id, max(0, key.min_decrypt - 1))
                 records = [each for n in numbers if (each := state.versions[key_id, n]).state in DECRYPTS]
             else:
-                records = [version_for(state, key_id, number or None, Use.PROCESS)[1]]
+                records = [version_for(state, key_id, number or None, Use.EXPORT)[1]]
         wrapped = {}
         try:
             public = load_rsa_public(self._read_public_key(destination), MIN_RSA_BITS)
@@ -110,6 +110,7 @@ class KeyExports:
         with self._store.view() as state:
             key = state.key(key_id)
             require_enabled(key)
+            require_undestroyed(state, key)
         require_exportable(key)
         return key
 

@@ -6,6 +6,7 @@ from qkms_node.errors import QkmsError
 from qkms_node.ledger.keys.numbers import first_number
 from qkms_node.ledger.keys.records import KeyRecord
 from qkms_node.ledger.kmip.labels import is_object, read_restrictions
+from qkms_node.ledger.kmip.objects import is_destroyed
 from qkms_node.ledger.kmip.records import Restrictions, Usage
 from qkms_node.ledger.state import State
 
@@ -40,15 +41,16 @@ _PROCESSING = {
 def find_restrictions(state: State, key: KeyRecord, number: int) -> Restrictions | None:
     """Returns what restricts a version; None unless its key is an object.
 
-    An object is the first version of its key, so its dates do not concern versions that an operator adds.
+    An object is the first version of its key, so its dates do not concern versions that were added by
+    earlier releases. Those end with its destruction.
     """
     if not is_object(key):
         return None
     found = key.kmip.restrictions if key.kmip else read_restrictions(key.labels)
     if number == first_number(state, key.key_id):
         return found
-    dates = dict.fromkeys(("process_start_s", "protect_stop_s", "deactivate_s", "revoke_s"))
-    return replace(found, activate_s=0, **dates)
+    dates = dict.fromkeys(("process_start_s", "protect_stop_s", "deactivate_s"))
+    return replace(found, activate_s=0, revoke_s=0 if is_destroyed(state, key) else None, **dates)
 
 
 def require_permitted(

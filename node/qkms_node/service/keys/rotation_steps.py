@@ -19,6 +19,7 @@ from qkms_node.ledger.commands import (
     ValidateVersion,
 )
 from qkms_node.ledger.keys.lead_time import STOPPED, get_lead_ms
+from qkms_node.ledger.keys.protection import is_fixed
 from qkms_node.ledger.keys.records import KeyRecord
 from qkms_node.ledger.keys.staging import count_needed, is_to_be_activated, is_to_be_staged
 from qkms_node.ledger.keys.usage import require_demands_met
@@ -98,15 +99,18 @@ def choose_step(state: State, key: KeyRecord, due_ms: int, now_ms: int) -> Due |
 
 
 def is_in_use(state: State, key: KeyRecord) -> bool:
-    """Whether no operator has stopped the key, which an automatic rotation would undo."""
-    return not key.disabled and state.versions[key.key_id, key.primary].state not in STOPPED
+    """Whether no operator has stopped the key, which an automatic rotation would undo, and it may be rotated.
+
+    A KMIP object may still have a schedule from an earlier release.
+    """
+    return not (key.disabled or is_fixed(key) or state.versions[key.key_id, key.primary].state in STOPPED)
 
 
 def _choose_for_staged(state: State, key: KeyRecord, due_ms: int) -> Due | None:
     """The next step for a version that the cluster has staged."""
     version = state.versions[key.key_id, key.staged]
     assert version.staging is not None
-    if not key.next_rotation_ms:
+    if not key.next_rotation_ms or is_fixed(key):
         return Due(key, due_ms, Action.ABORT, "the key is no longer to be rotated")
     try:
         require_demands_met(state, key, version)

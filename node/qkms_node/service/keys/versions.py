@@ -26,9 +26,11 @@ from qkms_node.ledger.keys.usage import (
     list_published,
     require_demands_met,
     require_recent,
+    require_undestroyed,
     require_unrevoked,
     version_for,
 )
+from qkms_node.ledger.kmip.labels import is_object
 from qkms_node.ledger.kmip.records import Restrictions
 from qkms_node.ledger.members.cluster_version import cluster_version
 from qkms_node.service.keys.restrictions import RETRIEVALS, find_restrictions, require_permitted
@@ -187,23 +189,33 @@ class Versions:
             require_permitted(used.key, used.restrictions, operation, time.time(), protects=True, counted=counted)
         return used
 
-    def to_protect_with(self, selection: Selection, family: Mapping[str, S], operation: str) -> Usable[S]:
+    def to_protect_with(
+        self, selection: Selection, family: Mapping[str, S], operation: str, *, counted: bool = False
+    ) -> Usable[S]:
         """Like `to_protect`, for Vault's `key_version`: superseded versions from `min_encrypt` on protect too."""
         key, version = selection.key, selection.version
         if key is None or version is None or version.state is not VersionState.DEACTIVATED:
-            return self.to_protect(selection, family, operation)
+            return self.to_protect(selection, family, operation, counted=counted)
         if version.version >= key.primary:
-            return self.to_protect(selection, family, operation)
+            return self.to_protect(selection, family, operation, counted=counted)
         scheme = self.scheme(selection, family, operation)
         with self._store.view() as state:
             require_recent(key, version, Use.PROTECT)
-            if operation != "mac" or key.algorithm not in SYMMETRIC:  # as DeriveKey, which gives out that key
+            require_undestroyed(state, key)
+            # Vault's HMAC of a cipher's key is allowed like DeriveKey, which gives out that key. KMIP's is not.
+            if counted or operation != "mac" or key.algorithm not in SYMMETRIC:
                 require_demands_met(state, key, version)
                 require_unrevoked(state, key, version.version)
         used = self._usable(selection, scheme, operation, protects=False)
         if used.restrictions is not None:
-            require_permitted(used.key, used.restrictions, operation, time.time(), protects=True)
+            require_permitted(used.key, used.restrictions, operation, time.time(), protects=True, counted=counted)
         return used
+
+    def to_protect_over_kmip(self, selection: Selection, family: Mapping[str, S], operation: str) -> Usable[S]:
+        """Like `to_protect` with `counted`. An object stays in use if an earlier release has rotated its key."""
+        if selection.key is not None and is_object(selection.key):
+            return self.to_protect_with(selection, family, operation, counted=True)
+        return self.to_protect(selection, family, operation, counted=True)
 
     def to_sign(self, selection: Selection, family: Mapping[str, S], operation: str) -> Usable[S]:
         """Like `to_protect`, for signatures and MACs: the key may allow superseded versions. Raises QkmsError."""
@@ -224,6 +236,13 @@ class Versions:
         used = self._usable(selection, scheme, operation, protects=False)
         if used.restrictions is not None:
             require_permitted(used.key, used.restrictions, operation, time.time(), protects=False)
+        return used
+
+    def to_export(self, selection: Selection, family: Mapping[str, S]) -> Usable[S]:
+        """Returns the version that the caller names, for an export in clear. Raises QkmsError."""
+        used = self.to_process(selection, family, "export")
+        with self._store.view() as state:
+            require_undestroyed(state, used.key)
         return used
 
     def to_publish(self, selection: Selection) -> Usable[Scheme]:

@@ -114,7 +114,7 @@ class ManagedObjects:
         """Returns one object."""
         await admit(self._guard, self._freshness, LINEARIZABLE, principal, "keys.get", uid)
         with self._store.view() as state:
-            return _read(state, state.key(uid))
+            return read_object(state, state.key(uid))
 
     async def locate(
         self, principal: str, candidates: Candidates, matches: Callable[[ManagedObject], bool], limit: int | None
@@ -143,7 +143,7 @@ class ManagedObjects:
                 break
             if uid not in passed_on and self._guard.allows(principal, "keys.list", uid):
                 with self._store.view() as state:
-                    one = _read(state, key) if (key := state.keys.get(uid)) else None
+                    one = read_object(state, key) if (key := state.keys.get(uid)) else None
                 if one and matches(one):
                     found.append(uid)
         return found
@@ -187,7 +187,7 @@ class ManagedObjects:
                 await self._freshness.ensure(LINEARIZABLE)
                 self._guard.confirm()
                 with self._store.view() as state:
-                    one = _read(state, state.key(uid))
+                    one = read_object(state, state.key(uid))
                 if not is_object(one.key):
                     raise InvalidField(uid, "was not created over KMIP, so it has no attributes to change")
                 record = change(one)
@@ -219,7 +219,8 @@ def _list_candidates(state: State, candidates: Candidates) -> list[str]:
     return state.keys.objects.find(candidates.terms if candidates.name is None else [candidates.name.encode()])
 
 
-def _read(state: State, key: KeyRecord) -> ManagedObject:
+def read_object(state: State, key: KeyRecord) -> ManagedObject:
+    """Returns a key as KMIP sees it. Raises InvalidField if its labels are damaged."""
     try:
         record = read_record(key)
     except DamagedLabels as error:

@@ -21,12 +21,14 @@ def compute_state(one: ManagedObject, now_s: float) -> State:
 
 
 def compute_own_state(one: ManagedObject, now_s: float) -> State:
-    """The state that an object has, or returns to, while it is enabled."""
+    """The state that an object has, or returns to, while it is enabled. A rotation does not change it."""
     version, given = one.version, one.record.restrictions
     if version is None or version.state in ENDED:
         return State.DESTROYED_COMPROMISED if version and version.compromise_ms else State.DESTROYED
     if version.compromise_ms:
         return State.COMPROMISED
-    if given.is_deactivated(now_s) or one.key.deactivate_ms or version.version != one.key.primary:
+    key = one.key
+    is_revoked = version.version in (key.revoked or ()) or (key.deactivate_ms and version.version == key.primary)
+    if is_revoked or given.is_deactivated(now_s):
         return State.DEACTIVATED
     return State.PRE_ACTIVE if given.is_pre_active(now_s) else State.ACTIVE

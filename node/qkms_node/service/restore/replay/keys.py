@@ -22,6 +22,7 @@ from qkms_node.ledger.keys import discarding, rules, staging, transit, versions
 from qkms_node.ledger.keys.internal import INTERNAL
 from qkms_node.ledger.keys.lead_time import get_lead_ms
 from qkms_node.ledger.keys.numbers import iterate_numbers, next_number
+from qkms_node.ledger.keys.protection import is_fixed
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.transitions import Step
 from qkms_node.ledger.keys.usage import Use, require_demands_met, require_recent
@@ -148,7 +149,9 @@ class KeyReplay:
                 continue
             if trace.is_recovered:
                 findings.applied.append(Finding(name, "recovered", trace.time_ms))
-            if trace.lost_primary and not trace.stops:
+            if trace.lost_primary and is_fixed(self._state.keys[key_id]):
+                self._resume_fixed(trace)
+            elif trace.lost_primary and not trace.stops:
                 self._resume(trace, findings)
             for number, time_ms in trace.lost.items():
                 findings.lost.append(
@@ -324,6 +327,15 @@ class KeyReplay:
         if key.primary and self._state.versions[key.key_id, key.primary].state is not VersionState.DESTROYED:
             self._note(trace, key.primary)
             versions.end_use(self._state, key, self._state.versions[key.key_id, key.primary], revokes=False)
+
+    def _resume_fixed(self, trace: _Trace) -> None:
+        """Undoes the lost rotation of a KMIP object, which cannot be rotated again."""
+        state, key = self._state, self._state.keys[trace.key.key_id]
+        if trace.may_stand_in and key.primary not in (key.revoked or ()):
+            primary = state.versions[key.key_id, key.primary]
+            if primary.state is VersionState.DEACTIVATED:
+                primary = replace(primary, state=VersionState.ACTIVE)
+            versions.store(state, replace(key, deactivate_ms=UNSET), primary)
 
     def _resume(self, trace: _Trace, findings: Findings) -> None:
         """For a key that was encrypting with a lost version."""

@@ -1,5 +1,6 @@
 """A restore replays the restrictions of KMIP objects, and reports attributes that it cannot."""
 
+import pytest
 from msgspec.structs import replace
 from tests.unit.qkms_node.ledger.kmip.test_model import build_record, creation
 from tests.unit.qkms_node.service.restore.test_replay import begin, catch_up, save, texts
@@ -29,3 +30,16 @@ def test_restrictions_survive_a_restore_and_lost_names_are_reported():
         ["keys/kmip-renamed"],
     )
     assert not any(b"secret name" in line for line in world.state.audit)
+
+
+@pytest.mark.parametrize("is_revoked", [False, True])
+def test_the_lost_rotation_of_an_object_is_undone(is_revoked):
+    world = begin(11)
+    world.do(creation("kmip-a", build_record([]), 0))
+    backup = save(world)
+    assert world.rotate(1, key_id="kmip-a").changed
+    if is_revoked:
+        world.do(c.DeactivateVersion(request(), "kmip-a", 1))
+    restored, findings = catch_up(backup, world)
+    assert restored.versions["kmip-a", 1].state.name == ("DEACTIVATED" if is_revoked else "ACTIVE")
+    assert (bool(restored.keys["kmip-a"].deactivate_ms), findings.rotations) == (is_revoked, {})

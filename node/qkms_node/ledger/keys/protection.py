@@ -1,0 +1,73 @@
+"""How a key is protected, whichever protocol created it: four properties that follow from its record. Pure."""
+
+from enum import IntEnum
+
+from qkms_node.ledger.keys.records import KeyRecord
+from qkms_node.ledger.kmip.labels import is_object
+
+
+class Deletion(IntEnum):
+    """What it takes to remove a key, besides the permission to delete it."""
+
+    OPEN = 1
+    GUARDED = 2
+    """Vault's `deletion_allowed=false`. A caller that could lift it may replace the key, or delete its mount."""
+    LOCKED = 3
+    """Nothing removes the key or a version until UpdateKey lifts the protection."""
+
+
+class Rotation(IntEnum):
+    """Where the next version of a key can come from."""
+
+    FREE = 1
+    BY_IMPORT = 2
+    FIXED = 3
+    """Nowhere: a KMIP client knows only the first version."""
+
+
+class Export(IntEnum):
+    """How the material of a key can leave the cluster."""
+
+    NEVER = 1
+    CAN_BE_ENABLED = 2
+    WRAPPED_ONLY = 3
+    IN_CLEAR = 4
+
+
+class Encryption(IntEnum):
+    """Whether equal plaintexts give equal ciphertexts."""
+
+    RANDOMIZED = 1
+    DETERMINISTIC = 2
+
+
+def derive_deletion(key: KeyRecord) -> Deletion:
+    """How a key is protected from deletion."""
+    if not key.deletion_protection:
+        return Deletion.OPEN
+    return Deletion.GUARDED if key.transit and not key.transit.pinned else Deletion.LOCKED
+
+
+def derive_rotation(key: KeyRecord) -> Rotation:
+    """How a key gets new versions."""
+    if is_object(key):
+        return Rotation.FIXED
+    by_import = key.transit and key.transit.imported and not key.transit.allow_rotation
+    return Rotation.BY_IMPORT if by_import else Rotation.FREE
+
+
+def derive_export(key: KeyRecord) -> Export:
+    """How a key can be exported."""
+    if not key.exportable:
+        return Export.CAN_BE_ENABLED if key.transit else Export.NEVER
+    return Export.WRAPPED_ONLY if key.kmip and key.kmip.restrictions.sensitive else Export.IN_CLEAR
+
+
+def derive_encryption(key: KeyRecord) -> Encryption:
+    """How a key encrypts, if its algorithm does."""
+    return Encryption.DETERMINISTIC if key.transit and key.transit.convergent else Encryption.RANDOMIZED
+
+
+def is_fixed(key: KeyRecord) -> bool:
+    """Whether a key has a version, and may get no other."""
+    return bool(key.primary) and derive_rotation(key) is Rotation.FIXED

@@ -1,0 +1,76 @@
+"""Refuses commands that would undo a key's protection, whichever protocol they come from.
+
+The check runs before every rule. It only refuses, and only from cluster version 12 on, so earlier log entries keep
+their results. A restore replays the audit log with the rules alone.
+"""
+
+from qkms_node.ledger import commands as c
+from qkms_node.ledger.keys.importing import list_missing
+from qkms_node.ledger.keys.numbers import first_number
+from qkms_node.ledger.keys.protection import is_fixed
+from qkms_node.ledger.keys.records import KeyRecord, VersionState
+from qkms_node.ledger.members.cluster_version import RELEASE_0_4, cluster_version
+from qkms_node.ledger.state import Refusal, State
+
+_ROTATIONS = (c.RotateKey, c.BeginRotation, c.StageVersion, c.OpenImport, c.ImportVersion)
+_CHECKED = (*_ROTATIONS, c.ActivateVersion, c.ImportKey, c.UpdateKey, c.DestroyVersion)
+
+
+def check_safeguards(state: State, command: c.AnyCommand) -> None:
+    """Raises Refusal. A command that passes still has to meet the conditions of its rule."""
+    if not isinstance(command, _CHECKED) or cluster_version(state) < RELEASE_0_4:
+        return
+    key = state.keys.get(command.key_id)
+    if key is not None and is_fixed(key):
+        _check_fixed(state, key, command)
+
+
+def _check_fixed(state: State, key: KeyRecord, command: c.AnyCommand) -> None:
+    """Keeps the first version of a KMIP object in use. Earlier releases may have added other versions."""
+    if _rotates(state, key, command):
+        raise Refusal(
+            "ILLEGAL_TRANSITION",
+            f"keys/{key.key_id} is a KMIP object and cannot be rotated, because its client knows only one "
+            "version; let the client replace it with ReKey or a new object",
+            state="FIXED",
+        )
+    first = first_number(state, key.key_id)
+    name = f"version {first} of keys/{key.key_id}"
+    if isinstance(command, c.UpdateKey):
+        for old, new in _pair_minimums(key, command.changes):
+            if max(first, old) < new <= key.primary:
+                raise Refusal(
+                    "MIN_VERSION_TOO_HIGH",
+                    f"a minimum of {new} would exclude {name}, the only one that its KMIP client can use; "
+                    "let the client revoke the object instead",
+                    actual=first,
+                )
+    if isinstance(command, c.DestroyVersion) and command.version == first != key.primary:
+        is_superseded = state.versions[key.key_id, first].state is VersionState.DEACTIVATED
+        if is_superseded and first not in (key.revoked or ()):
+            raise Refusal(
+                "VERSION_IS_PRIMARY",
+                f"{name} is the only one that its KMIP client can use; let the client destroy the object, or "
+                "disable this version first",
+            )
+
+
+def _rotates(state: State, key: KeyRecord, command: c.AnyCommand) -> bool:
+    """Whether a command gives the key another version, now or later. Settings that it has already do not count."""
+    match command:
+        case c.ActivateVersion():
+            return command.version == key.staged
+        case c.ImportKey():
+            adds = command.when_present in (c.WhenPresent.MERGE, c.WhenPresent.APPEND)
+            return adds and bool(list_missing(state, command))
+        case c.UpdateKey(changes=changes):
+            sets_period = changes.rotation_period_ms not in (None, 0, key.rotation_period_ms)
+            return sets_period or bool(changes.prefer_qkd and not key.prefer_qkd)
+        case _:
+            return isinstance(command, _ROTATIONS)
+
+
+def _pair_minimums(key: KeyRecord, changes: c.KeyChanges) -> list[tuple[int, int]]:
+    """The present and the new value of each minimum version that changes."""
+    pairs = (key.min_decrypt, changes.min_decrypt), (key.min_encrypt, changes.min_encrypt)
+    return [(old, new) for old, new in pairs if new is not None and new != old]

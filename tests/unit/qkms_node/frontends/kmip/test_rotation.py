@@ -1,0 +1,85 @@
+"""KMIP objects that other protocols rotate: refused, and harmless while a member of 0.3.0 still allows it."""
+
+from base64 import b64encode
+
+import pytest
+from cryptography.hazmat.primitives.asymmetric import rsa
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
+from frontend_node import frontend_node
+from kmip_node import attribute
+from kmip_objects import ACTIVE, because, read_values
+from qkms_client import errors
+from qkms_dev.cluster.waits import patient
+from qkms_node.frontends.kmip.enumerations import RevocationReason
+from qkms_node.frontends.kmip.names import Operation, Reason, State, Tag
+from qkms_node.frontends.kmip.ttlv import Item, Type
+from qkms_node.ledger.members.cluster_version import RELEASE_0_3, RELEASE_0_4, cluster_version
+
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
+DATA = Item(Tag.DATA, Type.BYTES, bytes(16))
+TEXT = b64encode(b"data").decode()
+
+
+@pytest.fixture
+async def node(tmp_path, request, monkeypatch):
+    version = getattr(request, "param", RELEASE_0_3)
+    monkeypatch.setattr("qkms_node.service.cluster.versions.SUPPORTED", version)
+    async with frontend_node(tmp_path) as started:
+        store = started.node.node.base.store
+        assert await store.wait_for(lambda state: cluster_version(state) == version, patient(5))
+        yield started
+
+
+@pytest.mark.parametrize("node", [RELEASE_0_4], indirect=True)
+async def test_every_protocol_refuses_to_rotate_an_object(node):
+    uid = (await node.kmip.create(ACTIVE)).value
+    with pytest.raises(errors.IllegalTransition, match="ReKey"):
+        await node.admin.rotate_key(uid)
+    for path, body in (("rotate", {}), ("config", {"auto_rotate_period": "24h"})):
+        response = await node.vault(f"transit/keys/{uid}/{path}", **body)
+        assert (response.status_code, "ReKey" in response.text) == (400, True)
+
+
+async def test_a_rotated_object_serves_its_client_until_that_revokes_it(node):
+    kmip, uid = node.kmip, await node.kmip.create(ACTIVE)
+    before = await kmip.call(Operation.GET, uid)
+    await node.admin.rotate_key(uid.value)
+    assert await read_values(kmip, uid, "State") == [State.ACTIVE]
+    assert await kmip.locate(attribute("State", State.ACTIVE, Type.ENUMERATION)) == [uid]
+    assert await kmip.call(Operation.GET, uid) == before
+    encrypted = await kmip.call(Operation.ENCRYPT, uid, DATA)
+    assert (await kmip.call(Operation.DECRYPT, *encrypted.value)).get(Tag.DATA) == DATA
+    assert await kmip.attempt((Operation.DESTROY, uid)) == [Reason.PERMISSION_DENIED]
+    with pytest.raises(errors.VersionIsPrimary, match="ReKey"):
+        await node.admin.retire_version(uid.value, 1)
+    await kmip.call(Operation.REVOKE, uid, because(RevocationReason.SUPERSEDED))
+    assert await read_values(kmip, uid, "State") == [State.DEACTIVATED]
+    assert await kmip.attempt((Operation.ENCRYPT, uid, DATA)) == [Reason.PERMISSION_DENIED]
+
+
+async def test_later_versions_of_a_destroyed_object_neither_encrypt_nor_leave(node):
+    uid = await node.kmip.create(ACTIVE)
+    name = uid.value
+    public = rsa.generate_private_key(65537, 2048).public_key()
+    pem = public.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
+    await node.transit("keys/other/import", type="rsa-2048", public_key=pem.decode())
+    for _ in range(2):
+        await node.admin.rotate_key(name)
+    ciphertext = (await node.transit(f"encrypt/{name}", plaintext=TEXT))["ciphertext"]
+    uses = [
+        (f"encrypt/{name}", {"plaintext": TEXT}),
+        (f"encrypt/{name}", {"plaintext": TEXT, "key_version": 2}),
+        (f"export/encryption-key/{name}/2", {"method": "GET"}),
+        (f"byok-export/other/{name}", {"method": "GET"}),
+    ]
+    for path, fields in uses:
+        await node.transit(path, **fields)
+    await node.kmip.call(Operation.REVOKE, uid, because(RevocationReason.SUPERSEDED))
+    await node.kmip.call(Operation.DESTROY, uid)
+    for path, fields in uses:
+        assert "destroyed KMIP object" in (await node.vault(f"transit/{path}", **fields)).text
+    with pytest.raises(errors.VersionDestroyed):
+        await node.admin.export_version(name, 2)
+    assert (await node.transit(f"decrypt/{name}", ciphertext=ciphertext))["plaintext"] == TEXT

@@ -1,0 +1,147 @@
+"""The properties of a key's protection, and the commands that are refused because they would undo it."""
+
+import pytest
+from msgspec.structs import replace
+
+from ledger_world import HOUR_MS, NODES, new, request, seeded
+from qkms_node.ledger import commands as c
+from qkms_node.ledger.keys import protection as p
+from qkms_node.ledger.keys.records import TransitRecord
+from qkms_node.ledger.keys.usage import Use, version_for
+from qkms_node.ledger.kmip.labels import AES_256, OWNED
+from qkms_node.ledger.kmip.records import KmipRecord, Restrictions
+from qkms_node.ledger.members.cluster_version import RELEASE_0_3, RELEASE_0_4
+from qkms_node.ledger.state import Refusal
+from qkms_node.service.keys.rotation_steps import Action, choose_step
+
+KEY = "kmip-a"
+OBJECT = {"kmip": KmipRecord(AES_256, restrictions=Restrictions(activate_s=1))}
+both_forms = pytest.mark.parametrize("form", [OBJECT, {"labels": OWNED}], ids=["record", "labels"])
+
+
+def creation(**settings):
+    return replace(c.CreateKey(request(), KEY, "AES_256_GCM", 0, 0, {}, new(1)), **settings)
+
+
+def begin(**settings):
+    """A cluster of 0.3.0 with one key."""
+    world = seeded()
+    world.do(c.RaiseVersion(RELEASE_0_3))
+    assert world.do(creation(**settings)).changed
+    return world
+
+
+def upgrade(world):
+    assert world.do(c.RaiseVersion(RELEASE_0_4)).changed
+
+
+def update(world, **changes):
+    return world.do(c.UpdateKey(request(), KEY, c.KeyChanges(**changes))).code
+
+
+def importing(numbers, when):
+    versions = tuple(c.ImportedVersion(n, b"w", new(n).check_value) for n in numbers)
+    return c.ImportKey(request(), creation(new=None, transit=TransitRecord()), 1, versions, NODES, when)
+
+
+@pytest.mark.parametrize(
+    ("settings", "expected"),
+    [
+        ({}, "OPEN FREE NEVER RANDOMIZED"),
+        ({"deletion_protection": True, "exportable": True}, "LOCKED FREE IN_CLEAR RANDOMIZED"),
+        (
+            {"deletion_protection": True, "transit": TransitRecord(convergent=True)},
+            "GUARDED FREE CAN_BE_ENABLED DETERMINISTIC",
+        ),
+        (
+            {"deletion_protection": True, "transit": TransitRecord(pinned=True, imported=True)},
+            "LOCKED BY_IMPORT CAN_BE_ENABLED RANDOMIZED",
+        ),
+        ({"transit": TransitRecord(imported=True, allow_rotation=True)}, "OPEN FREE CAN_BE_ENABLED RANDOMIZED"),
+        (
+            {"exportable": True, "kmip": KmipRecord(AES_256, restrictions=Restrictions(sensitive=True))},
+            "OPEN FIXED WRAPPED_ONLY RANDOMIZED",
+        ),
+    ],
+)
+def test_properties_follow_from_the_record(settings, expected):
+    key = begin(**settings).state.keys[KEY]
+    derivations = p.derive_deletion, p.derive_rotation, p.derive_export, p.derive_encryption
+    assert [derive(key).name for derive in derivations] == expected.split()
+
+
+# KMIP objects.
+
+
+@both_forms
+def test_an_object_gets_no_further_version(form):
+    world = begin(**form)
+    assert world.stage_version(KEY).changed
+    upgrade(world)
+    commands = [
+        c.RotateKey(request(), KEY, 1, new(3)),
+        c.BeginRotation(request(), KEY),
+        c.StageVersion(request(), KEY, new(3), NODES),
+        c.OpenImport(request(), KEY, "i", 2, b"public", 1, b"sealed", HOUR_MS),
+        c.ImportVersion(request(), KEY, "i", new(3), NODES),
+        c.ActivateVersion(request(), KEY, 2, 1),
+        importing([1, 3], c.WhenPresent.MERGE),
+        c.UpdateKey(request(), KEY, c.KeyChanges(rotation_period_ms=HOUR_MS)),
+        c.UpdateKey(request(), KEY, c.KeyChanges(prefer_qkd=True)),
+    ]
+    for command in commands:
+        outcome = world.do(command)
+        assert (outcome.code, "ReKey" in outcome.message) == ("ILLEGAL_TRANSITION", True), command
+    assert world.do(c.AbortVersion(request(), KEY, 2, "")).changed
+
+
+def test_an_object_in_labels_gets_its_first_version():
+    world = begin(labels=OWNED, new=None)
+    upgrade(world)
+    assert world.stage_version(KEY).changed
+
+
+def test_the_schedule_of_an_object_is_ignored_and_may_be_sent_again_or_removed():
+    world = begin(**OBJECT, rotation_period_ms=HOUR_MS)
+    upgrade(world)
+    world.do(c.AdvanceTime(), HOUR_MS)
+    assert choose_step(world.state, world.state.keys[KEY], world.state.rotation_due[KEY], world.time_ms) is None
+    assert [update(world, rotation_period_ms=period_ms) for period_ms in (HOUR_MS, 0)] == ["", ""]
+
+
+def test_the_leader_aborts_the_version_that_it_has_staged_for_an_object():
+    world = begin(**OBJECT, algorithm="RSA_2048", lead_time_ms=HOUR_MS)
+    world.do(c.BeginRotation(request(), KEY))
+    assert world.do(c.StageVersion(request(), KEY, new(2), NODES, automatic=True)).changed
+    upgrade(world)
+    step = choose_step(world.state, world.state.keys[KEY], world.state.rotation_due[KEY], world.time_ms)
+    assert step.action is Action.ABORT
+    assert world.do(step.build_command(None, NODES)).changed
+
+
+@both_forms
+def test_the_first_version_of_a_rotated_object_stays_in_use(form):
+    world = begin(**form)
+    world.rotate(1, key_id=KEY)
+    world.rotate(2, key_id=KEY)
+    assert update(world, min_encrypt=3) == ""
+    upgrade(world)
+    assert update(world, min_decrypt=2) == "MIN_VERSION_TOO_HIGH"
+    assert [update(world, min_encrypt=number) for number in (3, 2, 1, 2)] == ["", "", "", "MIN_VERSION_TOO_HIGH"]
+    assert world.do(c.DestroyVersion(request(), KEY, 1, 0)).code == "VERSION_IS_PRIMARY"
+    assert world.do(c.DestroyVersion(request(), KEY, 2, 0)).changed
+
+
+@both_forms
+@pytest.mark.parametrize("end", [c.DeactivateVersion, c.DisableVersion])
+def test_later_versions_of_a_destroyed_object_only_decrypt(form, end):
+    world = begin(**form)
+    world.rotate(1, key_id=KEY)
+    upgrade(world)
+    world.do(end(request(), KEY, 1))
+    assert version_for(world.state, KEY, 2, Use.PROTECT)
+    assert world.do(c.DestroyVersion(request(), KEY, 1, HOUR_MS)).changed
+    assert version_for(world.state, KEY, 2, Use.PROCESS)
+    for use in (Use.PROTECT, Use.EXPORT):
+        with pytest.raises(Refusal, match="destroyed KMIP object"):
+            version_for(world.state, KEY, 2, use)
