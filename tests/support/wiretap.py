@@ -12,7 +12,6 @@ from types import TracebackType
 
 # IANA TLS supported groups.
 X25519MLKEM768 = 0x11EC
-X25519 = 0x001D
 
 _HANDSHAKE_RECORD = 22
 _SERVER_HELLO = 2

@@ -5,7 +5,8 @@ cannot write its audit log refuses everybody. The counts preserve who was refuse
 uses the times of the records.
 
 Signed requests of AWS KMS always get their own record: one principal stands for all callers in AWS, and only the
-record's metadata names them.
+record's metadata names them. So do calls for a disabled version: a count names no key, so `keys retire` would take
+the version for unused. Only a caller that may use the key gets that refusal.
 """
 
 from collections import Counter
@@ -22,6 +23,7 @@ OTHERS = "others"
 
 # Calls with these codes were served or may have had an effect.
 _NO_REFUSAL = frozenset({"OK", "STREAMING", "CANCELLED", "OUTCOME_UNKNOWN", "INTERNAL", "HTTP_200"})
+_ALWAYS_RECORDED = _NO_REFUSAL | {"VERSION_DISABLED"}
 
 _Alike = tuple[str, str, str]
 
@@ -36,7 +38,7 @@ class Refusals:
 
     def counts(self, record: Mapping[str, Any]) -> bool:
         """Whether the call is only counted, so that its record must be left out. Call `due` first."""
-        if record["code"] in _NO_REFUSAL or ("metadata" in record and record.get("listener") == "xks"):
+        if record["code"] in _ALWAYS_RECORDED or ("metadata" in record and record.get("listener") == "xks"):
             return False
         if not self._end_ms:
             self._end_ms = record["time_ms"] + PERIOD_MS

@@ -19,6 +19,7 @@ from qkms_client import errors as e
 from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
+from qkms_node.audit.refusals import ONE_BY_ONE
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -57,6 +58,20 @@ async def test_an_unused_version_is_retired_in_steps(kms: Sdk) -> None:
     assert (await kms("retire_version", key, 1)).version.state is VersionState.DESTROY_SCHEDULED
     with pytest.raises(e.VersionNotFound):
         await kms("retire_version", key, 7)
+
+
+def test_a_caller_with_many_other_refusals_still_saves_its_version(server: MemoryServer) -> None:
+    with server.client("noisy") as kms:
+        key = kms.create_key("rarely-read").key_id
+        row = kms.encrypt(key, b"written with the old version")
+        kms.rotate_key(key)
+        kms.retire_version(key, 1)
+        for _ in range(ONE_BY_ONE):
+            with pytest.raises(e.KeyNotFound):
+                kms.get_key("absent")
+        with pytest.raises(e.VersionDisabled):
+            kms.decrypt(key, row.ciphertext)
+        assert kms.retire_version(key, 1, quiet=NOW).version.state is VersionState.SUSPENDED
 
 
 async def test_a_version_still_in_use_is_not_retired(kms: Sdk) -> None:
