@@ -120,7 +120,7 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
 
     keys = Keys(guard, store, proposer, freshness, materials)
     transit_keys = TransitKeys(guard, store, proposer, freshness, materials, keys)
-    deletion = Deletion(guard, proposer, config.limits.default_destroy_grace_ms)
+    deletion = Deletion(guard, store, proposer, freshness, config.limits.default_destroy_grace_ms)
     voters = Voters(config.node.id, replica, store)
     staging = Staging(guard, voters, store, proposer, freshness, materials)
     import_export = ImportExport(guard, voters, store, roots, background.versions, materials, base.work)

@@ -136,7 +136,10 @@ ROUTES = (
         restore,
         "backup force",
         refused={"name": "has no effect in the body; send the request to restore/NAME"},
-        notes={"force": "deletes the existing key, so it needs `keys.delete` and `keys.destroy`"},
+        notes={
+            "force": "deletes the existing key, so it needs `keys.delete` and `keys.destroy`, "
+            "and `keys.update` unless the key has `deletion_allowed`"
+        },
     ),
     Route(READ, "transit/wrapping_key", read_wrapping_key),
     Route(

@@ -71,3 +71,8 @@ def derive_encryption(key: KeyRecord) -> Encryption:
 def is_fixed(key: KeyRecord) -> bool:
     """Whether a key has a version, and may get no other."""
     return bool(key.primary) and derive_rotation(key) is Rotation.FIXED
+
+
+def is_guarded(key: KeyRecord) -> bool:
+    """Whether only a caller with `keys.update` may remove a key."""
+    return derive_deletion(key) is Deletion.GUARDED

@@ -33,7 +33,7 @@ class SetCertificateChain(Mutation, frozen=True, tag="set_certificate_chain"):
 class DiscardKey(Mutation, frozen=True, tag="discard_key"):
     """Frees a key's name at once, and erases the key after `grace_ms`.
 
-    `with_mount`: its mount is being disabled, which needs no `deletion_allowed`.
+    `with_mount`: its mount is being disabled, by a caller that could set `deletion_allowed`.
     """
 
     key_id: str

@@ -4,26 +4,45 @@ A deleted key is authorized under the name that it had.
 """
 
 from qkms_node.access.guard import Guard
+from qkms_node.errors import QkmsError
 from qkms_node.ledger.commands import DiscardKey, PurgeKey, RecoverKey, Request
+from qkms_node.ledger.keys.discarding import find_discarded
+from qkms_node.ledger.keys.protection import is_guarded
+from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.store import LedgerStore
+
+
+def authorize_removal(guard: Guard, principal: str, key_id: str, *, guarded: bool) -> None:
+    """Removing a key destroys its versions. A `guarded` key also needs the permission to lift its guard."""
+    guard.require(principal, "keys.delete", key_id)
+    guard.require(principal, "keys.destroy", key_id)
+    if not guarded:
+        return
+    try:
+        guard.require(principal, "keys.update", key_id)
+    except QkmsError as error:
+        if error.code != "PERMISSION_DENIED":
+            raise
+        message = f"keys/{key_id} has deletion_allowed=false, so removing it needs keys.update: {error.message}"
+        raise QkmsError(error.code, message, principal=principal, action="keys.update") from None
 
 
 class Deletion:
     """Deletes, recovers and erases keys. Methods raise QkmsError."""
 
-    def __init__(self, guard: Guard, proposer: Proposer, grace_ms: int) -> None:
+    def __init__(
+        self, guard: Guard, store: LedgerStore, proposer: Proposer, freshness: Freshness, grace_ms: int
+    ) -> None:
         self._guard = guard
+        self._store = store
         self._proposer = proposer
+        self._freshness = freshness
         self._grace_ms = grace_ms
 
-    def authorize(self, principal: str, key_id: str) -> None:
-        """Deleting a key destroys its versions, so it needs both permissions."""
-        self._guard.require(principal, "keys.delete", key_id)
-        self._guard.require(principal, "keys.destroy", key_id)
-
     async def discard(self, request: Request, key_id: str, *, with_mount: bool = False) -> None:
-        """Deletes a key; it is erased after the grace period."""
-        self.authorize(request.principal, key_id)
+        """Deletes a key; it is erased after the grace period. `with_mount`: even a guarded one."""
+        authorize_removal(self._guard, request.principal, key_id, guarded=with_mount)
         await self._proposer.execute(DiscardKey(request, key_id, self._grace_ms, with_mount))
 
     async def recover(self, request: Request, key_id: str, delete_ms: int) -> None:
@@ -33,5 +52,9 @@ class Deletion:
 
     async def purge(self, request: Request, key_id: str, delete_ms: int) -> None:
         """Erases a deleted key now."""
-        self.authorize(request.principal, key_id)
+        authorize_removal(self._guard, request.principal, key_id, guarded=False)
+        await self._freshness.ensure(LINEARIZABLE)
+        with self._store.view() as state:
+            kept = find_discarded(state, key_id, delete_ms)
+        authorize_removal(self._guard, request.principal, key_id, guarded=is_guarded(kept))
         await self._proposer.execute(PurgeKey(request, key_id, delete_ms))

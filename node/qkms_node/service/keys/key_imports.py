@@ -22,8 +22,10 @@ from qkms_node.ledger.apply import replay
 from qkms_node.ledger.commands import CreateKey, ImportedVersion, ImportKey, Outcome, Request, WhenPresent
 from qkms_node.ledger.history.rules import MAX_BY_CLOCK
 from qkms_node.ledger.keys.numbers import next_number
+from qkms_node.ledger.keys.protection import is_guarded
 from qkms_node.ledger.keys.records import KeyRecord
 from qkms_node.service.access.authorization import admit
+from qkms_node.service.keys.deletion import authorize_removal
 from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.keys.version_factory import VersionFactory
 from qkms_node.service.keys.voters import Voters
@@ -83,15 +85,14 @@ class KeyImports:
     def authorize(self, principal: str, key_id: str, when_present: WhenPresent = WhenPresent.REFUSE) -> None:
         """Requires the permissions of the separate steps: create, import, and activate or delete."""
         with self._store.view() as state:
-            exists = key_id in state.keys
+            key = state.keys.get(key_id)
         if when_present is not WhenPresent.APPEND:
             self._guard.require(principal, "keys.create", key_id)
         self._guard.require(principal, "keys.import", key_id)
-        if when_present is WhenPresent.APPEND or (exists and when_present is WhenPresent.MERGE):
+        if when_present is WhenPresent.APPEND or (key is not None and when_present is WhenPresent.MERGE):
             self._guard.require(principal, "keys.activate", key_id, implied_by="keys.rotate")
-        if exists and when_present is WhenPresent.REPLACE:
-            self._guard.require(principal, "keys.delete", key_id)
-            self._guard.require(principal, "keys.destroy", key_id)
+        if key is not None and when_present is WhenPresent.REPLACE:
+            authorize_removal(self._guard, principal, key_id, guarded=is_guarded(key))
 
     def authorize_any(self, principal: str) -> None:
         """Requires that the principal may import some key, before a large request is parsed."""
@@ -141,6 +142,8 @@ class KeyImports:
 
             async def propose() -> ImportKey:
                 command = await self._wrap(draft, versions, decoded)
+                if when_present is WhenPresent.REPLACE:  # the key may have been guarded at another node
+                    await self._freshness.ensure(LINEARIZABLE)
                 # Validation may have taken minutes.
                 self.authorize(principal, key_id, when_present)
                 with self._store.view() as state:

@@ -12,12 +12,13 @@ from qkms_node.audit.trail import Trail, trail
 from qkms_node.errors import QkmsError
 from qkms_node.ledger.commands import DisableMount, EnableMount, Request, TuneMount
 from qkms_node.ledger.keys.discarding import original_id, require_discardable
+from qkms_node.ledger.keys.protection import is_guarded
 from qkms_node.ledger.keys.records import KeyRecord
 from qkms_node.ledger.members.cluster_version import INTEGRATIONS, cluster_version
 from qkms_node.ledger.mounts.records import MountRecord
 from qkms_node.ledger.mounts.rules import MAX_MOUNTS, find_mount, require_mount, resource_of
 from qkms_node.service.access.authorization import admit
-from qkms_node.service.keys.deletion import Deletion
+from qkms_node.service.keys.deletion import Deletion, authorize_removal
 from qkms_node.service.keys.listing import MAX_SCANNED
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger.proposer import Proposer, require_accepted
@@ -103,10 +104,10 @@ class Mounts:
         call = trail.get() or Trail()
         admitted = call.granted
 
-        async def discard(part: Request, key_id: str) -> None:
+        async def discard(part: Request, key: KeyRecord) -> None:
             call.granted = admitted  # or each command would have the decisions on other keys confirmed too
             try:
-                await self._deletion.discard(part, key_id, with_mount=True)
+                await self._deletion.discard(part, key.key_id, with_mount=is_guarded(key))
             except QkmsError as error:
                 if error.code != "KEY_NOT_FOUND":
                     raise
@@ -122,17 +123,17 @@ class Mounts:
         require_accepted(outcome)
         return is_left
 
-    async def _list_deletable(self, principal: str, path: str) -> tuple[list[str], bool]:
-        """Returns the ids of the keys that disabling deletes, and whether it leaves others."""
+    async def _list_deletable(self, principal: str, path: str) -> tuple[list[KeyRecord], bool]:
+        """Returns the keys that disabling deletes, and whether it leaves others."""
         doomed, is_left, is_shared = [], False, path == DEFAULT_MOUNT
         async for key in self._iterate_keys(path, "", deleted=False):
             if is_shared and not (key.transit and not key.transit.pinned and key.creator == principal):
                 is_left = True
                 continue
-            self._deletion.authorize(principal, key.key_id)
+            authorize_removal(self._guard, principal, key.key_id, guarded=is_guarded(key))
             with self._store.view():
                 require_discardable(key)
-            doomed.append(key.key_id)
+            doomed.append(key)
             if not len(doomed) % DELETED_AT_ONCE:
                 await asyncio.sleep(0)
         return doomed, is_left

@@ -224,6 +224,35 @@ async def test_a_deny_on_the_name_covers_the_deleted_key(node):
     await refused(node, f"DELETE transit/deleted-keys/{kept}", 403, "keys.delete")
 
 
+async def test_only_who_may_update_a_guarded_key_removes_it(node):
+    await enable(node, "team")
+    for name in ("a", "guarded", "open"):
+        await ok(node, f"POST team/keys/{name}", exportable=True, allow_plaintext_backup=True)
+    for name in ("a", "open"):
+        await ok(node, f"POST team/keys/{name}/config", deletion_allowed=True)
+    backup = (await ok(node, "GET team/backup/open"))["backup"]
+    without_update = [EVERYTHING, Rule(("keys.update",), allow=False)]
+    why = "deletion_allowed=false, so removing it needs keys.update"
+
+    await node.admin.update_policy("bob", without_update)
+    await refused(node, "DELETE sys/mounts/team", 403, why)
+    await refused(node, "POST team/restore/guarded", 403, why, backup=backup, force=True)
+    assert (await names(node, "team/keys"), await names(node, "team/deleted-keys")) == (
+        ["a", "guarded", "open"],
+        [],
+    )
+    await ok(node, "POST team/restore/open", backup=backup, force=True)
+
+    await node.admin.update_policy("bob", [EVERYTHING])
+    await ok(node, "POST team/restore/guarded", backup=backup, force=True)
+    await node.admin.update_policy("bob", without_update)
+    guarded, unguarded = await names(node, "team/deleted-keys")
+    await refused(node, f"DELETE team/deleted-keys/{guarded}", 403, why)
+    await ok(node, f"DELETE team/deleted-keys/{unguarded}")
+    await refused(node, f"DELETE team/deleted-keys/{unguarded}", 400, "no deleted key")
+    await ok(node, "DELETE sys/mounts/team")
+
+
 async def test_keys_of_other_apis_and_protected_keys_are_not_deleted(node):
     await enable(node, "team")
     await ok(node, "POST team/keys/a")
@@ -339,7 +368,7 @@ async def test_disabling_a_mount_takes_a_few_decisions_per_key(node, monkeypatch
     guard = node.node.node.base.guard
     monkeypatch.setattr(guard, "_decide", decide := Mock(wraps=guard._decide))
     await ok(node, "DELETE sys/mounts/team")
-    assert 40 < decide.call_count < 40 * 10
+    assert 40 < decide.call_count < 40 * 13
 
 
 async def test_a_rate_limit_does_not_leave_a_mount_half_deleted(node):
@@ -347,7 +376,7 @@ async def test_a_rate_limit_does_not_leave_a_mount_half_deleted(node):
     for name in "abc":
         await ok(node, f"POST team/keys/{name}")
     limited = Rule(("keys.destroy",), rate_limit=RateLimit(per_minute=1, burst=2))
-    await node.admin.update_policy("bob", [Rule(("keys.delete", "keys.list")), limited])
+    await node.admin.update_policy("bob", [Rule(("keys.delete", "keys.list", "keys.update")), limited])
     await refused(node, "DELETE sys/mounts/team", 429, "RATE_LIMITED")
     assert await names(node, "team/keys") == list("abc")
 
