@@ -9,12 +9,14 @@ from msgspec.structs import replace
 
 from qkms_node.ledger.access.ownership import check_creator
 from qkms_node.ledger.commands import DiscardKey, Outcome, PurgeKey, RecoverKey
+from qkms_node.ledger.keys.copies import is_copy, iterate_compromised
 from qkms_node.ledger.keys.lead_time import restart_lead_time
 from qkms_node.ledger.keys.numbers import iterate_numbers
 from qkms_node.ledger.keys.records import KeyRecord, VersionState
 from qkms_node.ledger.keys.rules import drop_pending, resume_rotation
 from qkms_node.ledger.keys.transit import require_unpinned, settings_of
-from qkms_node.ledger.keys.versions import DESTROY
+from qkms_node.ledger.keys.versions import DESTROY, mark_compromised
+from qkms_node.ledger.members.cluster_version import RELEASE_0_4, cluster_version
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.roots.provenance import requirements_of
@@ -84,12 +86,25 @@ def recover_key(state: State, command: RecoverKey) -> Outcome:
 
 
 def recover(state: State, kept: KeyRecord) -> KeyRecord:
-    """Gives a discarded key its name back, which must be free. Its settings and versions are as they were."""
+    """Gives a discarded key its name back, which must be free. Its settings and versions are as they were.
+
+    The exception is a version whose copy in another discarded key of that name was marked as compromised.
+    """
+    if cluster_version(state) >= RELEASE_0_4:
+        kept = _inherit_compromises(state, kept)
     cancel(state, kept.purge_ms or 0, PURGE, kept.key_id)
     key = _rename(state, replace(kept, delete_ms=0, purge_ms=UNSET), original_id(kept.key_id))
     key = state.keys[key.key_id] = resume_rotation(state, restart_lead_time(state, key))
     state.emit(EventType.KEY_CREATED, f"keys/{key.key_id}", key.primary)
     return key
+
+
+def _inherit_compromises(state: State, kept: KeyRecord) -> KeyRecord:
+    for marked in list(iterate_compromised(state, original_id(kept.key_id))):
+        own = state.versions.get((kept.key_id, marked.version))
+        if own is not None and own.state is not VersionState.DESTROYED and is_copy(marked, own):
+            mark_compromised(state, state.keys[kept.key_id], own, marked.compromise_ms, marked.reason)
+    return state.keys[kept.key_id]
 
 
 @applies(PurgeKey)

@@ -5,6 +5,9 @@ their results. A restore replays the audit log with the rules alone.
 """
 
 from qkms_node.ledger import commands as c
+from qkms_node.ledger.keys.conditions import require_enabled
+from qkms_node.ledger.keys.copies import is_copy, iterate_compromised
+from qkms_node.ledger.keys.discarding import require_discardable
 from qkms_node.ledger.keys.importing import list_missing
 from qkms_node.ledger.keys.numbers import first_number
 from qkms_node.ledger.keys.protection import is_fixed
@@ -23,6 +26,8 @@ def check_safeguards(state: State, command: c.AnyCommand) -> None:
     key = state.keys.get(command.key_id)
     if key is not None and is_fixed(key):
         _check_fixed(state, key, command)
+    if isinstance(command, c.ImportKey):
+        _check_import(state, key, command)
 
 
 def _check_fixed(state: State, key: KeyRecord, command: c.AnyCommand) -> None:
@@ -68,6 +73,57 @@ def _rotates(state: State, key: KeyRecord, command: c.AnyCommand) -> bool:
             return sets_period or bool(changes.prefer_qkd and not key.prefer_qkd)
         case _:
             return isinstance(command, _ROTATIONS)
+
+
+def _check_import(state: State, key: KeyRecord | None, command: c.ImportKey) -> None:
+    """A backup has no states and few settings, so it must not take the place of those that were set since."""
+    if key is not None and (command.when_present is c.WhenPresent.REFUSE or command.authorized_as_new):
+        return  # its rule refuses it
+    added = {version.version: version for version in list_missing(state, command)}
+    for marked in iterate_compromised(state, command.key_id):
+        if marked.version in added and is_copy(marked, added[marked.version]):
+            raise Refusal(
+                "VERSION_COMPROMISED",
+                f"version {marked.version} of keys/{command.key_id} was marked as compromised, and this import "
+                "would bring it back into use; use a backup that was taken since, which leaves it out",
+            )
+    if key is not None and command.when_present is c.WhenPresent.REPLACE:
+        _check_replacement(state, key, command)
+
+
+def _check_replacement(state: State, key: KeyRecord, command: c.ImportKey) -> None:
+    require_discardable(key)
+    require_enabled(key)
+    for given in command.versions:
+        known = state.versions.get((key.key_id, given.version))
+        if known is None or not is_copy(known, given):
+            continue
+        is_revoked = given.version in (key.revoked or ())
+        if is_revoked or known.state is VersionState.SUSPENDED:
+            raise Refusal(
+                "VERSION_DISABLED",
+                f"keys/{key.key_id}/versions/{given.version} is {'revoked' if is_revoked else 'disabled'}, and "
+                f"this restore would undo that; {'' if is_revoked else 'enable it first, or '}use another name",
+                state=known.state.name,
+            )
+    if dropped := _list_dropped_demands(key, command.key):
+        raise Refusal(
+            "ILLEGAL_TRANSITION",
+            f"replacing keys/{key.key_id} would drop its {', '.join(dropped)}, which a backup does not have; "
+            "lift that with `qkms keys update` first, or use another name",
+        )
+
+
+def _list_dropped_demands(key: KeyRecord, new: c.CreateKey) -> list[str]:
+    """The context of a derived key is not among them: it belongs to the key's type, which a restore may change."""
+    of_type = ("context",) if key.transit and key.transit.derived else ()
+    is_dropped = {
+        "required_grade": key.required_grade not in (0, new.required_grade),
+        "refuse_relays": key.refuse_relays and not new.refuse_relays,
+        "max_qber": key.max_qber and not 0 < new.max_qber <= key.max_qber,
+        "required_context": set(key.required_context or ()) - {*of_type, *(new.required_context or ())},
+    }
+    return [name for name, dropped in is_dropped.items() if dropped]
 
 
 def _pair_minimums(key: KeyRecord, changes: c.KeyChanges) -> list[tuple[int, int]]:

@@ -70,12 +70,17 @@ def compromise_version(state: State, command: CompromiseVersion) -> Outcome:
     """Marks a version as compromised, permanently. A scheduled destruction stays scheduled."""
     key = state.key(command.key_id)
     version = state.version(command.key_id, command.version)
+    return mark_compromised(state, key, version, state.time_ms, command.reason)
+
+
+def mark_compromised(state: State, key: KeyRecord, version: VersionRecord, time_ms: int, reason: str) -> Outcome:
+    """Marks a version, unless it is marked already. Refuses a destroyed one."""
     target = require_transition(key, version, Step.COMPROMISE)
     if version.compromise_ms:
         return Outcome(state.revision, note="already compromised", key=key, version=public(version))
     if version.state is VersionState.PRE_ACTIVATION:
         key = end_staging(state, key, version)
-    marked = replace(version, state=target, compromise_ms=state.time_ms, reason=command.reason)
+    marked = replace(version, state=target, compromise_ms=time_ms, reason=reason)
     return store(state, key, marked)
 
 

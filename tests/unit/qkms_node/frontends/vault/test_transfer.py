@@ -161,6 +161,29 @@ async def test_force_replaces_a_key_unless_an_operator_protects_it(node):
     assert await decrypt(node, "orders", encrypt(3, b"new")) == b"new"
 
 
+async def test_an_earlier_backup_undoes_no_compromise(node):
+    async def back_up():
+        return await node.transit("backup/k", method="GET")
+
+    await node.transit("keys/k", exportable=True, allow_plaintext_backup=True)
+    before = await back_up()
+    await post(node, "restore", **before, force=True)
+    await node.admin.compromise_version("k", 1, reason="leaked")
+    await node.transit("keys/k/rotate")
+    assert "VERSION_COMPROMISED" in await post(node, "restore", 400, **before, force=True)
+
+    await post(node, "restore", **await back_up(), force=True)
+    assert "VERSION_COMPROMISED" in await post(node, "restore", 400, **before, force=True)
+    await node.transit("keys/k/config", deletion_allowed=True)
+    await post(node, "keys/k", method="DELETE")
+    with pytest.raises(errors.VersionCompromised):
+        await node.admin.import_vault_backup("k", before["backup"])
+
+    unmarked = (await node.transit("deleted-keys", method="LIST"))["keys"][0]
+    await post(node, f"deleted-keys/{unmarked}/recover")
+    assert "VERSION_COMPROMISED" in await post(node, "encrypt/k", 400, plaintext=DATA)
+
+
 async def test_name_in_a_backup_evades_no_rule(tmp_path):
     rules = (
         Rule(principals=(ALICE.uri,), actions=("*",)),

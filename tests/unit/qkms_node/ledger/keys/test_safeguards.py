@@ -4,6 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from ledger_world import HOUR_MS, NODES, new, request, seeded
+from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys import protection as p
 from qkms_node.ledger.keys.records import TransitRecord
@@ -145,3 +146,52 @@ def test_later_versions_of_a_destroyed_object_only_decrypt(form, end):
     for use in (Use.PROTECT, Use.EXPORT):
         with pytest.raises(Refusal, match="destroyed KMIP object"):
             version_for(world.state, KEY, 2, use)
+
+
+# Restores of backups.
+
+
+def transit_key(**settings):
+    world = begin(transit=TransitRecord(), **settings)
+    upgrade(world)
+    return world
+
+
+def restoring(version):
+    """The forced restore of a backup that has this one version."""
+    given = c.ImportedVersion(version.version, b"w", version.check_value, create_ms=version.create_ms)
+    return replace(importing([], c.WhenPresent.REPLACE), versions=(given,), grace_ms=HOUR_MS)
+
+
+def test_a_compromise_outlasts_the_destruction_of_its_version():
+    world = transit_key()
+    backed_up = world.state.versions[KEY, 1]
+    world.do(c.CompromiseVersion(request(), KEY, 1, "leaked"))
+    world.do(c.DestroyVersion(request(), KEY, 1, 0))
+    assert world.do(restoring(backed_up)).code == "VERSION_COMPROMISED"
+    assert world.state.versions[KEY, 1].check_value == b""
+    assert world.do(restoring(replace(backed_up, check_value=b"other", create_ms=1))).changed
+
+
+@pytest.mark.parametrize(
+    ("changes", "lifted"),
+    [
+        ({"required_grade": Grade.QKD}, 0),
+        ({"refuse_relays": True}, False),
+        ({"max_qber": 0.05}, 0.0),
+        ({"required_context": ("tenant",)}, ()),
+    ],
+)
+def test_a_forced_restore_drops_no_demand(changes, lifted):
+    world, [name] = transit_key(), changes
+    assert update(world, **changes) == ""
+    outcome = world.do(importing([1], c.WhenPresent.REPLACE))
+    assert (outcome.code, name in outcome.message) == ("ILLEGAL_TRANSITION", True)
+    assert update(world, **{name: lifted}) == ""
+    assert world.do(importing([1], c.WhenPresent.REPLACE)).changed
+
+
+def test_a_forced_restore_may_replace_a_derived_key_by_another_type():
+    world = begin(transit=TransitRecord(derived=True), required_context=("context",))
+    upgrade(world)
+    assert world.do(importing([1], c.WhenPresent.REPLACE)).changed
