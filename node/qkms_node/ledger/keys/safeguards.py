@@ -4,19 +4,21 @@ The check runs before every rule. It only refuses, and only from cluster version
 their results. A restore replays the audit log with the rules alone.
 """
 
+from itertools import takewhile
+
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.conditions import require_enabled
 from qkms_node.ledger.keys.copies import is_copy, iterate_compromised
 from qkms_node.ledger.keys.discarding import require_discardable
 from qkms_node.ledger.keys.importing import list_missing
-from qkms_node.ledger.keys.numbers import first_number
+from qkms_node.ledger.keys.numbers import first_number, iterate_numbers
 from qkms_node.ledger.keys.protection import is_fixed
 from qkms_node.ledger.keys.records import KeyRecord, VersionState
 from qkms_node.ledger.members.cluster_version import RELEASE_0_4, cluster_version
 from qkms_node.ledger.state import Refusal, State
 
 _ROTATIONS = (c.RotateKey, c.BeginRotation, c.StageVersion, c.OpenImport, c.ImportVersion)
-_CHECKED = (*_ROTATIONS, c.ActivateVersion, c.ImportKey, c.UpdateKey, c.DestroyVersion)
+_CHECKED = (*_ROTATIONS, c.ActivateVersion, c.ImportKey, c.UpdateKey, c.ConfigureKey, c.TrimKey, c.DestroyVersion)
 
 
 def check_safeguards(state: State, command: c.AnyCommand) -> None:
@@ -28,6 +30,9 @@ def check_safeguards(state: State, command: c.AnyCommand) -> None:
         _check_fixed(state, key, command)
     if isinstance(command, c.ImportKey):
         _check_import(state, key, command)
+    elif key is not None:
+        for minimum in _list_new_minimums(key, command):
+            _require_outside_gaps(state, key, minimum)
 
 
 def _check_fixed(state: State, key: KeyRecord, command: c.AnyCommand) -> None:
@@ -124,6 +129,31 @@ def _list_dropped_demands(key: KeyRecord, new: c.CreateKey) -> list[str]:
         "required_context": set(key.required_context or ()) - {*of_type, *(new.required_context or ())},
     }
     return [name for name, dropped in is_dropped.items() if dropped]
+
+
+def _require_outside_gaps(state: State, key: KeyRecord, minimum: int) -> None:
+    """A minimum between two versions was counted back from the later one, and excludes more than was meant."""
+    if minimum > key.primary or (key.key_id, minimum) in state.versions:
+        return
+    below = max(takewhile(minimum.__gt__, iterate_numbers(state, key.key_id)), default=0)
+    if below:
+        above = next(iterate_numbers(state, key.key_id, minimum), key.primary)
+        raise Refusal(
+            "INVALID_FIELD",
+            f"keys/{key.key_id} has no version {minimum}: its numbers skip from {below} to {above}, as they do "
+            f"after a restore, so this minimum would exclude version {below}; name the oldest version to keep",
+        )
+
+
+def _list_new_minimums(key: KeyRecord, command: c.AnyCommand) -> list[int]:
+    """Terraform sends unchanged settings again, so those are left out."""
+    match command:
+        case c.UpdateKey() | c.ConfigureKey():
+            return [new for _, new in _pair_minimums(key, command.changes)]
+        case c.TrimKey() if key.transit and command.min_available != key.transit.min_available:
+            return [command.min_available]
+        case _:
+            return []
 
 
 def _pair_minimums(key: KeyRecord, changes: c.KeyChanges) -> list[tuple[int, int]]:

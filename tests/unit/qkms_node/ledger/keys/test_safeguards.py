@@ -6,6 +6,7 @@ from msgspec.structs import replace
 from ledger_world import HOUR_MS, NODES, new, request, seeded
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
+from qkms_node.ledger.history.records import HistoryCause
 from qkms_node.ledger.keys import protection as p
 from qkms_node.ledger.keys.records import TransitRecord
 from qkms_node.ledger.keys.usage import Use, version_for
@@ -195,3 +196,49 @@ def test_a_forced_restore_may_replace_a_derived_key_by_another_type():
     world = begin(transit=TransitRecord(derived=True), required_context=("context",))
     upgrade(world)
     assert world.do(importing([1], c.WhenPresent.REPLACE)).changed
+
+
+# Minimum versions.
+
+
+def skip_numbers(world):
+    """Starts a history, as a restore does, and returns its first version number."""
+    assert world.do(c.StartHistory(request(), "node-1", HistoryCause.LOSS_ACCEPTED, world.time_ms)).changed
+    return world.state.first_version
+
+
+def configure(world, minimum):
+    return world.do(c.ConfigureKey(request(), KEY, c.KeyChanges(min_decrypt=minimum, min_encrypt=minimum)))
+
+
+def test_a_minimum_names_a_version_and_not_a_gap():
+    world = transit_key()
+    latest = skip_numbers(world)
+    world.rotate(1, key_id=KEY)
+    assert f"skip from 1 to {latest}" in configure(world, latest - 2).message
+    assert [update(world, **{name: 2}) for name in ("min_decrypt", "min_encrypt")] == ["INVALID_FIELD"] * 2
+    assert [configure(world, each).code for each in (1, 0, latest + 1, latest)] == [
+        "",
+        "",
+        "MIN_VERSION_TOO_HIGH",
+        "",
+    ]
+    assert [world.do(c.TrimKey(request(), KEY, each, 0)).code for each in (2, latest)] == ["INVALID_FIELD", ""]
+
+
+def test_a_minimum_from_an_earlier_release_may_be_sent_again_but_trims_nothing():
+    world = begin(transit=TransitRecord())
+    latest = skip_numbers(world)
+    world.rotate(1, key_id=KEY)
+    assert configure(world, latest - 2).changed
+    upgrade(world)
+    assert configure(world, latest - 2).code == ""
+    assert world.do(c.TrimKey(request(), KEY, latest - 2, 0)).code == "INVALID_FIELD"
+
+
+def test_a_minimum_below_the_first_version_excludes_nothing():
+    world = seeded()
+    upgrade(world)
+    first = skip_numbers(world)
+    world.create(KEY)
+    assert update(world, min_decrypt=first - 2) == ""
