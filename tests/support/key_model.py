@@ -1,7 +1,8 @@
 """A simple model of keys, for comparison with the ledger's.
 
 Written from the rules in the protocol's comments, without using the ledger's code. Each method returns the
-expected refusal, or "" and takes effect.
+expected refusal, or "" and takes effect. `find_broken` has the invariants of a key's protection, for native, Vault
+and KMIP keys alike.
 """
 
 from dataclasses import dataclass, field
@@ -212,3 +213,131 @@ class Key:
     def encrypts(self) -> bool:
         version = self.numbered(self.primary)
         return version is not None and version.state == "ACTIVE" and not self.disabled
+
+
+# What a key's protection promises.
+
+ENDED = {"DESTROY_SCHEDULED", "DESTROYED"}
+
+
+@dataclass(frozen=True)
+class SeenVersion:
+    """A version as an observer sees it. `material` names its secret, which all its copies share."""
+
+    material: str
+    state: str
+    compromised: bool
+    revoked: bool
+    protects: bool
+    exports: bool
+
+
+@dataclass(frozen=True)
+class SeenKey:
+    """A live or deleted key. `protection`: open, guarded or locked. `client_state`: of a KMIP object."""
+
+    name: str
+    is_live: bool
+    protection: str
+    disabled: bool
+    demands: frozenset[str]
+    minimums: tuple[int, ...]
+    versions: dict[int, SeenVersion]
+    client_state: str = ""
+
+    def list_kept(self) -> set[int]:
+        return {number for number, version in self.versions.items() if version.state not in ENDED}
+
+
+@dataclass(frozen=True)
+class Step:
+    """One call, and all keys before and after it, each under a number that survives its deletion."""
+
+    action: str
+    may_update: bool
+    before: dict[int, SeenKey]
+    after: dict[int, SeenKey]
+
+
+def find_broken(step: Step) -> set[str]:
+    """The promises that a step has broken."""
+    broken = set()
+    for serial, new in step.after.items():
+        old = step.before.get(serial)
+        if new.client_state:
+            broken |= _check_object(old or new, new)
+        if new.is_live and not (old and old.is_live):
+            broken |= _check_arrival(step, new)
+        elif old is not None:
+            broken |= _check_change(old, new)
+    for serial, old in step.before.items():
+        broken |= _check_removal(step, old, step.after.get(serial))
+    return broken
+
+
+def _name_broken(promises: dict[str, bool]) -> set[str]:
+    return {promise for promise, holds in promises.items() if not holds}
+
+
+def _check_object(old: SeenKey, new: SeenKey) -> set[str]:
+    """The owner's client keeps working."""
+    number = min(new.versions)
+    was, first = old.versions[number], new.versions[number]
+    is_wanted = was.state in DECRYPTING and not was.revoked
+    is_withdrawn = new.disabled or first.revoked or first.state not in DECRYPTING
+    is_used = any(version.protects or version.exports for version in new.versions.values())
+    return _name_broken(
+        {
+            "an object is Active until it is withdrawn": (new.client_state == "ACTIVE") != is_withdrawn,
+            "a destroyed object is not used": first.state not in ENDED or not is_used,
+            "an object gets no other version": new.versions.keys() == old.versions.keys(),
+            "an object in use is not destroyed": not (is_wanted and first.state in ENDED),
+            "no minimum excludes an object": max(new.minimums) <= max(number, *old.minimums),
+        }
+    )
+
+
+def _check_removal(step: Step, old: SeenKey, new: SeenKey | None) -> set[str]:
+    """A protected key stays. Only the end of its grace period erases a guarded key without `keys.update`."""
+    is_removed = new is None or (old.is_live and not new.is_live)
+    lost = old.list_kept() - (new.list_kept() if new else set())
+    is_trimmed = step.action == "trim" and all(number < min(old.minimums[:2]) for number in lost)
+    is_allowed = step.action == "wait" or (step.may_update and is_removed) or is_trimmed
+    return _name_broken(
+        {
+            "a locked key stays": old.protection != "locked" or not (is_removed or lost),
+            "a guarded key stays": old.protection != "guarded" or is_allowed or not (is_removed or lost),
+        }
+    )
+
+
+def _check_arrival(step: Step, new: SeenKey) -> set[str]:
+    """A compromise is permanent, and a forced restore lifts nothing."""
+    earlier = [key for key in step.before.values() if key.name == new.name]
+    marked = {version.material for key in earlier for version in key.versions.values() if version.compromised}
+    usable = {version.material for version in new.versions.values() if version.state in DECRYPTING}
+    unmarked = {v.material for v in new.versions.values() if not v.compromised and v.state != "DESTROYED"}
+    replaced = [key for key in earlier if key.is_live]
+    stopped = {
+        v.material for key in replaced for v in key.versions.values() if v.revoked or v.state == "SUSPENDED"
+    }
+    return _name_broken(
+        {
+            f"a compromise outlasts a {step.action}": not marked & unmarked,
+            "a restore enables no key": all(new.disabled or not key.disabled for key in replaced),
+            "a restore enables no version": not stopped & usable,
+            "a restore drops no demand": all(key.demands <= new.demands for key in replaced),
+        }
+    )
+
+
+def _check_change(old: SeenKey, new: SeenKey) -> set[str]:
+    """A mark stays on its version, and a minimum removes only what was meant."""
+    marked = [new.versions[number] for number, version in old.versions.items() if version.compromised]
+    changed = [after for before, after in zip(old.minimums, new.minimums, strict=True) if before != after]
+    return _name_broken(
+        {
+            "a compromised version never protects": all(v.compromised and not v.protects for v in marked),
+            "a minimum names a version": all(n in new.versions or n < min(new.versions) for n in changed),
+        }
+    )
