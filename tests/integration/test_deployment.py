@@ -283,6 +283,7 @@ def test_the_manifests_run_the_image_as_a_cluster(cluster):
     cluster.start("operator")
     wait_for_renewal(pods["operator"].locate("profile") / "operator.pem")
     cluster.operate("keys", "create", "orders")
+    cluster.follow("bootstrapped", "kubectl replace")
     for address in ("qkms-1.qkms.qkms.svc:9465/metrics", "integrations.qkms.svc:8200/v1/transit/keys/orders"):
         require(pods["operator"].inside("python3", "-c", FETCH, f"https://{address}"))
     checked = run(pods["qkms-1"].inside("qkms-node", "check", "--config", "/var/lib/qkms/node/node.toml"))
@@ -297,6 +298,7 @@ def test_the_manifests_run_the_image_as_a_cluster(cluster):
     cluster.operate("keys", "rotate", "orders")
     wait_for_renewal(pods["qkms-1"].locate("data") / "node" / "node.pem")  # the Secret's older one stays unused
     assert not cluster.find_secrets()
+    assert [(cluster.folder / f"{name}.log").read_text().count("mark_missing") for name in NODES[:2]] == [1, 1]
 
 
 @pytest.mark.cluster

@@ -33,6 +33,7 @@ from qkms.pki.renewal import validity
 from qkms.tls.pair_files import recover_replacement
 from qkms_node.config.fields import ConfigError
 from qkms_node.config.node import Config, decode
+from qkms_node.service.cluster.bootstrap_mark import list_places
 from qkms_node.service.root_store.seals.seal import SealError
 from qkms_node.setup.reseal import reseal
 
@@ -91,21 +92,33 @@ class SecretsFolder:
                 found.update((self._home / folder.name).glob("*"))
         return sorted(path for path in found if path is not None and self._is_inside(path) and _is_file(path))
 
+    def find_missing_mark(self) -> Path | None:
+        """Returns the file to supply, if the loss of the volume would let this node bootstrap another cluster."""
+        places = list_places(self._config)
+        if self._config.cluster.joining or not self._is_inside(places[0]) or any(map(self._is_supplied, places)):
+            return None
+        return self._supplied(places[0])
+
     async def follow(self) -> None:
-        """Applies each change of the supplied folder, and warns of secrets on the volume. Runs forever."""
+        """Applies each change of the supplied folder, and warns of what it lacks. Runs forever."""
         seen, reported = None, ""
         while True:
             try:
                 if (now := stamp(*map(self._supplied, self._list_supplied()))) != seen:
                     self.link()
                     seen, reported = now, ""
-                    self._warn_of_exposed()
+                    self._warn()
             except OSError as error:
                 if reported != (reported := str(error)):
                     log.error("node.reload_failed", problem=f"--secrets: {reported}")
             await asyncio.sleep(PERIOD_S)
 
-    def _warn_of_exposed(self) -> None:
+    def _warn(self) -> None:
+        if mark := self.find_missing_mark():
+            log.warning(
+                "node.mark_missing",
+                problem=f"on an empty volume, this node would begin a new cluster; once yours serves, add {mark}",
+            )
         if exposed := self.list_exposed():
             log.warning(
                 "node.secrets_on_volume",

@@ -1,6 +1,7 @@
 """Remembers outside `data_dir` that this node has had a ledger, so that a missing disk starts no new cluster.
 
-The mark is next to the node's certificate or, if that folder is read-only, next to `data_dir`.
+The mark is next to the node's certificate or, if that folder is read-only, next to `data_dir`. In a
+container both are on the volume, so the operator adds the mark to the folder of `serve --secrets`.
 """
 
 from contextlib import suppress
@@ -21,14 +22,14 @@ class DataMissing(Exception):
 
 def list_marks(config: Config) -> list[Path]:
     """Returns the marks that exist. Raises OSError."""
-    return [path for path in _list_places(config) if path.exists()]
+    return [path for path in list_places(config) if path.exists()]
 
 
 def save_mark(config: Config) -> None:
     """Writes the mark unless there is one. Raises OSError if no place can be written."""
     if list_marks(config):
         return
-    *preferred, last = _list_places(config)
+    *preferred, last = list_places(config)
     for path in preferred:
         with suppress(OSError):
             replace_durably(path, _CONTENT, 0o644)
@@ -43,7 +44,7 @@ def may_bootstrap(config: Config) -> bool:
 
 def explain_missing_data(config: Config) -> str:
     """Says what to do about a node that may not bootstrap, and has no data."""
-    marks = " and ".join(map(str, list_marks(config)))
+    marks = " and ".join(str(mark.readlink() if mark.is_symlink() else mark) for mark in list_marks(config))
     return (
         f"{config.node.id} has run before, but {config.node.data_dir} has none of its data, so it bootstraps no "
         "new cluster. If a disk is not mounted, stop the node, mount it, and start again. If all data is lost, "
@@ -66,8 +67,8 @@ def require_data(config: Config) -> None:
         )
 
 
-def _list_places(config: Config) -> list[Path]:
-    """Several nodes may share a folder. A place in `data_dir` would vanish with it."""
+def list_places(config: Config) -> list[Path]:
+    """Best first. Several nodes may share a folder, and a place in `data_dir` would vanish with it."""
     name, data_dir = f"{config.cluster.id}.{config.node.id}.bootstrapped", config.node.data_dir
     beside_certificate = config.tls.certificate.with_name(name)
     places = [] if beside_certificate.is_relative_to(data_dir) else [beside_certificate]

@@ -22,6 +22,7 @@ from qkms_node.keys.secret import RootSecret
 from qkms_node.pki import tls_files
 from qkms_node.pki.node_ca import NodeCa
 from qkms_node.service.audit.audit_key import load_audit_key
+from qkms_node.service.cluster.bootstrap_mark import explain_missing_data, may_bootstrap, save_mark
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.root_store.seals.factory import SealFactory
 from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
@@ -222,3 +223,19 @@ def test_a_node_creates_no_passphrase_on_its_volume(tmp_path):
     write_durably(node.given / "node-ca.passphrase", os.urandom(16).hex().encode())
     NodeCa(node.start().tls, None).create_request("node-3")
     assert node.list_files() == {"node.toml", "node.pem", "node-ca.key.next"}
+
+
+def test_a_supplied_mark_outlasts_the_volume(tmp_path):
+    node = Node(tmp_path)
+    node.add_seal_key()
+    save_mark(node.start())
+    mark = node.supplied.find_missing_mark()
+    assert mark == node.secret / "example.node-1.bootstrapped"
+    (node.given / mark.name).touch()
+    shutil.rmtree(node.home)
+    config = node.start()
+    assert node.supplied.find_missing_mark() is None
+    assert not may_bootstrap(config)
+    assert f"delete {mark} " in explain_missing_data(config)
+    (node.given / mark.name).unlink()
+    assert may_bootstrap(node.start())
