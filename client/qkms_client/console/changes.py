@@ -13,7 +13,7 @@ from qkms_client.console.layout import action_button, open_dialog, problem
 from qkms_client.console.live import follow, is_transient
 from qkms_client.console.monitor import Monitor
 from qkms_client.errors import Category, QkmsError
-from qkms_client.types import Key, KeyState, KeyVersion, VersionState
+from qkms_client.types import Key, KeyRotation, KeyState, KeyVersion, VersionState
 
 
 @dataclass(frozen=True)
@@ -52,6 +52,8 @@ def of_key(client: AsyncClient, key: Key) -> list[Change]:
             "Disable", "Nobody can use the key until it is enabled again.", partial(client.disable_key, key), True
         ),
     ]
+    if key.protection and key.protection.rotation in (KeyRotation.FIXED, KeyRotation.BY_IMPORT):
+        return found[1:]
     if key.lead_time:
         text = (
             f"A new version replaces version {primary} now. Verifiers that do not know it reject its signatures."

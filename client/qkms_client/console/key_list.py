@@ -10,12 +10,23 @@ from qkms_client.console.live import Live
 from qkms_client.console.monitor import Monitor
 from qkms_client.console.new_key import open_new_key_dialog
 from qkms_client.errors import QkmsError
+from qkms_client.key_facts import describe_state, is_fixed
 from qkms_client.types import Key, KeyState, VersionState
 
 _LINK = """<q-td :props="props">
   <a :href="'/keys/' + encodeURIComponent(props.value)">{{ props.value }}</a>
 </q-td>"""
-_COLUMNS = ("key", "algorithm", "state", "version", "grade", "required grade", "next rotation", "labels")
+_COLUMNS = (
+    "key",
+    "algorithm",
+    "state",
+    "version",
+    "grade",
+    "required grade",
+    "deletion",
+    "next rotation",
+    "labels",
+)
 _Listing = tuple[int, list[dict[str, str]]]
 """How many keys were found, and the rows of one page."""
 
@@ -105,11 +116,12 @@ def _describe(key: Key, grade: str) -> dict[str, str]:
     cells = (
         key.key_id,
         key.algorithm,
-        key.state.name.lower(),
+        describe_state(key).lower(),
         str(key.primary_version or ""),
         grade,
         str(key.required_grade or ""),
-        shown(key.next_rotation_time),
+        key.protection.deletion.name.lower() if key.protection else "",
+        "never" if is_fixed(key) else shown(key.next_rotation_time),
         ", ".join(f"{name}={value}" for name, value in key.labels.items()),
     )
     return dict(zip(_COLUMNS, cells, strict=True))

@@ -10,7 +10,8 @@ from qkms_client.console.changes import buttons, of_key, of_version
 from qkms_client.console.layout import PAGE, heading, legend, page_layout, shown
 from qkms_client.console.live import Live
 from qkms_client.console.monitor import Monitor
-from qkms_client.types import Key, KeyState, KeyVersion, VersionState
+from qkms_client.key_facts import describe_state, list_facts
+from qkms_client.types import Key, KeyVersion, VersionState
 from qkms_client.types.algorithms import ENCRYPTION, WITH_PUBLIC_KEY
 
 
@@ -43,24 +44,14 @@ def add_page(monitor: Monitor) -> None:
 
 
 def _show_key(monitor: Monitor, key: Key, reload: Callable[[], object]) -> None:
-    facts = [
-        key.algorithm,
-        key.state.name.lower(),
-        *([f"requires grade {key.required_grade}"] if key.required_grade else []),
-        f"rotated every {key.rotation_period}".removesuffix(", 0:00:00")
-        if key.rotation_period
-        else "rotated only on request",
-        *([f"lead time {key.lead_time}"] if key.lead_time else []),
-        *(["older versions may be used"] if key.allow_older_versions else []),
-        *(["exportable"] if key.exportable else []),
-        *(["protected from deletion"] if key.deletion_protection else []),
-        *([f"created by {key.creator}"] if key.creator else []),
-        *(f"{name}={value}" for name, value in key.labels.items()),
-    ]
-    ui.label(", ".join(facts))
+    labels = [("label", f"{name}={value}") for name, value in key.labels.items()]
+    with ui.grid(columns="auto 1fr").classes("gap-x-6 gap-y-0"):
+        for name, value in (*(list_facts(key) | {"state": describe_state(key).lower()}).items(), *labels):
+            ui.label(name).classes("opacity-70")
+            ui.label(shown(value)).classes("qk-wrap")
     with ui.row():
         buttons(monitor, of_key(monitor.client, key), key.key_id, reload)
-        if key.state is KeyState.ENABLED and key.primary_version and key.algorithm in ENCRYPTION:
+        if describe_state(key) in ("ENABLED", "ACTIVE") and key.primary_version and key.algorithm in ENCRYPTION:
             key_tools.add_encryption_button(monitor, key)
 
 

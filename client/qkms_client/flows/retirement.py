@@ -75,7 +75,8 @@ def retire_version(
 
 
 def _is_object(key: Key) -> bool:
-    return is_object_id(key.key_id) and key.labels.get("kmip") == "object"
+    """A node before 0.4.0 shows only the label."""
+    return key.kmip is not None or (is_object_id(key.key_id) and key.labels.get("kmip") == "object")
 
 
 def _require_unsearched(key: Key, version: KeyVersion) -> None:

@@ -126,6 +126,58 @@ class KeyState(_Number):
     DELETED = 3
 
 
+class KeyDeletion(_Number):
+    """What it takes to remove a key, besides the permission to delete it.
+
+    GUARDED: Vault's `deletion_allowed=false`; with `keys.update`, a caller may still replace the key or disable
+    its mount. LOCKED: nothing removes the key or a version until `update_key` lifts the protection.
+    """
+
+    UNSPECIFIED = 0
+    OPEN = 1
+    GUARDED = 2
+    LOCKED = 3
+
+
+class KeyRotation(_Number):
+    """Where the next version of a key can come from. FIXED: nowhere, because it is a KMIP object."""
+
+    UNSPECIFIED = 0
+    FREE = 1
+    BY_IMPORT = 2
+    FIXED = 3
+
+
+class KeyExport(_Number):
+    """How the material of a key can leave the cluster. CAN_BE_ENABLED: Vault's API can make it exportable."""
+
+    UNSPECIFIED = 0
+    NEVER = 1
+    CAN_BE_ENABLED = 2
+    WRAPPED_ONLY = 3
+    IN_CLEAR = 4
+
+
+class KeyEncryption(_Number):
+    """DETERMINISTIC: Vault's convergent encryption. UNSPECIFIED: the key does not encrypt."""
+
+    UNSPECIFIED = 0
+    RANDOMIZED = 1
+    DETERMINISTIC = 2
+
+
+class KmipState(_Number):
+    """States of a KMIP object, as its client sees them."""
+
+    UNSPECIFIED = 0
+    PRE_ACTIVE = 1
+    ACTIVE = 2
+    DEACTIVATED = 3
+    COMPROMISED = 4
+    DESTROYED = 5
+    DESTROYED_COMPROMISED = 6
+
+
 class EventType(_Number):
     """Types of watch events."""
 

@@ -7,11 +7,46 @@ from qkms_client.types.enums import (
     AlarmSeverity,
     EventType,
     Grade,
+    KeyDeletion,
+    KeyEncryption,
+    KeyExport,
+    KeyRotation,
     KeyState,
+    KmipState,
     VersionFormat,
     VersionState,
 )
 from qkms_client.types.header import Header
+
+
+@dataclass(frozen=True)
+class KeyProtection:
+    """What a key does, whichever protocol created it. It follows from the key's settings."""
+
+    deletion: KeyDeletion
+    rotation: KeyRotation
+    export: KeyExport
+    encryption: KeyEncryption
+
+
+@dataclass(frozen=True)
+class KmipObject:
+    """The state of a KMIP object, and the attributes that restrict its use in every protocol.
+
+    `usage`: what its usage mask allows, such as ENCRYPT; or only UNRESTRICTED. `deactivate_time`: when it was
+    revoked, or else its Deactivation Date. `bytes_left`, `messages_left`: what its Usage Limits still allow.
+    """
+
+    state: KmipState
+    usage: tuple[str, ...]
+    activate_time: datetime | None
+    process_start_time: datetime | None
+    protect_stop_time: datetime | None
+    deactivate_time: datetime | None
+    sensitive: bool
+    extractable: bool
+    bytes_left: int | None
+    messages_left: int | None
 
 
 @dataclass(frozen=True)
@@ -21,6 +56,8 @@ class Key:
     `max_qber`: a fraction; 0: any QBER is allowed. `required_context`: names that the context of new ciphertexts,
     data keys and derived keys must have. `allow_leases`: see `Client.leased_key`. `creator`: the principal that
     owns the key for rules with `own_keys`; empty for a key from before 0.2.0, until `update_key` assigns one.
+    `protection`: None from a node before 0.4.0. `kmip`: only for a key that was created over KMIP; its `state`
+    may be DESTROYED while the key's is ENABLED.
     """
 
     name: str
@@ -53,6 +90,8 @@ class Key:
     creator: str = ""
     allow_older_versions: bool = False
     lead_time: timedelta | None = None
+    protection: KeyProtection | None = None
+    kmip: KmipObject | None = None
 
     @property
     def key_id(self) -> str:

@@ -162,7 +162,7 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
         keys=key_handlers,
         staging=StagingHandlers(staging, keys, headers, repeats),
         import_export=import_handlers,
-        whole_keys=WholeKeyHandlers(key_imports, wrapping_keys, headers, config.limits),
+        whole_keys=WholeKeyHandlers(key_imports, keys, wrapping_keys, headers, config.limits),
         crypto=crypto,
         batches=BatchHandlers(pipeline, crypto, headers),
         sessions=SessionHandlers(Sessions(guard, store, roots, proposer, freshness), headers),

@@ -225,6 +225,122 @@ any length. The wrapping keys of imports have 4096 bits. Not post-quantum.
 """
 Global___WrappingMethod: _TypeAlias = WrappingMethod  # noqa: Y015
 
+class _KeyDeletion:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _KeyDeletionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_KeyDeletion.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    KEY_DELETION_UNSPECIFIED: _KeyDeletion.ValueType  # 0
+    KEY_DELETION_OPEN: _KeyDeletion.ValueType  # 1
+    KEY_DELETION_GUARDED: _KeyDeletion.ValueType  # 2
+    """Vault's deletion_allowed=false. With keys.update, a caller may still replace the key or disable its mount."""
+    KEY_DELETION_LOCKED: _KeyDeletion.ValueType  # 3
+    """Nothing removes the key or a version until UpdateKey lifts the protection."""
+
+class KeyDeletion(_KeyDeletion, metaclass=_KeyDeletionEnumTypeWrapper):
+    """What it takes to remove a key, besides the permission to delete it."""
+
+KEY_DELETION_UNSPECIFIED: KeyDeletion.ValueType  # 0
+KEY_DELETION_OPEN: KeyDeletion.ValueType  # 1
+KEY_DELETION_GUARDED: KeyDeletion.ValueType  # 2
+"""Vault's deletion_allowed=false. With keys.update, a caller may still replace the key or disable its mount."""
+KEY_DELETION_LOCKED: KeyDeletion.ValueType  # 3
+"""Nothing removes the key or a version until UpdateKey lifts the protection."""
+Global___KeyDeletion: _TypeAlias = KeyDeletion  # noqa: Y015
+
+class _KeyRotation:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _KeyRotationEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_KeyRotation.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    KEY_ROTATION_UNSPECIFIED: _KeyRotation.ValueType  # 0
+    KEY_ROTATION_FREE: _KeyRotation.ValueType  # 1
+    KEY_ROTATION_BY_IMPORT: _KeyRotation.ValueType  # 2
+    KEY_ROTATION_FIXED: _KeyRotation.ValueType  # 3
+    """Nowhere: a KMIP client knows only the first version."""
+
+class KeyRotation(_KeyRotation, metaclass=_KeyRotationEnumTypeWrapper):
+    """Where the next version of a key can come from."""
+
+KEY_ROTATION_UNSPECIFIED: KeyRotation.ValueType  # 0
+KEY_ROTATION_FREE: KeyRotation.ValueType  # 1
+KEY_ROTATION_BY_IMPORT: KeyRotation.ValueType  # 2
+KEY_ROTATION_FIXED: KeyRotation.ValueType  # 3
+"""Nowhere: a KMIP client knows only the first version."""
+Global___KeyRotation: _TypeAlias = KeyRotation  # noqa: Y015
+
+class _KeyExport:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _KeyExportEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_KeyExport.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    KEY_EXPORT_UNSPECIFIED: _KeyExport.ValueType  # 0
+    KEY_EXPORT_NEVER: _KeyExport.ValueType  # 1
+    KEY_EXPORT_CAN_BE_ENABLED: _KeyExport.ValueType  # 2
+    """Vault's API can make the key exportable."""
+    KEY_EXPORT_WRAPPED_ONLY: _KeyExport.ValueType  # 3
+    KEY_EXPORT_IN_CLEAR: _KeyExport.ValueType  # 4
+    """Over KMIP and Vault's API. ExportVersion always wraps."""
+
+class KeyExport(_KeyExport, metaclass=_KeyExportEnumTypeWrapper):
+    """How the material of a key can leave the cluster."""
+
+KEY_EXPORT_UNSPECIFIED: KeyExport.ValueType  # 0
+KEY_EXPORT_NEVER: KeyExport.ValueType  # 1
+KEY_EXPORT_CAN_BE_ENABLED: KeyExport.ValueType  # 2
+"""Vault's API can make the key exportable."""
+KEY_EXPORT_WRAPPED_ONLY: KeyExport.ValueType  # 3
+KEY_EXPORT_IN_CLEAR: KeyExport.ValueType  # 4
+"""Over KMIP and Vault's API. ExportVersion always wraps."""
+Global___KeyExport: _TypeAlias = KeyExport  # noqa: Y015
+
+class _KeyEncryption:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _KeyEncryptionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_KeyEncryption.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    KEY_ENCRYPTION_UNSPECIFIED: _KeyEncryption.ValueType  # 0
+    KEY_ENCRYPTION_RANDOMIZED: _KeyEncryption.ValueType  # 1
+    KEY_ENCRYPTION_DETERMINISTIC: _KeyEncryption.ValueType  # 2
+    """Vault's convergent encryption: equal plaintexts and contexts give equal ciphertexts."""
+
+class KeyEncryption(_KeyEncryption, metaclass=_KeyEncryptionEnumTypeWrapper): ...
+
+KEY_ENCRYPTION_UNSPECIFIED: KeyEncryption.ValueType  # 0
+KEY_ENCRYPTION_RANDOMIZED: KeyEncryption.ValueType  # 1
+KEY_ENCRYPTION_DETERMINISTIC: KeyEncryption.ValueType  # 2
+"""Vault's convergent encryption: equal plaintexts and contexts give equal ciphertexts."""
+Global___KeyEncryption: _TypeAlias = KeyEncryption  # noqa: Y015
+
+class _KmipState:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _KmipStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_KmipState.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    KMIP_STATE_UNSPECIFIED: _KmipState.ValueType  # 0
+    KMIP_STATE_PRE_ACTIVE: _KmipState.ValueType  # 1
+    KMIP_STATE_ACTIVE: _KmipState.ValueType  # 2
+    KMIP_STATE_DEACTIVATED: _KmipState.ValueType  # 3
+    KMIP_STATE_COMPROMISED: _KmipState.ValueType  # 4
+    KMIP_STATE_DESTROYED: _KmipState.ValueType  # 5
+    KMIP_STATE_DESTROYED_COMPROMISED: _KmipState.ValueType  # 6
+
+class KmipState(_KmipState, metaclass=_KmipStateEnumTypeWrapper): ...
+
+KMIP_STATE_UNSPECIFIED: KmipState.ValueType  # 0
+KMIP_STATE_PRE_ACTIVE: KmipState.ValueType  # 1
+KMIP_STATE_ACTIVE: KmipState.ValueType  # 2
+KMIP_STATE_DEACTIVATED: KmipState.ValueType  # 3
+KMIP_STATE_COMPROMISED: KmipState.ValueType  # 4
+KMIP_STATE_DESTROYED: KmipState.ValueType  # 5
+KMIP_STATE_DESTROYED_COMPROMISED: KmipState.ValueType  # 6
+Global___KmipState: _TypeAlias = KmipState  # noqa: Y015
+
 class _VersionFormat:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -402,6 +518,8 @@ class Key(_message.Message):
     CREATOR_FIELD_NUMBER: _builtins.int
     ALLOW_OLDER_VERSIONS_FIELD_NUMBER: _builtins.int
     LEAD_TIME_FIELD_NUMBER: _builtins.int
+    PROTECTION_FIELD_NUMBER: _builtins.int
+    KMIP_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """keys/{key_id}"""
     algorithm: Global___KeyAlgorithm.ValueType
@@ -474,6 +592,14 @@ class Key(_message.Message):
         1 second to 1 year, and shorter than the rotation period. Only for algorithms that sign.
         """
 
+    @_builtins.property
+    def protection(self) -> Global___KeyProtection:
+        """Output only. Absent in responses of nodes before 0.4.0."""
+
+    @_builtins.property
+    def kmip(self) -> Global___KmipObject:
+        """Output only. Present for a key that was created over KMIP, from 0.4.0 on."""
+
     def __init__(
         self,
         *,
@@ -505,14 +631,116 @@ class Key(_message.Message):
         creator: _builtins.str = ...,
         allow_older_versions: _builtins.bool = ...,
         lead_time: _duration_pb2.Duration | None = ...,
+        protection: Global___KeyProtection | None = ...,
+        kmip: Global___KmipObject | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "delete_time", b"delete_time", "lead_time", b"lead_time", "max_staleness", b"max_staleness", "next_rotation_time", b"next_rotation_time", "rotation_period", b"rotation_period"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "delete_time", b"delete_time", "kmip", b"kmip", "lead_time", b"lead_time", "max_staleness", b"max_staleness", "next_rotation_time", b"next_rotation_time", "protection", b"protection", "rotation_period", b"rotation_period"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["algorithm", b"algorithm", "allow_compromised_decrypt", b"allow_compromised_decrypt", "allow_leases", b"allow_leases", "allow_older_versions", b"allow_older_versions", "create_time", b"create_time", "creator", b"creator", "delete_time", b"delete_time", "deletion_protection", b"deletion_protection", "etag", b"etag", "exportable", b"exportable", "labels", b"labels", "lead_time", b"lead_time", "max_qber", b"max_qber", "max_staleness", b"max_staleness", "min_decrypt_version", b"min_decrypt_version", "min_encrypt_version", b"min_encrypt_version", "name", b"name", "next_rotation_time", b"next_rotation_time", "prefer_qkd", b"prefer_qkd", "primary_version", b"primary_version", "refuse_relays", b"refuse_relays", "required_context", b"required_context", "required_grade", b"required_grade", "revision", b"revision", "rotation_period", b"rotation_period", "staged_version", b"staged_version", "state", b"state", "version_count", b"version_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["algorithm", b"algorithm", "allow_compromised_decrypt", b"allow_compromised_decrypt", "allow_leases", b"allow_leases", "allow_older_versions", b"allow_older_versions", "create_time", b"create_time", "creator", b"creator", "delete_time", b"delete_time", "deletion_protection", b"deletion_protection", "etag", b"etag", "exportable", b"exportable", "kmip", b"kmip", "labels", b"labels", "lead_time", b"lead_time", "max_qber", b"max_qber", "max_staleness", b"max_staleness", "min_decrypt_version", b"min_decrypt_version", "min_encrypt_version", b"min_encrypt_version", "name", b"name", "next_rotation_time", b"next_rotation_time", "prefer_qkd", b"prefer_qkd", "primary_version", b"primary_version", "protection", b"protection", "refuse_relays", b"refuse_relays", "required_context", b"required_context", "required_grade", b"required_grade", "revision", b"revision", "rotation_period", b"rotation_period", "staged_version", b"staged_version", "state", b"state", "version_count", b"version_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Key: _TypeAlias = Key  # noqa: Y015
+
+@_typing.final
+class KeyProtection(_message.Message):
+    """What a key does, whichever protocol created it. It follows from the key's settings."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DELETION_FIELD_NUMBER: _builtins.int
+    ROTATION_FIELD_NUMBER: _builtins.int
+    EXPORT_FIELD_NUMBER: _builtins.int
+    ENCRYPTION_FIELD_NUMBER: _builtins.int
+    deletion: Global___KeyDeletion.ValueType
+    rotation: Global___KeyRotation.ValueType
+    export: Global___KeyExport.ValueType
+    encryption: Global___KeyEncryption.ValueType
+    """Unspecified if the key's algorithm does not encrypt."""
+    def __init__(
+        self,
+        *,
+        deletion: Global___KeyDeletion.ValueType = ...,
+        rotation: Global___KeyRotation.ValueType = ...,
+        export: Global___KeyExport.ValueType = ...,
+        encryption: Global___KeyEncryption.ValueType = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deletion", b"deletion", "encryption", b"encryption", "export", b"export", "rotation", b"rotation"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___KeyProtection: _TypeAlias = KeyProtection  # noqa: Y015
+
+@_typing.final
+class KmipObject(_message.Message):
+    """The state of a KMIP object, and the attributes that restrict its use in every protocol. A date is absent if
+    it is not set, and is limited to the years 1970 to 9999.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STATE_FIELD_NUMBER: _builtins.int
+    USAGE_FIELD_NUMBER: _builtins.int
+    ACTIVATE_TIME_FIELD_NUMBER: _builtins.int
+    PROCESS_START_TIME_FIELD_NUMBER: _builtins.int
+    PROTECT_STOP_TIME_FIELD_NUMBER: _builtins.int
+    DEACTIVATE_TIME_FIELD_NUMBER: _builtins.int
+    SENSITIVE_FIELD_NUMBER: _builtins.int
+    EXTRACTABLE_FIELD_NUMBER: _builtins.int
+    BYTES_LEFT_FIELD_NUMBER: _builtins.int
+    MESSAGES_LEFT_FIELD_NUMBER: _builtins.int
+    state: Global___KmipState.ValueType
+    """As its client sees it now, by this node's clock."""
+    sensitive: _builtins.bool
+    extractable: _builtins.bool
+    bytes_left: _builtins.int
+    """How much it may still protect, if its Usage Limits count bytes."""
+    messages_left: _builtins.int
+    """The same, if they count messages."""
+    @_builtins.property
+    def usage(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """What its Cryptographic Usage Mask allows at nodes, such as ENCRYPT and WRAP_KEY; or only UNRESTRICTED."""
+
+    @_builtins.property
+    def activate_time(self) -> _timestamp_pb2.Timestamp: ...
+    @_builtins.property
+    def process_start_time(self) -> _timestamp_pb2.Timestamp: ...
+    @_builtins.property
+    def protect_stop_time(self) -> _timestamp_pb2.Timestamp: ...
+    @_builtins.property
+    def deactivate_time(self) -> _timestamp_pb2.Timestamp:
+        """When it was revoked, or else its Deactivation Date."""
+
+    def __init__(
+        self,
+        *,
+        state: Global___KmipState.ValueType = ...,
+        usage: _abc.Iterable[_builtins.str] | None = ...,
+        activate_time: _timestamp_pb2.Timestamp | None = ...,
+        process_start_time: _timestamp_pb2.Timestamp | None = ...,
+        protect_stop_time: _timestamp_pb2.Timestamp | None = ...,
+        deactivate_time: _timestamp_pb2.Timestamp | None = ...,
+        sensitive: _builtins.bool = ...,
+        extractable: _builtins.bool = ...,
+        bytes_left: _builtins.int | None = ...,
+        messages_left: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_bytes_left", b"_bytes_left", "_messages_left", b"_messages_left", "activate_time", b"activate_time", "bytes_left", b"bytes_left", "deactivate_time", b"deactivate_time", "messages_left", b"messages_left", "process_start_time", b"process_start_time", "protect_stop_time", b"protect_stop_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_bytes_left", b"_bytes_left", "_messages_left", b"_messages_left", "activate_time", b"activate_time", "bytes_left", b"bytes_left", "deactivate_time", b"deactivate_time", "extractable", b"extractable", "messages_left", b"messages_left", "process_start_time", b"process_start_time", "protect_stop_time", b"protect_stop_time", "sensitive", b"sensitive", "state", b"state", "usage", b"usage"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__bytes_left: _TypeAlias = _typing.Literal["bytes_left"]  # noqa: Y015
+    _WhichOneofArgType__bytes_left: _TypeAlias = _typing.Literal["_bytes_left", b"_bytes_left"]  # noqa: Y015
+    _WhichOneofReturnType__messages_left: _TypeAlias = _typing.Literal["messages_left"]  # noqa: Y015
+    _WhichOneofArgType__messages_left: _TypeAlias = _typing.Literal["_messages_left", b"_messages_left"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__bytes_left) -> _WhichOneofReturnType__bytes_left | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__messages_left) -> _WhichOneofReturnType__messages_left | None: ...
+
+Global___KmipObject: _TypeAlias = KmipObject  # noqa: Y015
 
 @_typing.final
 class Staging(_message.Message):

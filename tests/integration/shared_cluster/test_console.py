@@ -53,6 +53,7 @@ def test_a_key_is_found_and_rotated_after_its_effect_was_shown(page, healthy, ne
     grade = healthy.payments.list_versions(key)[0].grade
     expect(page.get_by_role("row").filter(has_text="team=billing").first).to_contain_text(str(grade))
     page.get_by_role("link", name=key, exact=True).click()
+    expect(page.get_by_text("open: not protected")).to_be_visible()
     rotate = page.get_by_role("button", name=f"Rotate {key}")
     rotate.focus()
     page.keyboard.press("Enter")

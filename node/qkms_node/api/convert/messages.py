@@ -1,13 +1,17 @@
 """Converts keys, sessions, root epochs and members to protocol messages."""
 
+import time
+from collections.abc import Callable
 from functools import lru_cache
 
 from google.protobuf.duration_pb2 import Duration
 
 from qkms.v1 import cluster_pb2, common_pb2, key_pb2, session_pb2
 from qkms_node.api.convert.mapping import MessageOf, timestamp
+from qkms_node.api.convert.protection import convert_object, convert_protection
 from qkms_node.api.convert.sites import hop_message
 from qkms_node.ledger.keys.records import KeyRecord, StagingRecord, VersionRecord, WrappingRecord
+from qkms_node.ledger.kmip.labels import is_object
 from qkms_node.ledger.members.records import FormerMemberRecord, MemberRecord, SettingsRecord
 from qkms_node.ledger.records import EventRecord
 from qkms_node.ledger.roots.records import RootRecord
@@ -29,9 +33,11 @@ def _key_state(record: KeyRecord) -> int:
     return key_pb2.KEY_STATE_DISABLED if record.disabled else key_pb2.KEY_STATE_ENABLED
 
 
-key = MessageOf(
+_key = MessageOf(
     key_pb2.Key,
     KeyRecord,
+    given=("kmip",),
+    protection=convert_protection,
     name=lambda record: f"keys/{record.key_id}",
     algorithm=lambda record: key_pb2.KeyAlgorithm.Value(record.algorithm),
     primary_version=lambda record: record.primary,
@@ -48,7 +54,13 @@ key = MessageOf(
     state=_key_state,
     etag=lambda record: f'"{record.revision}"',
 )
-"""A key as clients see it."""
+
+
+def key(record: KeyRecord, find_first: Callable[[str], VersionRecord | None]) -> key_pb2.Key:
+    """A key as clients see it. `find_first` returns a key's first version, which has a KMIP object's state."""
+    kmip = convert_object(record, find_first(record.key_id), time.time()) if is_object(record) else None
+    return _key(record, kmip=kmip)
+
 
 _staging = MessageOf(key_pb2.Staging, StagingRecord, activate_after_time=lambda r: timestamp(r.activate_after_ms))
 

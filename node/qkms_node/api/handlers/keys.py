@@ -38,9 +38,8 @@ class KeyHandlers(Handlers):
         identity = mutation_request(caller.principal, request)
         command = key_settings.new_key(identity, request, self._limits)
         outcome = await self._keys.create(command, with_version=not request.skip_initial_version)
-        assert outcome.key is not None
         return pb.CreateKeyResponse(
-            header=self._headers.make(), key=messages.key(outcome.key), replayed=outcome.replayed
+            header=self._headers.make(), key=convert_key(self._keys, outcome), replayed=outcome.replayed
         )
 
     @read("keys.get")
@@ -48,7 +47,9 @@ class KeyHandlers(Handlers):
         wanted = fields.parse_consistency(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         key_id = fields.key_name("name", request.name)
         record = await self._keys.get(caller.principal, key_id, wanted)
-        return pb.GetKeyResponse(header=self._headers.make(wanted), key=messages.key(record))
+        return pb.GetKeyResponse(
+            header=self._headers.make(wanted), key=messages.key(record, self._keys.find_first)
+        )
 
     @read("keys.list", cost=fields.estimate_page)
     async def ListKeys(self, caller: Caller, request: pb.ListKeysRequest) -> pb.ListKeysResponse:
@@ -59,7 +60,7 @@ class KeyHandlers(Handlers):
         records = await self._keys.page(caller.principal, passing, after, size, wanted)
         return pb.ListKeysResponse(
             header=self._headers.make(wanted),
-            keys=[messages.key(r) for r in records],
+            keys=[messages.key(r, self._keys.find_first) for r in records],
             next_page_token=paging.token(request, records[-1].key_id) if len(records) == size else "",
         )
 
@@ -85,25 +86,22 @@ class KeyHandlers(Handlers):
             key_settings.changes(request, self._limits),
             key_fields.revision_of("key.etag", request.key.etag),
         )
-        assert outcome.key is not None
         return pb.UpdateKeyResponse(
-            header=self._headers.make(), key=messages.key(outcome.key), replayed=outcome.replayed
+            header=self._headers.make(), key=convert_key(self._keys, outcome), replayed=outcome.replayed
         )
 
     @write("keys.disable", urgent=True)
     async def DisableKey(self, caller: Caller, request: pb.DisableKeyRequest) -> pb.DisableKeyResponse:
         outcome = await self._switch(caller, "keys.disable", request)
-        assert outcome.key is not None
         return pb.DisableKeyResponse(
-            header=self._headers.make(), key=messages.key(outcome.key), replayed=outcome.replayed
+            header=self._headers.make(), key=convert_key(self._keys, outcome), replayed=outcome.replayed
         )
 
     @write("keys.enable")
     async def EnableKey(self, caller: Caller, request: pb.EnableKeyRequest) -> pb.EnableKeyResponse:
         outcome = await self._switch(caller, "keys.enable", request)
-        assert outcome.key is not None
         return pb.EnableKeyResponse(
-            header=self._headers.make(), key=messages.key(outcome.key), replayed=outcome.replayed
+            header=self._headers.make(), key=convert_key(self._keys, outcome), replayed=outcome.replayed
         )
 
     @write("keys.delete")
@@ -113,9 +111,8 @@ class KeyHandlers(Handlers):
             fields.key_name("name", request.name),
             key_fields.revision_of("etag", request.etag),
         )
-        assert outcome.key is not None
         return pb.DeleteKeyResponse(
-            header=self._headers.make(), key=messages.key(outcome.key), replayed=outcome.replayed
+            header=self._headers.make(), key=convert_key(self._keys, outcome), replayed=outcome.replayed
         )
 
     @write("keys.rotate")
@@ -130,10 +127,9 @@ class KeyHandlers(Handlers):
                 request.expected_primary_version,
                 immediately=request.immediately,
             )
-        assert outcome.key is not None
         return pb.RotateKeyResponse(
             header=self._headers.make(),
-            key=messages.key(outcome.key),
+            key=convert_key(self._keys, outcome),
             version=convert_version(self._keys, key_id, outcome),
             replayed=outcome.replayed,
         )
@@ -143,9 +139,8 @@ class KeyHandlers(Handlers):
         key_id = fields.key_name("name", request.name)
         identity = mutation_request(caller.principal, request)
         outcome = await self._keys.begin_rotation(identity, key_id, request.expected_primary_version)
-        assert outcome.key is not None
         return pb.BeginRotationResponse(
-            header=self._headers.make(), key=messages.key(outcome.key), replayed=outcome.replayed
+            header=self._headers.make(), key=convert_key(self._keys, outcome), replayed=outcome.replayed
         )
 
     @write("keys.disable", urgent=True)
@@ -223,6 +218,12 @@ class KeyHandlers(Handlers):
     ) -> Outcome:
         key_id = fields.key_name("name", request.name)
         return await self._keys.switch(action, mutation_request(caller.principal, request), key_id)
+
+
+def convert_key(keys: Keys, outcome: Outcome) -> pb.Key:
+    """Converts the key that a mutation returned."""
+    assert outcome.key is not None
+    return messages.key(outcome.key, keys.find_first)
 
 
 def convert_version(keys: Keys, key_id: str, outcome: Outcome) -> pb.KeyVersion:

@@ -2,9 +2,9 @@
 
 from qkms.v1 import key_pb2 as pb
 from qkms_node.api.caller import Caller
-from qkms_node.api.convert import fields, key_fields, messages
+from qkms_node.api.convert import fields, key_fields
 from qkms_node.api.convert.header import Headers, mutation_request
-from qkms_node.api.handlers.keys import convert_version
+from qkms_node.api.handlers.keys import convert_key, convert_version
 from qkms_node.api.operations import Handlers, write
 from qkms_node.api.repeats import Repeats, list_primaries
 from qkms_node.errors import InvalidField
@@ -63,7 +63,7 @@ class StagingHandlers(Handlers):
         assert outcome.key is not None
         return pb.ActivateVersionResponse(
             header=self._headers.make(),
-            key=messages.key(outcome.key),
+            key=convert_key(self._keys, outcome),
             version=convert_version(self._keys, key_id, outcome),
             replayed=outcome.replayed,
             already_active=not outcome.changed,

@@ -6,14 +6,16 @@ from msgspec.structs import replace
 from qkms.crypto.wrapping import Method, WrappingRejected
 from qkms.v1 import key_pb2 as pb
 from qkms_node.api.caller import Caller
-from qkms_node.api.convert import bundles, fields, messages
+from qkms_node.api.convert import bundles, fields
 from qkms_node.api.convert.header import Headers, mutation_request
+from qkms_node.api.handlers.keys import convert_key
 from qkms_node.api.handlers.transit_keys import NewKey, build_creation
 from qkms_node.api.operations import Handlers, read, write
 from qkms_node.config.sections import LimitsSection
 from qkms_node.errors import InvalidField
 from qkms_node.ledger.commands import CreateKey, Outcome, Request, WhenPresent
 from qkms_node.service.keys.key_imports import KeyImports
+from qkms_node.service.keys.lifecycle import Keys
 from qkms_node.service.keys.wrapping_keys import KEY_IDS, WrappingKeys
 
 _METHOD = Method.MLKEM768_AES_KWP
@@ -25,9 +27,10 @@ class WholeKeyHandlers(Handlers):
     SERVICE = "KeyService"
 
     def __init__(
-        self, imports: KeyImports, wrapping_keys: WrappingKeys, headers: Headers, limits: LimitsSection
+        self, imports: KeyImports, keys: Keys, wrapping_keys: WrappingKeys, headers: Headers, limits: LimitsSection
     ) -> None:
         self._imports = imports
+        self._keys = keys
         self._wrapping_keys = wrapping_keys
         self._headers = headers
         self._limits = limits
@@ -44,7 +47,7 @@ class WholeKeyHandlers(Handlers):
         outcome = await self._imports.recall(identity, key_id) or await self._import(caller, request, identity)
         return pb.ImportKeyResponse(
             header=self._headers.make(),
-            key=messages.key(outcome.key),
+            key=convert_key(self._keys, outcome),
             already_imported=not outcome.changed,
             replayed=outcome.replayed,
         )

@@ -203,6 +203,11 @@ class Keys:
         with self._store.view() as state:
             return first_number(state, key_id)
 
+    def find_first(self, key_id: str) -> VersionRecord | None:
+        """The first version of a key, if it has one."""
+        with self._store.view() as state:
+            return state.versions.get((key_id, first_number(state, key_id)))
+
     def with_provenance(self, key_id: str, version: VersionRecord) -> tuple[VersionRecord, tuple[str, ...]]:
         """Returns a version with the QKD key ids of its root epoch."""
         with self._store.view() as state:

@@ -25,6 +25,10 @@ from qkms_client.types import Algorithm, KeyState, VersionState
 KEY_STATES = {s.name.lower(): s for s in KeyState if s}
 VERSION_STATES = {s.name.lower(): s for s in VersionState if s}
 
+_wide = click.option(
+    "--wide", is_flag=True, help="Show all columns. Without it, a terminal gets at most 100 characters."
+)
+
 
 @click.group()
 @options.global_options
@@ -94,7 +98,10 @@ def create(
 @options.consistency
 @options.common
 def get(settings: Settings, key: str, consistency: Consistency | None) -> None:
-    """Show one key."""
+    """Show one key.
+
+    A terminal gets one field per line, with what protects the key. A pipe gets a table of one row.
+    """
     with settings.client() as client:
         show_keys(settings, [client.get_key(key, consistency=consistency)], single=True)
 
@@ -108,6 +115,7 @@ def get(settings: Settings, key: str, consistency: Consistency | None) -> None:
 @click.option(
     "--state", type=click.Choice(list(KEY_STATES)), help="Only keys in this state. Default: all but deleted ones."
 )
+@_wide
 @options.consistency
 @options.common
 def list_(
@@ -116,6 +124,7 @@ def list_(
     algorithm: str | None,
     prefix: str,
     state: str | None,
+    wide: bool,
     consistency: Consistency | None,
 ) -> None:
     """List the keys that you have access to."""
@@ -129,7 +138,7 @@ def list_(
                 state=KEY_STATES[state] if state else None,
                 consistency=consistency,
             )
-            show_keys(settings, list(found))
+            show_keys(settings, list(found), wide=wide)
         except ValueError as error:
             raise click.UsageError(f"--algorithm {algorithm}: {error}") from error
 
@@ -143,13 +152,16 @@ def list_(
     type=click.Choice(list(VERSION_STATES)),
     help="Only versions in this state; may be repeated.",
 )
+@_wide
 @options.consistency
 @options.common
-def versions(settings: Settings, key: str, states: tuple[str, ...], consistency: Consistency | None) -> None:
+def versions(
+    settings: Settings, key: str, states: tuple[str, ...], wide: bool, consistency: Consistency | None
+) -> None:
     """List the versions of a key, with their states and grades."""
     wanted = [VERSION_STATES[s] for s in states]
     with settings.client() as client:
-        show_versions(settings, client.list_versions(key, states=wanted, consistency=consistency))
+        show_versions(settings, client.list_versions(key, states=wanted, consistency=consistency), wide=wide)
 
 
 @keys.command()

@@ -1,20 +1,44 @@
-"""Formats keys, versions and events for output."""
+"""Formats keys, versions and events for output. Scripts rely on the tables that a pipe gets, so those stay."""
 
+from dataclasses import astuple
 from datetime import UTC, datetime
 
 import click
 
 from qkms.durations import describe_duration
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, print_lines, table
+from qkms_client.cli.output import field_lines, is_terminal, narrow_table, print_json, print_lines, table
+from qkms_client.key_facts import describe_state, is_fixed, list_facts
 from qkms_client.types import Key, KeyEvent, KeyVersion, VersionFormat, VersionState
 
 
-def show_keys(settings: Settings, keys: list[Key], *, single: bool = False) -> None:
-    """Prints keys as a table or JSON."""
+def show_keys(settings: Settings, keys: list[Key], *, single: bool = False, wide: bool = False) -> None:
+    """Prints keys as JSON or a table; on a terminal, a single key has one field per line."""
     if settings.json:
         print_json(keys[0] if single else keys)
-        return
+    elif wide or not is_terminal():
+        click.echo(_format_wide(keys, with_protection=wide))
+    elif single:
+        [key] = keys
+        labels = [("label", f"{name}={value}") for name, value in sorted(key.labels.items())]
+        click.echo(field_lines([("key", key.key_id), *list_facts(key).items(), *labels]))
+    else:
+        columns = ("key", "algorithm", "state", "primary", "deletion", "rotates")
+        click.echo(narrow_table(columns, map(_summarize, keys), keep=3))
+
+
+def _summarize(key: Key) -> tuple[object, ...]:
+    rotates = "never" if is_fixed(key) else key.next_rotation_time and key.next_rotation_time.date()
+    deletion = key.protection and key.protection.deletion
+    return key.key_id, key.algorithm, describe_state(key), key.primary_version or None, deletion, rotates
+
+
+def _list_protection(key: Key) -> tuple[object, ...]:
+    properties = astuple(key.protection) if key.protection else (None,) * 4
+    return *(each or None for each in properties), key.kmip and key.kmip.state
+
+
+def _format_wide(keys: list[Key], *, with_protection: bool) -> str:
     rows = [
         (
             k.key_id,
@@ -35,6 +59,7 @@ def show_keys(settings: Settings, keys: list[Key], *, single: bool = False) -> N
             k.staged_version or None,
             k.creator,
             _labels(k),
+            *(_list_protection(k) if with_protection else ()),
         )
         for k in keys
     ]
@@ -57,18 +82,25 @@ def show_keys(settings: Settings, keys: list[Key], *, single: bool = False) -> N
         "staged",
         "creator",
         "labels",
+        *(("deletion", "rotation", "export", "encryption", "KMIP state") if with_protection else ()),
     )
-    click.echo(table(columns, rows))
+    return table(columns, rows)
 
 
 def _labels(key: Key) -> str:
     return ",".join(f"{name}={value}" for name, value in sorted(key.labels.items()))
 
 
-def show_versions(settings: Settings, versions: list[KeyVersion], *, single: bool = False) -> None:
+def show_versions(
+    settings: Settings, versions: list[KeyVersion], *, single: bool = False, wide: bool = False
+) -> None:
     """Prints versions as a table or JSON."""
     if settings.json:
         print_json(versions[0] if single else versions)
+        return
+    if is_terminal() and not wide:
+        short = [(v.version, v.state.name, v.grade, v.root_epoch, v.create_time, _note_all(v)) for v in versions]
+        click.echo(narrow_table(("version", "state", "grade", "root epoch", "created", "note"), short, keep=6))
         return
     rows = [
         (
@@ -91,6 +123,13 @@ def show_versions(settings: Settings, versions: list[KeyVersion], *, single: boo
 def format_qber(qber: float) -> str | None:
     """Formats the QBER of a root epoch as a percentage; None without QKD keys."""
     return "unknown" if qber == 1 else f"{qber:.2%}" if qber else None
+
+
+def _note_all(version: KeyVersion) -> str:
+    """The note, with what has its own column in the wide table and must not be missed."""
+    verb = "erased" if version.state is VersionState.DESTROYED else "to be erased"
+    erased = version.destroy_time and f"{verb} {version.destroy_time:%Y-%m-%d %H:%M:%S}"
+    return "; ".join(part for part in (erased, version.relayed and "relayed", _note(version)) if part)
 
 
 def _note(version: KeyVersion) -> str:

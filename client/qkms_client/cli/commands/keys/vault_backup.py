@@ -27,7 +27,7 @@ def import_backup(settings: Settings, key: str, source: str, *, exportable: bool
     if settings.json:
         print_json(done)
         return
-    show_keys(settings, [done.key])
+    show_keys(settings, [done.key], single=True)
     versions = f"version {last}" if first == last else f"versions {first} to {last}"
     click.echo(f"{key_id} has {versions} of the backup{'; nothing changed' * done.already_imported}.", err=True)
     if theirs.exportable and not (done.key.exportable or exportable):

@@ -59,6 +59,29 @@ def shown(result: Result) -> Any:
     return json.loads(result.stdout)
 
 
+def test_a_terminal_gets_fields_and_narrow_lists_and_a_pipe_the_whole_table(
+    qkms: Run, key: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    long_id, reason = f"{key}{'x' * 200}", " ".join(["lost"] * 40)
+    for name in (key, long_id):
+        qkms("create", name, "--deletion-protection", "--label", "team=billing")
+    qkms("compromise", key, "1", "--reason", reason)
+    heading, row = qkms("get", key).stdout.splitlines()
+    assert (heading.split()[-1], row.split()[-1]) == ("LABELS", "team=billing")
+    assert shown(qkms("get", key, "--json"))["protection"]["deletion"] == "LOCKED"
+
+    monkeypatch.setattr("qkms_client.cli.commands.keys.tables.is_terminal", lambda: True)
+    fields = {
+        name: value.strip() for name, _, value in (x.partition(":") for x in qkms("get", key).stdout.splitlines())
+    }
+    assert (fields["key"], fields["deletion"][:6], fields["label"]) == (key, "locked", "team=billing")
+    assert "LOCKED" in qkms("list", "--prefix", key, "--wide").stdout
+    keys, versions = qkms("list", "--prefix", key).stdout, qkms("versions", key).stdout
+    assert max(map(len, (keys + versions).splitlines())) <= 100
+    assert (keys.count("x"), versions.count("lost")) == (200, 40)
+    assert reason in qkms("versions", key, "--wide").stdout
+
+
 def test_a_staged_version_is_activated_or_aborted(qkms: Run, key: str) -> None:
     assert shown(qkms("create", key, "--max-staleness", "0", "--json"))["max_staleness"] == 0
     table = qkms("stage", key)
