@@ -20,7 +20,7 @@ SLOW_IMPORT = """
 import time
 from qkms.cli import entry_points
 
-entry_points.import_module = lambda _: print("starting", flush=True) or time.sleep(3_600)
+entry_points.load_module = lambda _: print("starting", flush=True) or time.sleep(3_600)
 entry_points.qkms_kme()
 """
 SLOW_JOURNAL = """

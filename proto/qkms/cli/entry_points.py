@@ -7,10 +7,10 @@ distribution; a program says which one is missing.
 
 import signal
 import sys
-from importlib import import_module
 from typing import NoReturn
 
 from qkms.cli.exits import repair_streams
+from qkms.cli.loading import load_module
 from qkms.cli.signals import end_on_signal
 from qkms.fs.redaction import is_key_or_share
 
@@ -73,7 +73,7 @@ def _run(module: str, program: str = "", extra: str = "") -> NoReturn:
     repair_streams()
     _refuse_secret_arguments()
     try:
-        main = import_module(module).main
+        main = load_module(module).main
     except ModuleNotFoundError as error:
         if not extra:
             raise

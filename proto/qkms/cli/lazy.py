@@ -1,10 +1,11 @@
 """Imports a command only when it is used, so that a program starts quickly."""
 
 from collections.abc import Iterator, Mapping, MutableMapping
-from importlib import import_module
 from typing import NamedTuple
 
 import click
+
+from qkms.cli.loading import load_module
 
 
 class LazyCommand(NamedTuple):
@@ -26,7 +27,7 @@ class LazyCommands(MutableMapping[str, click.Command]):
         entry = self._commands[name]
         if isinstance(entry, click.Command):
             return entry
-        command: click.Command = getattr(import_module(f"{self._package}.{entry.module}"), entry.attribute)
+        command: click.Command = getattr(load_module(f"{self._package}.{entry.module}"), entry.attribute)
         return command
 
     def __setitem__(self, name: str, command: click.Command) -> None:
