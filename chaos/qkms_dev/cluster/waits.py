@@ -12,6 +12,7 @@ from typing import TypeVar
 T = TypeVar("T")
 
 POLL_S = 0.05
+MAX_PAUSE_S = 3.0
 VARIABLE = "QKMS_PATIENCE"
 
 OnProgress = Callable[[str], None]
@@ -47,15 +48,23 @@ def wait_for(
 ) -> T:
     """Polls `probe` until it returns instead of raising NotYet. Raises WaitExpired.
 
-    `timeout_s` is for an idle machine; see `patient`. `on_progress` receives what each attempt saw.
+    `timeout_s` is for an idle machine; see `patient`. `on_progress` receives what each attempt saw. A probe
+    that runs programs is repeated less often, so that it leaves the processor to what it waits for.
     """
     allowed = patient(timeout_s)
     deadline = time.monotonic() + allowed
     while True:
+        used_s = _measure_children()
         try:
             return probe()
         except NotYet as seen:
             on_progress(str(seen))
             if time.monotonic() >= deadline:
                 raise WaitExpired(f"waited {allowed:g} s for {what}; last seen: {seen}") from None
-        time.sleep(poll_s)
+        time.sleep(max(poll_s, min(2 * (_measure_children() - used_s), MAX_PAUSE_S)))
+
+
+def _measure_children() -> float:
+    """CPU seconds of all child processes that have ended."""
+    times = os.times()
+    return times.children_user + times.children_system
