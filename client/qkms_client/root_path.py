@@ -38,14 +38,28 @@ def describe_path(root: RootEpoch) -> str:
 
 
 def describe_recovery_copy(status: NodeStatus) -> str:
-    """Says that QKD does not protect the recovery copy of the active root; empty if there is none."""
-    root = status.active_root
-    if root is None:
+    """Says that QKD does not protect a copy of the active root, for recovery or in a backup; empty if it does."""
+    root, exposure = status.active_root, status.exposure
+    if root is None or (exposure is not None and exposure.epoch < root.epoch):
         return ""
     # Older nodes report only `recoverable`.
     if root.wrapped_for_recovery or any(use.recoverable for use in status.epoch_uses if use.epoch == root.epoch):
         return f"The ledger also holds this root {RECOVERY_COPY}."
-    return ""
+    if exposure is None or root.grade is Grade.PQC:
+        return ""
+    return "A backup or an earlier recovery key has this root under ML-KEM-768 and X25519 alone; see qkms status."
+
+
+def describe_exposed_keys(status: NodeStatus) -> list[str]:
+    """Lists the keys whose current versions were under an exposed root."""
+    exposure = status.exposure
+    if exposure is None or not exposure.key_count:
+        return []
+    lines = [f"Rotate these keys, which were exposed with the roots up to epoch {exposure.epoch}:"]
+    lines += [f"  keys/{key_id}" for key_id in exposure.key_ids]
+    if rest := exposure.key_count - len(exposure.key_ids):
+        lines.append(f"  {rest} that are not listed: 1,000 are shown at a time, and only those that you may get")
+    return lines
 
 
 def describe_hop(hop: RootHop) -> tuple[str, ...]:

@@ -69,6 +69,7 @@ ELSEWHERE = {
         *(
             "qkms_node.ledger.store.queues",
             "qkms_node.ledger.roots.provenance",
+            "qkms_node.service.cluster.exposure_report",
             "qkms_node.service.root_epochs.rewrapper",
             "qkms.pki.development",
         ),

@@ -11,7 +11,7 @@ from qkms_client.transport.flow import Event, Flow, Send, Step
 
 T = TypeVar("T")
 
-_WITHOUT_ID = ("Seal", "Unseal", "OpenRecovery", "RestoreBackup")
+_WITHOUT_ID = ("Seal", "Unseal", "PrepareRecovery", "OpenRecovery", "RestoreBackup")
 
 
 class CommandClient(Client):

@@ -3,6 +3,7 @@
 from qkms_client.cli.output import warn
 from qkms_client.errors import DeadlineExceeded, QkmsError, Unavailable
 from qkms_client.sync.client import Client
+from qkms_client.types import Grade
 
 
 def list_holders(client: Client, timeout: float | None) -> list[str]:
@@ -34,3 +35,12 @@ def drop_unreachable(client: Client, nodes: list[str], timeout: float | None, ef
 def warn_out_of_reach(node: str, effect: str, error: object) -> None:
     """Warns that a command goes on without this member."""
     warn(f"{node} {effect}: it does not respond; if it runs, put its address into your profile ({error})")
+
+
+def uses_qkd(client: Client, timeout: float | None) -> bool:
+    """Whether a root in use has QKD; True if no node says."""
+    try:
+        uses = client.status(timeout=timeout or client.profile.attempt_timeout_s).epoch_uses
+    except QkmsError:
+        return True
+    return not uses or any(use.grade is not Grade.PQC for use in uses)

@@ -2,14 +2,15 @@
 
 The recovery key exists in this process only during a call: when it is created and split, or when it is recovered
 from shares to unwrap roots and pass them on, encrypted for one node each. The passphrase of a backup never leaves
-this process.
+this process. The secrets that derive from either go to one node only (`local_node`).
 """
 
 import secrets
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 
-from qkms.crypto.backup import passphrase_backup_key
+from qkms.crypto.backup import derive_key_and_secret
 from qkms.crypto.hybrid_encryption import decrypt_with, encrypt_to
 from qkms.crypto.kem import HybridPublicKey
 from qkms.crypto.passphrase import SALT_BYTES, Argon2Parameters
@@ -18,6 +19,7 @@ from qkms.crypto.recovery import (
     SET_ID_BYTES,
     SHARED_BYTES,
     RecoveryKey,
+    RecoveryShare,
     handover,
     make_shares,
     root_purpose,
@@ -26,9 +28,18 @@ from qkms.crypto.recovery import (
 from qkms.errors import SealedRejected
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.codec import decode, mapping
-from qkms_client.errors import AnswerNotUnderstood, InvalidField, RecoveryConflict, RecoveryFailed, Sealed
+from qkms_client.errors import (
+    AnswerNotUnderstood,
+    EpochConflict,
+    InvalidField,
+    QkmsError,
+    RecoveryConflict,
+    RecoveryFailed,
+    Sealed,
+)
+from qkms_client.flows.local_node import explain_no_failover, find_local_node, get_local_node
 from qkms_client.formats.backup_file import join_share_texts
-from qkms_client.transport.call import Rules, call, ensure_login, locate, open_stream, race
+from qkms_client.transport.call import Rules, call, ensure_login, is_unimplemented, locate, open_stream, race
 from qkms_client.transport.flow import Event, Flow, OpenStream, Pause, Receive
 from qkms_client.transport.methods import method_of
 from qkms_client.transport.retry import Verdict, verdict
@@ -37,6 +48,13 @@ from qkms_client.types.arguments import Octets
 from qkms_client.types.roots import RecoveryInfo, RecoveryShares
 
 _NO_RECOVERY_KEY = "the cluster has no recovery key: make one (qkms recovery init), or give a passphrase"
+_OLDER_NODE = (
+    "the ledger holds every root encrypted to this set under ML-KEM-768 and X25519 alone, because the node runs a "
+    "release before 0.4.0; with QKD, replace the set after the upgrade"
+)
+ROOT_WAIT_S = 60.0
+"""How long a new recovery key waits for a root, unless the caller gives a time limit."""
+POLL_S = 0.2
 
 
 def seal(rules: Rules, node: str, even_if_last: bool, timeout: float | None) -> Flow[SealStatus]:
@@ -62,27 +80,79 @@ def get_recovery(rules: Rules, node: str | None, timeout: float | None) -> Flow[
     return RecoveryInfo(known.set_id, known.threshold, known.share_count, mapping.time(known.create_time), epochs)
 
 
-def init_recovery(
-    rules: Rules, shares: int, threshold: int, replace: str | None, request_id: str, timeout: float | None
-) -> Flow[RecoveryShares]:
-    """Creates a recovery key and registers its public half. `replace`: the set that it replaces."""
-    coefficients = secrets.token_bytes((threshold - 1) * SHARED_BYTES)
-    key, made = make_shares(
-        secrets.token_bytes(SECRET_BYTES), secrets.token_bytes(SET_ID_BYTES), threshold, shares, coefficients
-    )
-    public = key.private.public
-    request = pb.SetRecoveryRequest(
-        request_id=request_id,
-        expected_set_id=replace or "",
-        recovery=pb.RecoveryKey(
-            set_id=key.set_id,
-            threshold=threshold,
-            share_count=shares,
-            public_key=pb.HybridPublicKey(mlkem=public.mlkem, x25519=public.x25519),
-        ),
-    )
-    yield from call(rules, request, pb.SetRecoveryResponse, timeout=timeout)
-    return RecoveryShares(key.set_id, threshold, tuple(share_text(share) for share in made), replace or "")
+@dataclass
+class NewRecovery:
+    """Creates a recovery key, and gives the cluster its public half and its secret.
+
+    `replace`: the set that it replaces, or empty. `progress` gets each new reason to wait.
+    """
+
+    rules: Rules
+    shares: int
+    threshold: int
+    replace: str
+    node: str | None
+    progress: Callable[[str], object] | None
+    timeout: float | None
+
+    def create(self, request_id: str) -> Flow[RecoveryShares]:
+        """Raises ValueError for impossible numbers, before it changes anything."""
+        key, made = self._make_shares()
+        local = None if self.node else (yield from find_local_node(self.rules, self.timeout))
+        self.node = self.node or local
+        deadline = (yield Pause(0)).time + (ROOT_WAIT_S if self.timeout is None else self.timeout)
+        with explain_no_failover(local):
+            while True:
+                ready = yield from self._prepare(deadline)
+                try:
+                    yield from self._set(key, ready.secret_epoch, request_id)
+                    break
+                except EpochConflict:
+                    if (yield Pause(POLL_S)).time >= deadline:
+                        raise
+                    key, made = self._make_shares()  # the log may have the secret under an exposed root
+        texts = tuple(share_text(share) for share in made)
+        return RecoveryShares(key.set_id, self.threshold, texts, self.replace, ready.warning)
+
+    def _make_shares(self) -> tuple[RecoveryKey, list[RecoveryShare]]:
+        coefficients = secrets.token_bytes((self.threshold - 1) * SHARED_BYTES)
+        value, set_id = secrets.token_bytes(SECRET_BYTES), secrets.token_bytes(SET_ID_BYTES)
+        return make_shares(value, set_id, self.threshold, self.shares, coefficients)
+
+    def _prepare(self, deadline: float) -> Flow[pb.PrepareRecoveryResponse]:
+        """Gives up waiting at the deadline, because stolen shares must be replaceable while QKD fails."""
+        request, shown = pb.PrepareRecoveryRequest(expected_set_id=self.replace), ""
+        while True:
+            try:
+                response = yield from call(
+                    self.rules, request, pb.PrepareRecoveryResponse, timeout=self.timeout, only=self.node
+                )
+            except QkmsError as error:
+                if is_unimplemented(error):
+                    return pb.PrepareRecoveryResponse(warning=_OLDER_NODE)
+                raise
+            if not response.waiting or (yield Pause(0)).time >= deadline:
+                return response
+            if self.progress is not None and response.waiting != shown:
+                self.progress(shown := response.waiting)
+            yield Pause(POLL_S)
+
+    def _set(self, key: RecoveryKey, secret_epoch: int, request_id: str) -> Flow[None]:
+        public = key.private.public
+        request = pb.SetRecoveryRequest(
+            request_id=request_id,
+            expected_set_id=self.replace,
+            recovery=pb.RecoveryKey(
+                set_id=key.set_id,
+                threshold=self.threshold,
+                share_count=self.shares,
+                public_key=pb.HybridPublicKey(mlkem=public.mlkem, x25519=public.x25519),
+            ),
+        )
+        if secret_epoch:
+            request.secret, request.secret_epoch = key.secret, secret_epoch
+            self.node = self.node or get_local_node(self.rules)
+        yield from call(self.rules, request, pb.SetRecoveryResponse, timeout=self.timeout, only=self.node)
 
 
 def open_recovery(rules: Rules, node: str, texts: Sequence[str], timeout: float | None) -> Flow[tuple[int, ...]]:
@@ -124,16 +194,19 @@ def _join_current_shares(known: pb.GetRecoveryResponse, texts: Sequence[str]) ->
 
 def _unwrap_roots(known: pb.GetRecoveryResponse, key: RecoveryKey) -> dict[int, bytes]:
     try:
-        return {
-            root.epoch: decrypt_with(
-                key.private, root.sealed, root_purpose(known.cluster_id, key.set_id, root.epoch)
-            )
-            for root in known.roots
-        }
+        return {root.epoch: _unwrap_root(root, known.cluster_id, key) for root in known.roots}
     except SealedRejected as error:
         raise RecoveryFailed(
             f"the shares are valid, but do not unwrap a root: the ledger of this node was altered ({error})"
         ) from error
+
+
+def _unwrap_root(root: pb.RecoverableRoot, cluster_id: str, key: RecoveryKey) -> bytes:
+    """Only a root with QKD is wrapped with the secret, and only if the cluster has that."""
+    purpose = root_purpose(cluster_id, key.set_id, root.epoch)
+    with suppress(SealedRejected):
+        return decrypt_with(key.private, root.sealed, purpose, key.secret)
+    return decrypt_with(key.private, root.sealed, purpose)
 
 
 @dataclass
@@ -156,7 +229,10 @@ class BackupStream:
         self._timeout = timeout
         if self.passphrase is not None:
             key = _passphrase_key(self.passphrase, self.argon2_memory_kib)
-            yield from self._open(pb.BackupRequest(passphrase=key))
+            local = None if self.node else (yield from find_local_node(self.rules, timeout))
+            self.node = self.node or local
+            with explain_no_failover(local):
+                yield from self._open(pb.BackupRequest(passphrase=key))
             return
         try:
             yield from self._open(pb.BackupRequest(current_recovery_key=True))
@@ -209,10 +285,12 @@ class BackupStream:
 def _passphrase_key(passphrase: Octets, memory_kib: int | None) -> pb.PassphraseBackupKey:
     salt = secrets.token_bytes(SALT_BYTES)
     parameters = Argon2Parameters(salt) if memory_kib is None else Argon2Parameters(salt, memory_kib)
-    public = passphrase_backup_key(bytes(passphrase), parameters).public
+    private, secret = derive_key_and_secret(bytes(passphrase), parameters)
+    public = private.public
     return pb.PassphraseBackupKey(
         derivation=pb.PassphraseKey(
             salt=salt, memory_kib=parameters.memory_kib, passes=parameters.passes, lanes=parameters.lanes
         ),
         public_key=pb.HybridPublicKey(mlkem=public.mlkem, x25519=public.x25519),
+        secret=secret,
     )

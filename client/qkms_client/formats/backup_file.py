@@ -21,7 +21,7 @@ from qkms.crypto.backup import (
     MAX_HEADER_BYTES,
     ChunkDecryptor,
     FrameReader,
-    passphrase_backup_key,
+    derive_key_and_secret,
     read_preamble,
     unwrap_file_key,
 )
@@ -99,9 +99,12 @@ def open_backup(file: BinaryIO, passphrase: bytes | None, shares: Sequence[str])
         if b"\n" in parse_passphrase(passphrase):
             truncated = [cut_first_line(passphrase)]
     for candidate in candidates:
-        private = _backup_key(header, candidate, shares)
+        private, secret = _backup_key(header, candidate, shares)
+        secret = secret if header.has_secret else b""
         with suppress(SealedRejected):
-            file_key = unwrap_file_key(private, header.sealed_file_key, header.cluster_id, header.recovery_set_id)
+            file_key = unwrap_file_key(
+                private, header.sealed_file_key, header.cluster_id, header.recovery_set_id, secret
+            )
             return OpenedBackup(_info(header), before, file_key, candidate in truncated)
     raise BackupInvalid("the key does not open this backup: wrong passphrase, or altered header")
 
@@ -140,7 +143,9 @@ def _header(file: BinaryIO) -> tuple[pb.BackupHeader, bytes]:
         raise BackupInvalid("the header of this backup is damaged") from error
 
 
-def _backup_key(header: pb.BackupHeader, passphrase: bytes | None, shares: Sequence[str]) -> HybridPrivateKey:
+def _backup_key(
+    header: pb.BackupHeader, passphrase: bytes | None, shares: Sequence[str]
+) -> tuple[HybridPrivateKey, bytes]:
     if header.HasField("passphrase"):
         if passphrase is None:
             raise BackupInvalid("this backup needs a passphrase, and none was given")
@@ -149,7 +154,7 @@ def _backup_key(header: pb.BackupHeader, passphrase: bytes | None, shares: Seque
             parameters = Argon2Parameters(
                 derivation.salt, derivation.memory_kib, derivation.passes, derivation.lanes
             )
-            return passphrase_backup_key(passphrase, parameters)
+            return derive_key_and_secret(passphrase, parameters)
         except CryptoError as error:
             raise BackupInvalid(f"the passphrase or its parameters cannot be used: {error}") from error
     if not shares:
@@ -159,7 +164,7 @@ def _backup_key(header: pb.BackupHeader, passphrase: bytes | None, shares: Seque
         raise RecoveryFailed(
             f"the shares belong to set {key.set_id}, but this backup needs set {header.recovery_set_id}"
         )
-    return key.private
+    return key.private, key.secret
 
 
 def _info(header: pb.BackupHeader) -> BackupInfo:
@@ -176,6 +181,7 @@ def _info(header: pb.BackupHeader) -> BackupInfo:
         key_count=header.key_count,
         recovery_set_id=header.recovery_set_id,
         history=header.history,
+        has_secret=header.has_secret,
     )
 
 

@@ -36,16 +36,24 @@ class RootCalls(Runner):
         threshold: int,
         *,
         replace: str | None = None,
+        node: str | None = None,
+        progress: Callable[[str], object] | None = None,
         timeout: float | None = None,
     ) -> RecoveryShares:
         """Creates a recovery key. Only the result contains its shares. `replace`: the id of the current recovery
-        set.
+        set. `node` gets the recovery secret, and should be in your site; by default, it is the profile's first.
+
+        With QKD, this may first remove the current set and wait for a new root, for `timeout` or 60 seconds.
+        `progress` gets each reason to wait. If no root comes, the result has a `warning`. After an error, the
+        cluster may have no recovery key: repeat the call.
 
         After OutcomeUnknown, the shares are lost: get the current recovery set and replace it. Raises
         RecoveryConflict, OutcomeUnknown, and ValueError unless 2 <= threshold <= shares <= 255.
         """
-        request_id = new_request_id(None)
-        return self._run(flows.init_recovery(self._rules, shares, threshold, replace, request_id, timeout))
+        new = flows.NewRecovery(
+            self._rules, shares, threshold, replace or "", self._check_node(node), progress, timeout
+        )
+        return self._run(new.create(new_request_id(None)))
 
     def open_recovery(self, node: str, shares: Sequence[str], *, timeout: float | None = None) -> tuple[int, ...]:
         """Recovers the roots with recovery shares and sends them to a node.
@@ -74,6 +82,9 @@ class RootCalls(Runner):
         `passphrase`, else to the recovery key. Then `write_signature` gets the content of the signature file for
         `qkms backup check`, if the node has signed the backup. `timeout` limits the wait for each piece, not the
         whole backup; without it, only a lost connection ends the wait.
+
+        With QKD, a secret from the passphrase goes to `node` alone, which should be in your site; by default, it
+        is the profile's first.
 
         The `write` method of a stream may be raw or non-blocking; any other function must take the whole piece.
         If this raises, the data written so far is not a usable backup. Raises RecoveryFailed and other QkmsError.

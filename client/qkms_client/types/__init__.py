@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     )
     from qkms_client.types.cluster import (
         EpochUse,
+        Exposure,
         Member,
         MemberChange,
         NodeStatus,
@@ -84,6 +85,7 @@ __all__ = [
     "EpochState",
     "EpochUse",
     "EventType",
+    "Exposure",
     "FileRecipient",
     "Grade",
     "Header",

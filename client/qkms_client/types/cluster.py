@@ -96,8 +96,8 @@ class RootEpoch:
     the links that delivered those keys, as a fraction. 1: a KME does not report it; 0: no QKD keys.
 
     `path`: the hops from `seeded_by` to the other nodes; empty for grade PQC, and for hops made before every node
-    ran 0.2.0. `wrapped_for_recovery`: the ledger also holds it encrypted to a recovery key, which QKD does not
-    protect.
+    ran 0.2.0. `wrapped_for_recovery`: the ledger also holds it encrypted to a recovery key; see
+    `NodeStatus.exposure`.
     """
 
     epoch: int
@@ -146,6 +146,19 @@ class EpochUse:
 
 
 @dataclass(frozen=True)
+class Exposure:
+    """The roots up to `epoch` were in a backup or under a recovery key without a secret; 0: none was.
+
+    QKD protects neither them nor the keys from their time. Once a later root is active, `key_count` counts the
+    keys to rotate, and `key_ids` names those among the first 1,000 that the caller may get.
+    """
+
+    epoch: int
+    key_count: int
+    key_ids: tuple[str, ...]
+
+
+@dataclass(frozen=True)
 class NodeStatus:
     """A node's view of itself. Nodes at the same `applied_index` have the same `state_digest`.
 
@@ -155,6 +168,7 @@ class NodeStatus:
     `settings`: its values of the settings that should be equal on all nodes. `audit_refuses`: it refuses calls
     because it cannot write its audit log. `call_counts`: the calls that it
     has finished since `start_time`, by result (OK or an error code); empty before release 0.2.0.
+    `exposure`: None before release 0.4.0.
     """
 
     node_id: str
@@ -188,6 +202,7 @@ class NodeStatus:
     settings: dict[str, str] = field(default_factory=dict, hash=False)
     audit_refuses: bool = False
     call_counts: dict[str, int] = field(default_factory=dict, compare=False)
+    exposure: Exposure | None = None
 
     @property
     def active_root(self) -> RootEpoch | None:

@@ -20,19 +20,24 @@ class RecoveryInfo:
 
 @dataclass(frozen=True, repr=False, eq=False)
 class RecoveryShares(Redacted):
-    """The shares of a new recovery key, as text. They exist nowhere else: distribute them and drop this object."""
+    """The shares of a new recovery key, as text. They exist nowhere else: distribute them and drop this object.
+
+    `warning`: why QKD does not fully protect what the set opens; empty if it does.
+    """
 
     set_id: str
     threshold: int
     texts: tuple[str, ...]
     replaced: str
+    warning: str = ""
 
 
 @dataclass(frozen=True)
 class BackupInfo:
     """The header of a backup. `recovery_set_id` is empty if the backup has a passphrase.
 
-    `history`: as in `Header`; 0 also in backups by nodes before 0.2.0.
+    `history`: as in `Header`; 0 also in backups by nodes before 0.2.0. `has_secret`: breaking the public
+    key does not open it; clients before 0.4.0 cannot open it either.
     """
 
     cluster_id: str
@@ -43,6 +48,7 @@ class BackupInfo:
     key_count: int
     recovery_set_id: str
     history: int = 0
+    has_secret: bool = False
 
 
 @dataclass(frozen=True)

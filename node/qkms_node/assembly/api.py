@@ -90,6 +90,7 @@ from qkms_node.service.qkd.status import LinkReporter
 from qkms_node.service.restore.commit import Restore
 from qkms_node.service.restore.preparation import Preparation
 from qkms_node.service.root_epochs.node_seal import NodeSeal
+from qkms_node.service.root_epochs.recovery_preparation import RecoveryPreparation
 from qkms_node.service.root_epochs.rotation import RootRotation
 from qkms_node.service.sae_keys import SaeKeyLimits, SaeKeys
 from qkms_node.service.sessions import Sessions
@@ -181,7 +182,12 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
             RootRotation(background.attachment.get_settings, guard, store, proposer), headers, repeats
         ),
         seal=SealHandlers(sealing, headers),
-        recovery=RecoveryHandlers(config.cluster.id, background.recovery, headers),
+        recovery=RecoveryHandlers(
+            config.cluster.id,
+            background.recovery,
+            RecoveryPreparation(guard, store, roots, background.survey, proposer, freshness),
+            headers,
+        ),
         backup=BackupHandlers(background.backup, headers),
         restore=RestoreHandlers(preparation, restore, headers),
         links=LinkHandlers(LinkReporter(config.node.id, guard, store, base.members, base.links), headers),
@@ -250,7 +256,11 @@ def _build_status(
         return "; ".join(filter(None, (background.anchorer.failure, archiving.failure)))
 
     diagnostics = Diagnostics(
-        background.describe_waiting, describe_audit_failure, list_warnings, lambda: background.anchorer.refuses
+        background.describe_waiting,
+        describe_audit_failure,
+        list_warnings,
+        lambda: background.anchorer.refuses,
+        background.exposure.report,
     )
     return StatusReporter(
         config, base.guard, base.replica, base.store, base.roots, background.certificates, diagnostics

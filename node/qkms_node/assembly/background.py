@@ -12,6 +12,7 @@ from qkms_node.service.backups.schedule import BackupSchedule
 from qkms_node.service.cluster.backup import Backup
 from qkms_node.service.cluster.certificates import Certificates
 from qkms_node.service.cluster.enrolment import Enrolment
+from qkms_node.service.cluster.exposure_report import ExposureReport
 from qkms_node.service.cluster.leadership import Leadership
 from qkms_node.service.cluster.losses import AcceptedLoss
 from qkms_node.service.cluster.reconciler import Membership
@@ -37,6 +38,7 @@ from qkms_node.service.maintenance.tasks import (
     RootMaintenance,
     SettingsMaintenance,
     record_loss,
+    search_exposed_keys,
 )
 from qkms_node.service.qkd.exemptions import follow_exemptions
 from qkms_node.service.qkd.monitoring.reporting import AlarmReporter
@@ -96,6 +98,7 @@ class Background:
         )
         base.metrics.collect_from(RootPolicyState(self._read_policy, seeder.is_below_policy))
         self.recovery = Recovery(config, base.guard, store, roots, proposer)
+        self.exposure = ExposureReport(base.guard, store)
         self.versions = Versions(store, roots, freshness)
         base.metrics.collect_from(CacheState(self.versions.cache_use))
         self._factory = VersionFactory(store, roots, base.work)
@@ -126,6 +129,7 @@ class Background:
             self.issuer_keys.step,
             members.reset,
             epochs.reset,
+            partial(search_exposed_keys, self.exposure),
             partial(record_loss, AcceptedLoss(config, store, freshness, proposer)),
             LinkMaintenance(attachment, base.reports, reporter).step,
             RootMaintenance(roots, self.voter, self.recovery, redistribution, survey, base.reports).step,

@@ -40,6 +40,7 @@ from qkms_node.ledger.members.records import (
 from qkms_node.ledger.mounts.records import MountRecord
 from qkms_node.ledger.records import EventRecord, EventType, RequestRecord
 from qkms_node.ledger.roots.records import (
+    ExposureRecord,
     LinkAlarmRecord,
     NodeRecord,
     RecoveryRecord,
@@ -152,6 +153,8 @@ class State:
     recovery: Table[str, RecoveryRecord] = field(default_factory=Table)
     restores: Table[str, RestoreRecord] = field(default_factory=Table)
     restore_parts: Table[int, bytes] = field(default_factory=Table)
+    # One entry from cluster version 12 on (`roots.exposure`).
+    exposures: Table[str, ExposureRecord] = field(default_factory=Table)
     # By id; empty until the first loss of changes.
     histories: Table[int, HistoryRecord] = field(default_factory=Table)
     # The newest backup to each recovery key, by its set id; to any passphrase, by an empty one.

@@ -1,7 +1,7 @@
 """The backup file format, version 1: a plaintext header, then encrypted chunks in a STREAM.
 
     file   = "QKMSBKUP" || 0x01 || header length (4, big-endian) || header || chunks
-    header = BackupHeader of cluster.proto, with the file key wrapped to the backup key
+    header = BackupHeader of cluster.proto, with the file key wrapped to the backup key and its secret, if any
     k      = HKDF-Expand(file key, LP(label, SHA-256(all bytes before the chunks)), 32)
     chunk  = AES-256-GCM(k, nonce = counter (11, big-endian) || last (1), up to 64 KiB)
 
@@ -25,6 +25,7 @@ from qkms.crypto.hkdf import expand
 from qkms.crypto.hybrid_encryption import Purpose, decrypt_with, encrypt_to
 from qkms.crypto.kem import MLKEM_SEED_BYTES, X25519_BYTES, HybridPrivateKey, HybridPublicKey
 from qkms.crypto.passphrase import Argon2Parameters, passphrase_keys
+from qkms.crypto.recovery import SECRET_BYTES
 from qkms.errors import BackupRejected, InvalidInput
 
 MAGIC = b"QKMSBKUP\x01"
@@ -115,23 +116,33 @@ def _nonce(counter: int, last: bool) -> bytes:
 
 
 def passphrase_backup_key(passphrase: bytes, parameters: Argon2Parameters) -> HybridPrivateKey:
-    """Derives the backup key from a passphrase, with the time and memory cost of `parameters`.
+    """Like `derive_key_and_secret`, without the secret."""
+    return derive_key_and_secret(passphrase, parameters)[0]
+
+
+def derive_key_and_secret(passphrase: bytes, parameters: Argon2Parameters) -> tuple[HybridPrivateKey, bytes]:
+    """Derives the backup key and its secret from a passphrase, with the time and memory cost of `parameters`.
 
     Raises InvalidInput.
     """
     keys = passphrase_keys(passphrase, parameters)
     seed = expand(keys.key, labels.lp(labels.BACKUP_PASSPHRASE_KEY), MLKEM_SEED_BYTES + X25519_BYTES)
-    return HybridPrivateKey.from_bytes(seed)
+    secret = expand(keys.key, labels.lp(labels.BACKUP_PASSPHRASE_SECRET), SECRET_BYTES)
+    return HybridPrivateKey.from_bytes(seed), secret
 
 
-def wrap_file_key(public: HybridPublicKey, file_key: bytes, cluster_id: str, recovery_set: str) -> bytes:
+def wrap_file_key(
+    public: HybridPublicKey, file_key: bytes, cluster_id: str, recovery_set: str, secret: bytes = b""
+) -> bytes:
     """Wraps a file key to a backup key; `recovery_set` is empty if the backup key comes from a passphrase."""
-    return encrypt_to(public, file_key, (labels.BACKUP_KEY, cluster_id, recovery_set))
+    return encrypt_to(public, file_key, (labels.BACKUP_KEY, cluster_id, recovery_set), secret)
 
 
-def unwrap_file_key(private: HybridPrivateKey, wrapped: bytes, cluster_id: str, recovery_set: str) -> bytes:
+def unwrap_file_key(
+    private: HybridPrivateKey, wrapped: bytes, cluster_id: str, recovery_set: str, secret: bytes = b""
+) -> bytes:
     """The inverse of `wrap_file_key`. Raises SealedRejected."""
-    return decrypt_with(private, wrapped, (labels.BACKUP_KEY, cluster_id, recovery_set))
+    return decrypt_with(private, wrapped, (labels.BACKUP_KEY, cluster_id, recovery_set), secret)
 
 
 def handover(cluster_id: str, node_id: str, restore_id: str) -> Purpose:

@@ -48,11 +48,13 @@ BACKUP_KEY = b"qkms/backup-key/v1"
 RESTORE_HANDOVER = b"qkms/restore-handover/v1"
 # Recovery shares (qkms.crypto.recovery)
 RECOVERY_KEY = b"qkms/recovery-key/v1"
+RECOVERY_SECRET = b"qkms/recovery-secret/v1"
 RECOVERY_CHECK = b"qkms/recovery-check/v1"
 RECOVERY_CHECKSUM = b"qkms/recovery-checksum/v1"
 # Backups (qkms.crypto.backup)
 BACKUP_STREAM = b"qkms/backup-stream/v1"
 BACKUP_PASSPHRASE_KEY = b"qkms/backup-passphrase-key/v1"
+BACKUP_PASSPHRASE_SECRET = b"qkms/backup-passphrase-secret/v1"
 BACKUP_SIGNATURE = b"qkms/backup-signature/v1"
 # Sessions (qkms.crypto.session, qkms_node.keys.root)
 SESSION_BRANCH = b"qkms/session-branch/v1"

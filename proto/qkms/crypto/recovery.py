@@ -1,15 +1,17 @@
 """The recovery key of a cluster, and the text form of its shares.
 
-    s       = 32 random bytes, the recovery secret; never stored, only split into shares
+    s       = 32 random bytes; never stored, only split into shares
     private = HKDF-Expand(s, LP(label, set id), 96): an ML-KEM-768 seed and an X25519 scalar
+    secret  = HKDF-Expand(s, LP(label, set id), 32): the recovery secret
     tag     = HMAC-SHA256(HKDF-Expand(s, LP(label)), LP(label, set id, threshold))[:16]
     share   = Shamir over s || tag
     text    = "qkmsr1-" || base32 in groups of 8 of
               (set id (8) || threshold (1) || x (1) || share (48) || checksum (6))
 
-The public key is in the ledger, and the root of every epoch is wrapped to it. The checksum
-detects typing errors in one share. The tag detects shares that do not belong together,
-before the result is used. Randomness is an argument.
+The public key is in the ledger, and the root of every epoch is wrapped to it. The recovery
+secret is in the ledger too, under a root. It protects roots with QKD against an attacker who
+breaks the public key. The checksum detects typing errors in one share. The tag detects shares
+that do not belong together, before the result is used. Randomness is an argument.
 """
 
 import base64
@@ -48,11 +50,12 @@ class RecoveryShare(Redacted):
 
 @dataclass(frozen=True, repr=False, eq=False)
 class RecoveryKey(Redacted):
-    """A recovery key, as reconstructed from its shares."""
+    """A recovery key and its recovery secret, as reconstructed from the shares."""
 
     set_id: str
     threshold: int
     private: HybridPrivateKey
+    secret: bytes
 
 
 def root_purpose(cluster_id: str, set_id: str, epoch: int) -> Purpose:
@@ -74,7 +77,7 @@ def make_shares(
     for other lengths, and unless 2 <= threshold <= count <= 255.
     """
     if len(secret) != SECRET_BYTES or len(set_id) != SET_ID_BYTES:
-        raise InvalidInput(f"a recovery secret must have {SECRET_BYTES} bytes and a set id {SET_ID_BYTES}")
+        raise InvalidInput(f"a shared value must have {SECRET_BYTES} bytes and a set id {SET_ID_BYTES}")
     name = set_id.hex()
     shares = shamir.split(secret + _tag(secret, name, threshold), threshold, count, coefficients)
     return _key(secret, name, threshold), [RecoveryShare(name, threshold, x, d) for x, d in shares.items()]
@@ -138,7 +141,8 @@ def read_share(text: str) -> RecoveryShare:
 
 def _key(secret: bytes, set_id: str, threshold: int) -> RecoveryKey:
     seed = expand(secret, labels.lp(labels.RECOVERY_KEY, set_id), MLKEM_SEED_BYTES + X25519_BYTES)
-    return RecoveryKey(set_id, threshold, HybridPrivateKey.from_bytes(seed))
+    symmetric = expand(secret, labels.lp(labels.RECOVERY_SECRET, set_id), SECRET_BYTES)
+    return RecoveryKey(set_id, threshold, HybridPrivateKey.from_bytes(seed), symmetric)
 
 
 def _tag(secret: bytes, set_id: str, threshold: int) -> bytes:

@@ -514,7 +514,7 @@ class RootEpoch(_message.Message):
     seeded_by: _builtins.str
     """The node that seeded it."""
     wrapped_for_recovery: _builtins.bool
-    """Whether the ledger holds this root encrypted to a recovery key, which QKD does not protect."""
+    """Whether the ledger holds this root encrypted to a recovery key. `NodeStatus.exposure` says whether QKD protects it."""
     @_builtins.property
     def qkd_key_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Ids of the QKD keys mixed into the root."""
@@ -712,6 +712,7 @@ class NodeStatus(_message.Message):
     BACKUP_FIELD_NUMBER: _builtins.int
     SETTINGS_FIELD_NUMBER: _builtins.int
     CALL_COUNTS_FIELD_NUMBER: _builtins.int
+    EXPOSURE_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     cluster_id: _builtins.str
     role: Global___Role.ValueType
@@ -784,6 +785,10 @@ class NodeStatus(_message.Message):
     def call_counts(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """Calls that this node has finished since `start_time`, on all listeners, by result: OK or an error code."""
 
+    @_builtins.property
+    def exposure(self) -> Global___Exposure:
+        """Absent from nodes before 0.4.0."""
+
     def __init__(
         self,
         *,
@@ -817,14 +822,49 @@ class NodeStatus(_message.Message):
         backup: Global___BackupStatus | None = ...,
         settings: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         call_counts: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        exposure: Global___Exposure | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "certificate_expire_time", b"certificate_expire_time", "history", b"history", "root", b"root", "seal", b"seal", "start_time", b"start_time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "certificate_expire_time", b"certificate_expire_time", "exposure", b"exposure", "history", b"history", "root", b"root", "seal", b"seal", "start_time", b"start_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "audit", b"audit", "audit_refuses", b"audit_refuses", "backup", b"backup", "call_counts", b"call_counts", "certificate_expire_time", b"certificate_expire_time", "cluster_id", b"cluster_id", "cluster_version", b"cluster_version", "commit_index", b"commit_index", "crypto_address", b"crypto_address", "enrol_address", b"enrol_address", "epoch_uses", b"epoch_uses", "history", b"history", "key_count", b"key_count", "members", b"members", "node_id", b"node_id", "open_epochs", b"open_epochs", "recovery_set_id", b"recovery_set_id", "revision", b"revision", "role", b"role", "root", b"root", "seal", b"seal", "seeding", b"seeding", "settings", b"settings", "signs", b"signs", "start_time", b"start_time", "state_digest", b"state_digest", "term", b"term", "version", b"version", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "audit", b"audit", "audit_refuses", b"audit_refuses", "backup", b"backup", "call_counts", b"call_counts", "certificate_expire_time", b"certificate_expire_time", "cluster_id", b"cluster_id", "cluster_version", b"cluster_version", "commit_index", b"commit_index", "crypto_address", b"crypto_address", "enrol_address", b"enrol_address", "epoch_uses", b"epoch_uses", "exposure", b"exposure", "history", b"history", "key_count", b"key_count", "members", b"members", "node_id", b"node_id", "open_epochs", b"open_epochs", "recovery_set_id", b"recovery_set_id", "revision", b"revision", "role", b"role", "root", b"root", "seal", b"seal", "seeding", b"seeding", "settings", b"settings", "signs", b"signs", "start_time", b"start_time", "state_digest", b"state_digest", "term", b"term", "version", b"version", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___NodeStatus: _TypeAlias = NodeStatus  # noqa: Y015
+
+@_typing.final
+class Exposure(_message.Message):
+    """What recovery keys and backups without a secret have put under public-key cryptography alone."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    EPOCH_FIELD_NUMBER: _builtins.int
+    KEY_COUNT_FIELD_NUMBER: _builtins.int
+    KEY_IDS_FIELD_NUMBER: _builtins.int
+    epoch: _builtins.int
+    """The roots up to this epoch are exposed; 0 if none is."""
+    key_count: _builtins.int
+    """Once a later root is active: the number of keys with grade QKD_PQC whose current version is from before that.
+    Above 1,000, it may still include keys that were rotated.
+    """
+    @_builtins.property
+    def key_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The ids of those among the first 1,000 that the caller may get, sorted."""
+
+    def __init__(
+        self,
+        *,
+        epoch: _builtins.int = ...,
+        key_count: _builtins.int = ...,
+        key_ids: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "key_count", b"key_count", "key_ids", b"key_ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Exposure: _TypeAlias = Exposure  # noqa: Y015
 
 @_typing.final
 class SealStatus(_message.Message):
@@ -1231,15 +1271,73 @@ class GetRecoveryResponse(_message.Message):
 Global___GetRecoveryResponse: _TypeAlias = GetRecoveryResponse  # noqa: Y015
 
 @_typing.final
+class PrepareRecoveryRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    EXPECTED_SET_ID_FIELD_NUMBER: _builtins.int
+    expected_set_id: _builtins.str
+    """As in SetRecoveryRequest."""
+    def __init__(
+        self,
+        *,
+        expected_set_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expected_set_id", b"expected_set_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PrepareRecoveryRequest: _TypeAlias = PrepareRecoveryRequest  # noqa: Y015
+
+@_typing.final
+class PrepareRecoveryResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WAITING_FIELD_NUMBER: _builtins.int
+    SECRET_EPOCH_FIELD_NUMBER: _builtins.int
+    WARNING_FIELD_NUMBER: _builtins.int
+    waiting: _builtins.str
+    """What a new root waits for; empty if there is nothing to wait for."""
+    secret_epoch: _builtins.int
+    """The epoch under which a secret can be stored now; 0 if there is none."""
+    warning: _builtins.str
+    """What a recovery key that is set now would lack; empty if nothing."""
+    @_builtins.property
+    def header(self) -> _common_pb2.ResponseHeader: ...
+    def __init__(
+        self,
+        *,
+        header: _common_pb2.ResponseHeader | None = ...,
+        waiting: _builtins.str = ...,
+        secret_epoch: _builtins.int = ...,
+        warning: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "secret_epoch", b"secret_epoch", "waiting", b"waiting", "warning", b"warning"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PrepareRecoveryResponse: _TypeAlias = PrepareRecoveryResponse  # noqa: Y015
+
+@_typing.final
 class SetRecoveryRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     RECOVERY_FIELD_NUMBER: _builtins.int
     EXPECTED_SET_ID_FIELD_NUMBER: _builtins.int
+    SECRET_FIELD_NUMBER: _builtins.int
+    SECRET_EPOCH_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     expected_set_id: _builtins.str
-    """The set to replace; empty if there must be none."""
+    """The set to replace, even if PrepareRecovery has removed it; empty if there must be none."""
+    secret: _builtins.bytes
+    """The recovery secret (32 bytes, see qkms.crypto.recovery). Send it only to a node in your own site."""
+    secret_epoch: _builtins.int
+    """With `secret`: as in PrepareRecoveryResponse. After EPOCH_CONFLICT, prepare again, and make a new key."""
     @_builtins.property
     def recovery(self) -> Global___RecoveryKey: ...
     def __init__(
@@ -1248,10 +1346,12 @@ class SetRecoveryRequest(_message.Message):
         request_id: _builtins.str = ...,
         recovery: Global___RecoveryKey | None = ...,
         expected_set_id: _builtins.str = ...,
+        secret: _builtins.bytes = ...,
+        secret_epoch: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["recovery", b"recovery"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["expected_set_id", b"expected_set_id", "recovery", b"recovery", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expected_set_id", b"expected_set_id", "recovery", b"recovery", "request_id", b"request_id", "secret", b"secret", "secret_epoch", b"secret_epoch"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1377,6 +1477,7 @@ class BackupHeader(_message.Message):
     PASSPHRASE_FIELD_NUMBER: _builtins.int
     SEALED_FILE_KEY_FIELD_NUMBER: _builtins.int
     HISTORY_FIELD_NUMBER: _builtins.int
+    HAS_SECRET_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     node_id: _builtins.str
     revision: _builtins.int
@@ -1387,6 +1488,8 @@ class BackupHeader(_message.Message):
     """The file key (32 bytes), encrypted to the backup key (see qkms.crypto.hybrid_encryption)."""
     history: _builtins.int
     """As in ResponseHeader; also 0 from nodes before 0.2.0."""
+    has_secret: _builtins.bool
+    """Whether `sealed_file_key` also needs the secret of the shares or passphrase. Clients before 0.4.0 cannot open it."""
     @_builtins.property
     def create_time(self) -> _timestamp_pb2.Timestamp: ...
     @_builtins.property
@@ -1404,10 +1507,11 @@ class BackupHeader(_message.Message):
         passphrase: Global___PassphraseKey | None = ...,
         sealed_file_key: _builtins.bytes = ...,
         history: _builtins.int = ...,
+        has_secret: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "key", b"key", "passphrase", b"passphrase", "recovery_set_id", b"recovery_set_id"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_epoch", b"active_epoch", "cluster_id", b"cluster_id", "create_time", b"create_time", "history", b"history", "key", b"key", "key_count", b"key_count", "node_id", b"node_id", "passphrase", b"passphrase", "recovery_set_id", b"recovery_set_id", "revision", b"revision", "sealed_file_key", b"sealed_file_key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_epoch", b"active_epoch", "cluster_id", b"cluster_id", "create_time", b"create_time", "has_secret", b"has_secret", "history", b"history", "key", b"key", "key_count", b"key_count", "node_id", b"node_id", "passphrase", b"passphrase", "recovery_set_id", b"recovery_set_id", "revision", b"revision", "sealed_file_key", b"sealed_file_key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_key: _TypeAlias = _typing.Literal["recovery_set_id", "passphrase"]  # noqa: Y015
     _WhichOneofArgType_key: _TypeAlias = _typing.Literal["key", b"key"]  # noqa: Y015
@@ -1453,6 +1557,11 @@ class PassphraseBackupKey(_message.Message):
 
     DERIVATION_FIELD_NUMBER: _builtins.int
     PUBLIC_KEY_FIELD_NUMBER: _builtins.int
+    SECRET_FIELD_NUMBER: _builtins.int
+    secret: _builtins.bytes
+    """Also derived from the passphrase (32 bytes, see qkms.crypto.backup). Send it only to a node in your own site.
+    Without it, the ledger records that the roots are exposed. It is used once every node runs 0.4.0.
+    """
     @_builtins.property
     def derivation(self) -> Global___PassphraseKey: ...
     @_builtins.property
@@ -1462,10 +1571,11 @@ class PassphraseBackupKey(_message.Message):
         *,
         derivation: Global___PassphraseKey | None = ...,
         public_key: Global___HybridPublicKey | None = ...,
+        secret: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["derivation", b"derivation", "public_key", b"public_key"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["derivation", b"derivation", "public_key", b"public_key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["derivation", b"derivation", "public_key", b"public_key", "secret", b"secret"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2012,7 +2122,10 @@ class ListEndpointsResponse(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     ENDPOINTS_FIELD_NUMBER: _builtins.int
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    USES_QKD_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
+    uses_qkd: _builtins.bool
+    """Whether a root in use has QKD, or none is active yet. Secrets that open it must then stay in the caller's site."""
     @_builtins.property
     def header(self) -> _common_pb2.ResponseHeader: ...
     @_builtins.property
@@ -2025,10 +2138,11 @@ class ListEndpointsResponse(_message.Message):
         header: _common_pb2.ResponseHeader | None = ...,
         endpoints: _abc.Iterable[Global___Endpoint] | None = ...,
         cluster_id: _builtins.str = ...,
+        uses_qkd: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "endpoints", b"endpoints", "header", b"header"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "endpoints", b"endpoints", "header", b"header", "uses_qkd", b"uses_qkd"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

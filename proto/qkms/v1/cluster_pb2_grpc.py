@@ -59,6 +59,11 @@ class ClusterServiceStub:
                 request_serializer=qkms_dot_v1_dot_cluster__pb2.GetRecoveryRequest.SerializeToString,
                 response_deserializer=qkms_dot_v1_dot_cluster__pb2.GetRecoveryResponse.FromString,
                 _registered_method=True)
+        self.PrepareRecovery = channel.unary_unary(
+                '/qkms.v1.ClusterService/PrepareRecovery',
+                request_serializer=qkms_dot_v1_dot_cluster__pb2.PrepareRecoveryRequest.SerializeToString,
+                response_deserializer=qkms_dot_v1_dot_cluster__pb2.PrepareRecoveryResponse.FromString,
+                _registered_method=True)
         self.SetRecovery = channel.unary_unary(
                 '/qkms.v1.ClusterService/SetRecovery',
                 request_serializer=qkms_dot_v1_dot_cluster__pb2.SetRecoveryRequest.SerializeToString,
@@ -192,13 +197,28 @@ class ClusterServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def PrepareRecovery(self, request, context):
+        """Makes sure that there is a root with QKD that no shares open and that was never exposed, for the secret of a new
+        recovery key. If there is none and the links work, it removes the current recovery key and requests a new root
+        epoch. Repeat the call while `waiting` is not empty, and then call SetRecovery. From 0.4.0 on.
+
+        Action: `recovery.set`.
+        Idempotency: a retry continues where the last call stopped.
+        Consistency: LINEARIZABLE; a committed write if it changes anything.
+        Errors: RECOVERY_CONFLICT, SEALED.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def SetRecovery(self, request, context):
-        """Sets the public recovery key, to which the roots of all epochs are encrypted from then on.
+        """Sets the public recovery key, to which the roots of all epochs are encrypted from then on. A key without a
+        secret cannot replace one whose secret protects the root.
 
         Action: `recovery.set`.
         Idempotency: `request_id`.
         Consistency: a committed write.
-        Errors: RECOVERY_CONFLICT.
+        Errors: RECOVERY_CONFLICT, EPOCH_CONFLICT, SEALED, ROOT_NOT_READY.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -382,6 +402,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.GetRecovery,
                     request_deserializer=qkms_dot_v1_dot_cluster__pb2.GetRecoveryRequest.FromString,
                     response_serializer=qkms_dot_v1_dot_cluster__pb2.GetRecoveryResponse.SerializeToString,
+            ),
+            'PrepareRecovery': grpc.unary_unary_rpc_method_handler(
+                    servicer.PrepareRecovery,
+                    request_deserializer=qkms_dot_v1_dot_cluster__pb2.PrepareRecoveryRequest.FromString,
+                    response_serializer=qkms_dot_v1_dot_cluster__pb2.PrepareRecoveryResponse.SerializeToString,
             ),
             'SetRecovery': grpc.unary_unary_rpc_method_handler(
                     servicer.SetRecovery,
@@ -584,6 +609,33 @@ class ClusterService:
             '/qkms.v1.ClusterService/GetRecovery',
             qkms_dot_v1_dot_cluster__pb2.GetRecoveryRequest.SerializeToString,
             qkms_dot_v1_dot_cluster__pb2.GetRecoveryResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def PrepareRecovery(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/qkms.v1.ClusterService/PrepareRecovery',
+            qkms_dot_v1_dot_cluster__pb2.PrepareRecoveryRequest.SerializeToString,
+            qkms_dot_v1_dot_cluster__pb2.PrepareRecoveryResponse.FromString,
             options,
             channel_credentials,
             insecure,

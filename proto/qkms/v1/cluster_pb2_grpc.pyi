@@ -74,13 +74,24 @@ class ClusterServiceStub:
     Idempotency: read.
     Consistency: the node's own view.
     """
+    PrepareRecovery: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.PrepareRecoveryRequest, _cluster_pb2.PrepareRecoveryResponse]
+    """Makes sure that there is a root with QKD that no shares open and that was never exposed, for the secret of a new
+    recovery key. If there is none and the links work, it removes the current recovery key and requests a new root
+    epoch. Repeat the call while `waiting` is not empty, and then call SetRecovery. From 0.4.0 on.
+
+    Action: `recovery.set`.
+    Idempotency: a retry continues where the last call stopped.
+    Consistency: LINEARIZABLE; a committed write if it changes anything.
+    Errors: RECOVERY_CONFLICT, SEALED.
+    """
     SetRecovery: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.SetRecoveryRequest, _cluster_pb2.SetRecoveryResponse]
-    """Sets the public recovery key, to which the roots of all epochs are encrypted from then on.
+    """Sets the public recovery key, to which the roots of all epochs are encrypted from then on. A key without a
+    secret cannot replace one whose secret protects the root.
 
     Action: `recovery.set`.
     Idempotency: `request_id`.
     Consistency: a committed write.
-    Errors: RECOVERY_CONFLICT.
+    Errors: RECOVERY_CONFLICT, EPOCH_CONFLICT, SEALED, ROOT_NOT_READY.
     """
     OpenRecovery: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.OpenRecoveryRequest, _cluster_pb2.OpenRecoveryResponse]
     """Gives the responding node the roots that the recovery key decrypted.
@@ -232,13 +243,24 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     Idempotency: read.
     Consistency: the node's own view.
     """
+    PrepareRecovery: _aio.UnaryUnaryMultiCallable[_cluster_pb2.PrepareRecoveryRequest, _cluster_pb2.PrepareRecoveryResponse]  # type: ignore[assignment]
+    """Makes sure that there is a root with QKD that no shares open and that was never exposed, for the secret of a new
+    recovery key. If there is none and the links work, it removes the current recovery key and requests a new root
+    epoch. Repeat the call while `waiting` is not empty, and then call SetRecovery. From 0.4.0 on.
+
+    Action: `recovery.set`.
+    Idempotency: a retry continues where the last call stopped.
+    Consistency: LINEARIZABLE; a committed write if it changes anything.
+    Errors: RECOVERY_CONFLICT, SEALED.
+    """
     SetRecovery: _aio.UnaryUnaryMultiCallable[_cluster_pb2.SetRecoveryRequest, _cluster_pb2.SetRecoveryResponse]  # type: ignore[assignment]
-    """Sets the public recovery key, to which the roots of all epochs are encrypted from then on.
+    """Sets the public recovery key, to which the roots of all epochs are encrypted from then on. A key without a
+    secret cannot replace one whose secret protects the root.
 
     Action: `recovery.set`.
     Idempotency: `request_id`.
     Consistency: a committed write.
-    Errors: RECOVERY_CONFLICT.
+    Errors: RECOVERY_CONFLICT, EPOCH_CONFLICT, SEALED, ROOT_NOT_READY.
     """
     OpenRecovery: _aio.UnaryUnaryMultiCallable[_cluster_pb2.OpenRecoveryRequest, _cluster_pb2.OpenRecoveryResponse]  # type: ignore[assignment]
     """Gives the responding node the roots that the recovery key decrypted.
@@ -419,17 +441,34 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         """
 
     @_abc_1.abstractmethod
+    def PrepareRecovery(
+        self,
+        request: _cluster_pb2.PrepareRecoveryRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.PrepareRecoveryResponse, _abc.Awaitable[_cluster_pb2.PrepareRecoveryResponse]]:
+        """Makes sure that there is a root with QKD that no shares open and that was never exposed, for the secret of a new
+        recovery key. If there is none and the links work, it removes the current recovery key and requests a new root
+        epoch. Repeat the call while `waiting` is not empty, and then call SetRecovery. From 0.4.0 on.
+
+        Action: `recovery.set`.
+        Idempotency: a retry continues where the last call stopped.
+        Consistency: LINEARIZABLE; a committed write if it changes anything.
+        Errors: RECOVERY_CONFLICT, SEALED.
+        """
+
+    @_abc_1.abstractmethod
     def SetRecovery(
         self,
         request: _cluster_pb2.SetRecoveryRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.SetRecoveryResponse, _abc.Awaitable[_cluster_pb2.SetRecoveryResponse]]:
-        """Sets the public recovery key, to which the roots of all epochs are encrypted from then on.
+        """Sets the public recovery key, to which the roots of all epochs are encrypted from then on. A key without a
+        secret cannot replace one whose secret protects the root.
 
         Action: `recovery.set`.
         Idempotency: `request_id`.
         Consistency: a committed write.
-        Errors: RECOVERY_CONFLICT.
+        Errors: RECOVERY_CONFLICT, EPOCH_CONFLICT, SEALED, ROOT_NOT_READY.
         """
 
     @_abc_1.abstractmethod

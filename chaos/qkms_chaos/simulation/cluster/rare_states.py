@@ -36,5 +36,6 @@ RARE_STATES = (
     "an eavesdropper opens a key of grade PQC",
     "an eavesdropper opens a recovery envelope",
     "an eavesdropper opens a backup",
+    "a recovery secret is stored",
     *OF_KMES,
 )

@@ -29,6 +29,7 @@ from qkms_chaos.simulation.cluster.episodes.schedule import (
     add_disasters,
     add_failover,
     add_lead_times,
+    add_recovery_keys,
     add_revocations,
     add_token_faults,
     draw_episodes,
@@ -102,7 +103,8 @@ def draw(runtime: Runtime) -> tuple[Plan, list[Episode]]:
     episodes = add_revocations(runtime.make_rng("revocations"), episodes)
     episodes = add_lead_times(runtime.make_rng("lead times"), episodes)
     episodes = add_token_faults(runtime.make_rng("tokens"), plan, episodes)
-    return plan, add_failover(runtime.make_rng("failover"), episodes)
+    episodes = add_failover(runtime.make_rng("failover"), episodes)
+    return plan, add_recovery_keys(runtime.make_rng("recovery keys"), plan, episodes)
 
 
 def run(task: Task, *, trace: bool = False) -> Outcome:

@@ -36,7 +36,9 @@ def backup() -> None:
     "--passphrase", "by_passphrase", is_flag=True, help="Encrypt with a passphrase instead of the recovery key."
 )
 @secrets.passphrase_file
-@click.option("--node", help="Node to take the backup from. Default: any.")
+@click.option(
+    "--node", help="Node to take the backup from. Default: any; with a passphrase and QKD, the profile's first."
+)
 @click.option(
     "--signature",
     "signature_file",
@@ -55,7 +57,8 @@ def save(
     """Save all keys to FILE, or to stdout for -.
 
     The backup is a snapshot at one revision; the cluster keeps serving meanwhile. The passphrase never
-    leaves this machine. Without one, the action backup.save_to_recovery_key suffices.
+    leaves this machine, but a secret from it goes to the node, so choose one in your site. Without a passphrase,
+    the action backup.save_to_recovery_key suffices.
 
     --timeout limits the wait for each piece of the download. Without it, only a lost connection ends that wait.
     """

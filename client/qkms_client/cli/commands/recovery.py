@@ -8,12 +8,11 @@ from qkms.cli.parameters import DiskPath
 from qkms_client.cli import options, secrets
 from qkms_client.cli.effects import effects
 from qkms_client.cli.failure import exit_code, explanation
-from qkms_client.cli.holders import drop_unreachable, list_holders
+from qkms_client.cli.holders import drop_unreachable, list_holders, uses_qkd
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, warn
+from qkms_client.cli.output import print_json, print_lines, warn
 from qkms_client.cli.output_files import FileOutput, Outputs
-from qkms_client.errors import OutcomeUnknown, QkmsError
-from qkms_client.root_path import RECOVERY_COPY
+from qkms_client.errors import OutcomeUnknown, QkmsError, Retryable
 from qkms_client.types.roots import RecoveryShares
 
 
@@ -39,30 +38,41 @@ def recovery() -> None:
     type=DiskPath(file_okay=False, exists=True),
     help="Write each share to its own file in this folder. Default: print them.",
 )
+@click.option("--node", help="Node in your site that gets the recovery secret. Default: the profile's first.")
 @options.common
-def init(settings: Settings, shares: int, threshold: int, replace: str | None, out_dir: Path | None) -> None:
+def init(
+    settings: Settings, shares: int, threshold: int, replace: str | None, out_dir: Path | None, node: str | None
+) -> None:
     """Create a recovery key and split it into shares.
 
     The shares are shown once and stored nowhere. Give each to a different person or safe: anyone
     with enough of them can unwrap every key.
 
-    From then on the ledger also holds each root encrypted to the recovery key, under ML-KEM-768 and X25519
-    alone. Every site and witness has that copy, and QKD does not protect it.
+    With QKD, a secret from the shares protects backups and the ledger's copy of each root. It needs a root that no
+    earlier shares open. So this may remove the current set, and wait for a new root: for --timeout, or 60 seconds.
+    If it is interrupted, run it again.
     """
     if threshold > shares:
         raise click.UsageError(f"--threshold {threshold} is more than --shares {shares}")
     with Outputs() as outputs, settings.client() as client:
         # Temporary targets: the final names contain the set id, which the cluster assigns.
         files = [outputs.file(out_dir / f".share-{n}") for n in range(1, shares + 1)] if out_dir else []
-        warn(f"the ledger will also hold every root {RECOVERY_COPY}")
         try:
-            made = client.init_recovery(shares, threshold, replace=replace)
+            made = client.init_recovery(
+                shares, threshold, replace=replace, node=node, progress=_show_waiting, timeout=settings.timeout
+            )
         except OutcomeUnknown:
             effects().retry_advice = (
                 "the shares are lost in either case: see `qkms recovery show`, then run init again with --replace "
                 "for the set that it shows"
             )
             raise
+        except Retryable:
+            if replace:
+                warn(f"set {replace} may be removed already, which `qkms status` shows; run this command again")
+            raise
+        if made.warning:
+            warn(made.warning)
         try:
             _write_shares(settings, made, files)
         except OSError:
@@ -111,20 +121,22 @@ def verify(settings: Settings, share_files: tuple[str, ...]) -> None:
     "--node",
     "nodes",
     multiple=True,
-    help="Send the root to this node; may be repeated. Default: all but witnesses.",
+    help="Send the root to this node; may be repeated. Default: the profile's first; without QKD, all.",
 )
 @options.common
 def open_(settings: Settings, share_files: tuple[str, ...], nodes: tuple[str, ...]) -> None:
     """Recover the root from shares and send it to the nodes.
 
     The root is encrypted for each node. Nodes must be running and unsealed. One node is enough: it passes the
-    root on to the others.
+    root on to the others. QKD does not protect the way to that node, so choose one in your site.
     """
     texts = secrets.read_shares(share_files)
     recovered: dict[str, list[int]] = {}
     failures: list[QkmsError] = []
     with settings.client() as client:
         holders = [] if nodes else list_holders(client, settings.timeout)
+        if holders and uses_qkd(client, settings.timeout):
+            holders = holders[:1]
         for node in nodes or drop_unreachable(client, holders, settings.timeout, "is left out"):
             try:
                 recovered[node] = list(client.open_recovery(node, texts, timeout=settings.timeout))
@@ -137,7 +149,13 @@ def open_(settings: Settings, share_files: tuple[str, ...], nodes: tuple[str, ..
         for node, epochs in recovered.items():
             click.echo(f"{node} holds root epochs {', '.join(map(str, epochs))}")
     if not recovered:
+        if len(holders) == 1:
+            click.echo(f"qkms: only {holders[0]} was asked; name another node in your site with --node", err=True)
         raise click.exceptions.Exit(exit_code(failures[0]))
+
+
+def _show_waiting(reason: str) -> None:
+    print_lines(f"waiting for a root for the recovery secret: {reason}", err=True)
 
 
 def _write_shares(settings: Settings, made: RecoveryShares, files: list[FileOutput]) -> None:

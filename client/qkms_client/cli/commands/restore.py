@@ -48,7 +48,7 @@ OLDER_NODE = (
 @click.option(
     "--renew-tokens", is_flag=True, help="Give issued tokens that have expired since the backup their TTL again."
 )
-@click.option("--node", help="Restore through this node. Default: the profile's first that is no witness.")
+@click.option("--node", help="Restore through this node, in your site. Default: the profile's first.")
 @secrets.passphrase_file
 @secrets.share_files
 @options.common

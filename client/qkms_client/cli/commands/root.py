@@ -78,7 +78,7 @@ def show(settings: Settings, node: str | None) -> None:
 
     Each hop says how a node got the root: between sites under a QKD key and post-quantum key exchange (QKD+PQC),
     within a site under the latter alone (PQC). Each fact is measured (a KME reported it), declared (an operator
-    stated it, see `qkms sites`) or unknown.
+    stated it, see `qkms sites`) or unknown. Keys that an older backup or recovery key has exposed follow.
 
     With --json, the active epoch also has `path`, `seeded_by` and `wrapped_for_recovery`.
     """
@@ -99,6 +99,8 @@ def show(settings: Settings, node: str | None) -> None:
         click.echo(root_path.LEGEND)
     if copy := root_path.describe_recovery_copy(status):
         print_lines("", copy)
+    if keys := root_path.describe_exposed_keys(status):
+        print_lines("", *keys)
 
 
 def _use_json(use: EpochUse, active: RootEpoch | None) -> Json:

@@ -2,8 +2,9 @@
 
 from collections.abc import AsyncGenerator
 
-from qkms.crypto.kem import HybridPublicKey
+from qkms.crypto.kem import HybridPublicKey, validate_public_key
 from qkms.crypto.passphrase import Argon2Parameters
+from qkms.crypto.recovery import SECRET_BYTES
 from qkms.errors import CryptoError
 from qkms.v1 import cluster_pb2 as pb
 from qkms.v1.common_pb2 import ResponseHeader
@@ -48,4 +49,10 @@ def _passphrase_key(message: pb.PassphraseBackupKey) -> PassphraseKey:
         public = HybridPublicKey(message.public_key.mlkem, message.public_key.x25519)
     except CryptoError as error:
         raise InvalidField("passphrase", str(error)) from error
-    return PassphraseKey(public, derivation)
+    try:
+        validate_public_key(public)
+    except CryptoError as error:
+        raise InvalidField("passphrase.public_key", str(error)) from error
+    if len(message.secret) not in (0, SECRET_BYTES):
+        raise InvalidField("passphrase.secret", f"has {len(message.secret)} bytes; it must have {SECRET_BYTES}")
+    return PassphraseKey(public, derivation, message.secret)

@@ -56,6 +56,7 @@ class MemberHandlers(Handlers):
         response = pb.ListEndpointsResponse(header=self._headers.make(STALE_OK), cluster_id=self._cluster_id)
         for one in self._endpoints.list_members(caller.principal):
             response.endpoints.add(**asdict(one))
+        response.uses_qkd = self._endpoints.uses_qkd()
         return response
 
     @write("cluster.add")

@@ -1,5 +1,7 @@
 """The methods of ClusterService for the root: rotation, seals and recovery."""
 
+from dataclasses import asdict
+
 from qkms.v1 import cluster_pb2 as pb
 from qkms_node.api.caller import Caller
 from qkms_node.api.convert.header import Headers, mutation_request
@@ -8,9 +10,10 @@ from qkms_node.api.operations import Handlers, read, write
 from qkms_node.api.repeats import Repeats, list_epochs
 from qkms_node.errors import InvalidField
 from qkms_node.ledger.commands import SetRecovery
-from qkms_node.service.ledger.freshness import STALE_OK
+from qkms_node.service.ledger.freshness import LINEARIZABLE, STALE_OK
 from qkms_node.service.root_epochs.node_seal import NodeSeal, SealView
 from qkms_node.service.root_epochs.recovery import Recovery
+from qkms_node.service.root_epochs.recovery_preparation import RecoveryPreparation
 from qkms_node.service.root_epochs.rotation import RootRotation
 
 MAX_SECRET_BYTES = 4096
@@ -70,9 +73,12 @@ class RecoveryHandlers(Handlers):
 
     SERVICE = "ClusterService"
 
-    def __init__(self, cluster_id: str, recovery: Recovery, headers: Headers) -> None:
+    def __init__(
+        self, cluster_id: str, recovery: Recovery, preparation: RecoveryPreparation, headers: Headers
+    ) -> None:
         self._cluster_id = cluster_id
         self._recovery = recovery
+        self._preparation = preparation
         self._headers = headers
 
     @read("recovery.get")
@@ -100,6 +106,13 @@ class RecoveryHandlers(Handlers):
         return response
 
     @write("recovery.set", administers=True)
+    async def PrepareRecovery(
+        self, caller: Caller, request: pb.PrepareRecoveryRequest
+    ) -> pb.PrepareRecoveryResponse:
+        readiness = await self._preparation.prepare(caller.principal, request.expected_set_id)
+        return pb.PrepareRecoveryResponse(header=self._headers.make(LINEARIZABLE), **asdict(readiness))
+
+    @write("recovery.set", administers=True)
     async def SetRecovery(self, caller: Caller, request: pb.SetRecoveryRequest) -> pb.SetRecoveryResponse:
         wanted = request.recovery
         command = SetRecovery(
@@ -111,7 +124,7 @@ class RecoveryHandlers(Handlers):
             mlkem_public=wanted.public_key.mlkem,
             x25519_public=wanted.public_key.x25519,
         )
-        outcome = await self._recovery.set(command)
+        outcome = await self._recovery.set(command, request.secret, request.secret_epoch)
         return pb.SetRecoveryResponse(header=self._headers.make(), replayed=outcome.replayed)
 
     @write("recovery.open")

@@ -77,6 +77,9 @@ class StatusHandlers(Handlers):
             signs=view.signs,
             call_counts=self._call_counts,
             backup=_convert_backups(self._read_backups()),
+            exposure=pb.Exposure(
+                epoch=view.exposure.epoch, key_count=view.exposure.key_count, key_ids=view.exposure.key_ids
+            ),
             history=None if view.history is None else _convert_history(view.history),
         )
         if view.root is not None:

@@ -48,6 +48,8 @@ def build_detail(command: c.AnyCommand) -> dict[str, Any] | None:
                 fields["grace_ms"] = command.grace_ms
         case c.ChangeObject():
             fields = {"restrictions": command.record.restrictions, "is_note": bool(command.request.forget)}
+        case c.SetRecovery() if command.secret:
+            fields = {"has_secret": True}
         case c.ReportBackup():
             fields = {"recovery_set": command.recovery_set, "sha256": command.sha256.hex()}
         case _ if type(command) in _FIELDS:

@@ -10,6 +10,7 @@ from qkms_node.ledger.history.records import HistoryCause, HistoryRecord
 from qkms_node.ledger.keys.lead_time import restart_lead_time
 from qkms_node.ledger.keys.rules import replan
 from qkms_node.ledger.registry import applies
+from qkms_node.ledger.roots.exposure import mark_used
 from qkms_node.ledger.state import State
 
 VERSIONS_SINCE_S = 1_767_225_600  # 2026-01-01
@@ -41,6 +42,7 @@ def start_history(state: State, cause: HistoryCause, now_ms: int, base_revision:
     state.histories[history_id] = HistoryRecord(history_id, cause, now_ms, base_revision, base_ms, first_version)
     state.revision = history_id - 1
     state.forget_events()
+    mark_used(state)  # the lost machines know the roots, and the lost history may have exposed them
     # The cluster may have been lost before anybody had read a published version.
     for key_id in sorted(key.key_id for key in state.keys.values() if key.staged):
         state.keys[key_id] = replan(state, restart_lead_time(state, state.keys[key_id], now_ms))

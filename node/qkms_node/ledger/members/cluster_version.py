@@ -44,6 +44,7 @@ from qkms_node.ledger.commands import (
     DisableMount,
     DiscardKey,
     EnableMount,
+    ExposeRoots,
     FinishRestore,
     ForgetEpochs,
     ImportKey,
@@ -55,6 +56,7 @@ from qkms_node.ledger.commands import (
     RecordCertificates,
     RecordDirectHop,
     RecoverKey,
+    RemoveRecovery,
     RenewToken,
     ReplaceEnvelope,
     ReportAttachment,
@@ -63,8 +65,10 @@ from qkms_node.ledger.commands import (
     ReportSettings,
     RevokeCertificates,
     RevokeToken,
+    RewrapSecret,
     RotateKey,
     SetCertificateChain,
+    SetRecovery,
     SettleVersion,
     StageRoot,
     StageVersion,
@@ -78,6 +82,7 @@ from qkms_node.ledger.commands import (
 )
 from qkms_node.ledger.kmip.records import KmipRecord
 from qkms_node.ledger.registry import applies
+from qkms_node.ledger.roots import exposure
 from qkms_node.ledger.roots.records import AlarmKind
 from qkms_node.ledger.state import State
 
@@ -101,6 +106,8 @@ def cluster_version(state: State) -> int:
 
 def required_version(command: AnyCommand) -> int:
     """The lowest cluster version at which every member can apply `command`."""
+    if _needs_recovery_secret(command):
+        return RELEASE_0_4
     if isinstance(command, RevokeCertificates) and command.selector.serial and command.selector.issuer:
         return RELEASE_0_3
     if _needs_services(command):
@@ -136,6 +143,12 @@ def required_version(command: AnyCommand) -> int:
             return 6
         case _:
             return 1
+
+
+def _needs_recovery_secret(command: AnyCommand) -> bool:
+    if isinstance(command, SetRecovery):
+        return bool(command.secret)
+    return isinstance(command, RemoveRecovery | RewrapSecret | ExposeRoots)
 
 
 def _needs_services(command: AnyCommand) -> bool:
@@ -211,5 +224,7 @@ def raise_version(state: State, command: RaiseVersion) -> Outcome:
         )
     if command.version <= cluster_version(state):
         return Outcome(state.revision, note="already raised")
+    if cluster_version(state) < RELEASE_0_4 <= command.version:
+        exposure.start_recording(state, exposed=bool(state.backups or state.restores))
     state.cluster_versions[command.version] = state.time_ms
     return Outcome(state.revision + 1, changed=True)

@@ -23,6 +23,7 @@ from qkms_node.ledger.members.records import HandoverRecord, MemberRecord, Membe
 from qkms_node.ledger.members.succession import check_predecessor, forget_successors, remember
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.registry import applies
+from qkms_node.ledger.roots.exposure import mark_used
 from qkms_node.ledger.roots.links import forget_alarms_of
 from qkms_node.ledger.sites.rules import forget_member, place_member
 from qkms_node.ledger.sites.topology import get_declaration, has_sites, read_topology
@@ -142,6 +143,8 @@ def remove_member(state: State, command: RemoveMember) -> Outcome:
             confirmed=tuple(n for n in root.confirmed if n != member.node_id or not has_sites(state)),
         )
     state.root_needed = state.root_needed or (held_the_root and bool(state.last_epoch))
+    if held_the_root:
+        mark_used(state)
     state.emit(EventType.MEMBER_CHANGED, f"members/{member.node_id}")
     return Outcome(state.revision + 1, changed=True, member=member)
 

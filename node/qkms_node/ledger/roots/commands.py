@@ -3,7 +3,7 @@
 import msgspec
 
 from qkms_node.keys.grade import Grade
-from qkms_node.ledger.command import Command, Mutation
+from qkms_node.ledger.command import ClientCommand, Command, Mutation
 from qkms_node.ledger.roots.records import AlarmKind, AlarmSeverity, EnvelopeRecord
 
 
@@ -127,8 +127,25 @@ class DestroyRoot(Command, frozen=True, tag="destroy_root"):
     epoch: int
 
 
+class WrappedSecret(msgspec.Struct, frozen=True):
+    """The recovery secret, wrapped under the root with this epoch and commitment."""
+
+    epoch: int
+    commitment: bytes
+    wrapped: bytes
+
+
+class RemoveRecovery(ClientCommand, frozen=True, tag="remove_recovery"):
+    """Removes the set `expected_set`, if any, and requests a root for the next. Needs cluster version 12."""
+
+    expected_set: str
+
+
 class SetRecovery(Mutation, frozen=True, tag="set_recovery"):
-    """Sets the public recovery key, replacing the set `expected_set` (empty: none exists)."""
+    """Sets the public recovery key, replacing the set `expected_set` (empty: none exists).
+
+    `secret`: needs cluster version 12.
+    """
 
     set_id: str
     expected_set: str
@@ -136,6 +153,18 @@ class SetRecovery(Mutation, frozen=True, tag="set_recovery"):
     share_count: int
     mlkem_public: bytes
     x25519_public: bytes
+    secret: WrappedSecret | msgspec.UnsetType = msgspec.UNSET
+
+
+class RewrapSecret(Command, frozen=True, tag="rewrap_secret"):
+    """Moves the recovery secret of `set_id` to the active epoch. Needs cluster version 12."""
+
+    set_id: str
+    secret: WrappedSecret
+
+
+class ExposeRoots(ClientCommand, frozen=True, tag="expose_roots"):
+    """Announces a backup without a secret. Needs cluster version 12."""
 
 
 class WrapToRecovery(Command, frozen=True, tag="seal_to_recovery"):

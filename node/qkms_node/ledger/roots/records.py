@@ -107,8 +107,19 @@ class RootRefusalRecord(Record, frozen=True):
     time_ms: int
 
 
+class SecretRecord(Record, frozen=True):
+    """The recovery secret, wrapped under the root of `epoch`. It was first stored under `first_epoch`."""
+
+    epoch: int
+    wrapped: bytes
+    first_epoch: int
+
+
 class RecoveryRecord(Record, frozen=True):
-    """The public half of the recovery key; `threshold` of its shares reconstruct the private half."""
+    """The public half of the recovery key; `threshold` of its shares reconstruct the private half.
+
+    `secret`: from cluster version 12.
+    """
 
     set_id: str
     threshold: int
@@ -116,6 +127,18 @@ class RecoveryRecord(Record, frozen=True):
     mlkem_public: bytes
     x25519_public: bytes
     create_ms: int
+    secret: SecretRecord | UnsetType = UNSET
+
+
+class ExposureRecord(Record, frozen=True):
+    """Up to which epochs the roots are exposed and used (see `exposure`); from cluster version 12.
+
+    `removed_set`: the recovery set that was removed for a replacement that has not finished.
+    """
+
+    exposed_epoch: int = 0
+    used_epoch: int = 0
+    removed_set: str = ""
 
 
 class RestoreRecord(Record, frozen=True):

@@ -3,13 +3,27 @@
 There is one recovery key at a time. Setting a new one deletes the roots wrapped to
 the old one in the same log entry, so shares of a replaced set open nothing in the
 current ledger. They still open backups and old copies of the journal.
+
+The recovery secret is under a root with QKD, and follows the active one.
 """
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
-from qkms_node.ledger.commands import Outcome, SetRecovery, WrapToRecovery
+from qkms_node.ledger.commands import (
+    ExposeRoots,
+    Outcome,
+    RemoveRecovery,
+    RewrapSecret,
+    SetRecovery,
+    WrappedSecret,
+    WrapToRecovery,
+)
 from qkms_node.ledger.registry import applies
-from qkms_node.ledger.roots.records import EpochState, RecoveryRecord
+from qkms_node.ledger.roots import exposure
+from qkms_node.ledger.roots.records import EpochState, RecoveryRecord, SecretRecord
+from qkms_node.ledger.sites.records import RootPolicy
+from qkms_node.ledger.sites.topology import read_topology
 from qkms_node.ledger.state import Refusal, State
 
 # States of epochs whose root may still be needed.
@@ -21,32 +35,122 @@ def present_set(state: State) -> str:
     return next(iter(state.recovery), "")
 
 
-@applies(SetRecovery)
-def set_recovery(state: State, command: SetRecovery) -> Outcome:
-    """Sets the recovery key; the leader then wraps the root of every epoch to it."""
+def require_expected(state: State, expected: str) -> None:
+    """Refuses with RECOVERY_CONFLICT unless this set is the current one, or was removed for its replacement."""
     present = present_set(state)
-    if present == command.set_id:
-        return Outcome(state.revision, note="already set")
-    if present != command.expected_set:
+    if expected not in (present, present or exposure.get_exposure(state).removed_set):
         raise Refusal(
             "RECOVERY_CONFLICT",
-            f"the present recovery set is {present or 'none'}, not {command.expected_set or 'none'}; "
+            f"the present recovery set is {present or 'none'}, not {expected or 'none'}; "
             "check it and decide again",
+            expected=expected,
+            actual=present,
+        )
+
+
+def drop_recovery(state: State) -> None:
+    """Deletes the recovery key, if any, with its secret and the roots wrapped to it."""
+    if exposure.has_safe_secret(state):
+        exposure.mark_used(state)
+    elif state.recovery:
+        exposure.mark_exposed(state)
+    state.recovery.become({})
+    for epoch, root in list(state.roots.items()):
+        state.roots[epoch] = replace(root, recovery_set="", recovery_sealed=b"")
+
+
+def is_kept_for_secret(state: State, epoch: int) -> bool:
+    """Whether the recovery secret needs this root. Under pqc_only, it does not keep the last root with QKD."""
+    secret = exposure.get_secret(state)
+    if secret is None or secret.epoch != epoch:
+        return False
+    return read_topology(state).root_policy is not RootPolicy.PQC_ONLY or len(exposure.list_qkd_roots(state)) > 1
+
+
+def drop_secret_under(state: State, epoch: int) -> None:
+    """Deletes the recovery secret if it is under this epoch."""
+    recovery = exposure.get_recovery(state)
+    if recovery is not None and recovery.secret and recovery.secret.epoch == epoch:
+        state.recovery[recovery.set_id] = replace(recovery, secret=UNSET)
+
+
+@applies(RemoveRecovery)
+def remove_recovery(state: State, command: RemoveRecovery) -> Outcome:
+    """Removes the recovery key, so that no shares open the root that it requests."""
+    require_expected(state, command.expected_set)
+    if present := present_set(state):
+        drop_recovery(state)
+        exposure.mark_removed(state, present)
+    elif state.root_requested:
+        return Outcome(state.revision, note="already requested")
+    state.root_requested = True
+    state.root_refusals.clear()
+    return Outcome(state.revision + 1, changed=True)
+
+
+@applies(SetRecovery)
+def set_recovery(state: State, command: SetRecovery) -> Outcome:
+    """Sets the recovery key; the leader then wraps the root of every epoch to it.
+
+    A secret under a root that was exposed meanwhile is accepted: it is in the log, and the status must say so.
+    """
+    present, secret = present_set(state), command.secret
+    if present == command.set_id:
+        return Outcome(state.revision, note="already set")
+    require_expected(state, command.expected_set)
+    if not secret and exposure.has_safe_secret(state):
+        raise Refusal(
+            "RECOVERY_CONFLICT",
+            f"recovery set {present} keeps the protection of QKD, which a set without a recovery secret would "
+            "end; replace it with a client of release 0.4.0 or later",
             expected=command.expected_set,
             actual=present,
         )
-    record = RecoveryRecord(
+    if secret and not _is_under_qkd_root(state, secret):
+        raise Refusal(
+            "EPOCH_CONFLICT",
+            f"root epoch {secret.epoch} cannot hold the recovery secret; create the recovery key again",
+            expected=secret.epoch,
+            actual=state.active_epoch,
+        )
+    drop_recovery(state)
+    exposure.mark_removed(state, "")
+    state.recovery[command.set_id] = RecoveryRecord(
         set_id=command.set_id,
         threshold=command.threshold,
         share_count=command.share_count,
         mlkem_public=command.mlkem_public,
         x25519_public=command.x25519_public,
         create_ms=state.time_ms,
+        secret=SecretRecord(secret.epoch, secret.wrapped, secret.epoch) if secret else UNSET,
     )
-    state.recovery.become({record.set_id: record})
-    for epoch, root in state.roots.items():
-        state.roots[epoch] = replace(root, recovery_set="", recovery_sealed=b"")
     return Outcome(state.revision + 1, changed=True)
+
+
+@applies(RewrapSecret)
+def rewrap_secret(state: State, command: RewrapSecret) -> Outcome:
+    """Moves the recovery secret to a newer root with QKD."""
+    recovery, new = state.recovery.get(command.set_id), command.secret
+    old = recovery.secret if recovery else None
+    if not recovery or not old or old.epoch >= new.epoch or not _is_under_qkd_root(state, new):
+        return Outcome(state.revision, note="not wanted any more")
+    state.recovery[recovery.set_id] = replace(recovery, secret=replace(old, epoch=new.epoch, wrapped=new.wrapped))
+    return Outcome(state.revision + 1, changed=True)
+
+
+@applies(ExposeRoots)
+def expose_roots(state: State, _: ExposeRoots) -> Outcome:
+    """Records that the roots are exposed, and with them the recovery secret."""
+    if not exposure.find_safe_epoch(state):
+        return Outcome(state.revision, note="already exposed")
+    exposure.mark_exposed(state)
+    return Outcome(state.revision + 1, changed=True)
+
+
+def _is_under_qkd_root(state: State, secret: WrappedSecret) -> bool:
+    """The commitment counts too, because a restore can give an epoch's number to another root."""
+    roots = exposure.list_qkd_roots(state)
+    return any((root.epoch, root.commitment) == (secret.epoch, secret.commitment) for root in roots)
 
 
 @applies(WrapToRecovery)

@@ -23,6 +23,7 @@ from qkms_node.ledger.history.rules import start_history
 from qkms_node.ledger.keys.internal import count_keys
 from qkms_node.ledger.members.cluster_version import RESTORES, cluster_version
 from qkms_node.ledger.registry import applies
+from qkms_node.ledger.roots import exposure
 from qkms_node.ledger.roots.path import drop_path
 from qkms_node.ledger.roots.records import EpochState, RestoreRecord
 from qkms_node.ledger.state import Refusal, State
@@ -124,7 +125,10 @@ def finish_restore(state: State, command: FinishRestore) -> Outcome:
     except SnapshotRejected as error:
         raise Refusal("BACKUP_REJECTED", f"the ledger in the backup cannot be read: {error}") from error
     require_restorable(backup, cluster_version(state), record.commitments)
+    is_older = exposure.is_recorded(state) and not exposure.is_recorded(backup)
     _replace(state, backup)
+    if is_older:  # it has no secret
+        exposure.start_recording(state, exposed=True)
     _own_roots(state, command, record)
     if command.now_ms is not msgspec.UNSET:
         _merge(state, backup)

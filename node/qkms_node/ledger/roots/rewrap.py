@@ -16,6 +16,7 @@ from qkms_node.ledger.registry import applies
 from qkms_node.ledger.roots.path import drop_path
 from qkms_node.ledger.roots.provenance import Requirements, provenance_of, provenance_of_root, requirements_of
 from qkms_node.ledger.roots.records import EpochState, RootRecord
+from qkms_node.ledger.roots.recovery import drop_secret_under, is_kept_for_secret
 from qkms_node.ledger.state import Refusal, State
 
 
@@ -39,6 +40,8 @@ def uses(state: State, epoch: int) -> str:
         found.append(f"{number} SAE keys are wrapped under it")
     if number := sum(wrapping.epoch == epoch for wrapping in state.wrappings.values()):
         found.append(f"{number} import keys are wrapped under it")
+    if is_kept_for_secret(state, epoch):
+        found.append("the recovery secret is wrapped under it")
     if any(r.base_epoch == epoch and r.state is EpochState.STAGED for r in state.roots.values()):
         found.append("the staged epoch is based on it")
     return ", ".join(found)
@@ -88,4 +91,5 @@ def destroy_root(state: State, command: DestroyRoot) -> Outcome:
         drop_path(root), state=EpochState.DESTROYED, shares={}, rejected={}, recovery_set="", recovery_sealed=b""
     )
     state.roots[root.epoch] = ended
+    drop_secret_under(state, root.epoch)
     return Outcome(state.revision + 1, changed=True, root=ended)

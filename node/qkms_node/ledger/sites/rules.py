@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from qkms_node.ledger.commands import BootstrapTopology, DeclareTopology, Outcome, ReportAttachment
 from qkms_node.ledger.registry import applies
+from qkms_node.ledger.roots.exposure import mark_used
 from qkms_node.ledger.roots.path import explain_split
 from qkms_node.ledger.sites.records import DeclarationRecord
 from qkms_node.ledger.sites.topology import (
@@ -116,6 +117,7 @@ def _reseed_if_split(state: State) -> None:
     active = state.roots.get(state.active_epoch)
     if active is not None and explain_split(active, read_topology(state)):
         state.root_needed = True
+        mark_used(state)
 
 
 def find_problems(state: State, declaration: DeclarationRecord) -> Iterator[str]:

@@ -46,6 +46,9 @@ def _missing(state: State) -> Iterator[str]:
     for session in state.sessions.values():
         if session.epoch not in state.roots:
             yield f"root epoch {session.epoch}, which sessions/{session.session_id} is under"
+    for recovery in state.recovery.values():
+        if recovery.secret and recovery.secret.epoch not in state.roots:
+            yield f"root epoch {recovery.secret.epoch}, which the recovery secret is under"
     for role in state.roles.values():
         for policy_id in role.policies:
             if policy_id not in state.policies:

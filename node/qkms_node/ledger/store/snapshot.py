@@ -40,6 +40,7 @@ from qkms_node.ledger.members.records import (
 from qkms_node.ledger.mounts.records import MountRecord
 from qkms_node.ledger.records import EventRecord, RequestRecord
 from qkms_node.ledger.roots.records import (
+    ExposureRecord,
     LinkAlarmRecord,
     NodeRecord,
     RecoveryRecord,
@@ -112,6 +113,7 @@ TABLES: dict[str, tuple[Any, Any]] = {
     "mounts": (str, MountRecord),
     "chains": (tuple[str, int], str),
     "issuers": (str, IssuerRecord),
+    "exposures": (str, ExposureRecord),
 }
 
 

@@ -2,6 +2,7 @@
 
 The backup is made from a node's memory, in a thread, while commands continue to be applied. Nothing stored on the
 nodes can decrypt it, only the backup key, which is held as recovery shares or derived from a passphrase.
+Its secret keeps the protection of QKD. Before a backup without one, the ledger records the roots as exposed.
 `qkms.crypto.backup` defines the format, and `qkms.pki.backup_signature` the signature.
 """
 
@@ -10,7 +11,7 @@ import hashlib
 import secrets
 import uuid
 from collections.abc import AsyncIterator, Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import msgspec
 import structlog
@@ -24,8 +25,9 @@ from qkms_node.access.guard import Guard
 from qkms_node.config.node import Config
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.ledger.backups.rules import find_last_backup_ms
-from qkms_node.ledger.commands import ReportBackup
+from qkms_node.ledger.commands import ExposeRoots, ReportBackup
 from qkms_node.ledger.keys.internal import count_keys
+from qkms_node.ledger.roots import exposure
 from qkms_node.ledger.roots.records import EpochState, RootRecord
 from qkms_node.ledger.roots.recovery import present_set
 from qkms_node.ledger.state import State
@@ -35,6 +37,7 @@ from qkms_node.service.access.authorization import admit
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger.proposer import Proposer, make_request
 from qkms_node.service.ledger.store import LedgerStore
+from qkms_node.service.root_store.recovery_secret import unwrap_secret
 from qkms_node.service.root_store.roots import RootStore
 
 log = structlog.get_logger(__name__)
@@ -46,10 +49,11 @@ NO_RECOVERY_KEY = "the cluster has no recovery key; create one with `qkms recove
 
 @dataclass(frozen=True)
 class PassphraseKey:
-    """A public key that the caller has derived from a passphrase."""
+    """A public key and a secret that the caller has derived from a passphrase; older clients send no secret."""
 
     public: HybridPublicKey
     derivation: pb.PassphraseKey
+    secret: bytes = field(default=b"", repr=False)
 
 
 class Capture:
@@ -112,6 +116,7 @@ class Backup:
         """
         if isinstance(key, PassphraseKey):
             await admit(self._guard, self._freshness, LINEARIZABLE, principal, "backup.save")
+            await self._announce_exposure(principal, key)
         else:
             await admit(self._guard, self._freshness, LINEARIZABLE, principal, "backup.save_to_recovery_key")
         capture = self.capture(principal, key)
@@ -125,6 +130,18 @@ class Backup:
         await self.report(principal, capture)
         yield b"", capture.sign(signer) if signer else b""
 
+    async def _announce_exposure(self, principal: str, key: PassphraseKey) -> None:
+        with self._store.view() as state:
+            if not _would_expose(state, key):
+                return
+            # A backup that is going to fail exposes nothing.
+            for root in state.roots.values():
+                if root.state in IN_USE:
+                    self._roots.root(root)
+        request_id = str(uuid.uuid4())
+        await self._proposer.execute(ExposeRoots(make_request(request_id, principal, "ExposeRoots", b"")))
+        log.warning("backup.exposes_roots", principal=principal)
+
     def capture(self, principal: str, key: PassphraseKey | str) -> Capture:
         """Begins a backup of this node's ledger. A `key` that is text is the recovery set; empty: the current one.
 
@@ -134,19 +151,24 @@ class Backup:
         header = pb.BackupHeader(cluster_id=cluster_id, node_id=self._config.node.id)
         with self._store.view() as state:
             if isinstance(key, PassphraseKey):
-                public = key.public
+                if _would_expose(state, key):
+                    raise QkmsError("ROOT_NOT_READY", "the root changed as the backup began; retry", 0.2)
+                # Until the cluster version rises, a backup must serve to go back to the older release.
+                public, secret = key.public, key.secret if exposure.is_recorded(state) else b""
                 header.passphrase.CopyFrom(key.derivation)
             else:
                 header.recovery_set_id, public = _find_recovery_key(state, key)
+                secret = unwrap_secret(self._roots, state)
             state.active_root()
             roots = self._encode_roots([root for root in state.roots.values() if root.state in IN_USE])
             rows = snapshot(state)
             header.revision, header.history = state.revision, state.history_id
             header.active_epoch, header.key_count = state.active_epoch, count_keys(state)
+        header.has_secret = bool(secret)
         header.create_time.FromMilliseconds(self._now_ms())
         file_key = secrets.token_bytes(FILE_KEY_BYTES)
         try:
-            header.sealed_file_key = wrap_file_key(public, file_key, cluster_id, header.recovery_set_id)
+            header.sealed_file_key = wrap_file_key(public, file_key, cluster_id, header.recovery_set_id, secret)
         except CryptoError as error:
             raise InvalidField("passphrase.public_key", str(error)) from error
         log.warning("backup.begun", principal=principal, revision=header.revision, keys=header.key_count)
@@ -185,6 +207,10 @@ class Backup:
 
     def _encode_roots(self, in_use: list[RootRecord]) -> bytes:
         return msgspec.msgpack.encode({root.epoch: bytes(self._roots.root(root).reveal()) for root in in_use})
+
+
+def _would_expose(state: State, key: PassphraseKey) -> bool:
+    return not key.secret and exposure.is_recorded(state) and bool(exposure.find_safe_epoch(state))
 
 
 def _find_recovery_key(state: State, expected: str) -> tuple[str, HybridPublicKey]:

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from qkms.endpoints import hash_endpoints
 from qkms_node.access.guard import Guard
 from qkms_node.ledger.members.rules import has_joined
+from qkms_node.ledger.roots.exposure import list_qkd_roots
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.ledger.store import LedgerStore
 
@@ -58,6 +59,11 @@ class Endpoints:
                 )
                 for node, record in self._members.of(state).items()
             ]
+
+    def uses_qkd(self) -> bool:
+        """Whether a root in use has QKD, or none is active yet."""
+        with self._store.view() as state:
+            return not state.active_epoch or bool(list_qkd_roots(state))
 
     def get_hash(self) -> int:
         """The value of `ResponseHeader.endpoints_hash`."""

@@ -15,6 +15,7 @@ from qkms_node.ledger.members.cluster_version import cluster_version
 from qkms_node.ledger.roots.records import EpochState, RootRecord
 from qkms_node.ledger.roots.recovery import present_set
 from qkms_node.service.cluster.certificates import Certificates
+from qkms_node.service.cluster.exposure_report import ExposureView
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
 
@@ -52,6 +53,7 @@ class NodeView:
     enrol_address: str
     signs: bool
     history: HistoryRecord | None
+    exposure: ExposureView
     audit: str = ""
     audit_refuses: bool = False
 
@@ -64,6 +66,7 @@ class Diagnostics:
     audit_failure: Callable[[], str]
     warnings: Callable[[], Iterable[str]]
     audit_refuses: Callable[[], bool]
+    exposure: Callable[[str], ExposureView]
 
 
 class StatusReporter:
@@ -98,7 +101,7 @@ class StatusReporter:
             key_count = count_keys(state)
             recovery_set, history = present_set(state), state.history
             ledger_ms, common_version = state.time_ms, cluster_version(state)
-        status = self._replica.status()
+        status, exposure = self._replica.status(), self._diagnostics.exposure(principal)
         return NodeView(
             replica=status,
             applied_index=applied_index,
@@ -114,12 +117,14 @@ class StatusReporter:
             epoch_uses=self._epoch_uses(),
             recovery_set=recovery_set,
             history=history,
+            exposure=exposure,
             warnings=(
                 *self._certificates.warnings,
                 *_list_clock_warnings(status.clock_problem, ledger_ms),
                 *_list_vote_warnings(status, self._config.node.id),
                 *filter(None, [status.disk_problem]),
                 *self._diagnostics.warnings(),
+                *exposure.warnings,
             ),
             certificate_expire_ms=self._certificates.expire_ms,
             enrol_address=_enrol_address(self._config),

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable
 
 from qkms_node.ledger.commands import AdvanceTime
+from qkms_node.service.cluster.exposure_report import ExposureReport
 from qkms_node.service.cluster.losses import AcceptedLoss
 from qkms_node.service.cluster.reconciler import Membership
 from qkms_node.service.cluster.settings_report import SettingsReporter
@@ -47,6 +48,11 @@ async def record_loss(loss: AcceptedLoss, current: Pass) -> None:
     """Starts a history as soon as there is a leader, if this node's operator has accepted a loss."""
     if current.has_leader:
         await current.attempt("starting a history", loss.record())
+
+
+async def search_exposed_keys(report: ExposureReport, current: Pass) -> None:
+    """Needs neither a leader nor a root."""
+    await current.attempt("searching for exposed keys", report.search())
 
 
 class LinkMaintenance:

@@ -1,6 +1,6 @@
 """The recovery key: setting it, wrapping every root for it, and recovering roots from its holder.
 
-Nodes know only its public half; its shares exist only where an operator keeps them. The first
+Nodes know only its public half and its secret; its shares exist only where an operator keeps them. The first
 holder of a root, normally the leader, wraps it for the recovery key before the epoch becomes
 active, so that the shares can recover every epoch in use. Recovered roots are checked against the commitments in
 the ledger: a wrong root is refused, whoever supplies it.
@@ -9,22 +9,28 @@ the ledger: a wrong root is refused, whoever supplies it.
 from dataclasses import dataclass
 
 import structlog
+from msgspec.structs import replace
 
 from qkms.crypto.hybrid_encryption import decrypt_with, encrypt_to
 from qkms.crypto.kem import HybridPublicKey, validate_public_key
-from qkms.crypto.recovery import handover, root_purpose
+from qkms.crypto.recovery import SECRET_BYTES, handover, root_purpose
 from qkms.errors import CryptoError
 from qkms_node.access.guard import Guard
 from qkms_node.config.node import Config
 from qkms_node.errors import InvalidField, QkmsError
+from qkms_node.keys.grade import Grade
 from qkms_node.keys.root import check_commitment
 from qkms_node.keys.secret import RootSecret
-from qkms_node.ledger.commands import Outcome, SetRecovery, WrapToRecovery
+from qkms_node.ledger.apply import replay
+from qkms_node.ledger.commands import Outcome, RewrapSecret, SetRecovery, WrapToRecovery
+from qkms_node.ledger.roots import exposure
 from qkms_node.ledger.roots.records import RecoveryRecord, RootRecord
 from qkms_node.ledger.roots.recovery import NEEDED
+from qkms_node.ledger.state import State
 from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_epochs.routes import Routes
+from qkms_node.service.root_store.recovery_secret import unwrap_secret, wrap_secret
 from qkms_node.service.root_store.roots import RootId, RootStore
 
 log = structlog.get_logger(__name__)
@@ -58,20 +64,51 @@ class Recovery:
         self._proposer = proposer
 
     async def step(self, routes: Routes) -> None:
-        """Wraps for the recovery key every root that lacks this and that this node is responsible for."""
+        """Wraps roots for the recovery key, and its secret under the active root, where it is this node's turn."""
+        # From one state, so that no root meets the key or secret of another time.
         with self._store.view() as state:
-            recovery = next(iter(state.recovery.values()), None)
+            recovery = exposure.get_recovery(state)
             if recovery is None:
                 return
-            behind = [r for r in state.roots.values() if r.state in NEEDED and r.recovery_set != recovery.set_id]
-        public = HybridPublicKey(recovery.mlkem_public, recovery.x25519_public)
-        for root in behind:
-            if not self._roots.holds(root) or routes.list_holders(root)[:1] != [self._node_id]:
+            envelopes, rewrap = self._wrap_roots(state, recovery, routes), self._rewrap(state, recovery, routes)
+        for command in envelopes:
+            outcome = await self._proposer.execute(command)
+            log.info("root.sealed_to_recovery", epoch=command.epoch, set=recovery.set_id, note=outcome.note)
+        if rewrap is not None:
+            await self._proposer.execute(rewrap)
+
+    def _wrap_roots(self, state: State, recovery: RecoveryRecord, routes: Routes) -> list[WrapToRecovery]:
+        public, commands = HybridPublicKey(recovery.mlkem_public, recovery.x25519_public), []
+        for root in state.roots.values():
+            if root.state not in NEEDED or root.recovery_set == recovery.set_id:
                 continue
-            purpose = root_purpose(self._cluster_id, recovery.set_id, root.epoch)
-            sealed = encrypt_to(public, self._roots.root(root).reveal(), purpose)
-            outcome = await self._proposer.execute(WrapToRecovery(root.epoch, recovery.set_id, sealed))
-            log.info("root.sealed_to_recovery", epoch=root.epoch, set=recovery.set_id, note=outcome.note)
+            # A root without QKD must not wait for one with QKD.
+            keeper = (
+                [state.roots[recovery.secret.epoch]] if recovery.secret and root.grade is not Grade.PQC else []
+            )
+            if self._is_first_holder(routes, root, *keeper):
+                purpose = root_purpose(self._cluster_id, recovery.set_id, root.epoch)
+                secret = unwrap_secret(self._roots, state) if keeper else b""
+                sealed = encrypt_to(public, self._roots.root(root).reveal(), purpose, secret)
+                commands.append(WrapToRecovery(root.epoch, recovery.set_id, sealed))
+        return commands
+
+    def _rewrap(self, state: State, recovery: RecoveryRecord, routes: Routes) -> RewrapSecret | None:
+        if not recovery.secret or recovery.secret.epoch == state.active_epoch:
+            return None
+        active = state.active_root()
+        if active.grade is Grade.PQC or not self._is_first_holder(
+            routes, active, state.roots[recovery.secret.epoch]
+        ):
+            return None
+        secret = unwrap_secret(self._roots, state)
+        return RewrapSecret(recovery.set_id, wrap_secret(self._roots, active, recovery.set_id, secret))
+
+    def _is_first_holder(self, routes: Routes, root: RootRecord, *others: RootRecord) -> bool:
+        holders = [
+            node for node in routes.list_holders(root) if all(node in routes.list_holders(o) for o in others)
+        ]
+        return holders[:1] == [self._node_id] and all(map(self._roots.holds, (root, *others)))
 
     def get(self, principal: str) -> RecoveryView:
         """Returns the recovery key and the roots wrapped for it, as this node knows them."""
@@ -79,13 +116,19 @@ class Recovery:
         with self._store.view() as state:
             if not state.revision:
                 raise QkmsError("TOO_STALE", "this node has no ledger yet; retry, or ask another node", 0.2)
-            recovery = next(iter(state.recovery.values()), None)
-            sealed = {e: r.recovery_sealed for e, r in state.roots.items() if r.recovery_sealed}
+            recovery = exposure.get_recovery(state)
+            # An aborted epoch keeps its envelope, but `recover` would refuse its root.
+            sealed = {
+                e: r.recovery_sealed for e, r in state.roots.items() if r.recovery_sealed and r.state in NEEDED
+            }
         node_key = None if self._roots.sealed else self._roots.envelope_key.public
         return RecoveryView(recovery, sealed, node_key)
 
-    async def set(self, command: SetRecovery) -> Outcome:
-        """Sets the recovery key. Raises QkmsError RECOVERY_CONFLICT."""
+    async def set(self, command: SetRecovery, secret: bytes = b"", epoch: int = 0) -> Outcome:
+        """Sets the recovery key, and stores its secret under `epoch`.
+
+        Raises QkmsError RECOVERY_CONFLICT, EPOCH_CONFLICT, SEALED, ROOT_NOT_READY.
+        """
         self._guard.require(command.request.principal, "recovery.set")
         if not 2 <= command.threshold <= command.share_count <= 255:
             raise InvalidField("recovery.threshold", "must be between 2 and the number of shares (at most 255)")
@@ -93,7 +136,17 @@ class Recovery:
             validate_public_key(HybridPublicKey(command.mlkem_public, command.x25519_public))
         except CryptoError as error:
             raise InvalidField("recovery.public_key", str(error)) from error
-        return await self._proposer.execute(command)
+        if not secret and not epoch:
+            return await self._proposer.execute(command)
+        if len(secret) != SECRET_BYTES:
+            raise InvalidField("secret", f"has {len(secret)} bytes; it must have {SECRET_BYTES}")
+        with self._store.view() as state:
+            if remembered := replay(state, command.request):
+                return remembered
+            # Checked here, because a secret that the ledger refuses is in its log all the same.
+            root = _require_safe_root(state, epoch)
+        wrapped = wrap_secret(self._roots, root, command.set_id, secret)
+        return await self._proposer.execute(replace(command, secret=wrapped))
 
     async def recover(self, principal: str, set_id: str, sealed_roots: dict[int, bytes]) -> list[int]:
         """Imports roots unwrapped with the recovery key, all or none. Returns the epochs this node then holds.
@@ -129,3 +182,17 @@ class Recovery:
         if record is None or record.state not in NEEDED:
             raise QkmsError("EPOCH_NOT_FOUND", f"root epoch {epoch} does not exist or is not in use", epoch=epoch)
         return record
+
+
+def _require_safe_root(state: State, epoch: int) -> RootRecord:
+    if epoch > state.active_epoch:
+        raise QkmsError("ROOT_NOT_READY", f"root epoch {epoch} is not active at this node yet; retry", 0.2)
+    root = next((root for root in exposure.list_qkd_roots(state) if root.epoch == epoch), None)
+    if root is None or epoch <= exposure.find_exposed_epoch(state):
+        raise QkmsError(
+            "EPOCH_CONFLICT",
+            f"root epoch {epoch} cannot hold the recovery secret; create the recovery key again",
+            expected=epoch,
+            actual=exposure.find_safe_epoch(state),
+        )
+    return root

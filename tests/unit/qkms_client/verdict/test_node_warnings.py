@@ -7,7 +7,9 @@ from types import SimpleNamespace as Given
 
 import pytest
 from tests.unit.qkms_client.verdict.test_judge import CALLER, everywhere, three
+from tests.unit.qkms_node.ledger.roots.test_exposure import protected, setting
 
+from ledger_world import request
 from qkms.pki.authority import Authority
 from qkms_client.verdict import findings
 from qkms_client.verdict.judge import Level, judge
@@ -18,8 +20,9 @@ from qkms_node.access.rule_warnings import _check_principals, check_configured
 from qkms_node.config.kme_checks import find_kme_warnings
 from qkms_node.consensus.raft.clocks import Clocks
 from qkms_node.consensus.raft.disk_space import DiskSpace
+from qkms_node.ledger import commands as c
 from qkms_node.ledger.certificates.records import CertificateId
-from qkms_node.service.cluster import certificates, status, versions
+from qkms_node.service.cluster import certificates, exposure_report, status, versions
 from qkms_node.service.cluster.signing import Signing
 from qkms_node.service.ledger.capacity import Capacity
 from qkms_node.service.restore.gate import AWAITING
@@ -136,7 +139,24 @@ def write_may_not_vote(_):
     return texts
 
 
+def write_exposure(*commands):
+    world = protected()
+    for command in commands:
+        world.do(command)
+    return exposure_report.list_warnings(world.state)
+
+
+def write_root_exposed(_):
+    expose, remove = c.ExposeRoots(request()), c.RemoveRecovery(request(), "s1")
+    yield from write_exposure(expose)
+    yield from write_exposure(remove, setting("s2"))
+
+
 WRITERS = {
+    "root-exposed": write_root_exposed,
+    "keys-exposed": lambda _: [exposure_report.describe_keys(1, 9, ids) for ids in ([], ["a"])],
+    "recovery-interrupted": lambda _: write_exposure(c.RemoveRecovery(request(), "s1")),
+    "recovery-secret-known": lambda _: write_exposure(setting("s2", "s1", 1)),
     "root-below-policy": write_root_below_policy,
     "root-known-to-removed": write_root_known_to_removed,
     "certificate-expiring": write_certificate_expiring,

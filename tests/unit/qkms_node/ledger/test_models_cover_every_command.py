@@ -11,6 +11,7 @@ from tests.unit.qkms_node.ledger.keys.test_model import KeysInAnyOrder
 from tests.unit.qkms_node.ledger.keys.test_transit_model import TransitInAnyOrder
 from tests.unit.qkms_node.ledger.kmip.test_model import ObjectsInAnyOrder
 from tests.unit.qkms_node.ledger.members.test_model import MembersInAnyOrder
+from tests.unit.qkms_node.ledger.roots.test_exposure import ExposuresInAnyOrder
 from tests.unit.qkms_node.ledger.roots.test_model import RootsInAnyOrder
 from tests.unit.qkms_node.ledger.roots.test_restore_model import RestoresInAnyOrder
 from tests.unit.qkms_node.ledger.sessions.test_sae_model import SaeKeysInAnyOrder
@@ -21,6 +22,7 @@ from qkms_node.ledger.commands import COMMANDS
 MACHINES = (
     AccessInAnyOrder,
     BackupsInAnyOrder,
+    ExposuresInAnyOrder,
     HistoriesInAnyOrder,
     CertificatesInAnyOrder,
     ImportsInAnyOrder,

@@ -2,8 +2,8 @@
 AES and SHA-256.
 
 It looks for envelopes in the recorded bytes, so it does not matter which message carries one. It trusts neither
-the sites nor the paths in the ledger; it reads there only which grades are claimed. Whatever it opens may open
-more, so it repeats its attack until it learns nothing new.
+the sites nor the paths in the ledger; it reads there only which grades are claimed, and which roots the status
+calls exposed. Whatever it opens may open more, so it repeats its attack until it learns nothing new.
 """
 
 from collections import defaultdict
@@ -31,11 +31,13 @@ from qkms_node.keys.root import commitment, derive_kek
 from qkms_node.keys.root_envelope import EnvelopeRejected, unwrap_root
 from qkms_node.keys.secret import SECRET_BYTES, QkdSecret, RootSecret
 from qkms_node.keys.version import VersionBinding, WrapRejected, unwrap_version
-from qkms_node.ledger.commands import AnyCommand, Outcome
+from qkms_node.ledger.commands import AnyCommand, Outcome, RewrapSecret, SetRecovery, WrappedSecret
+from qkms_node.ledger.roots import exposure
 from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.ledger.state import State
 from qkms_node.service.cluster.backup import Capture
 from qkms_node.service.restore.upload import read_header, read_roots
+from qkms_node.service.root_store.recovery_secret import bind_secret
 
 
 @dataclass(frozen=True)
@@ -61,8 +63,11 @@ class Eavesdropper:
         self._epochs: dict[bytes, RootRecord] = {}  # by commitment; also those that are forgotten or lost
         self._roots: dict[bytes, RootSecret] = {}  # by commitment
         self._materials: dict[bytes, bytes] = {}  # of key versions, by check value
+        self._wrapped_secrets: list[tuple[str, WrappedSecret]] = []  # with their sets; also refused ones
+        self._secrets: dict[str, bytes] = {"": b""}  # by set; the first stands for none
+        self._admitted: set[bytes] = set()  # the commitments of roots that a status has warned of
         cluster.network.taps.append(self._record)
-        cluster.truth.listeners.append(self._note_epoch)
+        cluster.truth.listeners += [self._note_epoch, self._note_exposure]
         take = Capture._take
 
         def watch(public: HybridPublicKey) -> tuple[HybridCiphertext, SharedSecrets]:
@@ -81,10 +86,11 @@ class Eavesdropper:
         """Opens all that it can, and reports a breach if that includes a root or version of grade QKD_PQC."""
         self._open_node_envelopes()
         known = None
-        while known != (known := (len(self._roots), len(self._materials), len(self._backups))):
+        while known != (known := (len(self._roots), len(self._materials), len(self._backups), len(self._secrets))):
             self._open_recovery_envelopes()
             self._open_backups()
             self._unwrap_versions()
+            self._unwrap_secrets()
 
     def _open_node_envelopes(self) -> None:
         for wrapped in self._envelopes.for_nodes:
@@ -94,15 +100,16 @@ class Eavesdropper:
                     self._breach(f"opens root epoch {epoch.epoch} of grade {epoch.grade.name} with {way}")
 
     def _open_recovery_envelopes(self) -> None:
-        in_use = {root.commitment: root for root in self._cluster.truth.roots_in_use}
         for wrapped in self._envelopes.for_recovery:
             if not self._has_seen(wrapped.sealed[-2 * SECRET_BYTES :]):
                 continue
-            root = RootSecret(decrypt_with(self._break(wrapped.sealed), wrapped.sealed, wrapped.purpose))
-            for epoch in self._learn(root, "a recovery envelope"):
-                self._cluster.runtime.reach("an eavesdropper opens a recovery envelope")
-                if epoch.commitment in in_use and not in_use[epoch.commitment].recovery_sealed:
-                    self._breach(f"opens a recovery envelope of epoch {epoch.epoch}, which the status hides")
+            for secret in self._secrets.values():
+                with suppress(SealedRejected):
+                    root = decrypt_with(self._break(wrapped.sealed), wrapped.sealed, wrapped.purpose, secret)
+                    self._cluster.runtime.reach("an eavesdropper opens a recovery envelope")
+                    self._require_admitted(
+                        self._learn(RootSecret(root), "a recovery envelope"), "a recovery envelope"
+                    )
 
     def _open_backups(self) -> None:
         for capture, file in list(self._backups.items()):
@@ -111,16 +118,18 @@ class Eavesdropper:
                 self._cluster.runtime.reach("an eavesdropper opens a backup")
                 self._traffic += b"".join(records[1:])
                 for root in read_roots(records[0], CLUSTER_ID).values():
-                    self._learn(root, "a backup")
+                    self._require_admitted(self._learn(root, "a backup"), "a backup")
 
     def _decrypt_backup(self, file: bytes) -> list[bytes]:
         """Returns the records of a backup, as far as it was written; none if it cannot be opened."""
         encoded, before = read_preamble(file)
         header = read_header(encoded)
         wrapped = header.sealed_file_key
-        try:
-            file_key = unwrap_file_key(self._break(wrapped), wrapped, header.cluster_id, header.recovery_set_id)
-        except SealedRejected:
+        file_key, bound = b"", (header.cluster_id, header.recovery_set_id)
+        for secret in self._secrets.values():
+            with suppress(SealedRejected):
+                file_key = unwrap_file_key(self._break(wrapped), wrapped, *bound, secret)
+        if not file_key:
             return []
         chunks = ChunkDecryptor(file_key, before)
         plaintext = chunks.feed(file[len(before) :])
@@ -153,6 +162,21 @@ class Eavesdropper:
                     elif version.grade is Grade.QKD_PQC and epoch.grade is Grade.PQC:
                         self._breach(f"opens version {version.version} of keys/{key.key_id} of grade QKD_PQC")
 
+    def _unwrap_secrets(self) -> None:
+        for set_id, secret in self._wrapped_secrets:
+            root = self._roots.get(secret.commitment)
+            if root is not None and set_id not in self._secrets and self._has_seen(secret.wrapped):
+                material = unwrap_version(
+                    derive_kek(root, secret.epoch), secret.wrapped, bind_secret(set_id, secret.epoch)
+                )
+                self._secrets[set_id] = bytes(material.reveal())
+                self._trace("a recovery secret", f"root epoch {secret.epoch}")
+
+    def _require_admitted(self, epochs: list[RootRecord], way: str) -> None:
+        for epoch in epochs:
+            if epoch.commitment not in self._admitted:
+                self._breach(f"opens root epoch {epoch.epoch} with {way}, although the status claims QKD for it")
+
     def _learn(self, root: RootSecret, way: str) -> list[RootRecord]:
         """Keeps a root, unless it was never staged. Returns its epoch if that is new and claims QKD."""
         new = [epoch for epoch in self._identify(root) if epoch.commitment not in self._roots]
@@ -175,6 +199,17 @@ class Eavesdropper:
     def _note_epoch(self, command: AnyCommand, outcome: Outcome, state: State) -> None:
         if outcome.root is not None:
             self._epochs[outcome.root.commitment] = outcome.root
+
+    def _note_exposure(self, command: AnyCommand, outcome: Outcome, state: State) -> None:
+        if isinstance(command, SetRecovery | RewrapSecret) and command.secret:
+            self._wrapped_secrets.append((command.set_id, command.secret))
+            self._cluster.runtime.reach("a recovery secret is stored")
+        exposed = exposure.find_exposed_epoch(state)
+        # A ledger cannot know what a lost history has exposed. It asks for a new recovery key in any case.
+        if state.histories and exposure.has_used_secret(state):
+            under = {secret.commitment for set_id, secret in self._wrapped_secrets if set_id in state.recovery}
+            exposed = state.last_epoch if under & self._admitted else exposed
+        self._admitted |= {root.commitment for root in state.roots.values() if root.epoch <= exposed}
 
     def _has_seen(self, data: bytes) -> bool:
         """Half of it suffices: the end of a snapshot chunk may cut it in two."""

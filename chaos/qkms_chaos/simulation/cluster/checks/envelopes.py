@@ -56,8 +56,10 @@ class Envelopes:
             )
             return envelope
 
-        def watch_encrypt(public: HybridPublicKey, payload: bytes | memoryview, purpose: Purpose) -> bytes:
-            sealed = encrypt_to(public, payload, purpose)
+        def watch_encrypt(
+            public: HybridPublicKey, payload: bytes | memoryview, purpose: Purpose, secret: bytes = b""
+        ) -> bytes:
+            sealed = encrypt_to(public, payload, purpose, secret)
             if purpose[0] == RECOVERY_ROOT:
                 self.for_recovery.append(WrappedForRecovery(purpose, public, sealed))
             return sealed

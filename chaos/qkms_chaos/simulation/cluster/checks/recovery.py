@@ -13,6 +13,7 @@ from qkms_node.keys.grade import Grade
 from qkms_node.ledger.commands import AnchorAudit, AnyCommand, Outcome
 from qkms_node.ledger.keys.transitions import DECRYPTS
 from qkms_node.ledger.roots.records import EpochState
+from qkms_node.ledger.roots.recovery import is_kept_for_secret
 from qkms_node.ledger.sites.records import RootPolicy
 from qkms_node.ledger.sites.topology import get_declaration
 from qkms_node.ledger.state import State
@@ -118,6 +119,7 @@ class Recovery:
         needed = {session.epoch for session in state.sessions.values()}
         if active.grade is Grade.PQC:
             needed |= {version.epoch for version in state.versions.values() if version.grade is not Grade.PQC}
+            needed |= {epoch for epoch in state.roots if is_kept_for_secret(state, epoch)}
         for root in state.roots.values():
             if root.state is EpochState.RETIRED and root.epoch not in needed:
                 yield f"root epoch {root.epoch} is not destroyed"

@@ -18,6 +18,7 @@ class RunContext:
 
     `kept_sealed`: nodes that operators do not unseal now. `busy`: machines that are joining, leaving or rebuilt.
     `removed_links`: those that operators leave out of their declarations now. `backups`: the files saved so far.
+    `shares`: by recovery set.
     """
 
     cluster: Cluster
@@ -27,6 +28,7 @@ class RunContext:
     busy: set[Host] = field(default_factory=set)
     removed_links: Counter[Link] = field(default_factory=Counter)
     backups: list[bytes] = field(default_factory=list)
+    shares: dict[str, tuple[str, ...]] = field(default_factory=dict)
     declaring: asyncio.Lock = field(default_factory=asyncio.Lock)
 
 

@@ -15,6 +15,7 @@ from qkms_chaos.simulation.cluster.episodes.sites import CALL_S
 from qkms_chaos.simulation.cluster.host import Host
 from qkms_chaos.simulation.cluster.workload.service import Service
 from qkms_client import QkmsError
+from qkms_client.formats.backup_file import read_info
 from qkms_node.service.cluster import losses
 
 
@@ -25,10 +26,19 @@ async def save_backup(episode: EpisodeContext) -> None:
         await _save(episode)
 
 
+async def save_to_shares(episode: EpisodeContext) -> None:
+    """Saves a backup to the recovery key, and keeps it if its shares are known. Raises QkmsError."""
+    await episode.run.workload.is_ready.wait()
+    file = io.BytesIO()
+    await episode.cluster.operator.save_backup(file.write, timeout=CALL_S)
+    if read_info(file).recovery_set_id in episode.run.shares:
+        episode.run.backups.append(file.getvalue())
+
+
 async def _save(episode: EpisodeContext) -> None:
     file = io.BytesIO()
-    save = episode.cluster.operator.save_backup
-    await save(file.write, passphrase=PASSPHRASE, argon2_memory_kib=8 * 1024, timeout=CALL_S)
+    save, node = episode.cluster.operator.save_backup, episode.rng.choice(episode.cluster.holders).name
+    await save(file.write, passphrase=PASSPHRASE, argon2_memory_kib=8 * 1024, node=node, timeout=CALL_S)
     episode.run.backups.append(file.getvalue())
 
 
@@ -47,12 +57,15 @@ async def restore(episode: EpisodeContext, empty_s: float = 0.0) -> None:
         await asyncio.sleep(empty_s)
     backup, holders = rng.choice(episode.run.backups), [host.name for host in cluster.holders]
     history = cluster.truth.latest.history
+    shares = episode.run.shares.get(read_info(io.BytesIO(backup)).recovery_set_id, ())
     # The operator's own client has seen the lost revisions, unlike the command line.
     async with cluster.connect(OPERATOR) as operator:
 
         async def send() -> None:
             if cluster.truth.latest.history == history:
-                await operator.restore_backup(io.BytesIO(backup), rng.choice(holders), passphrase=PASSPHRASE)
+                await operator.restore_backup(
+                    io.BytesIO(backup), rng.choice(holders), passphrase=PASSPHRASE, shares=shares
+                )
 
         await cluster.retry(send)
     cluster.runtime.reach("a backup is restored")

@@ -4,6 +4,7 @@ import asyncio
 from contextlib import suppress
 
 from qkms_chaos.simulation.cluster.episodes.context import EpisodeContext, RunContext
+from qkms_chaos.simulation.cluster.episodes.disasters import save_to_shares
 from qkms_chaos.simulation.cluster.episodes.sites import CALL_S
 from qkms_client import QkmsError
 
@@ -19,9 +20,13 @@ async def rotate_root(episode: EpisodeContext) -> None:
 
 
 async def set_recovery_key(episode: EpisodeContext) -> None:
-    """Creates the recovery key, to which every later epoch must be wrapped before its activation."""
+    """Creates or replaces the recovery key, to which every later epoch must be wrapped before its activation."""
+    operator = episode.cluster.operator
     with suppress(QkmsError):
-        await episode.cluster.operator.init_recovery(3, 2, timeout=CALL_S)
+        present = (await operator.get_recovery(timeout=CALL_S)).set_id
+        made = await operator.init_recovery(3, 2, replace=present, node=episode.host.name, timeout=CALL_S)
+        episode.run.shares[made.set_id] = made.texts
+        await save_to_shares(episode)
 
 
 async def transfer_leadership(episode: EpisodeContext) -> None:

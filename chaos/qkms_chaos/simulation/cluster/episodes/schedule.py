@@ -156,6 +156,15 @@ def add_lead_times(rng: random.Random, episodes: list[Episode]) -> list[Episode]
     return [*episodes, *(Episode(number, *episode) for number, episode in enumerate(drawn, len(episodes)))]
 
 
+def add_recovery_keys(rng: random.Random, plan: Plan, episodes: list[Episode]) -> list[Episode]:
+    """Gives some runs with QKD a recovery key and a backup to it, and replaces the key in half of those."""
+    if not plan.has_kmes or rng.random() >= 0.4:
+        return episodes
+    starts = sorted(rng.uniform(0, LAST_START_S) for _ in range(rng.randint(1, 2)))
+    drawn = enumerate(starts, len(episodes))
+    return [*episodes, *(Episode(number, start, "set-recovery-key", 0.0, LEADER) for number, start in drawn)]
+
+
 def add_token_faults(rng: random.Random, plan: Plan, episodes: list[Episode]) -> list[Episode]:
     """Leaves the pod of most runs with logins without a fresh token, often for longer than its certificate."""
     if not plan.logins or rng.random() >= 0.7:

@@ -9,6 +9,8 @@ from qkms_node.ledger.access import rules, tokens
 from qkms_node.ledger.certificates.matching import parse_name
 from qkms_node.ledger.certificates.records import RevocationRecord
 from qkms_node.ledger.certificates.revocations import add_revocation
+from qkms_node.ledger.roots.exposure import mark_exposed
+from qkms_node.ledger.roots.recovery import drop_recovery
 from qkms_node.ledger.sessions.rules import close_session
 from qkms_node.ledger.state import State
 from qkms_node.service.restore.replay.findings import Finding, Findings
@@ -20,6 +22,7 @@ _ENDS = frozenset({"revoke_token", "evict_access_token", tokens.EXPIRE, "revoke_
 class _Detail(msgspec.Struct):
     principal: str = ""
     ttl_ms: Number = 0
+    has_secret: bool = False
 
 
 class CredentialReplay:
@@ -33,6 +36,8 @@ class CredentialReplay:
             "create_grant",
             "close_session",
             "set_recovery",
+            "remove_recovery",
+            "expose_roots",
             "revoke_certificates",
         }
     )
@@ -63,6 +68,12 @@ class CredentialReplay:
                 self._revoke_certificates(record)
             case "set_recovery":
                 self._drop_recovery_key(record)
+                if not detail.has_secret:
+                    mark_exposed(state)
+            case "remove_recovery" if state.recovery:
+                self._drop_recovery_key(record)
+            case "expose_roots":
+                mark_exposed(state)
             case method if method in _ENDS:
                 self._end(record)
 
@@ -103,9 +114,7 @@ class CredentialReplay:
         state, self._recovery_ms = self._state, record.time_ms
         for set_id in state.recovery:
             self._applied["recovery"] = Finding("recovery", f"set {set_id} removed", record.time_ms)
-        state.recovery.become({})
-        for epoch, root in list(state.roots.items()):
-            state.roots[epoch] = replace(root, recovery_set="", recovery_sealed=b"")
+        drop_recovery(state)
 
     @staticmethod
     def _note(findings: dict[str, Finding], record: Mutation, text: str) -> None:

@@ -21,7 +21,7 @@ WITHOUT_EFFECT = frozenset(
         # It seeds a new root.
         *("request_root", "stage_root", "confirm_root", "record_direct_hop", "reject_share", "replace_share"),
         *("activate_root", "refuse_root", "forget_epochs", "abort_root", "rewrap_versions", "destroy_root"),
-        *("seal_to_recovery", "qkd_fell_back", "qkd_resumed", "root_relayed", "root_qber_raised"),
+        *("seal_to_recovery", "rewrap_secret", "qkd_fell_back", "qkd_resumed", "root_relayed", "root_qber_raised"),
         # These end by themselves, or lead to a step that is replayed.
         *("open_session", "answer_session", "confirm_session", "expire_session", "forget_session"),
         *("draw_sae_keys", "collect_sae_keys", "expire_sae_key", "forget_sae_key", "advance_time"),

@@ -52,13 +52,6 @@ def test_the_eavesdropper_opens_pqc_keys_whose_root_leaves_a_site_or_passes_a_wi
     assert ("an eavesdropper opens a key of grade PQC" in run(sites, policy=policy)) is opens
 
 
-def test_the_eavesdropper_opens_a_recovery_envelope():
-    async def steer(sim):
-        await sim.operator.init_recovery(3, 2)
-
-    assert "an eavesdropper opens a recovery envelope" in run(steer=steer)
-
-
 def propose_direct_envelopes(monkeypatch):
     send = Redistribution._send_directly
 

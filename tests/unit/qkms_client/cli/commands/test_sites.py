@@ -330,9 +330,16 @@ async def test_root_show_says_how_each_fact_is_known(qkms, chain):
     assert [hop["qber"] for hop in active["path"]] == [0.0, None, None, None]
 
 
-async def test_recovery_init_warns_before_it_acts(qkms):
-    refused = await qkms("recovery init", code=1)
-    assert "QKD does not protect that copy" in refused.stderr
+async def test_recovery_init_gives_an_older_node_no_secret_and_warns(qkms, cluster):
+    requests = []
+
+    def respond(request, *_):
+        requests.append(request)
+        return pb.SetRecoveryResponse()
+
+    cluster.on_all("ClusterService/SetRecovery", pb.SetRecoveryRequest, respond)
+    assert "under ML-KEM-768 and X25519 alone" in (await qkms("recovery init")).stderr
+    assert [request.secret for request in requests] == [b""]
 
 
 async def test_rotate_waits_for_a_newer_active_epoch(qkms, cluster, chain):

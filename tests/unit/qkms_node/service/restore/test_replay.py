@@ -4,6 +4,7 @@ import itertools
 import random
 
 import pytest
+from tests.unit.qkms_node.ledger.roots.test_exposure import protected, setting
 
 from ledger_world import HOUR_MS, NODES, World, request, seeded
 from qkms.audit import AuditBroken, Head, append, fields_of
@@ -14,6 +15,7 @@ from qkms_node.ledger.access.records import RuleRecord
 from qkms_node.ledger.keys.numbers import next_number
 from qkms_node.ledger.keys.records import VersionState
 from qkms_node.ledger.keys.usage import Use, version_for
+from qkms_node.ledger.roots.exposure import find_exposed_epoch
 from qkms_node.ledger.state import Refusal
 from qkms_node.ledger.store.references import missing_record
 from qkms_node.ledger.store.snapshot import restore, snapshot
@@ -240,6 +242,32 @@ def test_reversed_withdrawal_is_not_reported():
     restored, findings = catch_up(backup, world)
     assert serves(restored, None, Use.PROTECT)
     assert not findings.applied
+
+
+@pytest.mark.parametrize(
+    ("later", "exposed", "sets"),
+    [
+        ([c.ExposeRoots(request())], 1, ["s1"]),
+        ([c.RemoveRecovery(request(), "s1")], 0, []),
+        ([setting("s2", "s1", epoch=1)], 0, []),
+        ([c.RemoveRecovery(request(), "s1"), setting("s2")], 1, []),
+    ],
+)
+def test_an_exposure_after_the_backup_is_replayed(later, exposed, sets):
+    world = protected()
+    backup = save(world)
+    for command in later:
+        assert world.do(command).changed
+    restored, _ = catch_up(backup, world)
+    assert (find_exposed_epoch(restored), list(restored.recovery)) == (exposed, sets)
+
+
+def test_a_replay_adds_no_exposure_to_a_backup_that_older_nodes_may_restore():
+    world = begin(11)
+    backup = save(world)
+    world.do(c.RaiseVersion(12))
+    assert world.do(c.ExposeRoots(request())).changed
+    assert not catch_up(backup, world)[0].exposures
 
 
 def test_credentials_end_and_renew_but_are_never_created():

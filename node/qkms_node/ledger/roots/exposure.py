@@ -1,0 +1,92 @@
+"""Which roots QKD no longer protects, because of recovery keys and backups.
+
+A root is *exposed* once it has been in a recovery envelope or a backup without a secret. It is *used* if somebody
+may know it in another way: by earlier shares, as a removed member, or from a backup that was not recorded. Each
+such event concerns all roots so far, so one epoch number stands for either. The ledger has them from cluster
+version 12 on. docs/internals/decisions/backup-and-recovery.md has the argument.
+"""
+
+from msgspec.structs import replace
+
+from qkms_node.keys.grade import Grade
+from qkms_node.ledger.roots.records import EpochState, ExposureRecord, RecoveryRecord, RootRecord, SecretRecord
+from qkms_node.ledger.state import State
+
+_KEY = "roots"
+
+
+def is_recorded(state: State) -> bool:
+    """Whether the ledger records exposures, and so can have a recovery secret."""
+    return _KEY in state.exposures
+
+
+def get_exposure(state: State) -> ExposureRecord:
+    """What is recorded. See `find_exposed_epoch` for what the current recovery key adds."""
+    return state.exposures.get(_KEY) or ExposureRecord()
+
+
+def get_recovery(state: State) -> RecoveryRecord | None:
+    """The current recovery key."""
+    return next(iter(state.recovery.values()), None)
+
+
+def get_secret(state: State) -> SecretRecord | None:
+    """The secret of the current recovery key."""
+    recovery = get_recovery(state)
+    return (recovery.secret or None) if recovery else None
+
+
+def has_safe_secret(state: State) -> bool:
+    """Whether there is a recovery secret that has never been under an exposed root."""
+    secret = get_secret(state)
+    return secret is not None and secret.first_epoch > get_exposure(state).exposed_epoch
+
+
+def has_used_secret(state: State) -> bool:
+    """Whether there is a recovery secret that has been under a used root."""
+    secret = get_secret(state)
+    return secret is not None and secret.first_epoch <= get_exposure(state).used_epoch
+
+
+def find_exposed_epoch(state: State) -> int:
+    """The newest exposed epoch, or 0. A recovery key without a safe secret exposes each new root."""
+    if state.recovery and not has_safe_secret(state):
+        return state.last_epoch
+    return get_exposure(state).exposed_epoch
+
+
+def list_qkd_roots(state: State) -> list[RootRecord]:
+    """The active and retired roots with QKD, the oldest first."""
+    in_use = (root for root in state.roots.values() if root.state in (EpochState.ACTIVE, EpochState.RETIRED))
+    return sorted((root for root in in_use if root.grade is not Grade.PQC), key=lambda root: root.epoch)
+
+
+def find_safe_epoch(state: State) -> int:
+    """The newest epoch in use that has QKD and is not exposed, or 0."""
+    exposed = find_exposed_epoch(state)
+    return max((root.epoch for root in list_qkd_roots(state) if root.epoch > exposed), default=0)
+
+
+def start_recording(state: State, *, exposed: bool) -> None:
+    """Begins the record. The roots so far are used, because a backup may have gone unrecorded."""
+    state.exposures[_KEY] = ExposureRecord(state.last_epoch if exposed else 0, state.last_epoch)
+
+
+def mark_exposed(state: State) -> None:
+    """Records that all roots so far are exposed."""
+    _update(state, exposed_epoch=state.last_epoch, used_epoch=state.last_epoch)
+
+
+def mark_used(state: State) -> None:
+    """Records that all roots so far are used."""
+    _update(state, used_epoch=state.last_epoch)
+
+
+def mark_removed(state: State, set_id: str) -> None:
+    """Records the set whose replacement has begun; empty: none."""
+    _update(state, removed_set=set_id)
+
+
+def _update(state: State, **changes: int | str) -> None:
+    if is_recorded(state):
+        state.exposures[_KEY] = replace(state.exposures[_KEY], **changes)

@@ -1,0 +1,136 @@
+"""Tells the operator what recovery keys and backups have exposed, and how to regain the protection of QKD."""
+
+import asyncio
+from dataclasses import dataclass
+
+import msgspec
+
+from qkms_node.access.guard import Guard
+from qkms_node.keys.grade import Grade
+from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
+from qkms_node.ledger.roots import exposure
+from qkms_node.ledger.state import State
+from qkms_node.ledger.store.tables import Captured
+from qkms_node.service.ledger.store import LedgerStore
+
+MAX_LISTED = 1_000
+MAX_NAMED = 5
+
+
+@dataclass(frozen=True)
+class ExposureView:
+    """See the message Exposure."""
+
+    epoch: int
+    key_count: int
+    key_ids: list[str]
+    warnings: list[str]
+
+
+class ExposureReport:
+    """Searches the ledger once for each exposure. After it has ended, its keys can only become fewer."""
+
+    def __init__(self, guard: Guard, store: LedgerStore) -> None:
+        self._guard = guard
+        self._store = store
+        self._searched = (0, 0)
+        """The history, and the time at which its last exposure ended."""
+        self._key_ids: list[str] = []
+
+    async def search(self) -> None:
+        """Finds the keys from the time of the exposed roots, once a later root is active."""
+        with self._store.view() as state:
+            end_ms = _find_end_ms(state)
+            if not end_ms or self._searched == (searched := (state.history_id, end_ms)):
+                return
+            keys, versions = state.keys.capture(), state.versions.capture()
+        # In a thread: scanning a large ledger must not block calls.
+        self._key_ids = await asyncio.to_thread(_find_keys, keys, versions, end_ms)
+        self._searched = searched
+
+    def report(self, principal: str) -> ExposureView:
+        """Names only keys that the principal may get."""
+        with self._store.view() as state:
+            epoch, end_ms, warnings = exposure.find_exposed_epoch(state), _find_end_ms(state), list_warnings(state)
+            if self._searched != (state.history_id, end_ms):
+                return ExposureView(epoch, 0, [], warnings)
+            first = [key_id for key_id in self._key_ids[:MAX_LISTED] if _needs_rotation(state, key_id, end_ms)]
+        self._key_ids[:MAX_LISTED] = first
+        shown = [key_id for key_id in first if self._guard.allows(principal, "keys.get", key_id)]
+        if self._key_ids:
+            warnings.append(describe_keys(epoch, len(self._key_ids), shown))
+        return ExposureView(epoch, len(self._key_ids), shown, warnings)
+
+
+def list_warnings(state: State) -> list[str]:
+    """Why the recovery key must be replaced, or the root rotated."""
+    recovery, roots = exposure.get_recovery(state), exposure.list_qkd_roots(state)
+    if removed := exposure.get_exposure(state).removed_set:
+        return [
+            f"recovery set {removed} was removed, and its replacement has not finished: no shares recover the "
+            f"root, and no backup is scheduled; run `qkms recovery init --replace {removed}`"
+        ]
+    if not roots or not exposure.is_recorded(state):
+        return []
+    lost = f"QKD does not protect root epoch {roots[-1].epoch}"
+    if recovery is None:
+        cause = "a backup or an earlier recovery key has it under ML-KEM and X25519 alone"
+        remedy = "use clients of 0.4.0 or later for backups, and run `qkms root rotate`"
+        return [] if exposure.find_safe_epoch(state) else [f"{lost}: {cause}; {remedy}"]
+    remedy = f"run `qkms recovery init --replace {recovery.set_id}`"
+    if not recovery.secret:
+        return [f"{lost} or later ones: recovery set {recovery.set_id} has no recovery secret; {remedy}"]
+    if not exposure.has_safe_secret(state):
+        return [
+            f"{lost} or later ones: a client before 0.4.0 has exposed the secret of recovery set "
+            f"{recovery.set_id} (expose_roots in the audit log); upgrade that client, and {remedy}"
+        ]
+    if exposure.has_used_secret(state):
+        return [
+            f"the secret of recovery set {recovery.set_id} may be known outside the cluster, after a restore, a "
+            f"change of members or sites, or a replacement without a new root; {remedy}"
+        ]
+    return []
+
+
+def describe_keys(epoch: int, count: int, key_ids: list[str]) -> str:
+    """The warning about `count` keys that need a rotation."""
+    names = [f"keys/{key_id}" for key_id in key_ids[:MAX_NAMED]]
+    if count > len(names):
+        names.append(f"{count - len(names)} {'more' if names else 'keys'} (qkms root show lists them)")
+    return (
+        f"keys were exposed with the roots up to epoch {epoch}, and QKD does not protect their current versions; "
+        f"rotate {', '.join(names)}"
+    )
+
+
+def _find_end_ms(state: State) -> int:
+    """When the first root after the exposed ones became active; 0 if none has, or none is exposed."""
+    exposed = exposure.find_exposed_epoch(state)
+    later = (root.activate_ms for root in state.roots.values() if root.epoch > exposed and root.activate_ms)
+    return min(later, default=0) if exposed else 0
+
+
+def _is_exposed(version: VersionRecord, end_ms: int) -> bool:
+    """QKD never protects a private key from an attacker who can break its public key."""
+    has_qkd = version.grade is Grade.QKD_PQC and not version.public_key
+    return has_qkd and bool(version.wrapped) and version.create_ms <= end_ms
+
+
+def _needs_rotation(state: State, key_id: str, end_ms: int) -> bool:
+    key = state.keys.get(key_id)
+    versions = (state.versions.get((key_id, number)) for number in (key.primary, key.staged)) if key else ()
+    return any(version and _is_exposed(version, end_ms) for version in versions)
+
+
+def _find_keys(keys: Captured[KeyRecord], versions: Captured[VersionRecord], end_ms: int) -> list[str]:
+    exposed = {
+        msgspec.msgpack.decode(stored, type=tuple[str, int])
+        for stored, version in versions
+        if _is_exposed(version, end_ms)
+    }
+    return sorted(
+        key.key_id
+        for _, key in keys
+        if not key.delete_ms and ((key.key_id, key.primary) in exposed or (key.key_id, key.staged) in exposed)
+    )
