@@ -1,6 +1,8 @@
 """The backup format: truncated, extended, reordered, altered and spliced files are rejected."""
 
 import pytest
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -9,6 +11,7 @@ from qkms.crypto.backup import (
     TAG_BYTES,
     ChunkDecryptor,
     FrameReader,
+    derive_key_and_secret,
     encrypt_chunks,
     frame,
     preamble,
@@ -108,3 +111,11 @@ def test_passphrase_keys_depend_on_parameters_within_bounds() -> None:
         Argon2Parameters.decode(bytes(24))
     with pytest.raises(InvalidInput):
         passphrase_keys(b"", parameters)
+
+
+def test_the_secret_of_a_passphrase_keeps_its_derivation() -> None:
+    parameters = Argon2Parameters(bytes(16), 8 * 1024, 1, 1)
+    expand = HKDFExpand(SHA256(), 32, b"\x00\x20qkms/backup-passphrase-secret/v1")
+    assert derive_key_and_secret(b"words", parameters)[1] == expand.derive(
+        passphrase_keys(b"words", parameters).key
+    )

@@ -4,6 +4,8 @@ import secrets
 from dataclasses import replace
 
 import pytest
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -36,6 +38,21 @@ def test_enough_shares_reconstruct_the_recovery_key(chosen: tuple[int, ...]) -> 
     assert (key.set_id, key.threshold) == (KEY.set_id, 3)
     assert decrypt_with(key.private, sealed, ("purpose", 1)) == b"root"
     assert len(sealed) == OVERHEAD + 4
+
+
+def test_the_recovery_secret_keeps_its_derivation() -> None:
+    value = bytes(range(32))
+    _, shares = make_shares(value, bytes(8), 2, 2, bytes(SHARED_BYTES))
+    info = b"\x00\x17qkms/recovery-secret/v1\x00\x10" + b"0" * 16
+    assert join_shares(shares).secret == HKDFExpand(SHA256(), 32, info).derive(value)
+
+
+def test_an_envelope_with_a_secret_needs_that_and_the_private_key() -> None:
+    sealed, other = encrypt_to(KEY.private.public, b"root", ("a",), KEY.secret), made()[0]
+    assert decrypt_with(KEY.private, sealed, ("a",), KEY.secret) == b"root"
+    for private, secret in ((KEY.private, b""), (KEY.private, other.secret), (other.private, KEY.secret)):
+        with pytest.raises(SealedRejected):
+            decrypt_with(private, sealed, ("a",), secret)
 
 
 def test_case_and_spaces_in_a_typed_share_are_ignored() -> None:

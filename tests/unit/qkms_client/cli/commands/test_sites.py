@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from tests.unit.qkms_client.conftest import Refuse, header, write_profile
 
 from documented_commands import problem_of
+from qkms.crypto.recovery import make_shares, share_text
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.cli.main import main
 from qkms_node.api.convert.sites import parse_declaration, topology_message
@@ -340,6 +341,18 @@ async def test_recovery_init_gives_an_older_node_no_secret_and_warns(qkms, clust
     cluster.on_all("ClusterService/SetRecovery", pb.SetRecoveryRequest, respond)
     assert "under ML-KEM-768 and X25519 alone" in (await qkms("recovery init")).stderr
     assert [request.secret for request in requests] == [b""]
+
+
+@pytest.mark.parametrize(("grade", "count"), [("QKD_PQC", 1), ("PQC", 3)])
+async def test_recovery_open_asks_only_the_first_node_for_a_root_with_qkd(qkms, chain, tmp_path, grade, count):
+    chain.uses = [{"epoch": 1, "state": "EPOCH_ACTIVE", "grade": grade}]
+    share = tmp_path / "share"
+    share.write_text(
+        "".join(f"{share_text(each)}\n" for each in make_shares(bytes(32), bytes(8), 2, 2, bytes(48))[1])
+    )
+    share.chmod(0o600)
+    failed = await qkms(f"recovery open --share-file {share}", code=1)
+    assert re.findall(r"^(node-\d): ", failed.stderr, re.MULTILINE)[:3] == ["node-1", "node-2", "node-3"][:count]
 
 
 async def test_rotate_waits_for_a_newer_active_epoch(qkms, cluster, chain):

@@ -68,6 +68,27 @@ async def test_an_invalid_recovery_key_is_refused(tmp_path: Path, spoilt: str) -
             assert not state.recovery
 
 
+async def test_a_recovery_secret_is_refused_without_a_root_with_qkd_or_with_another_length(tmp_path: Path) -> None:
+    public = HybridPrivateKey.generate().public
+    halves = {"mlkem": public.mlkem, "x25519": public.x25519}
+    key = pb.RecoveryKey(set_id="00112233445566aa", threshold=2, share_count=3, public_key=halves)
+    async with local_node(tmp_path) as node, node.channel() as channel, AsyncClient(node.profile()) as kms:
+        await settled(kms)
+        stub: Any = cluster_pb2_grpc.ClusterServiceStub(channel)
+        for size, epoch, reported in (
+            (32, 1, "cannot hold"),
+            (32, 0, "cannot hold"),
+            (31, 1, "31"),
+            (0, 1, "0 bytes"),
+        ):
+            request = pb.SetRecoveryRequest(
+                request_id=str(uuid.uuid4()), recovery=key, secret=bytes(size), secret_epoch=epoch
+            )
+            with pytest.raises(grpc.aio.AioRpcError, match=reported):
+                await stub.SetRecovery(request)
+        assert not (await kms.get_recovery()).set_id
+
+
 async def test_shares_open_a_cluster_that_lost_every_root(tmp_path: Path, skipped_pauses) -> None:
     async with local_node(tmp_path, seal=PEERS) as node, AsyncClient(node.profile()) as kms:
         await settled(kms)
