@@ -9,6 +9,8 @@
     proxy = "http://proxy:3128"      # HTTP proxy for connections to the nodes; default: none
     pin_endpoints = true             # use only the endpoints below, in their order; default: false
     members_file = "members.json"    # keeps the learned members; default: this file's name + .members
+    site = "west"                    # secrets stay in this site; default: the one site of the endpoints, if any
+    leave_site = false               # even if no node there can serve; default: true
 
     [endpoints]                      # node id = "host:port", the nearest first
     node-1 = "127.0.0.1:9201"
@@ -43,7 +45,7 @@ from qkms.fs.pem import PemSource, PemText, is_pem, read_pem
 from qkms.fs.text import to_utf8
 from qkms_client.errors import ProfileInvalid
 from qkms_client.login import Login, parse_login
-from qkms_client.profile_values import ADDRESS, is_address, parse_file, parse_path, quote
+from qkms_client.profile_values import ADDRESS, is_address, is_site, parse_file, parse_path, quote
 from qkms_client.profile_variables import LOGIN, list_set_variables, name_variable, read_variables
 
 log = logging.getLogger(__name__)
@@ -95,6 +97,10 @@ class Profile:
     """Where the client keeps the members for its next start; by default beside the profile's file, if any."""
     login: Login | None = None
     """Gets certificates by logging in with a platform's token, in place of `certificate` and `private_key`."""
+    site: str = ""
+    """The declared site in which calls that carry a secret stay. By default, the one site of all `endpoints`."""
+    leave_site: bool = True
+    """Whether such calls go to another site, under TLS alone, while no node of the client's site can serve."""
     _source: _Source | None = field(default=None, repr=False, compare=False, kw_only=True)
 
     def __post_init__(self) -> None:
@@ -113,9 +119,13 @@ class Profile:
             value = getattr(self, name)
             if isinstance(value, bool) or not isinstance(value, int | float) or not 0 < value <= 3600:
                 raise ProfileInvalid(f"{name}: {quote(value)} must be a number of seconds above 0, up to 3600")
-        for name in ("renew", "pin_endpoints"):
+        for name in ("renew", "pin_endpoints", "leave_site"):
             if not isinstance(getattr(self, name), bool):
                 raise ProfileInvalid(f"{name}: {quote(getattr(self, name))} must be true or false")
+        if self.site != "" and not is_site(self.site):
+            raise ProfileInvalid(f"site: {quote(self.site)} is not the name of a site; `qkms sites` lists them")
+        if not (self.leave_site or self.site or self.endpoints):
+            raise ProfileInvalid("leave_site: also name the client's site, or list its nodes")
         if self.members_file is not None:
             object.__setattr__(self, "members_file", parse_file("members_file", self.members_file, Path()))
         if self.renew and PemText in (type(self.certificate), type(self.private_key)):
@@ -278,6 +288,8 @@ def _parse(data: dict[str, object], folder: Path) -> Profile:
         "pin_endpoints",
         "members_file",
         "login",
+        "site",
+        "leave_site",
     )
     for name in data:
         if name not in known:
@@ -298,6 +310,8 @@ def _parse(data: dict[str, object], folder: Path) -> Profile:
         pin_endpoints=data.get("pin_endpoints", False),  # type: ignore[arg-type]
         members_file=parse_file("members_file", data["members_file"], folder) if "members_file" in data else None,
         login=login,
+        site=data.get("site", ""),  # type: ignore[arg-type]
+        leave_site=data.get("leave_site", True),  # type: ignore[arg-type]
     )
 
 

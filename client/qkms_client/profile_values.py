@@ -5,6 +5,7 @@ from pathlib import Path
 
 from qkms.fs.paths import refuse_secret
 from qkms.fs.redaction import redact
+from qkms.key_ids import BASIC_NAME
 from qkms_client.errors import ProfileInvalid
 
 ADDRESS = re.compile(r"(\[[0-9a-fA-F:.]+\]|[^:@\s\[\]]+):([0-9]{1,5})")
@@ -14,6 +15,11 @@ def is_address(value: object) -> bool:
     """Whether it is "host:port"."""
     match = ADDRESS.fullmatch(value) if isinstance(value, str) else None
     return match is not None and 1 <= int(match[2]) <= 65535
+
+
+def is_site(value: object) -> bool:
+    """Whether it can be the name of a site."""
+    return isinstance(value, str) and re.fullmatch(BASIC_NAME, value) is not None
 
 
 def parse_path(field: str, text: str, folder: Path) -> Path:

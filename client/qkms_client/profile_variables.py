@@ -16,6 +16,8 @@ _VARIABLES = {
     "login.trust_domain": "QKMS_TRUST_DOMAIN",
     "endpoints": "QKMS_ENDPOINTS",
     "proxy": "QKMS_PROXY",
+    "site": "QKMS_SITE",
+    "leave_site": "QKMS_LEAVE_SITE",
 }
 _TOKENS = ("QKMS_TOKEN_FILE", "QKMS_TOKEN", "QKMS_GITHUB_AUDIENCE")
 
@@ -39,6 +41,10 @@ def read_variables() -> dict[str, object]:
         if name in names:
             table, _, key = field.rpartition(".")
             (login if table else data)[key] = name if key == "token_variable" else os.environ[name].strip()
+    if "leave_site" in data:
+        data["leave_site"] = {"true": True, "false": False}.get(
+            str(data["leave_site"]).lower(), data["leave_site"]
+        )
     login["addresses"] = _split(os.environ[LOGIN])
     pairs = (each.rpartition("=") for each in _split(os.environ.get("QKMS_ENDPOINTS", "")))
     data["endpoints"] = {node or f"endpoint-{at}": address for at, (node, _, address) in enumerate(pairs, 1)}

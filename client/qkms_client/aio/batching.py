@@ -16,7 +16,7 @@ import grpc.aio
 from qkms.batchable import BY_PATH, MAX_BATCH_BYTES, SERVICE, BatchableMethod
 from qkms.v1 import crypto_pb2 as pb
 from qkms_client.errors import DeadlineExceeded, Unavailable
-from qkms_client.transport.flow import Event, Send
+from qkms_client.transport.flow import Event, Metadata, Send
 from qkms_client.transport.status import error_of, event_of
 
 STREAM_THRESHOLD = 8
@@ -61,7 +61,7 @@ class StreamPool:
     async def send(self, channel: grpc.aio.Channel, step: Send) -> Event:
         """Makes the call over a stream of `channel`. Raises NotServed."""
         try:
-            return await self._stream(channel).send(BY_PATH[step.method.path], step)
+            return await self._stream(channel, step.metadata).send(BY_PATH[step.method.path], step)
         except StreamsUnsupported:
             self._supported = False
             raise
@@ -71,12 +71,12 @@ class StreamPool:
         for stream in self._streams:
             stream.close()
 
-    def _stream(self, channel: grpc.aio.Channel) -> "_Stream":
-        # A stream that has ended, or belongs to another channel, takes no new calls; its current ones continue.
-        self._streams = [s for s in self._streams if s.open and s.channel is channel]
+    def _stream(self, channel: grpc.aio.Channel, metadata: Metadata) -> "_Stream":
+        # A stream that has ended, or has another channel or metadata, takes no new calls; its current ones go on.
+        self._streams = [s for s in self._streams if s.open and s.channel is channel and s.metadata == metadata]
         least = min(self._streams, key=lambda s: s.calls, default=None)
         if least is None or (least.calls >= STREAM_CALLS and len(self._streams) < MAX_STREAMS):
-            least = _Stream(channel)
+            least = _Stream(channel, metadata)
             self._streams.append(least)
         return least
 
@@ -84,8 +84,9 @@ class StreamPool:
 class _Stream:
     """One stream and the calls on it."""
 
-    def __init__(self, channel: grpc.aio.Channel) -> None:
+    def __init__(self, channel: grpc.aio.Channel, metadata: Metadata) -> None:
         self.channel = channel
+        self.metadata = metadata
         self.open = True
         self._ids = count(1)
         self._waiting: dict[int, asyncio.Future[Event]] = {}
@@ -94,7 +95,7 @@ class _Stream:
             f"/{SERVICE}/Stream",
             request_serializer=pb.StreamRequest.SerializeToString,
             response_deserializer=pb.StreamResponse.FromString,
-        )()
+        )(metadata=metadata or None)
         self._idle: asyncio.TimerHandle | None = None
         self._tasks = [asyncio.create_task(work) for work in (self._write(), self._read())]
 

@@ -289,7 +289,7 @@ class AsyncRunner(ClientState):
             step.method.path,
             request_serializer=step.method.request.SerializeToString,
             response_deserializer=step.method.response.FromString,
-        )(step.request, timeout=step.timeout)
+        )(step.request, timeout=step.timeout, metadata=step.metadata or None)
         try:
             response = await call
             metadata = await call.trailing_metadata()

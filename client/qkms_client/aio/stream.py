@@ -35,7 +35,7 @@ class AsyncStream:
             step.method.path,
             request_serializer=step.method.request.SerializeToString,
             response_deserializer=step.method.response.FromString,
-        )(step.request)
+        )(step.request, metadata=step.metadata or None)
 
     async def receive(self, timeout: float | None) -> Event:
         """Returns the next message, or the reason why there is none."""

@@ -29,7 +29,9 @@ def run(flows: Sequence[Flow[Any]]) -> Flow[list[Any]]:
     while True:
         sending = [call for call in calls if isinstance(call.step, Send)]
         pausing = [call for call in calls if isinstance(call.step, Pause)]
-        if sending:
+        if checking := [call for call in sending if call.step.method.path not in BY_PATH]:
+            yield from _check(checking)
+        elif sending:
             message = _select_batch(sending)
             chosen, node = set(message), message[0].step.endpoint
             others = [call for call in sending if call not in chosen and call.step.endpoint == node]
@@ -65,6 +67,15 @@ class _Call:
             self.step, self.result = None, error
 
 
+def _check(calls: list[_Call]) -> Flow[None]:
+    """Asks a node once for what several calls must know before they are sent there."""
+    step: Send = calls[0].step
+    event = yield step
+    for call in calls:
+        if (call.step.endpoint, call.step.request) == (step.endpoint, step.request):
+            call.advance(event if event.error is None else Event(event.time, error=_copy(event.error)))
+
+
 def _select_batch(sending: list[_Call]) -> list[_Call]:
     endpoint, room, chosen = sending[0].step.endpoint, MAX_BATCH_BYTES, []
     for call in sending:
@@ -92,7 +103,9 @@ def _send(calls: list[_Call]) -> Flow[Event]:
         calls=[BY_PATH[call.step.method.path].call(call.step.request) for call in calls],
         timeout_ms=max(1, int(timeout * CALL_TIMEOUT_SHARE * 1000)),
     )
-    event = yield Send(first.endpoint, method_of(request, pb.BatchResponse), request, timeout)
+    event = yield Send(
+        first.endpoint, method_of(request, pb.BatchResponse), request, timeout, metadata=first.metadata
+    )
     for call, one in zip(calls, _events(event, len(calls)), strict=True):
         # A call whose response did not fit goes into the next message; the first response always fits.
         if not isinstance(one.error, BatchFull):

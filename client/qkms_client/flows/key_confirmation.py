@@ -20,6 +20,7 @@ from qkms_client.errors import (
 from qkms_client.sessions.authentication import Authenticator, runs_older_release
 from qkms_client.transport.call import Rules, call
 from qkms_client.transport.flow import Flow, Pause
+from qkms_client.transport.methods import method_of
 from qkms_client.types import SessionState
 from qkms_client.types.pending import Agreed, PendingSession
 
@@ -130,7 +131,9 @@ def _record_proof(rules: Rules, clock: Clock, pending: PendingSession, tag: byte
     try:
         return (yield from call(rules, request, pb.ConfirmSessionResponse, timeout=clock.left)).session
     except InvalidField as refused:
-        others = [node for node in rules.router.list_candidates() if node != refused.endpoint]
+        method = method_of(request, pb.ConfirmSessionResponse)
+        nodes = rules.list_candidates(method, (yield Pause(0)).time)
+        others = [node for node in nodes if node != refused.endpoint]
     for node in others:
         yield from _update_clock(clock)
         limit = min(clock.left, rules.attempt_timeout)

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.errors import PermissionDenied, QkmsError, Retryable
 from qkms_client.transport.call import Rules, call, is_unimplemented
-from qkms_client.transport.directory import read_endpoints
+from qkms_client.transport.endpoint import read_endpoints
 from qkms_client.transport.flow import Flow
 
 

@@ -296,7 +296,7 @@ class Runner(ClientState):
             response_deserializer=step.method.response.FromString,
         )
         try:
-            response, ended = call_unary(call, step.request, timeout)
+            response, ended = call_unary(call, step.request, timeout, step.metadata)
         except grpc.RpcError as error:
             return Event(time.monotonic(), error=error_of_call(error)), ()
         except ValueError:

@@ -39,7 +39,8 @@ class Stream:
             request_serializer=step.method.request.SerializeToString,
             response_deserializer=step.method.response.FromString,
         )
-        self._call, self._pid, self.endpoint = call_stream(method, step.request), os.getpid(), step.endpoint
+        self._call = call_stream(method, step.request, step.metadata)
+        self._pid, self.endpoint = os.getpid(), step.endpoint
 
     def receive(self, timeout: float | None) -> Event:
         """The next message, or why there is none; the same again until `advance`."""

@@ -14,12 +14,15 @@ left for a response: a timeout would turn a definite refusal into an unknown out
 
 A client that logs in does so within the call's time, and once more if a node no longer accepts its certificate.
 
+A call that carries a secret goes only to the nodes that `home` selects.
+
 Once a client has seen a history, it accepts nothing from an earlier one, unless the caller names the node.
 """
 
 import logging
 import random
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
 from google.protobuf.message import Message
@@ -30,14 +33,19 @@ from qkms_client.consistency import Consistency
 from qkms_client.errors import (
     AnswerNotUnderstood,
     DeadlineExceeded,
+    Overloaded,
     PermissionDenied,
     ProfileInvalid,
     QkmsError,
+    RateLimited,
+    Retryable,
     RevisionNotReached,
     Unavailable,
 )
-from qkms_client.transport.directory import Directory, Endpoint, read_endpoints
+from qkms_client.transport.directory import Directory
+from qkms_client.transport.endpoint import Endpoint, read_endpoints
 from qkms_client.transport.flow import Event, Flow, OpenStream, Pause, Race, Send
+from qkms_client.transport.home import Home
 from qkms_client.transport.latency import LatencyTracker
 from qkms_client.transport.login import LoginCredentials
 from qkms_client.transport.login_attempt import Identity
@@ -45,7 +53,7 @@ from qkms_client.transport.methods import Method, Request, Response, RevisionTok
 from qkms_client.transport.outdated import OtherHistory, explain_earlier_history, unless_emptied, unless_outdated
 from qkms_client.transport.retry import Verdict, build_outcome_unknown, settles, verdict
 from qkms_client.transport.routing import MAX_SLOWNESS, Router
-from qkms_client.transport.status import UNAUTHENTICATED, CertificateUnusable, NotSent, Rejected
+from qkms_client.transport.status import UNAUTHENTICATED, CertificateUnusable, NotSent, OutsideSite, Rejected
 
 log = logging.getLogger(__name__)
 
@@ -77,6 +85,14 @@ class Rules:
     pace: LatencyTracker | None = field(default_factory=LatencyTracker)
     directory: Directory | None = None
     login: LoginCredentials | None = None
+    home: Home = field(default_factory=lambda: Home({}))
+
+    def list_candidates(self, method: Method[Request, Response], now: float) -> Sequence[str]:
+        """The nodes that may get a call now. Empty if it carries a secret that may go nowhere."""
+        nodes = self.router.list_candidates(keys=method.uses_keys)
+        if not (method.secret and self.home.restricts):
+            return nodes
+        return self.home.select((*nodes, *(self.directory.reserves if self.directory else ())), now)
 
     def saw(self, endpoint: str, header: common_pb2.ResponseHeader) -> bool:
         """Records what a response says about the cluster. Returns False if it is from an earlier history."""
@@ -88,6 +104,7 @@ class Rules:
         if header.history > token.history:
             self._notice_history(header)
         token.saw(header.revision)
+        self.home.record_responder(endpoint, header.node_id)
         if token.current is not None:
             token.current.add(endpoint)
         if directory is not None:
@@ -107,6 +124,14 @@ class Rules:
                 one.id: Endpoint(one.rpc_address, one.witness, one.holds_root, one.joined) for one in recorded
             }
             self.directory.record_members(found, header.revision, cluster_id)
+
+    def record_endpoints(self, response: cluster_pb2.ListEndpointsResponse) -> None:
+        """Records the members that a node of this cluster has named."""
+        members, revision = read_endpoints(response), response.header.revision
+        if self.directory is None:
+            self.home.record_members(members, revision)
+        else:
+            self.directory.record_members(members, revision, response.cluster_id)
 
     def enter_history(self, history: int) -> None:
         """Forgets what the nodes were in the earlier histories: a name may now stand for another machine."""
@@ -215,7 +240,18 @@ def call(
                     error.metadata = {**error.metadata, UNAUTHENTICATED: "true"}
                 break
         identity = rules.login.identity if rules.login is not None else None
-        choice = rules.router.choose(now, mutation=method.mutation, only=only, keys=method.uses_keys)
+        home, among = rules.home, rules.list_candidates(method, now) if only is None else (only,)
+        if method.secret and only is None and home.start_lookup(among, now):
+            now = yield from _look_up_members(rules, min(rules.attempt_timeout, (deadline - now) / 2))
+            among = rules.list_candidates(method, now)
+        if not among:
+            reported = OutsideSite(home.explain_refusal())
+            break
+        if method.secret and not home.may_leave:
+            nodes = len(among)
+        elif method.secret and home.site and only is None:
+            nodes = max(nodes, len(among))
+        choice = rules.router.choose(now, mutation=method.mutation, among=among)
         if attempts and choice.wait > 0:
             now = (yield Pause(max(0.0, min(choice.wait, (deadline - now) / 2)))).time
         needed = MIN_ATTEMPT_S
@@ -226,16 +262,17 @@ def call(
         attempts += 1
         left = (deadline - now) / 2 if attempts < nodes else deadline - now
         limit = min(left, rules.attempt_timeout * 2 ** (slow // nodes))
-        failover_timeout = rules.pace.failover_timeout(method) if rules.pace and fail_fast else limit
+        is_hasty = fail_fast and len(among) > 1
+        failover_timeout = rules.pace.failover_timeout(method) if rules.pace and is_hasty else limit
         connect = max(CONNECT_S, limit * CONNECT_SHARE) if nodes > 1 or hurried else limit
         send = Send(choice.endpoint, method, request, min(limit, failover_timeout), connect)
         # Nodes of the old history may run on, and would apply a mutation.
         current = rules.token.current if method.mutation and only is None else None
         history = current is not None and choice.endpoint not in current
-        if history or (rules.directory is not None and not rules.directory.is_confirmed(choice.endpoint)):
-            event = yield from _check_and_send(rules, send, now, history=history)
-        else:
-            event = yield send
+        event = yield from _check_and_send(rules, send, now, history=history, is_named=only is not None)
+        if event is None:
+            attempts, now = attempts - 1, (yield Pause(0)).time
+            continue
         begun, now = now, event.time
         took, early = now - begun, failover_timeout < limit and isinstance(event.error, DeadlineExceeded)
         slowest = max(slowest, took)
@@ -250,6 +287,8 @@ def call(
             elif not seen.too_old(header.revision, consistency, method.fresh):
                 slowness = rules.pace.record(method, took) if rules.pace else 1.0
                 rules.served(choice.endpoint, header, begun, now, slowness)
+                if method.secret:
+                    home.record_service(choice.endpoint)
                 return result
             else:
                 last = RevisionNotReached(
@@ -260,6 +299,8 @@ def call(
             last = unless_outdated(event.error, seen.revision if consistency is None else rules.token.history)
             last = unless_emptied(last, seen.revision) if only is None else last
         rules.failed(choice.endpoint, now, last, begun=begun, early=early)
+        if method.secret and not early:
+            _record_outcome(home, choice.endpoint, last, begun, now)
         last.request_id = getattr(request, "request_id", None) or None
         timed_out = isinstance(last, DeadlineExceeded) or (isinstance(last, NotSent) and took >= connect)
         slow += timed_out and not early
@@ -287,7 +328,28 @@ def call(
     final = last if reported is None else reported
     if unknown:
         raise build_outcome_unknown(final.request_id or "", method.name, final) from final
+    if method.secret and not rules.home.may_leave and rules.home.site and only is None and attempts:
+        _explain_staying(final, rules.home.site)
     raise final
+
+
+def _record_outcome(home: Home, name: str, error: QkmsError, begun: float, now: float) -> None:
+    if verdict(error) is Verdict.REFUSED or isinstance(error, Overloaded | RateLimited):
+        home.record_service(name)
+    else:
+        home.record_failure(name, begun, now)
+
+
+def _explain_staying(error: QkmsError, site: str) -> None:
+    if isinstance(error, Retryable) and not isinstance(error, CertificateUnusable | OutsideSite):
+        error.advice = f"only the site {site} was asked, because the profile has leave_site = false; retry"
+
+
+def _look_up_members(rules: Rules, timeout: float) -> Flow[float]:
+    """Returns the time."""
+    with suppress(QkmsError):
+        yield from fetch_endpoints(rules, timeout)
+    return (yield Pause(0)).time
 
 
 def log_in(rules: Rules, now: float, deadline: float, refused: Identity | None = None) -> Flow[float]:
@@ -352,10 +414,9 @@ def learn_members(rules: Rules, timeout: float | None) -> Flow[None]:
 
 def fetch_endpoints(rules: Rules, timeout: float | None) -> Flow[None]:
     """Asks any node for the members. Raises QkmsError."""
-    directory, request = rules.directory, cluster_pb2.ListEndpointsRequest()
+    request = cluster_pb2.ListEndpointsRequest()
     response = yield from call(rules, request, cluster_pb2.ListEndpointsResponse, timeout=timeout)
-    if directory is not None:
-        directory.record_members(read_endpoints(response), response.header.revision, response.cluster_id)
+    rules.record_endpoints(response)
 
 
 def is_unimplemented(error: QkmsError | None) -> bool:
@@ -363,13 +424,31 @@ def is_unimplemented(error: QkmsError | None) -> bool:
     return error is not None and error.reason == "UNIMPLEMENTED"
 
 
-def _check_node(rules: Rules, name: str, timeout: float, connect: float, *, history: bool = False) -> Flow[Event]:
-    """The event has an error unless the node names the right cluster and, with `history`, is in the new one."""
+def _must_check(rules: Rules, step: Send | OpenStream) -> bool:
+    if step.method.secret and rules.home.must_ask(step.endpoint):
+        return True
+    return rules.directory is not None and not rules.directory.is_confirmed(step.endpoint)
+
+
+def _check_node(
+    rules: Rules, step: Send | OpenStream, timeout: float, connect: float, *, history: bool = False
+) -> Flow[Event]:
+    """The event has an error unless the node names the right cluster and, with `history`, is in the new one.
+
+    The client also learns who the node is, and the sites.
+    """
+    name, home = step.endpoint, rules.home
     request = cluster_pb2.ListEndpointsRequest()
     event = yield Send(name, method_of(request, cluster_pb2.ListEndpointsResponse), request, timeout, connect)
     error, response = event.error, event.response
-    if isinstance(error, NotSent):
+    if isinstance(error, NotSent | Overloaded | RateLimited):
         return event
+    if error is not None and step.method.secret and not home.may_leave:
+        if isinstance(error, PermissionDenied):
+            return event
+        return Event(
+            event.time, error=NotSent(home.explain_refusal() if is_unimplemented(error) else error.message)
+        )
     if error is not None and not (
         isinstance(error, PermissionDenied) or (is_unimplemented(error) and not history)
     ):
@@ -380,23 +459,48 @@ def _check_node(rules: Rules, name: str, timeout: float, connect: float, *, hist
         return Event(event.time, error=Rejected(problem))
     if history and response is not None and not rules.saw(name, _header(response)):
         return Event(event.time, error=explain_earlier_history(name, rules.token.history))
+    if isinstance(response, cluster_pb2.ListEndpointsResponse):
+        home.record_responder(name, response.header.node_id)
+        rules.record_endpoints(response)
+    if response is not None or home.may_leave:
+        home.record_asked(name)
     return Event(event.time)
 
 
 def open_stream(rules: Rules, step: OpenStream) -> Flow[Event]:
     """Opens a stream; at a member that the profile lacks, only once it has named the right cluster."""
-    if rules.directory is not None and not rules.directory.is_confirmed(step.endpoint):
-        event = yield from _check_node(rules, step.endpoint, rules.attempt_timeout, rules.attempt_timeout)
+    if _must_check(rules, step):
+        event = yield from _check_node(rules, step, rules.attempt_timeout, rules.attempt_timeout)
         if event.error is not None:
             return event
+    if step.method.secret and rules.home.restricts:
+        now = (yield Pause(0)).time
+        if not rules.home.may_leave and not rules.home.contains(step.endpoint):
+            return Event(now, error=OutsideSite(rules.home.explain_refusal(step.endpoint)))
+        step = replace(step, metadata=rules.home.start_call(step.endpoint, now))
     return (yield step)
 
 
-def _check_and_send(rules: Rules, send: Send, now: float, *, history: bool) -> Flow[Event]:
-    event = yield from _check_node(rules, send.endpoint, send.timeout, send.connect, history=history)
-    if event.error is not None:
-        return event
-    return (yield replace(send, timeout=max(MIN_ATTEMPT_S, send.timeout - (event.time - now))))
+def _check_and_send(rules: Rules, send: Send, now: float, *, history: bool, is_named: bool) -> Flow[Event | None]:
+    """Returns None, and sends nothing, if the node turns out to be the wrong one for a secret.
+
+    `is_named`: the caller has chosen the node.
+    """
+    if history or _must_check(rules, send):
+        event = yield from _check_node(rules, send, send.timeout, send.connect, history=history)
+        if event.error is not None:
+            return event
+        if not is_named and send.method.secret and send.endpoint not in rules.list_candidates(send.method, now):
+            return None
+        send, now = replace(send, timeout=max(MIN_ATTEMPT_S, send.timeout - (event.time - now))), event.time
+    if send.method.secret and (home := rules.home).restricts:
+        if not home.may_leave and (home.must_ask(send.endpoint) or not home.contains(send.endpoint)):
+            if is_named and not home.must_ask(send.endpoint):
+                return Event(now, error=ProfileInvalid(home.explain_refusal(send.endpoint)))
+            return None
+        if metadata := home.start_call(send.endpoint, now):
+            send = replace(send, metadata=metadata)
+    return (yield send)
 
 
 def _is_from_witness(error: QkmsError) -> bool:

@@ -17,6 +17,7 @@ from qkms_client.transport.credentials import CHECK_INTERVAL_S, BaseCredentials,
 from qkms_client.transport.directory import Directory
 from qkms_client.transport.flow import Flow, Send
 from qkms_client.transport.following import Follower
+from qkms_client.transport.home import Home
 from qkms_client.transport.login import LoginCredentials
 from qkms_client.transport.member_file import MemberFile, dump_members, load_members
 from qkms_client.transport.methods import RevisionToken, method_of
@@ -178,12 +179,13 @@ class ClientState:
         """Starts anew from the profile's endpoints, which may be those of a cluster that replaces the last."""
         profile, rules = self.profile, self._rules
         rules.router, rules.directory = _create_router(profile), None
+        rules.home = Home(profile.endpoints, profile.site, may_leave=profile.leave_site)
         if rules.token.current is not None:
             rules.token.current.clear()
         self._follower: Follower | None = None
         self._member_file: MemberFile | None = None
         if not profile.pin_endpoints:
-            rules.directory = Directory(profile.endpoints, rules.router, rules.spread)
+            rules.directory = Directory(profile.endpoints, rules.router, rules.spread, rules.home)
             self._follower = Follower(rules, rules.directory)
             if path := profile.find_members_file():
                 self._member_file = MemberFile(path, rules.directory, logs_in=profile.login is not None)
@@ -230,7 +232,13 @@ def _create_router(profile: Profile) -> Router:
 
 
 def _describe_nodes(profile: Profile) -> object:
-    return list(profile.endpoints.items()), profile.pin_endpoints, profile.members_file
+    return (
+        list(profile.endpoints.items()),
+        profile.pin_endpoints,
+        profile.members_file,
+        profile.site,
+        profile.leave_site,
+    )
 
 
 def new_request_id(given: str | UUID | None) -> str:

@@ -7,11 +7,13 @@ gets calls only after that very node, of the same cluster, has responded at its 
 
 import random
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from qkms.endpoints import hash_endpoints
-from qkms.v1 import cluster_pb2, common_pb2, enrol_pb2
+from qkms.v1 import common_pb2
 from qkms_client.profile_values import is_address
+from qkms_client.transport.endpoint import Endpoint
+from qkms_client.transport.home import Home
 from qkms_client.transport.routing import Router
 
 NEAR_S = 0.005
@@ -19,34 +21,6 @@ NEAR_S = 0.005
 NEAR_FACTOR = 1.5
 """or by at most this factor."""
 MAX_MEMBERS = 256
-
-
-@dataclass(frozen=True)
-class Endpoint:
-    """A member. `address`: as advertised. `serves`: it holds the active root.
-
-    `enrol_address`: of its enrolment listener; empty if it has none, None until the node itself has said so.
-    """
-
-    address: str
-    witness: bool = False
-    serves: bool = True
-    joined: bool = True
-    enrol_address: str | None = None
-
-
-def read_endpoints(response: cluster_pb2.ListEndpointsResponse | enrol_pb2.LoginResponse) -> dict[str, Endpoint]:
-    """The members by id."""
-    return {
-        one.node_id: Endpoint(
-            one.address,
-            one.witness,
-            one.holds_root,
-            one.joined,
-            one.enrol_address if is_address(one.enrol_address) else "" if one.HasField("enrol_address") else None,
-        )
-        for one in response.endpoints
-    }
 
 
 def read_host(address: str) -> str:
@@ -57,8 +31,13 @@ def read_host(address: str) -> str:
 class Directory:
     """Keeps the nodes of `router` in order of preference. `configured`: the endpoints of the profile."""
 
-    def __init__(self, configured: Mapping[str, str], router: Router, spread: random.Random) -> None:
+    def __init__(
+        self, configured: Mapping[str, str], router: Router, spread: random.Random, home: Home | None = None
+    ) -> None:
         self._router = router
+        self.home = home or Home(configured)
+        self.reserves: list[str] = []
+        """Members in the client's site that the router lacks, because they have not been measured."""
         self._spread = spread
         self.configured = dict(configured)
         self.addresses = self.configured
@@ -157,6 +136,7 @@ class Directory:
             return []
         self._has_raced = True
         names = [name for name in self.list_probed() if self._serves(name)]
+        names.sort(key=lambda name: self.home.restricts and not self.home.contains(name))
         return sorted(names, key=lambda name: self.names_are_ids and name not in self.members)
 
     def record_winner(self, name: str) -> None:
@@ -179,9 +159,11 @@ class Directory:
         """
         if not 0 < len(members) <= MAX_MEMBERS:
             return
+        self.home.record_members(members, revision)
         known = {node: _add_enrolment(one, members.get(node)) for node, one in self.members.items()}
         if revision < self._revision:
             self.members = known
+            self.arrange()
             return
         usable = {n: _add_enrolment(one, known.get(n)) for n, one in members.items() if is_address(one.address)}
         self.members, self._revision, self.cluster_id = usable, revision, cluster_id or self.cluster_id
@@ -241,11 +223,18 @@ class Directory:
         self.arrange()
 
     def arrange(self) -> None:
-        """Puts the nearest nodes first, in an order that each client draws, so that clients spread over them."""
+        """Puts the nearest nodes first, in an order that each client draws, so that clients spread over them.
+
+        A node outside the client's site is never among the nearest.
+        """
         names = [name for name in self.addresses if self._is_usable(name)] or list(self.configured)
         times = {n: self._round_trips[n] for n in names if n in self._round_trips and self._is_ready(n)}
-        least = min(times.values(), default=0.0)
-        near = [name for name, time in times.items() if time <= max(least + NEAR_S, least * NEAR_FACTOR)]
+        inside = [name for name in self.addresses if self.home.site and self.home.contains(name)]
+        rivals = {name: time for name, time in times.items() if name in inside} or times
+        least = min(rivals.values(), default=0.0)
+        near = [name for name, time in rivals.items() if time <= max(least + NEAR_S, least * NEAR_FACTOR)]
+        barred = {*names, *self.configured, *self._outdated, *self._foreign}
+        self.reserves = [name for name in inside if name not in barred and self._serves(name)]
 
         def rank(name: str) -> tuple[bool, bool, float, bool]:
             if name in near:

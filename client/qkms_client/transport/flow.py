@@ -19,6 +19,8 @@ MIN_CONNECT_S = 0.01
 HEAD_START_S = 0.1
 """A connection within a site takes less than this, and one to a distant site more."""
 
+Metadata: TypeAlias = tuple[tuple[str, str], ...]
+
 
 class Forked(Unavailable):
     """A fork of this process has ended the stream; the node is not at fault."""
@@ -33,6 +35,7 @@ class Send:
     request: Message
     timeout: float
     connect: float = float("inf")
+    metadata: Metadata = ()
 
 
 @dataclass(frozen=True)
@@ -49,6 +52,7 @@ class OpenStream:
     endpoint: str
     method: Method[Any, Any]
     request: Message
+    metadata: Metadata = ()
 
 
 @dataclass(frozen=True)

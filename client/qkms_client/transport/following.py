@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.errors import PermissionDenied, QkmsError
 from qkms_client.transport.call import Rules, fetch_endpoints, is_unimplemented
-from qkms_client.transport.directory import Directory, read_endpoints
+from qkms_client.transport.directory import Directory
 from qkms_client.transport.flow import Disconnect, Flow, Pause, Send
 from qkms_client.transport.methods import method_of
 from qkms_client.transport.status import UNAUTHENTICATED, CertificateUnusable, Rejected
@@ -158,5 +158,6 @@ class Follower:
                 return None
             if not directory.confirm(name, response.cluster_id) or not rules.saw(name, response.header):
                 return None
-            directory.record_members(read_endpoints(response), response.header.revision, response.cluster_id)
+            if directory is rules.directory:  # the profile has not changed meanwhile
+                rules.record_endpoints(response)
         return min(times)

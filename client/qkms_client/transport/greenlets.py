@@ -21,6 +21,7 @@ from weakref import WeakSet
 import grpc
 
 from qkms_client.transport.channel_options import options
+from qkms_client.transport.flow import Metadata
 from qkms_client.transport.forking import CALLS, MAX_WAIT_S
 
 SPARE_THREADS = 10
@@ -62,13 +63,13 @@ def open_channel(
     return channel
 
 
-def call_unary(method: Any, request: object, timeout: float) -> tuple[Any, grpc.Call]:
+def call_unary(method: Any, request: object, timeout: float, metadata: Metadata = ()) -> tuple[Any, grpc.Call]:
     """Calls a method of a channel or stub. Returns the response and the ended call; raises grpc.RpcError."""
     with CALLS:
         if not cooperate():
-            ended: tuple[Any, grpc.Call] = method.with_call(request, timeout=timeout)
+            ended: tuple[Any, grpc.Call] = method.with_call(request, timeout=timeout, metadata=metadata or None)
             return ended
-        future, done = method.future(request, timeout=timeout), threading.Event()
+        future, done = method.future(request, timeout=timeout, metadata=metadata or None), threading.Event()
         _calls.add(future)
         try:
             future.add_done_callback(lambda _: done.set())
@@ -80,10 +81,10 @@ def call_unary(method: Any, request: object, timeout: float) -> tuple[Any, grpc.
             future.cancel()
 
 
-def call_stream(method: Any, request: object) -> Any:
+def call_stream(method: Any, request: object, metadata: Metadata = ()) -> Any:
     """Begins a call with a stream of responses. Under gevent, a fork cancels it."""
     with CALLS:
-        is_greenlet, call = cooperate(), method(request)
+        is_greenlet, call = cooperate(), method(request, metadata=metadata or None)
         if is_greenlet:
             _calls.add(call)
         return call

@@ -22,7 +22,7 @@ from qkms_client import errors as e
 from qkms_client.login import LoginResult
 from qkms_client.profile import Profile
 from qkms_client.profile_values import is_address
-from qkms_client.transport.directory import Endpoint, read_endpoints
+from qkms_client.transport.endpoint import Endpoint, read_endpoints
 from qkms_client.transport.login_targets import Target
 from qkms_client.transport.outdated import explain_earlier_history, unless_emptied, unless_outdated
 from qkms_client.transport.retry import Verdict, lacks_token, verdict

@@ -9,7 +9,8 @@ import random
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from qkms_client.transport.directory import Directory, Endpoint, read_host
+from qkms_client.transport.directory import Directory, read_host
+from qkms_client.transport.endpoint import Endpoint
 
 PORT_DISTANCE = 2
 """From a node's gRPC port to its enrolment port, as `qkms-node init` chooses them."""

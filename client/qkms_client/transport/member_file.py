@@ -16,8 +16,10 @@ from typing import Any
 from qkms.endpoints import hash_endpoints
 from qkms.fs.atomic import replace_durably
 from qkms_client.profile import Profile
-from qkms_client.profile_values import is_address
-from qkms_client.transport.directory import Directory, Endpoint
+from qkms_client.profile_values import is_address, is_site
+from qkms_client.transport.directory import Directory
+from qkms_client.transport.endpoint import Endpoint
+from qkms_client.transport.home import Home
 from qkms_client.transport.routing import Router
 
 log = logging.getLogger(__name__)
@@ -37,7 +39,7 @@ class MemberFile:
         except (OSError, ValueError, RecursionError) as error:
             log.info("%s is ignored: %s", path, error)
         self._saved, self._saved_id = directory.hash, directory.cluster_id
-        self._saved_enrolment = _list_enrolment(directory)
+        self._saved_enrolment, self._saved_sites = _list_enrolment(directory), _dump_sites(directory.home)
 
     @property
     def is_writable(self) -> bool:
@@ -47,16 +49,18 @@ class MemberFile:
     def encode_changes(self) -> bytes | None:
         """Returns the new content, once after each change of the members, or of the cluster at their addresses.
 
-        An enrolment listener is learned later than its member, and is added then.
+        An enrolment listener or a site may be learned later than its member, and is added then.
         """
         directory, enrolment = self._directory, _list_enrolment(self._directory)
-        is_needed = self._logs_in and directory.hash != hash_endpoints(directory.configured)
+        is_needed, sites = directory.hash != hash_endpoints(directory.configured), _dump_sites(directory.home)
         if (
             self._saved == directory.hash
             and self._saved_id in ("", directory.cluster_id)
-            and (self._saved_enrolment == enrolment or not is_needed)
+            and (self._saved_enrolment == enrolment or not (is_needed and self._logs_in))
+            and (self._saved_sites == sites or not is_needed)
         ):
             return None
+        self._saved_sites = sites
         self._saved, self._saved_id, self._saved_enrolment = directory.hash, directory.cluster_id, enrolment
         return json.dumps(dump_members(directory), indent=2).encode() + b"\n"
 
@@ -73,15 +77,19 @@ class MemberFile:
 
 
 def list_remembered(profile: Profile) -> Mapping[str, str]:
-    """The endpoints of a profile; once one of its nodes has been removed, those of the members in its file."""
+    """The endpoints of a profile; once one of its nodes has been removed, those of the members in its file.
+
+    A profile that has a site keeps to the members there.
+    """
     path = None if profile.pin_endpoints else profile.find_members_file()
-    directory = Directory(profile.endpoints, Router(profile.endpoints), random.Random())  # noqa: S311
+    home = Home(profile.endpoints, profile.site, may_leave=profile.leave_site)
+    directory = Directory(profile.endpoints, Router(profile.endpoints), random.Random(), home)  # noqa: S311
     if path is not None:
         MemberFile(path, directory)
     nodes = directory.list_nodes()
     if profile.endpoints.keys() <= set(nodes):
         return profile.endpoints
-    return {node: directory.addresses[node] for node in nodes}
+    return {node: directory.addresses[node] for node in list(filter(home.contains, nodes)) or nodes}
 
 
 def dump_members(directory: Directory) -> dict[str, Any]:
@@ -95,6 +103,16 @@ def dump_members(directory: Directory) -> dict[str, Any]:
         "cluster_id": directory.cluster_id,
         "names_are_ids": directory.names_are_ids,
         "hash": directory.hash,
+        **_dump_sites(directory.home),
+    }
+
+
+def _dump_sites(home: Home) -> dict[str, Any]:
+    sites = home.list_sites()
+    return {
+        "site": home.site,
+        "sites": {node: site for node, (site, _) in sites.items()},
+        "declared": [node for node, (_, is_declared) in sites.items() if is_declared],
     }
 
 
@@ -119,12 +137,28 @@ def load_members(directory: Directory, data: object) -> None:
             enrolment = optional.get("enrolment", {})  # from 0.3.0 on
             if not isinstance(enrolment, dict) or not all(a == "" or is_address(a) for a in enrolment.values()):
                 raise ValueError("not a list of enrolment listeners")
+            site, sites, declared = _read_sites(optional)
             members = {
-                node: Endpoint(address, node in witnesses, enrol_address=enrolment.get(node))
+                node: Endpoint(
+                    address,
+                    node in witnesses,
+                    enrol_address=enrolment.get(node),
+                    site=sites.get(node),
+                    is_site_declared=node in declared,
+                )
                 for node, address in addresses.items()
             }
+            directory.home.remember(site)
             directory.record_members(members, 0, cluster_id)
             directory.names_are_ids, directory.hash = names_are_ids, known_hash
             directory.was_remembered = bool(members)
         case _:
             raise ValueError("not a list of members")
+
+
+def _read_sites(data: dict[Any, Any]) -> tuple[str, dict[str, str], list[object]]:
+    """The inverse of `_dump_sites`; files before 0.4.0 have none. Raises ValueError."""
+    match data.get("site", ""), data.get("sites", {}), data.get("declared", []):
+        case str(site), dict(sites), list(declared) if all(map(is_site, (site or "none", *sites.values()))):
+            return site, sites, declared
+    raise ValueError("not a list of sites")

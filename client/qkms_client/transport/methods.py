@@ -26,6 +26,20 @@ _KEY_METHODS = (
         for name in ("Backup", "PrepareRestore", "RestoreBackup", "GetRecovery", "OpenRecovery")
     ),
 )
+_PUBLIC_SERVICES = ("AuditService", "CertificateService", "PolicyService", "QkdService")
+_SECRET_METHODS = frozenset({"RecoverAdministrator", "CreateToken", "RenewToken", "RevokeToken"})
+"""The exceptions in those services."""
+_PUBLIC_METHODS = frozenset(
+    {
+        *("CreateKey", "GetKey", "ListKeys", "ListVersions", "UpdateKey", "DisableKey", "EnableKey", "DeleteKey"),
+        *("RotateKey", "BeginRotation", "StageVersion", "ValidateVersion", "ActivateVersion", "AbortVersion"),
+        *("CompromiseVersion", "DisableVersion", "EnableVersion", "DestroyVersion", "RestoreVersion"),
+        *("WatchKeys", "GetPublicKey", "GetStatus", "RotateRoot", "Seal", "GetRecovery"),
+        *("ListMembers", "ListEndpoints", "AddMember", "PromoteMember", "RemoveMember", "TransferLeadership"),
+        *("GetTopology", "SetTopology"),
+    }
+)
+"""The methods of other services that carry no secret. A method that is not listed stays in the client's site."""
 
 
 class Freshness(Enum):
@@ -44,13 +58,14 @@ class Freshness(Enum):
 
 @dataclass(frozen=True)
 class Method(Generic[Request, Response]):
-    """One gRPC method. `path` is its name on the wire."""
+    """One gRPC method. `path` is its name on the wire. `secret`: the request or the response may carry one."""
 
     path: str
     request: type[Request]
     response: type[Response]
     mutation: bool
     fresh: Freshness
+    secret: bool = False
 
     @property
     def name(self) -> str:
@@ -75,7 +90,14 @@ def method_of(request: Request, response: type[Response]) -> Method[Request, Res
         fresh = Freshness.OWN
     else:
         fresh = Freshness.CHECKED if "CryptoService" in path else Freshness.SEEN
-    return Method(path, kind, response, mutation, fresh)
+    secret = bool(request.secret) if isinstance(request, cluster_pb2.UnsealRequest) else _carries_secret(path)
+    return Method(path, kind, response, mutation, fresh, secret)
+
+
+@cache
+def _carries_secret(path: str) -> bool:
+    service, _, name = path.rpartition(".")[2].partition("/")
+    return name in _SECRET_METHODS if service in _PUBLIC_SERVICES else name not in _PUBLIC_METHODS
 
 
 @cache

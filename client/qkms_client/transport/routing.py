@@ -13,7 +13,7 @@ A witness serves no keys. Once it is known, it gets only calls that it can serve
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 FIRST_BACKOFF_S = 0.05
@@ -106,11 +106,13 @@ class Router:
             return self.endpoints
         return tuple(node for node in self._order if node not in self._witnesses) or self.endpoints
 
-    def choose(self, now: float, *, mutation: bool, only: str | None = None, keys: bool = True) -> Choice:
+    def choose(
+        self, now: float, *, mutation: bool, only: str | None = None, keys: bool = True, among: Sequence[str] = ()
+    ) -> Choice:
         """The node to ask next. If none is ready, the first that will be, and how long to wait.
 
         The caller must ask it: if the node failed earlier, the other calls avoid it until this one has succeeded.
-        `only` pins the choice to one node.
+        `only` pins the choice to one node, and `among` to several.
         """
 
         def rank(endpoint: str) -> tuple[float, float, bool, bool]:
@@ -122,7 +124,7 @@ class Router:
 
         if self._near > 1:
             self._count_call(now)
-        best = min(self.list_candidates(keys=keys) if only is None else (only,), key=rank)
+        best = min(among or self.list_candidates(keys=keys) if only is None else (only,), key=rank)
         health, self._chosen_at[best] = self._health[best], now
         if health.retry_at != NEVER and now >= health.retry_at:
             health.retry_at, health.trial = now + DEMOTED_S, True

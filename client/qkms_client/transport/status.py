@@ -53,6 +53,12 @@ class NotSent(Unavailable):
     """The request never left this process: no connection to the node could be made."""
 
 
+class OutsideSite(NotSent):
+    """The call carries a secret, the profile forbids leaving its site, and the node is not known to be there."""
+
+    advice = "compare the profile's site and endpoints with `qkms sites`"
+
+
 class Rejected(NotSent):
     """The server was reached, but it is not a node, or refuses this caller's certificate."""
 

@@ -6,11 +6,12 @@ import uuid
 from collections.abc import Callable
 from typing import Any, Generic
 
-from qkms_node.api.caller import Caller
+from qkms_node.api.caller import ANONYMOUS, Caller
 from qkms_node.api.limiter import Budget
 from qkms_node.api.operations import Operation, Request, Response
 from qkms_node.audit.trail import Trail
 from qkms_node.errors import QkmsError, detach
+from qkms_node.ledger.sites.topology import SITE_NAME
 
 CALL_BYTES = 2_048
 """The memory of a call besides its request and response."""
@@ -46,6 +47,8 @@ class Call(Trail, Generic[Request, Response]):
     error: QkmsError | None = None
     """It has no traceback, which would hold this call. To keep it so, raise only its `copy`."""
     traceparent = ""
+    left_site = ""
+    """The caller's site, if the caller says that this call carries a secret out of it."""
     timeout_s: float | None = None
     """Time after which a call that waits fails with DEADLINE_EXCEEDED."""
     is_item = False
@@ -116,12 +119,19 @@ class Call(Trail, Generic[Request, Response]):
             record["subject"] = self.subject
         if self.metadata:
             record["metadata"] = self.metadata
+        if self.left_site:
+            record["metadata"] = {**(self.metadata or {}), "left_site": self.left_site}
         if self.context_keys:
             record["context_keys"] = sorted(self.context_keys)
         for name, count in self.uses:
             if count:
                 record[name] = count
         return record
+
+
+def read_left_site(caller: Caller, text: str) -> str:
+    """The value for `Call.left_site`; empty unless an authenticated caller has sent the name of a site."""
+    return text if caller.principal not in ("", ANONYMOUS) and SITE_NAME.fullmatch(text) else ""
 
 
 def new_id() -> str:

@@ -47,6 +47,8 @@ class Reporter:
         new_ids = os.urandom(TRACE_ID_BYTES * len(calls)).hex(" ", TRACE_ID_BYTES).split()
         durations: defaultdict[tuple[str, str, int], list[float]] = defaultdict(list)
         for call, new_id in zip(calls, new_ids, strict=True):
+            if call.left_site and not call.operation.name.endswith(("/Batch", "/Stream")):  # their items count
+                self._metrics.cross_site_calls.inc()
             if call.error is not None:
                 code, level = call.error.code, 0
             elif call.operation.audited is Audited.REFUSALS:

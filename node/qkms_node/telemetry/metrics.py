@@ -55,6 +55,11 @@ class Metrics:
         self.call_counts: dict[str, int] = {}
         """Finished calls by code, for the status."""
         self.calls_in_flight = Gauge("qkms_rpc_in_flight", "Calls in progress.", registry=registry)
+        self.cross_site_calls = Counter(
+            "qkms_cross_site_calls",
+            "Calls that carried a secret from a client in another site, by that client's account.",
+            registry=registry,
+        )
         self._rotations = Counter(
             "qkms_rotations", "Requested rotations, by kind and outcome.", ("kind", "code"), registry=registry
         )

@@ -2067,6 +2067,8 @@ class Endpoint(_message.Message):
     HOLDS_ROOT_FIELD_NUMBER: _builtins.int
     JOINED_FIELD_NUMBER: _builtins.int
     ENROL_ADDRESS_FIELD_NUMBER: _builtins.int
+    SITE_FIELD_NUMBER: _builtins.int
+    SITE_DECLARED_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     address: _builtins.str
     """host:port of its gRPC listener."""
@@ -2080,6 +2082,12 @@ class Endpoint(_message.Message):
     """host:port of its enrolment listener, for logins; empty if it has none. A wildcard host stands for the host of
     `address`. Present only in the responding node's own entry, from 0.3.0 on.
     """
+    site: _builtins.str
+    """Its site; empty if none is declared and it has no KME. Absent before 0.4.0. A client that sends a secret out of
+    its own site names that one in the metadata `qkms-left-site`, for the node's audit log and metrics.
+    """
+    site_declared: _builtins.bool
+    """Whether `site` is declared. The name of a discovered site can change."""
     def __init__(
         self,
         *,
@@ -2089,14 +2097,21 @@ class Endpoint(_message.Message):
         holds_root: _builtins.bool = ...,
         joined: _builtins.bool = ...,
         enrol_address: _builtins.str | None = ...,
+        site: _builtins.str | None = ...,
+        site_declared: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_enrol_address", b"_enrol_address", "enrol_address", b"enrol_address"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_enrol_address", b"_enrol_address", "_site", b"_site", "enrol_address", b"enrol_address", "site", b"site"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_enrol_address", b"_enrol_address", "address", b"address", "enrol_address", b"enrol_address", "holds_root", b"holds_root", "joined", b"joined", "node_id", b"node_id", "witness", b"witness"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_enrol_address", b"_enrol_address", "_site", b"_site", "address", b"address", "enrol_address", b"enrol_address", "holds_root", b"holds_root", "joined", b"joined", "node_id", b"node_id", "site", b"site", "site_declared", b"site_declared", "witness", b"witness"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__enrol_address: _TypeAlias = _typing.Literal["enrol_address"]  # noqa: Y015
     _WhichOneofArgType__enrol_address: _TypeAlias = _typing.Literal["_enrol_address", b"_enrol_address"]  # noqa: Y015
+    _WhichOneofReturnType__site: _TypeAlias = _typing.Literal["site"]  # noqa: Y015
+    _WhichOneofArgType__site: _TypeAlias = _typing.Literal["_site", b"_site"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__enrol_address) -> _WhichOneofReturnType__enrol_address | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__site) -> _WhichOneofReturnType__site | None: ...
 
 Global___Endpoint: _TypeAlias = Endpoint  # noqa: Y015
 

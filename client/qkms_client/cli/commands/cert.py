@@ -108,7 +108,7 @@ def issue(
     """Write a certificate, its key and a client profile into a new folder.
 
     The certificate's principal is spiffe://DOMAIN/KIND/NAME, in the trust domain of your own certificate.
-    The profile names the same nodes as yours. Permissions come from policies: see `qkms role create`.
+    The profile has the same nodes and site as yours. Permissions come from policies: see `qkms role create`.
 
     \b
     Examples:
@@ -138,12 +138,14 @@ def issue(
             write_durably(temporary / f"{name}.key", key)
         write_durably(temporary / f"{name}.pem", certificate, 0o644)
         write_durably(temporary / "ca.pem", add_intermediates(read_pem(known.ca), authority), 0o644)
-        write_durably(temporary / "profile.toml", _profile(name, dict(list_remembered(known))).encode())
+        write_durably(temporary / "profile.toml", _profile(name, known).encode())
     revocation.register_if_reachable(settings, certificate)
     if request is not None and request.ignored:
         warn(f"ignored in the request: {'; '.join(request.ignored)}. KIND, NAME and --host set the names")
     if unfit := explain_unfit_key(x509.load_pem_x509_certificate(certificate)):
         warn(f"the SDK, the commands and other gRPC clients cannot use this certificate: {unfit}")
+    if known.site or not known.leave_site:
+        warn(f"like yours, the profile is for the site {known.site or 'of its nodes'}; it needs a client of 0.4.0")
     if settings.json:
         print_json({"principal": principal, "folder": str(target), "profile": str(target / "profile.toml")})
     elif request is None:
@@ -305,10 +307,13 @@ def _name(read: Callable[[], x509.Name]) -> str:
         return "-"
 
 
-def _profile(name: str, endpoints: dict[str, str]) -> str:
+def _profile(name: str, known: Profile) -> str:
     # Quoted, because a node id may have dots.
-    lines = [f"{json.dumps(node)} = {json.dumps(address)}" for node, address in endpoints.items()]
+    lines = [f"{json.dumps(node)} = {json.dumps(address)}" for node, address in list_remembered(known).items()]
     files = f'ca = "ca.pem"\ncertificate = "{name}.pem"\nprivate_key = "{name}.key"\nrenew = true\n'
+    # Only if they are set, because clients before 0.4.0 refuse these fields.
+    files += f'site = "{known.site}"\n' if known.site else ""
+    files += "" if known.leave_site else "leave_site = false\n"
     return "\n".join([files, "[endpoints]", *lines, ""])
 
 

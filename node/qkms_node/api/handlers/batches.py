@@ -137,7 +137,7 @@ class BatchHandlers(Handlers):
             )
         call.timeout_s = (timeout_ms or DEFAULT_TIMEOUT_MS) / 1000
         if isinstance(outer := trail.get(), Call):
-            call.traceparent = outer.traceparent
+            call.traceparent, call.left_site = outer.traceparent, outer.left_site
         return field, call
 
 

@@ -17,7 +17,8 @@ import grpc.aio
 from google.protobuf.descriptor import ServiceDescriptor
 from google.protobuf.message_factory import GetMessageClass
 
-from qkms_node.api.call import Call
+from qkms.endpoints import LEFT_SITE
+from qkms_node.api.call import Call, read_left_site
 from qkms_node.api.caller import Caller
 from qkms_node.api.errors import DETAILS_KEY, rich_status, status_code
 from qkms_node.api.limiter import Budget
@@ -112,7 +113,7 @@ class Methods:
         caller = self._callers.identify(context)
         # The handler closes the requests: it reads them in a task of its own, which may outlast this one.
         call = Call(caller, operation, self._receive_all(caller, kind, context))
-        call.traceparent = _read_traceparent(context)
+        _read_metadata(call, context)
         await self._pipeline.stream(call, partial(_write, context))
 
     async def _standard(self, method: Any, handler: Callable[[Any, Any], Any], context: Context) -> None:
@@ -141,7 +142,7 @@ class Methods:
             )
         except QkmsError as error:
             raise await self._pipeline.refuse(caller, operation.name, error) from None
-        call.traceparent = _read_traceparent(context)
+        _read_metadata(call, context)
         return call
 
     async def _receive(
@@ -218,8 +219,12 @@ def _bind(method: Callable[..., Awaitable[Any]], *arguments: object) -> Any:
     return handle
 
 
-def _read_traceparent(context: Context) -> str:
-    return next((str(value) for name, value in context.invocation_metadata() or () if name == "traceparent"), "")
+def _read_metadata(call: AnyCall, context: Context) -> None:
+    for name, value in context.invocation_metadata() or ():
+        if name == "traceparent":
+            call.traceparent = call.traceparent or str(value)
+        elif name == LEFT_SITE:
+            call.left_site = read_left_site(call.caller, str(value))
 
 
 def _serialize(response: Any) -> bytes:

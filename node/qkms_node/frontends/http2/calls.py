@@ -9,6 +9,7 @@ import grpc
 
 from qkms.batchable import BY_PATH, SERVICE
 from qkms.v1.crypto_pb2 import BatchRequest
+from qkms_node.api.call import read_left_site
 from qkms_node.api.catalog import Api
 from qkms_node.api.operations import Operation
 from qkms_node.api.pipeline import AnyCall
@@ -65,6 +66,8 @@ class CryptoCalls:
         head, begun_s = stream.head, time.perf_counter() if len(body) > SMALL_BYTES else None
         call = decode_call(connection.caller, *self._methods[head.path], body)
         call.traceparent, call.timeout_s = head.traceparent, head.timeout_s
+        if head.left_site:
+            call.left_site = read_left_site(call.caller, head.left_site)
         self._pipeline.submit(call, partial(self._respond, connection, stream))
         stream.task = call.task
         if begun_s is not None:

@@ -11,11 +11,12 @@ from hpack import Decoder
 from hpack.exceptions import HPACKError
 from hpack.table import HeaderTable
 
+from qkms.endpoints import LEFT_SITE
 from qkms_node.frontends.http2.frames import Code, ConnectionFault
 
 MAX_BLOCK = 16_384
 MAX_LIST = 32_768
-MAX_TRACEPARENT, MAX_PATH = 64, 256
+MAX_TRACEPARENT, MAX_SITE, MAX_PATH = 64, 64, 256
 CACHED, CACHED_BYTES = 256, 512
 
 _PSEUDO = frozenset({b":method", b":scheme", b":path", b":authority"})
@@ -38,6 +39,7 @@ class Head:
     length: int | None = None
     traceparent: str = ""
     fault: str = ""
+    left_site: str = ""
 
 
 class _Table(HeaderTable):
@@ -112,4 +114,5 @@ def parse_head(found: list[tuple[bytes, bytes]]) -> Head:
         timeout_s=int(timeout[1]) * _SECONDS[timeout[2]] if timeout else None,
         length=int(length) if length is not None else None,
         traceparent=plain.get(b"traceparent", b"")[:MAX_TRACEPARENT].decode("latin-1"),
+        left_site=plain.get(LEFT_SITE.encode(), b"")[:MAX_SITE].decode("latin-1"),
     )

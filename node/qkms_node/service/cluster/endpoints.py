@@ -10,13 +10,17 @@ from qkms.endpoints import hash_endpoints
 from qkms_node.access.guard import Guard
 from qkms_node.ledger.members.rules import has_joined
 from qkms_node.ledger.roots.exposure import list_qkd_roots
+from qkms_node.ledger.sites.topology import Topology
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.ledger.store import LedgerStore
 
 
 @dataclass(frozen=True)
 class Endpoint:
-    """A member, for clients. `address`: of its gRPC listener. `enrol_address`: None if it is unknown."""
+    """A member, for clients. `address`: of its gRPC listener. `enrol_address`: None if it is unknown.
+
+    `site`: empty if nothing is known about the node's place, as in a cluster without QKD.
+    """
 
     node_id: str
     address: str
@@ -24,6 +28,8 @@ class Endpoint:
     holds_root: bool
     joined: bool
     enrol_address: str | None
+    site: str
+    site_declared: bool
 
 
 class Endpoints:
@@ -46,16 +52,18 @@ class Endpoints:
 
     def _list(self) -> list[Endpoint]:
         with self._store.view() as state:
-            root, witnesses = state.roots.get(state.active_epoch), self._members.topology(state).witnesses
+            root, topology = state.roots.get(state.active_epoch), self._members.topology(state)
             holders = root.confirmed if root is not None else ()
             return [
                 Endpoint(
                     node,
                     record.rpc_address,
-                    node in witnesses,
+                    node in topology.witnesses,
                     node in holders,
                     has_joined(state, node),
                     self._members.enrol_addresses.get(node),
+                    _get_site(topology, node),
+                    topology.is_placed(node),
                 )
                 for node, record in self._members.of(state).items()
             ]
@@ -73,3 +81,8 @@ class Endpoints:
                 addresses = {node: record.rpc_address for node, record in self._members.of(state).items()}
                 self._hash = mark, hash_endpoints(addresses)
             return self._hash[1]
+
+
+def _get_site(topology: Topology, node: str) -> str:
+    has_kme = node in topology.attachments and topology.attachments[node].kmes
+    return topology.site_of[node] if has_kme or topology.is_placed(node) else ""

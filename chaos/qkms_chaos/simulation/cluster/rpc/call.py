@@ -95,7 +95,10 @@ class Aborted(Exception):
 
 
 class ServerCall:
-    """What grpcio passes to a handler as its context. `task` runs the handler."""
+    """What grpcio passes to a handler as its context. `task` runs the handler. `client`: the calling process."""
+
+    client = ""
+    metadata: Metadata = ()
 
     def __init__(self, method: str, certificate: dict[str, list[bytes]], respond: Callable[[bytes], None]) -> None:
         self.method = method
@@ -126,7 +129,7 @@ class ServerCall:
         return ""
 
     def invocation_metadata(self) -> Metadata:
-        return ()
+        return self.metadata
 
     def set_trailing_metadata(self, metadata: Metadata) -> None:
         self.trailers = metadata

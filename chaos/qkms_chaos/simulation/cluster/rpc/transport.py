@@ -20,6 +20,7 @@ from qkms_chaos.simulation.cluster.rpc.call import (
     TOO_LATE,
     Aborted,
     ClientCall,
+    Metadata,
     Pipe,
     ServerCall,
     Status,
@@ -201,11 +202,19 @@ class Channel:
             call.cancel()
 
     def _call(
-        self, method: str, encode: Any, decode: Any, request: Any = None, timeout: float | None = None
+        self,
+        method: str,
+        encode: Any,
+        decode: Any,
+        request: Any = None,
+        timeout: float | None = None,
+        metadata: Metadata | None = None,
     ) -> ClientCall:
         there, back = self._transport.open_pipes(self._node)
         call = ClientCall(there, encode, decode)
         call.served = ServerCall(method, self._certificate, partial(self._respond, call, back))
+        process = CURRENT.get()
+        call.served.client, call.served.metadata = process.name if process else "", metadata or ()
         self._calls[call] = None
         call.on_end.append(partial(self._calls.pop, call))
         there.send(partial(self._arrive, call, back, timeout))

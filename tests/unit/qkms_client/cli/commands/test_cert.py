@@ -51,3 +51,13 @@ def test_a_new_service_gets_the_intermediates_that_the_operator_lacks(qkms: Run)
     qkms("issue", "service", "billing")
     listed = Path("example/ca/ca.pem").read_bytes()
     assert Path("billing/ca.pem").read_bytes() == listed != Path("example/operator/ca.pem").read_bytes()
+
+
+def test_a_service_gets_the_site_of_the_operator_and_otherwise_no_new_field(qkms: Run) -> None:
+    qkms("issue", "service", "billing")
+    assert "site" not in Path("billing/profile.toml").read_text()
+    own = Path("example/operator/profile.toml")
+    own.write_text(f'site = "west"\nleave_site = false\n{own.read_text()}')
+    qkms("issue", "service", "shop")
+    profile = load_profile("shop/profile.toml")
+    assert (profile.site, profile.leave_site) == ("west", False)

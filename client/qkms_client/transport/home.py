@@ -1,0 +1,187 @@
+"""The client's site, and which nodes may get a call that carries a secret.
+
+Between a client and a node there is only TLS, so such a call stays in the site. It leaves only once every node
+there has kept failing, and never if the profile forbids that. A node that is slow or busy has not failed.
+
+The site is the profile's `site`, which the cluster must have declared, because a discovered name can change.
+Otherwise it is the one site of all the profile's nodes, apart from witnesses. Names are those of `directory`.
+"""
+
+import logging
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+
+from qkms.endpoints import LEFT_SITE
+from qkms_client.transport.endpoint import Endpoint
+from qkms_client.transport.flow import Metadata
+
+log = logging.getLogger(__name__)
+
+LEAVE_AFTER_S = 0.5
+"""A node cannot serve once its calls have failed for this long. An election is usually over sooner."""
+RETURN_S = (5.0, 30.0)
+"""The shortest and the longest time until one call tries such a node again."""
+RETURN_FACTOR = 10
+"""Between those limits, that time is this many times what the last failure took."""
+LOOKUP_S = 2.0
+"""Time between two searches for other nodes in the site."""
+
+
+@dataclass
+class _Outage:
+    since: float
+    retry_at: float = 0.0
+    is_lasting: bool = False
+
+
+class Home:
+    """`configured`, `site` and `may_leave` are from the profile. Not thread-safe."""
+
+    def __init__(self, configured: Mapping[str, str], site: str = "", *, may_leave: bool = True) -> None:
+        self._configured = configured
+        self._is_named = bool(site)
+        self.may_leave = may_leave
+        self.site = site
+        """Empty if the client has none, or does not know it yet."""
+        self._members: dict[str, Endpoint] = {}
+        self._revision = 0
+        self._responders: dict[str, str] = {}
+        self._asked: set[str] = set()
+        self._outages: dict[str, _Outage] = {}
+        self._lookup_at = float("-inf")
+        self._has_left = False
+
+    @property
+    def restricts(self) -> bool:
+        """Whether it matters which node gets a secret."""
+        return bool(self.site) or not self.may_leave
+
+    def contains(self, name: str) -> bool:
+        """Whether the node under a name is known to be in the site."""
+        if not self._is_named and len(self._configured) == 1 and name in self._configured:
+            return True
+        member = self._find(name)
+        if member is None or not self.site or member.site != self.site:
+            return False
+        return member.is_site_declared or not self._is_named
+
+    def must_ask(self, name: str) -> bool:
+        """Whether the node under a name must say who and where it is before it gets a secret."""
+        return (self._is_named or not self.may_leave) and name not in self._asked
+
+    def select(self, names: Iterable[str], now: float) -> list[str]:
+        """Those of `names` to choose from for a secret. None are left only if the client may not leave."""
+        names = list(names)
+        inside = [name for name in names if self.contains(name) or self._is_open(name)]
+        if not self.may_leave:
+            return inside
+        return [name for name in inside if not self._is_down(name, now)] or names
+
+    def start_lookup(self, selected: Iterable[str], now: float) -> bool:
+        """Whether to ask for the members now: the client may not leave, and its nodes may have been replaced."""
+        if self.may_leave or now < self._lookup_at or not all(self._is_down(name, now) for name in selected):
+            return False
+        self._lookup_at = now + LOOKUP_S
+        return True
+
+    def start_call(self, name: str, now: float) -> Metadata:
+        """Records that a secret is about to go to a node. Returns metadata if that is in another site."""
+        if (outage := self._outages.get(name)) and outage.is_lasting and now >= outage.retry_at:
+            outage.retry_at = now + RETURN_S[0]  # the other calls wait for the result of this one
+        if not self.site or self.contains(name):
+            return ()
+        if not self._has_left:
+            self._has_left = True
+            log.warning(
+                "secrets leave the site %s under TLS alone: %s; leave_site = false in the profile forbids that",
+                self.site,
+                self._describe(name),
+            )
+        return ((LEFT_SITE, self.site),)
+
+    def record_service(self, name: str) -> None:
+        """Records that a node has decided a call with a secret, or is only too busy for it."""
+        self._outages.pop(name, None)
+        if self._has_left and self.contains(name):
+            self._has_left = False
+            log.info("%s serves, so secrets stay in the site %s again", name, self.site)
+
+    def record_failure(self, name: str, begun: float, now: float) -> None:
+        """Records that a node did not serve a call with a secret, which began at `begun`."""
+        outage = self._outages.get(name)
+        if outage is None or (not outage.is_lasting and begun > outage.retry_at):
+            outage = self._outages[name] = _Outage(begun)
+        outage.is_lasting = now - outage.since >= LEAVE_AFTER_S
+        outage.retry_at = now + min(max(RETURN_S[0], RETURN_FACTOR * (now - begun)), RETURN_S[1])
+        if not self.may_leave:
+            self._asked.discard(name)  # another node may take its address
+
+    def record_asked(self, name: str) -> None:
+        """Records that the node under a name has said what it will say about sites."""
+        self._asked.add(name)
+
+    def record_responder(self, name: str, node: str) -> None:
+        """Records which node responds under a name."""
+        if node and self._responders.get(name) != node:
+            self._responders[name] = node
+            self._infer_site()
+
+    def record_members(self, members: Mapping[str, Endpoint], revision: int) -> None:
+        """Takes the sites from a list of members, unless it names none or a later one is known."""
+        if revision >= self._revision and any(member.site is not None for member in members.values()):
+            self._members, self._revision = dict(members), revision
+            self._infer_site()
+
+    def remember(self, site: str) -> None:
+        """Takes the site that an earlier client of this profile has found: its nodes may be gone by now."""
+        self.site = self.site or site
+
+    def list_sites(self) -> dict[str, tuple[str, bool]]:
+        """The site of each member, and whether it is declared."""
+        return {node: (one.site, one.is_site_declared) for node, one in self._members.items() if one.site}
+
+    def explain_refusal(self, name: str | None = None) -> str:
+        """Why a client that may not leave sends no secret to this node, or to any."""
+        found = sorted({site for site, is_declared in self.list_sites().values() if is_declared})
+        if not self._members:
+            problem = "no node has named the sites; nodes before 0.4.0 need pin_endpoints instead"
+        elif not self.site:
+            problem = "the profile's nodes are not known to share a site; set `site`, or list only those of one"
+        elif self._is_named and self.site not in found:
+            problem = (
+                f"no member is declared to be in {self.site}; the declared sites are: {', '.join(found) or 'none'}"
+            )
+        elif name is not None:
+            problem = f"{self._describe(name)}, not in {self.site}; use a profile and a machine of that site"
+        else:
+            problem = f"no node in {self.site} is known to serve keys; see `qkms status`"
+        return f"the profile has leave_site = false, and {problem}"
+
+    def _describe(self, name: str) -> str:
+        member = self._find(name)
+        return f"{name} is in {member.site if member and member.site else 'an unknown site'}"
+
+    def _is_open(self, name: str) -> bool:
+        """Whether only the node itself can tell its site."""
+        return self.must_ask(name) and self._find(name) is None
+
+    def _is_down(self, name: str, now: float) -> bool:
+        outage = self._outages.get(name)
+        return outage is not None and outage.is_lasting and now < outage.retry_at
+
+    def _find(self, name: str) -> Endpoint | None:
+        node = self._responders.get(name, name)
+        if node in self._members or name in self._responders:
+            return self._members.get(node)
+        return next((one for one in self._members.values() if one.address == self._configured.get(name)), None)
+
+    def _infer_site(self) -> None:
+        """A node that is gone may have been in another site, so it keeps a client from getting a site."""
+        if self._is_named:
+            return
+        members = map(self._find, self._configured)
+        sites = {one.site or "" if one else "" for one in members if one is None or not one.witness}
+        if self.restricts:
+            sites.discard("")
+        if sites:
+            self.site = sites.pop() if len(sites) == 1 else ""
