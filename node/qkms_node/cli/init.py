@@ -15,6 +15,7 @@ from qkms_node.cli.options import PATH, NodeCommand
 from qkms_node.cli.topology_steps import list_steps
 from qkms_node.setup.bootstrap import OPERATOR, BootstrapFailed, ClusterSpec, InitialNode, bootstrap_cluster
 from qkms_node.setup.existing_ca import ExistingCa, open_existing_ca
+from qkms_node.setup.site_profiles import explain_site_profiles
 from qkms_node.setup.topology import read_spec
 
 
@@ -103,7 +104,8 @@ def init(options: InitOptions) -> str:
         raise BootstrapFailed(f"--cluster: the CA in {options.ca} does not tell the cluster's name; give it")
     spec = ClusterSpec(cluster, nodes, options.trust_domain or (ca and ca.trust_domain) or cluster, kmes)
     folder, ca_folder, notes = _bootstrap(spec, options, ca)
-    return "\n".join([*notes, *_list_next_steps(folder, spec, ca_folder, _list_restore(options))])
+    steps = _list_next_steps(folder, spec, ca_folder, _list_restore(options))
+    return "\n".join([*notes, *steps, *explain_site_profiles(folder / OPERATOR, spec.list_site_profiles())])
 
 
 def _open_ca(options: InitOptions) -> ExistingCa | None:
@@ -191,7 +193,8 @@ def _init_from_file(path: Path, options: InitOptions, ca: ExistingCa | None) -> 
                 f"{option}: {path} has {stated}; leave the option out, or set cluster.{field} there"
             )
     folder, ca_folder, notes = _bootstrap(spec, options, ca)
-    return "\n".join([*notes, *list_steps(path, topology, folder, spec, ca_folder, _list_restore(options))])
+    steps = list_steps(path, topology, folder, spec, ca_folder, _list_restore(options))
+    return "\n".join([*notes, *steps, *explain_site_profiles(folder / OPERATOR, spec.list_site_profiles())])
 
 
 def _prompt_for_nodes() -> Iterator[str]:

@@ -2,7 +2,7 @@
 
     DIR/ca/          the root CA; keep it offline
     DIR/NODE/        node.toml, certificate and key, and a signing node's intermediate: copy it to that machine
-    DIR/operator/    profile and certificate of the first administrator
+    DIR/operator/    profile and certificate of the first administrator; under require_qkd, a profile per site too
     DIR/kmes/KME/    with a topology file: certificate and key of each KME that has no vendor's CA
 
 With a company's CA there is no DIR/ca; every folder holds a request, node.csr, in place of the certificate.
@@ -34,6 +34,7 @@ from qkms_node.config.node import load
 from qkms_node.config.sections import Member
 from qkms_node.pki.csr import node_uri
 from qkms_node.setup.existing_ca import ExistingCa
+from qkms_node.setup.site_profiles import SiteProfile
 from qkms_qkd.topology.addresses import (
     CRYPTO_OFFSET,
     ENROL_OFFSET,
@@ -153,6 +154,19 @@ class ClusterSpec:
                 ids.setdefault(url, next(name for name in names if name not in ids.values()))
         return ids
 
+    def get_root_policy(self, node_id: str) -> str:
+        """The `root.policy` of a node."""
+        default = "require_qkd" if self.kmes else "pqc_only"
+        return str(self.settings.get(node_id, {}).get("root", {}).get("policy", default))
+
+    def list_site_profiles(self) -> list[SiteProfile]:
+        """One for each site that serves keys, if QKD is required between several."""
+        sites: dict[str, list[str]] = {}
+        for node in self.nodes:
+            if not node.witness and self.get_root_policy(node.id) == "require_qkd":
+                sites.setdefault(node.site or self.kme_ids[min(self.kmes[node.id])], []).append(node.id)
+        return [SiteProfile(*site, is_declared=not self.kmes) for site in sites.items() if len(sites) > 1]
+
 
 def bootstrap_cluster(
     folder: Path, spec: ClusterSpec, *, company_ca: bool = False, ca: ExistingCa | None = None
@@ -201,6 +215,8 @@ def bootstrap_cluster(
             "endpoints": {node.id: node.address(RPC_OFFSET) for node in spec.nodes},
         }
         write_durably(staging / OPERATOR / "profile.toml", tomli_w.dumps(profile).encode())
+        for site in spec.list_site_profiles():
+            write_durably(staging / OPERATOR / site.file_name, tomli_w.dumps(site.narrow(profile)).encode())
         for node_id, certificate in intermediates.items():
             assert ca is not None
             record_intermediate(ca.folder, node_id, certificate)
@@ -245,6 +261,11 @@ def _merge(staging: Path, folder: Path, spec: ClusterSpec) -> Iterator[str]:
             (staging / name).rename(folder / name)
         elif name == OPERATOR and not _names_a_node(profile := folder / OPERATOR / "profile.toml", spec):
             yield f"{profile} names none of these nodes; correct [endpoints] there and in the services' profiles."
+    for site in spec.list_site_profiles():
+        if not (profile := folder / OPERATOR / site.file_name).exists():
+            (staging / OPERATOR / site.file_name).rename(profile)
+        elif not _names_a_node(profile, spec):
+            yield f"{profile} names none of these nodes; correct [endpoints] there."
 
 
 def _names_a_node(profile: Path, spec: ClusterSpec) -> bool:
@@ -291,7 +312,7 @@ def _build_config(spec: ClusterSpec, node: InitialNode, *, signs: bool) -> dict[
             "refuse_weak_certificates": True,
         },
         "seal": {"mode": "keyfile", "key_file": "seal.key"},
-        "root": {"policy": "require_qkd" if spec.kmes else "pqc_only"},
+        "root": {"policy": spec.get_root_policy(node.id)},
         "access": {
             "admin": [_operator_uri(spec.trust_domain)],
             "rules": [

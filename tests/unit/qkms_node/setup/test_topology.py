@@ -202,3 +202,36 @@ def test_several_kmes_for_a_node_without_a_file():
         ("kme-b-2-2", "3"),
     ]
     assert check("qkms/b").stdout.count("\n") == 1
+
+
+def test_each_site_gets_a_profile_that_never_leaves_it():
+    printed = init("witness").output
+    assert sorted(path.name for path in Path("witness/operator").glob("profile-*")) == [
+        "profile-east.toml",
+        "profile-west.toml",
+    ]
+    profile = load_profile("witness/operator/profile-east.toml")
+    assert (profile.site, profile.leave_site, list(profile.endpoints)) == ("east", False, ["east-1"])
+    assert "profile-east.toml: its clients get no keys while east-1 is down, sealed or restarting" in printed
+    assert "site" not in Path("witness/operator/profile.toml").read_text()  # which older clients would refuse
+
+
+def test_only_require_qkd_gives_profiles_for_sites():
+    assert "profile-" not in init("witness", {"cluster.root_policy": "prefer_qkd"}).output
+    assert not list(Path("witness/operator").glob("profile-*"))
+
+
+def test_a_discovered_site_gets_a_profile_without_its_name():
+    nodes = [f"--node=n{number}=10.0.0.{number}" for number in (1, 2, 3)]
+    kmes = ["--kme=n1=https://10.0.1.1", "--kme=n2=https://10.0.1.1", "--kme=n3=https://10.0.1.3"]
+    assert CliRunner().invoke(main, ["init", *nodes, *kmes]).exit_code == 0
+    profiles = map(load_profile, sorted(Path("qkms/operator").glob("profile-*")))
+    found = [(profile.site, profile.leave_site, list(profile.endpoints)) for profile in profiles]
+    assert found == [("", False, ["n1", "n2"]), ("", False, ["n3"])]
+
+
+def test_a_cluster_that_reuses_a_folder_adds_the_missing_profiles():
+    init("witness")
+    Path("witness/operator/profile-east.toml").unlink()
+    assert init("witness", None, "--ca", "witness/ca").exit_code == 0
+    assert load_profile("witness/operator/profile-east.toml").site == "east"
