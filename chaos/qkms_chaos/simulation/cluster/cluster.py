@@ -73,6 +73,8 @@ class Cluster:
         self.hosts = {name: Host(runtime, self.network, self.transport, name) for name in plan.machines}
         self.qkd = QkdNetwork(runtime, plan.qkd, plan.topology, open_pki()) if plan.has_kmes else None
         self.truth = Truth(runtime)
+        self.may_leave: dict[str, bool] = {}
+        """The processes whose clients have a site, and whether their secrets may leave it."""
         self._configure = configure
         self._blocked: Counter[tuple[str, str]] = Counter()
         self._replace_threads()

@@ -13,6 +13,7 @@ RARE_STATES = (
     "a backup is restored",
     "a client sees two restores",
     "a client leaves a sealed node",
+    "a client leaves its site",
     "a pod has no fresh token",
     "a pod outlives the node that it lists",
     "a survivor continues alone",

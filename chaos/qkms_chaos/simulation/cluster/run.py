@@ -8,6 +8,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass, replace
 
 from qkms_chaos.simulation.cluster.checks.audit import Audit
+from qkms_chaos.simulation.cluster.checks.crossings import Crossings
 from qkms_chaos.simulation.cluster.checks.eavesdropper import Eavesdropper
 from qkms_chaos.simulation.cluster.checks.envelopes import Envelopes
 from qkms_chaos.simulation.cluster.checks.grades import Grades
@@ -80,7 +81,7 @@ class Checks:
         envelopes = Envelopes(cluster.runtime)
         self._eavesdropper = Eavesdropper(cluster, envelopes)
         self._grades, self._sites = Grades(cluster, envelopes), SiteChecks(cluster, envelopes)
-        for check in (Sealing, Audit, LeadTimes):
+        for check in (Sealing, Audit, LeadTimes, Crossings):
             check(cluster)  # it registers itself with the cluster
         self._secrecy = Secrecy(cluster)
         self.recovery = Recovery(cluster)

@@ -19,6 +19,7 @@ INVARIANTS = {
     "qkd-key-once": "no QKD key or pad is used twice",
     "honest-grade": "a grade claims no more than the links delivered",
     "qkd-between-sites": "an eavesdropper between sites opens no root or key version of grade `QKD_PQC`",
+    "secrets-stay-in-site": "a secret leaves a client's true site only if the profile allows it, and visibly",
     "true-path": "recorded sites and hops match the machines' sites, the envelopes and the KMEs",
     "held-in-two-sites": "a root is held in two sites, if there are two, before it becomes active",
     "witness-holds-nothing": "a witness never has a root or a QKD key, and serves no key",

@@ -46,7 +46,7 @@ class Database:
 class Service:
     """A process at the node `site`. It calls only that node if it is `bound`, and otherwise any.
 
-    Its profile then has the `listed` machines; by default, all.
+    Its profile then has the `listed` machines; by default, all. `site_name` is its field `site`.
 
     While `cancelling` is positive, it cancels some of its calls at a random await. `unanswered`: the number of
     calls that ended with neither a result nor a final error.
@@ -61,8 +61,11 @@ class Service:
         *,
         bound: bool,
         listed: Sequence[str] = (),
+        name: str = "",
+        site_name: str = "",
+        leave_site: bool = True,
     ) -> None:
-        self.name = f"{'app' if bound else 'listing' if listed else 'roaming'}@{site}"
+        self.name = f"{name or ('app' if bound else 'listing' if listed else 'roaming')}@{site}"
         self.site = site
         self.process = cluster.start_client_process(self.name, site)
         self.rng: random.Random = cluster.runtime.make_rng(self.name)
@@ -74,7 +77,14 @@ class Service:
         nodes = [site] if bound else self.rng.sample(listed, len(listed))
         timeout_s = (1.5 if bound else 3.0) + 6 * cluster.plan.round_trip_ms / 1000
         self.client = cluster.connect(
-            APP, nodes, revision, pin_endpoints=bound, timeout_s=timeout_s, attempt_timeout_s=timeout_s / 2
+            APP,
+            nodes,
+            revision,
+            pin_endpoints=bound,
+            timeout_s=timeout_s,
+            attempt_timeout_s=timeout_s / 2,
+            site=site_name,
+            leave_site=leave_site,
         )
 
     async def run(self, pause_s: float) -> None:

@@ -58,7 +58,7 @@ class Workload:
         self.services = [
             Service(cluster, self._database, site, self.revision, bound=bound) for site, bound in sites
         ]
-        for service in self.services:
+        for service in (*self.services, *self._create_local_service()):
             self._uses.append(service.process.spawn(service.run(len(sites) / CALLS_PER_S)))
         self._watcher = Watcher(self.services[-1])
         self.services[-1].process.spawn(self._watcher.run())
@@ -90,6 +90,29 @@ class Workload:
             await self._pod.check()
         await self._lift_restrictions()
         await asyncio.gather(*(self._check_ciphertexts(s, s is services[0]) for s in services))
+
+    def _create_local_service(self) -> list[Service]:
+        """One that has a site, if there is another: by its name, or because it lists only one node."""
+        cluster, sites = self._cluster, self._cluster.plan.topology
+        if len(sites.names) < 2:
+            return []
+        rng, initial = cluster.runtime.make_rng("local"), cluster.plan.machines[: cluster.plan.nodes]
+        node = rng.choice([name for name in initial if name not in sites.witnesses])
+        # Without a declaration, a client may not know yet that it has a site.
+        is_named, may_leave = (sites.declared != "none" and rng.random() < 0.5 for _ in range(2))
+        service = Service(
+            cluster,
+            self._database,
+            node,
+            self.revision,
+            bound=False,
+            listed=initial if is_named else [node],
+            name="local",
+            site_name=sites.site_of[node] if is_named else "",
+            leave_site=may_leave,
+        )
+        cluster.may_leave[service.name] = may_leave
+        return [service]
 
     def _draw_key(self, key: str) -> Callable[[], Awaitable[object]]:
         rng = self._rng
