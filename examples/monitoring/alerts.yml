@@ -135,6 +135,14 @@ groups:
           summary: "{{ $labels.instance }}: the node drops log lines; check the reader of its log, and that disk"
           runbook: "qkms status; docs/operate/monitoring.md#the-log"
 
+      - alert: QkmsSecretsCrossSites
+        expr: increase(qkms_cross_site_calls_total[10m]) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: clients of another site send secrets here, without QKD; repair their site"
+          runbook: "qkms status; docs/operate/clients-in-sites.md#see-a-failover"
+
       - alert: QkmsAuditNotArchived
         expr: qkms_audit_archive_fails == 1
         for: 2h

@@ -90,6 +90,7 @@ def clusters() -> dict[str, dict[str, str]]:
     calls = f'qkms_rpc_requests_total{{{AT}, method="KeyService/GetKey", consistency="none"'
     found = {alert: constant(HEALTHY | {name: value}) for alert, (name, value) in FAULTS.items()}
     found["QkmsLogDropped"] = constant(HEALTHY) | {f"qkms_log_lines_dropped_total{{{AT}}}": "0+5x200"}
+    found["QkmsSecretsCrossSites"] = constant(HEALTHY) | {f"qkms_cross_site_calls_total{{{AT}}}": "0+5x200"}
     for alert, code in (("", "KEY_NOT_FOUND"), ("QkmsErrorsFrequent", "NO_QUORUM")):
         answers = {f'{calls}, code="OK"}}': "0+90x200", f'{calls}, code="{code}"}}': "0+10x200"}
         found[alert] = constant(HEALTHY) | answers
