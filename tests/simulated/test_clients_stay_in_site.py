@@ -49,7 +49,7 @@ def count_crossings(sim, node):
 
 
 @pytest.mark.parametrize("plan", [{"sites": SITES}, {"sites": DISCOVERED}])
-@simulated(round_trip_ms=4)
+@simulated(round_trip_ms=1)
 async def test_clients_that_list_one_node_spread_only_over_its_site(sim, plan):
     await sim.operator.create_key("orders")
     apps = [App(sim) for _ in range(8)]
@@ -79,6 +79,10 @@ async def test_a_named_site_holds_from_the_first_call_on_and_for_mutations(sim, 
     assert {key.header.node_id for key in keys} == {"node-2"}
     await app.run(app.client.create_key("known-leader"))
     await app.run(app.client.create_token("spiffe://qkms.dev/service/app", ttl=timedelta(hours=1)))
+    await app.run(app.client.init_recovery(3, 2))
+    await app.run(
+        app.client.save_backup(bytearray().extend, passphrase=b"correct horse", argon2_memory_kib=8 * 1024)
+    )
     assert count_crossings(sim, "node-3") == 0
 
 

@@ -1,9 +1,11 @@
 """The client of a command, which records what it changes in the cluster."""
 
+from collections.abc import Sequence
 from typing import Any, TypeVar
 
 from qkms_client.cli.effects import Effect, Effects
 from qkms_client.cli.failure import RETRY_FIELDS
+from qkms_client.flows.local_node import choose_local_node
 from qkms_client.profile import Profile
 from qkms_client.sync.client import Client
 from qkms_client.sync.stream import Stream
@@ -24,6 +26,10 @@ class CommandClient(Client):
         self._effects = recorded
         if profile.login is not None:  # commands read `endpoints` before their first call
             self.login()
+
+    def choose_local_node(self, nodes: Sequence[str]) -> str:
+        """The first of these nodes that is in the profile's site, if it has one. Raises Unavailable."""
+        return self._run(choose_local_node(self._rules, nodes, None))
 
     def _run(self, flow: Flow[T], stream: Stream | None = None) -> T:
         before = self._effects.last

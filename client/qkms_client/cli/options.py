@@ -18,9 +18,9 @@ from qkms_client.cli.periods import Period
 from qkms_client.types.enums import Grade
 
 if TYPE_CHECKING:
+    from qkms_client.cli.command_client import CommandClient
     from qkms_client.consistency import Consistency
     from qkms_client.profile import Profile
-    from qkms_client.sync.client import Client
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 
@@ -38,7 +38,7 @@ class Settings:
     timeout: float | None
     json: bool
 
-    def client(self) -> "Client":
+    def client(self) -> "CommandClient":
         """Creates the client for this command. Raises ProfileInvalid."""
         from qkms_client.cli.command_client import CommandClient  # loads gRPC
 

@@ -3,14 +3,14 @@
 Such a secret travels under TLS alone, so it must stay in the caller's site. A failover could take it to another.
 """
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.errors import PermissionDenied, QkmsError, Retryable
-from qkms_client.transport.call import Rules, call, is_unimplemented
-from qkms_client.transport.endpoint import read_endpoints
+from qkms_client.transport.call import Rules, call, fetch_endpoints, is_unimplemented
 from qkms_client.transport.flow import Flow
+from qkms_client.transport.status import OutsideSite
 
 
 def find_local_node(rules: Rules, timeout: float | None) -> Flow[str | None]:
@@ -24,15 +24,34 @@ def find_local_node(rules: Rules, timeout: float | None) -> Flow[str | None]:
             return None
         raise
     rules.router.record_members({one.node_id: one.witness for one in response.endpoints})
-    if rules.directory is not None:
-        rules.directory.record_members(read_endpoints(response), response.header.revision, response.cluster_id)
+    rules.record_endpoints(response)
     return get_local_node(rules) if response.uses_qkd else None
 
 
 def get_local_node(rules: Rules) -> str:
-    """The first node of the profile that is not known to be a witness or removed."""
+    """The first node, in the client's site if it has one, that is not known to be a witness or removed."""
     nodes = rules.directory.list_nodes(witnesses=False) if rules.directory else rules.router.list_candidates()
-    return nodes[0]
+    return _pick(rules, nodes)
+
+
+def choose_local_node(rules: Rules, nodes: Sequence[str], timeout: float | None) -> Flow[str]:
+    """Like `get_local_node`, among these nodes."""
+    if rules.home.restricts:
+        with suppress(QkmsError):
+            yield from fetch_endpoints(rules, timeout)
+    return _pick(rules, nodes)
+
+
+def _pick(rules: Rules, nodes: Sequence[str]) -> str:
+    """Raises OutsideSite, even if other calls may leave the site."""
+    home = rules.home
+    if found := [node for node in nodes if not home.restricts or home.contains(node) or home.presumes(node)]:
+        return found[0]
+    if not home.may_leave:
+        raise OutsideSite(home.explain_refusal())
+    raise OutsideSite(
+        f"no node is known to be in the site {home.site}, which this secret must not leave; use --node"
+    )
 
 
 @contextmanager

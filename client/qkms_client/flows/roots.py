@@ -252,10 +252,13 @@ class BackupStream:
         else:
             yield from race(self.rules, 0.0, self.rules.attempt_timeout)
         left = 1 if self.node is not None else len(self.rules.router.list_candidates())
+        method, failed = method_of(request, pb.BackupResponse), set[str]()
         while True:
             now = (yield Pause(0)).time
-            choice = self.rules.router.choose(now, mutation=False, only=self.node)
-            step = OpenStream(choice.endpoint, method_of(request, pb.BackupResponse), request)
+            nodes = self.rules.list_candidates(method, now) if method.secret else ()
+            local = [node for node in nodes if node not in failed]
+            choice = self.rules.router.choose(now, mutation=False, only=self.node, among=local)
+            step = OpenStream(choice.endpoint, method, request)
             opened = yield from open_stream(self.rules, step)
             if opened.error is None:
                 opened = yield Receive(self._timeout)  # A sealed node or a witness refuses only now.
@@ -263,6 +266,7 @@ class BackupStream:
                 self._first = opened
                 return
             self.rules.failed(choice.endpoint, opened.time, opened.error, begun=now)
+            failed.add(choice.endpoint)
             left -= 1
             if not left or verdict(opened.error) is Verdict.REFUSED:
                 raise opened.error

@@ -65,6 +65,11 @@ class Home:
             return False
         return member.is_site_declared or not self._is_named
 
+    def presumes(self, name: str) -> bool:
+        """Whether the site is that of the profile's nodes, and this is one of them, in no other site so far."""
+        member = self._find(name)
+        return self.may_leave and not self._is_named and name in self._configured and not (member and member.site)
+
     def must_ask(self, name: str) -> bool:
         """Whether the node under a name must say who and where it is before it gets a secret."""
         return (self._is_named or not self.may_leave) and name not in self._asked

@@ -90,7 +90,11 @@ def method_of(request: Request, response: type[Response]) -> Method[Request, Res
         fresh = Freshness.OWN
     else:
         fresh = Freshness.CHECKED if "CryptoService" in path else Freshness.SEEN
-    secret = bool(request.secret) if isinstance(request, cluster_pb2.UnsealRequest) else _carries_secret(path)
+    secret = _carries_secret(path)
+    if isinstance(request, cluster_pb2.UnsealRequest):
+        secret = bool(request.secret)
+    elif isinstance(request, cluster_pb2.BackupRequest):
+        secret = request.HasField("passphrase")
     return Method(path, kind, response, mutation, fresh, secret)
 
 

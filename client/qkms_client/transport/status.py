@@ -54,7 +54,7 @@ class NotSent(Unavailable):
 
 
 class OutsideSite(NotSent):
-    """The call carries a secret, the profile forbids leaving its site, and the node is not known to be there."""
+    """The call carries a secret, which must stay in the site, and the node is not known to be there."""
 
     advice = "compare the profile's site and endpoints with `qkms sites`"
 

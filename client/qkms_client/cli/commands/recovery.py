@@ -136,7 +136,7 @@ def open_(settings: Settings, share_files: tuple[str, ...], nodes: tuple[str, ..
     with settings.client() as client:
         holders = [] if nodes else list_holders(client, settings.timeout)
         if holders and uses_qkd(client, settings.timeout):
-            holders = holders[:1]
+            holders = [client.choose_local_node(holders)]
         for node in nodes or drop_unreachable(client, holders, settings.timeout, "is left out"):
             try:
                 recovered[node] = list(client.open_recovery(node, texts, timeout=settings.timeout))

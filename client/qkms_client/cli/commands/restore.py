@@ -91,7 +91,7 @@ def restore(
         if not is_made_before(read_info(source), audit_until):
             raise click.UsageError(f"{file} has changes from after --audit-until; restore an older backup")
         passphrase, shares = read_backup_secret(source, passphrase_file, share_files)
-        node = node or list_holders(client, settings.timeout)[0]
+        node = node or client.choose_local_node(list_holders(client, settings.timeout))
         outcome = (client.plan_restore if dry_run else client.restore_backup)(
             source,
             node,
