@@ -2,12 +2,14 @@
 
 import asyncio
 from dataclasses import dataclass
+from itertools import takewhile
 
 import msgspec
 
 from qkms_node.access.guard import Guard
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
+from qkms_node.ledger.records import EventType
 from qkms_node.ledger.roots import exposure
 from qkms_node.ledger.state import State
 from qkms_node.ledger.store.tables import Captured
@@ -28,25 +30,31 @@ class ExposureView:
 
 
 class ExposureReport:
-    """Searches the ledger once for each exposure. After it has ended, its keys can only become fewer."""
+    """Searches the ledger once for each exposure, and again when one of its keys returns from the deleted ones."""
 
     def __init__(self, guard: Guard, store: LedgerStore) -> None:
         self._guard = guard
         self._store = store
         self._searched = (0, 0)
         """The history, and the time at which its last exposure ended."""
+        self._revision = 0
+        """Up to which the keys that returned are in the list."""
         self._key_ids: list[str] = []
 
     async def search(self) -> None:
         """Finds the keys from the time of the exposed roots, once a later root is active."""
         with self._store.view() as state:
-            end_ms = _find_end_ms(state)
-            if not end_ms or self._searched == (searched := (state.history_id, end_ms)):
+            end_ms, revision = _find_end_ms(state), state.revision
+            searched = state.history_id, end_ms
+            if not end_ms or (
+                self._searched == searched and not _may_have_returned(state, self._revision, end_ms)
+            ):
+                self._revision = revision
                 return
             keys, versions = state.keys.capture(), state.versions.capture()
         # In a thread: scanning a large ledger must not block calls.
         self._key_ids = await asyncio.to_thread(_find_keys, keys, versions, end_ms)
-        self._searched = searched
+        self._searched, self._revision = searched, revision
 
     def report(self, principal: str) -> ExposureView:
         """Names only keys that the principal may get."""
@@ -121,6 +129,14 @@ def _needs_rotation(state: State, key_id: str, end_ms: int) -> bool:
     key = state.keys.get(key_id)
     versions = (state.versions.get((key_id, number)) for number in (key.primary, key.staged)) if key else ()
     return any(version and _is_exposed(version, end_ms) for version in versions)
+
+
+def _may_have_returned(state: State, revision: int, end_ms: int) -> bool:
+    """Whether an exposed key was recovered after this revision, or the events no longer tell."""
+    later = takewhile(lambda event: event.revision > revision, reversed(state.events))
+    created = (event.name.removeprefix("keys/") for event in later if event.type is EventType.KEY_CREATED)
+    is_unknown = revision < state.revision and state.first_event > revision + 1
+    return is_unknown or any(_needs_rotation(state, key_id, end_ms) for key_id in created)
 
 
 def _find_keys(keys: Captured[KeyRecord], versions: Captured[VersionRecord], end_ms: int) -> list[str]:

@@ -3,11 +3,16 @@
 from contextlib import nullcontext
 from types import SimpleNamespace as Given
 
+import pytest
+from msgspec.structs import replace
 from tests.unit.qkms_node.ledger.roots.test_exposure import protected
 
 from ledger_world import request
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
+from qkms_node.ledger import state
+from qkms_node.ledger.keys import discarding
+from qkms_node.ledger.keys.records import TransitRecord
 from qkms_node.service.cluster import exposure_report
 
 
@@ -46,3 +51,17 @@ async def test_rotated_keys_make_room_for_the_next(monkeypatch):
         assert len(view.key_ids) <= 2
         rotated += [key_id for key_id in view.key_ids if world.rotate(1, key_id=key_id).changed]
     assert rotated == list("abcde")
+
+
+@pytest.mark.parametrize("events", [1, state.EVENT_HISTORY])
+async def test_a_recovered_key_is_named_again(monkeypatch, events):
+    world, report = await report_on_exposed("deleted")
+    monkeypatch.setattr(state, "EVENT_HISTORY", events)
+    world.state.keys["deleted"] = replace(world.state.keys["deleted"], transit=TransitRecord())
+    kept = world.do(c.DiscardKey(request(), "deleted", 60_000)).key
+    assert report.report("admin").key_ids == []
+    monkeypatch.setattr(discarding, "movable", lambda *_: False)  # as after its rewrapping
+    assert world.do(c.RecoverKey(request(), "deleted", kept.delete_ms)).changed
+    assert world.create("another").changed
+    await report.search()
+    assert report.report("admin").key_ids == ["deleted"]
