@@ -394,3 +394,21 @@ def test_a_wrong_field_is_named(tmp_path, line):
     path.write_text(f'{line}\nca = "a"\ncertificate = "b"\nprivate_key = "c"\nendpoints = {{ n = "h:1" }}')
     with pytest.raises(errors.ProfileInvalid, match=line.split()[0]):
         load_profile(path)
+
+
+async def test_a_batch_is_the_first_call_to_a_remembered_member(
+    cluster, advertised, open_sdk, tmp_path, monkeypatch
+):
+    end_at_once(monkeypatch)
+    path = write_profile(select(cluster, "node-1"), tmp_path / "profile.toml")
+    advertised.change(node_1=cluster.endpoints["node-1"], node_2=cluster.endpoints["node-2"])
+    first = open_sdk(load_profile(path))
+    await find_server(first)
+    await first.close()
+    await cluster.stop("node-1")
+    header = advertised.make_header("node-2")
+    answer = crypto_pb2.CryptoAnswer(encrypt=crypto_pb2.EncryptResponse(header=header, version=7))
+    response = crypto_pb2.BatchResponse(header=header, answers=[answer] * 2)
+    cluster.nodes["node-2"].on("CryptoService/Batch", crypto_pb2.BatchRequest, lambda *_: response)
+    results = await open_sdk(load_profile(path))("batch", [batch.encrypt("k", b"")] * 2)
+    assert [result.version for result in results] == [7, 7]

@@ -102,7 +102,7 @@ def cut_lead_times_short(monkeypatch):
         (answer_before_the_record, "audited", 0),
         (forget_requests, "one-effect", 7),
         (store_roots_in_clear, "no-secret-on-disk", 0),
-        (hide_relays, "honest-grade", 13),
+        (hide_relays, "honest-grade", 22),
         (ignore_staleness, "staleness-bound", 1),
         (lose_count_in_snapshots, "ledgers-agree", 0),
         (keep_ended_roots, "recovers", 0),

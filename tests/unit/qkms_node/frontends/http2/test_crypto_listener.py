@@ -173,3 +173,14 @@ async def test_further_connections_are_refused_until_one_is_closed(
             assert await served(first)
 
         await eventually(lambda: served(second))
+
+
+async def test_either_listener_counts_a_call_that_names_the_site_it_has_left(node: LocalNode, both) -> None:
+    def count() -> float:
+        return node.node.base.metrics.registry.get_sample_value("qkms_cross_site_calls_total")
+
+    before = count()
+    for stub in both:
+        for site in ("west", "not a name", "w" * 100):
+            await stub.RandomBytes(pb.RandomBytesRequest(length=1), metadata=[("qkms-left-site", site)])
+    assert count() == before + 2
