@@ -152,6 +152,9 @@ class ManagedObjects:
         """Creates an object in one step, with the caller's material or with new one."""
         principal = command.request.principal
         self._guard.require(principal, "keys.create", command.key_id)
+        if record.replaces:
+            with self._store.view() as state:
+                command = _inherit_settings(command, state.key(record.replaces))
         if record.replaces and (record.names or self._guard.allows(principal, "keys.update", record.replaces)):
             self._guard.require(principal, "keys.update", record.replaces)
         else:
@@ -202,6 +205,20 @@ class ManagedObjects:
                     require_accepted(outcome)
                     return
         raise _give_up(uid)
+
+
+def _inherit_settings(command: CreateKey, old: KeyRecord) -> CreateKey:
+    """ReKey takes the place of a rotation, so it keeps the protection that operators have given the object."""
+    return replace(
+        command,
+        deletion_protection=old.deletion_protection,
+        required_grade=old.required_grade,
+        refuse_relays=old.refuse_relays,
+        max_qber=old.max_qber,
+        max_staleness_ms=old.max_staleness_ms,
+        required_context=old.required_context,
+        allow_leases=old.allow_leases,
+    )
 
 
 async def _in_turns(uids: list[str]) -> AsyncIterator[str]:

@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from frontend_node import frontend_node
 from kmip_node import attribute
 from kmip_objects import ACTIVE, because, read_values
-from qkms_client import errors
+from qkms_client import Grade, errors
 from qkms_dev.cluster.waits import patient
 from qkms_node.frontends.kmip.enumerations import RevocationReason
 from qkms_node.frontends.kmip.names import Operation, Reason, State, Tag
@@ -40,6 +40,14 @@ async def test_every_protocol_refuses_to_rotate_an_object(node):
     for path, body in (("rotate", {}), ("config", {"auto_rotate_period": "24h"})):
         response = await node.vault(f"transit/keys/{uid}/{path}", **body)
         assert (response.status_code, "ReKey" in response.text) == (400, True)
+
+
+async def test_rekey_keeps_the_protection_of_an_object(node):
+    uid = await node.kmip.create(ACTIVE)
+    await node.admin.update_key(uid.value, deletion_protection=True, required_grade=Grade.PQC)
+    successor = (await node.kmip.call(Operation.REKEY, uid)).get(Tag.UNIQUE_IDENTIFIER)
+    key = await node.admin.get_key(successor.value)
+    assert (key.deletion_protection, key.required_grade) == (True, Grade.PQC)
 
 
 async def test_a_rotated_object_serves_its_client_until_that_revokes_it(node):
