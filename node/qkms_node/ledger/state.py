@@ -136,6 +136,8 @@ class State:
     due: SortedList[Due] = field(default_factory=SortedList)
     # Deleted keys: their names are never reused.
     tombstones: NameTable[KeyRecord] = field(default_factory=NameTable)
+    # The compromised versions of erased keys, from cluster version 12 on (`keys.copies`).
+    compromises: NameTable[VersionRecord] = field(default_factory=NameTable)
     # Versions that some voter has neither confirmed nor rejected yet, with the revision of their staging.
     unconfirmed: Table[tuple[str, int], int] = field(default_factory=Table)
     # Keys whose rotation is due, with its due time.

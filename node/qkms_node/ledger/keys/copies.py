@@ -5,6 +5,8 @@ Check values are bound to name and number, so a copy under another name or numbe
 
 from collections.abc import Iterator
 
+from msgspec.structs import replace
+
 from qkms_node.ledger.commands import ImportedVersion
 from qkms_node.ledger.keys.numbers import iterate_numbers
 from qkms_node.ledger.keys.records import VersionRecord
@@ -22,8 +24,16 @@ def is_copy(known: VersionRecord, other: VersionRecord | ImportedVersion) -> boo
 
 
 def iterate_compromised(state: State, key_id: str) -> Iterator[VersionRecord]:
-    """Yields the compromised versions of the key of this name, and of the discarded ones (`discarding`)."""
+    """Yields the compromised versions of the key of this name, and of the discarded and erased ones."""
     for each in (key_id, *state.keys.after("", f"{key_id}~")):
         for number in iterate_numbers(state, each):
             if (version := state.versions[each, number]).compromise_ms:
                 yield version
+    for name in state.compromises.after("", f"{key_id}~"):
+        yield state.compromises[name]
+
+
+def keep_compromise(state: State, key_id: str, version: VersionRecord) -> None:
+    """Remembers a compromised version of a key that is being erased, because its backups remain."""
+    name = f"{key_id}~{version.version}~{version.check_value.hex() or version.create_ms}"
+    state.compromises[name] = replace(version, wrapped=b"", public_key=b"", staging=None)

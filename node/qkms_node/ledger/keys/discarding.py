@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from qkms_node.ledger.access.ownership import check_creator
 from qkms_node.ledger.commands import DiscardKey, Outcome, PurgeKey, RecoverKey
-from qkms_node.ledger.keys.copies import is_copy, iterate_compromised
+from qkms_node.ledger.keys.copies import is_copy, iterate_compromised, keep_compromise
 from qkms_node.ledger.keys.lead_time import restart_lead_time
 from qkms_node.ledger.keys.numbers import iterate_numbers
 from qkms_node.ledger.keys.records import KeyRecord, VersionState
@@ -126,10 +126,13 @@ def purge_due(state: State, kept_id: str, due_ms: int) -> bool:
 
 
 def purge(state: State, kept: KeyRecord) -> None:
-    """Removes every record of a discarded key."""
+    """Removes every record of a discarded key, except the marks of compromised versions."""
     cancel(state, kept.purge_ms or 0, PURGE, kept.key_id)
     for number in list(iterate_numbers(state, kept.key_id)):
-        cancel(state, state.versions.pop((kept.key_id, number)).destroy_ms, DESTROY, kept.key_id, number)
+        version = state.versions.pop((kept.key_id, number))
+        cancel(state, version.destroy_ms, DESTROY, kept.key_id, number)
+        if version.compromise_ms and cluster_version(state) >= RELEASE_0_4:
+            keep_compromise(state, original_id(kept.key_id), version)
         state.chains.pop((kept.key_id, number), None)
     del state.keys[kept.key_id]
 

@@ -114,6 +114,7 @@ TABLES: dict[str, tuple[Any, Any]] = {
     "chains": (tuple[str, int], str),
     "issuers": (str, IssuerRecord),
     "exposures": (str, ExposureRecord),
+    "compromises": (str, VersionRecord),
 }
 
 

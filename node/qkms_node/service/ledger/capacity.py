@@ -107,7 +107,7 @@ def _count_used(state: State, name: str) -> int:
         case "max_requests":
             return len(state.requests)
         case "max_keys":
-            return len(state.keys) + len(state.tombstones)
+            return len(state.keys) + len(state.tombstones) + len(state.compromises)
         case "max_sessions":
             return len(state.sessions)
         case _:

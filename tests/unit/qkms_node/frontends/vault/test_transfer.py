@@ -183,6 +183,14 @@ async def test_an_earlier_backup_undoes_no_compromise(node):
     await post(node, f"deleted-keys/{unmarked}/recover")
     assert "VERSION_COMPROMISED" in await post(node, "encrypt/k", 400, plaintext=DATA)
 
+    await node.transit("keys/k/config", deletion_allowed=True)
+    await post(node, "keys/k", method="DELETE")
+    for deleted in (await node.transit("deleted-keys", method="LIST"))["keys"]:
+        await post(node, f"deleted-keys/{deleted}", method="DELETE")
+    assert "VERSION_COMPROMISED" in await post(node, "restore", 400, **before)
+    await node.transit("keys/k", exportable=True, allow_plaintext_backup=True)
+    await post(node, "restore", **await back_up(), force=True)  # other material under that name and number
+
 
 async def test_name_in_a_backup_evades_no_rule(tmp_path):
     rules = (
