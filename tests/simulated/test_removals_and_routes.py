@@ -71,3 +71,18 @@ async def test_a_replacement_waits_until_the_kme_serves_the_successor(sim):
     await remove(sim, "node-2")
     await wait_for_root(sim, 2)
     assert sim.truth.roots[2].grade.name == Grade.QKD_PQC.name
+
+
+@simulated(sites=Sites.parse("a:1 b:2,+3", "a-b"))
+async def test_the_root_keeps_its_grade_if_a_site_loses_its_voter_before_the_successor_is_promoted(sim):
+    await sim.operator.add_member("node-3", "node-3:9101", "node-3:9201", site="b", replaces="node-2")
+    sim.install("node-3", sim.truth.members, joining=True)
+    await wait_for_root(sim)
+    await remove(sim, "node-2")
+    await asyncio.sleep(5)
+    assert sim.truth.active_epoch == 1
+    assert [text for text in await list_warnings(sim) if "is known to the removed node-2" in text]
+
+    await sim.operator.promote_member("node-3")
+    await wait_for_root(sim, 2)
+    assert sim.truth.roots[2].grade.name == Grade.QKD_PQC.name

@@ -197,6 +197,8 @@ class Seeder:
             base, epoch = state.roots.get(state.active_epoch), state.last_epoch + 1
             settings = self._get_settings(state)
         self.waiting = self._explain_unready(routes)
+        if not self.waiting and base is not None and base.grade is not Grade.PQC:
+            self.waiting = _explain_downgrade(routes, settings)
         if not self.waiting and base is not None and not self._roots.holds(base):
             self.waiting = f"the leader does not hold root epoch {base.epoch} yet"
         if self.waiting:
@@ -255,6 +257,17 @@ class Seeder:
                 f"a new root needs a second site, but {', '.join(others)} must be connected and unsealed for that"
             )
         return ""
+
+
+def _explain_downgrade(routes: Routes, settings: RootSection) -> str:
+    """Why the root that follows one with QKD must wait: it would have none, and still leave the site."""
+    learners = ", ".join(routes.list_remote_learners())
+    if settings.policy != "require_qkd" or routes.spans_sites or not learners:
+        return ""
+    return (
+        f"all voters are in one site, so a new root would have grade PQC and reach {learners} without QKD; "
+        "promote a node there (qkms cluster promote), or remove the nodes of the other sites"
+    )
 
 
 def _describe_precondition(routes: Routes) -> str:
