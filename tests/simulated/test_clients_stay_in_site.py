@@ -110,6 +110,15 @@ async def test_a_client_leaves_only_without_any_node_of_its_site_visibly_and_ret
     assert "leave the site west" in left.message
 
 
+@pytest.mark.parametrize("site", ["west", ""])
+@simulated(sites=ALONE)
+async def test_a_client_that_starts_during_the_outage_of_its_site_leaves_it(sim, site):
+    await sim.operator.create_key("orders")
+    await sim.operator.seal("node-1")
+    (served,) = await App(sim, site=site).ask(timeout=5)
+    assert count_crossings(sim, served) == 1
+
+
 @simulated(sites=ALONE)
 async def test_neither_a_slow_nor_a_busy_node_makes_a_client_leave(sim):
     await sim.operator.create_key("orders")

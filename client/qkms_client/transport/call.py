@@ -67,6 +67,7 @@ CONNECT_S = 0.5
 """but not before this time."""
 
 _NO_RESPONSE = (Unavailable, DeadlineExceeded)
+_BUSY = (Overloaded, RateLimited)
 
 
 @dataclass
@@ -171,6 +172,8 @@ class Rules:
             spread = self.spread.random()
             self.router.record_failure(endpoint, begun, now, spread=spread, retry_after=error.retry_after)
             self.router.forget_leader(endpoint)
+            if self.directory is not None and not isinstance(error, _NO_RESPONSE + _BUSY) and self.router.is_lost:
+                self.directory.is_needed = True
         if isinstance(error, DeadlineExceeded):
             self.router.record_timeout(endpoint, begun, now)
         leader = error.metadata.get("leader", "")
@@ -334,7 +337,7 @@ def call(
 
 
 def _record_outcome(home: Home, name: str, error: QkmsError, begun: float, now: float) -> None:
-    if verdict(error) is Verdict.REFUSED or isinstance(error, Overloaded | RateLimited):
+    if verdict(error) is Verdict.REFUSED or isinstance(error, _BUSY):
         home.record_service(name)
     else:
         home.record_failure(name, begun, now)

@@ -202,10 +202,13 @@ class ClientState:
 
     @property
     def _can_follow(self) -> bool:
-        """Whether the cluster is known to name its members: nodes before 0.2.0 are never asked."""
+        """Whether the cluster is known to name its members: nodes before 0.2.0 are asked only in an outage."""
         directory, login = self._rules.directory, self._rules.login
         is_logged_in = login is not None and login.identity is not None
-        return directory is not None and bool(directory.announced or directory.was_remembered or is_logged_in)
+        if directory is None:
+            return False
+        has_named = bool(directory.announced or self._rules.home.list_sites())
+        return has_named or directory.was_remembered or directory.is_needed or is_logged_in
 
     def _follow(self, *, closing: bool = False) -> Flow[bytes | None]:
         """One round of following the cluster. Returns new content for the member file, if there is any.

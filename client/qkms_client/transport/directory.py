@@ -48,6 +48,8 @@ class Directory:
         """Whether the profile calls nodes by their ids, so that a name that is no member has been removed."""
         self.was_remembered = False
         """Whether an earlier client has learned members, which this one may need before any node responds."""
+        self.is_needed = False
+        """Whether every node has failed and one has said why, so that it can name others. No error has a header."""
         self.hash = hash_endpoints(configured)
         self.announced = 0
         """The hash in the newest response; 0 until a node of 0.2.0 or later has responded."""
