@@ -46,7 +46,7 @@ from qkms.fs.text import to_utf8
 from qkms_client.errors import ProfileInvalid
 from qkms_client.login import Login, parse_login
 from qkms_client.profile_values import ADDRESS, is_address, is_site, parse_file, parse_path, quote
-from qkms_client.profile_variables import LOGIN, list_set_variables, name_variable, read_variables
+from qkms_client.profile_variables import LOGIN, SITE_VARIABLES, list_set_variables, name_variable, read_variables
 
 log = logging.getLogger(__name__)
 
@@ -220,6 +220,15 @@ def load_profile(path: str | Path | None = None) -> Profile:
                 return _parse(read_variables(), Path())
             except ProfileInvalid as error:
                 raise ProfileInvalid(name_variable(error.message)) from None
+    elif names := [name for name in list_set_variables() if name in SITE_VARIABLES]:
+        _warn_once(
+            f"a profile file is given, so these variables are ignored: {', '.join(names)}; "
+            "set site and leave_site in that file"
+        )
+    return _load_file(path)
+
+
+def _load_file(path: str | Path | None) -> Profile:
     try:
         chosen, source = _choose(path)
     except RuntimeError:
@@ -255,7 +264,7 @@ def reload_profile(profile: Profile) -> Profile:
     source = profile._source
     if source is None or stamp(source.path) == source.stamp or not os.path.exists(source.path):  # noqa: PTH110
         return profile
-    new = load_profile(source.path)
+    new = _load_file(source.path)
     names = (each.name for each in fields(profile) if each.compare)
     return replace(
         new, **{n: getattr(profile, n) for n in names if getattr(profile, n) != getattr(source.profile, n)}

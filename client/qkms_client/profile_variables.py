@@ -19,6 +19,8 @@ _VARIABLES = {
     "site": "QKMS_SITE",
     "leave_site": "QKMS_LEAVE_SITE",
 }
+SITE_VARIABLES = (_VARIABLES["site"], _VARIABLES["leave_site"])
+"""Never ignored in silence, because whoever sets them relies on secrets staying in the site."""
 _TOKENS = ("QKMS_TOKEN_FILE", "QKMS_TOKEN", "QKMS_GITHUB_AUDIENCE")
 
 

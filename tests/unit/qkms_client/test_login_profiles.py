@@ -95,6 +95,14 @@ def test_precedence_and_warnings(variables, monkeypatch, tmp_path, caplog):
     ]
 
 
+def test_a_given_file_warns_that_it_ignores_the_variables_of_the_site(variables, tmp_path, caplog):
+    (path := tmp_path / "given.toml").write_text(WITH_CERTIFICATE)
+    variables(SITE="west", LEAVE_SITE="false")
+    assert load_profile(path).leave_site
+    (warning,) = caplog.messages
+    assert "these variables are ignored: QKMS_SITE, QKMS_LEAVE_SITE;" in warning
+
+
 def load(folder, text):
     (folder / "profile.toml").write_text(f'ca = "ca.pem"\n{text}')
     return load_profile(folder / "profile.toml")
