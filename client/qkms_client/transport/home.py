@@ -49,7 +49,7 @@ class Home:
         self._asked: set[str] = set()
         self._outages: dict[str, _Outage] = {}
         self._lookup_at = float("-inf")
-        self._has_left = False
+        self._has_left = self._is_blind = False
 
     @property
     def restricts(self) -> bool:
@@ -95,7 +95,15 @@ class Home:
             outage.retry_at = now + RETURN_S[0]  # the other calls wait for the result of this one
         if not self.site or self.contains(name):
             return ()
-        if not self._has_left:
+        if not self._members:
+            if not self._is_blind:
+                self._is_blind = True
+                log.warning(
+                    "no node has named its site, so this client cannot keep secrets in %s: nodes before 0.4.0 are "
+                    "too old for that and need an upgrade; at newer ones, allow the action cluster.endpoints",
+                    self.site,
+                )
+        elif not self._has_left:
             self._has_left = True
             log.warning(
                 "secrets leave the site %s under TLS alone: %s; leave_site = false in the profile forbids that",
