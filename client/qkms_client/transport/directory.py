@@ -49,7 +49,7 @@ class Directory:
         self.was_remembered = False
         """Whether an earlier client has learned members, which this one may need before any node responds."""
         self.is_needed = False
-        """Whether every node has failed and one has said why, so that it can name others. No error has a header."""
+        """Whether every node has failed, but one responds and could name others. An error announces no members."""
         self.hash = hash_endpoints(configured)
         self.announced = 0
         """The hash in the newest response; 0 until a node of 0.2.0 or later has responded."""
