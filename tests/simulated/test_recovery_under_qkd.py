@@ -11,7 +11,7 @@ from qkms.v1 import cluster_pb2 as pb
 from qkms_chaos.simulation.cluster.configuration import OPERATOR, PASSPHRASE
 from qkms_chaos.simulation.cluster.episodes.disasters import _lose
 from qkms_chaos.simulation.cluster.sites import Sites
-from qkms_client.errors import RecoveryConflict, Retryable
+from qkms_client.errors import InvalidField, RecoveryConflict, Retryable
 from qkms_client.flows import roots as flows
 from qkms_client.root_path import describe_exposed_keys, describe_recovery_copy
 from qkms_client.verdict.findings import name_warning
@@ -248,6 +248,16 @@ async def test_the_secret_outlasts_a_root_without_qkd_and_one_node_passes_the_re
     assert [(await sim.operator.status(host.name)).open_epochs for host in sim.holders] == [(), ()]
     assert await sim.operator.open_recovery("node-1", made.texts) == (epoch,)
     await wait_for_root(sim, epoch)
+
+
+@simulated(sites=WITNESS)
+async def test_a_witness_refuses_a_replacement_definitely(sim):
+    with pytest.raises(InvalidField, match="node-3 is a witness"):
+        await sim.operator.init_recovery(3, 2, node="node-3")
+    old = await sim.operator.init_recovery(3, 2)
+    with pytest.raises(InvalidField, match="node-3 is a witness"):
+        await sim.operator.init_recovery(3, 2, replace=old.set_id, node="node-3")
+    assert (await sim.operator.get_recovery()).set_id == old.set_id
 
 
 def test_no_secret_goes_to_another_node_when_the_first_is_down():

@@ -35,23 +35,26 @@ from qkms_client.errors import (
     QkmsError,
     RecoveryConflict,
     RecoveryFailed,
+    Retryable,
     Sealed,
 )
 from qkms_client.flows.local_node import explain_no_failover, find_local_node, get_local_node
 from qkms_client.formats.backup_file import join_share_texts
 from qkms_client.transport.call import Rules, call, ensure_login, is_unimplemented, locate, open_stream, race
-from qkms_client.transport.flow import Event, Flow, OpenStream, Pause, Receive
+from qkms_client.transport.flow import Event, Flow, OpenStream, Pause, Receive, Send
 from qkms_client.transport.methods import method_of
 from qkms_client.transport.retry import Verdict, verdict
+from qkms_client.transport.status import CertificateUnusable, NotSent
 from qkms_client.types import SealStatus
 from qkms_client.types.arguments import Octets
-from qkms_client.types.roots import RecoveryInfo, RecoveryShares
+from qkms_client.types.roots import MAY_BE_REMOVED, RecoveryInfo, RecoveryShares
 
 _NO_RECOVERY_KEY = "the cluster has no recovery key: make one (qkms recovery init), or give a passphrase"
 _OLDER_NODE = (
     "the ledger holds every root encrypted to this set under ML-KEM-768 and X25519 alone, because the node runs a "
     "release before 0.4.0; with QKD, replace the set after the upgrade"
 )
+_UNCHANGED = "the recovery key is unchanged"
 ROOT_WAIT_S = 60.0
 """How long a new recovery key waits for a root, unless the caller gives a time limit."""
 POLL_S = 0.2
@@ -94,9 +97,30 @@ class NewRecovery:
     node: str | None
     progress: Callable[[str], object] | None
     timeout: float | None
+    _may_have_removed: bool = field(default=False, init=False)
 
     def create(self, request_id: str) -> Flow[RecoveryShares]:
-        """Raises ValueError for impossible numbers, before it changes anything."""
+        """Raises ValueError for impossible numbers, before it changes anything.
+
+        A retryable error has MAY_BE_REMOVED in its metadata if a node may have removed the current set.
+        """
+        try:
+            return (yield from self._create(request_id))
+        except Retryable as error:
+            if self._may_have_removed:
+                error.metadata[MAY_BE_REMOVED] = "true"
+            elif error.metadata.get("witness") == "true":
+                refusal = InvalidField(f"node: {error.endpoint} is a witness and holds no keys; {_UNCHANGED}")
+                refusal.advice = "name a node in your site that holds keys with --node"
+                raise refusal from error
+            elif self.node and isinstance(error, NotSent) and not isinstance(error, CertificateUnusable):
+                error.advice = (
+                    f"only {self.node} was asked, because a secret must not leave your site, and {_UNCHANGED}; "
+                    "name a running node in your site that holds keys with --node"
+                )
+            raise
+
+    def _create(self, request_id: str) -> Flow[RecoveryShares]:
         key, made = self._make_shares()
         local = None if self.node else (yield from find_local_node(self.rules, self.timeout))
         self.node = self.node or local
@@ -124,8 +148,8 @@ class NewRecovery:
         request, shown = pb.PrepareRecoveryRequest(expected_set_id=self.replace), ""
         while True:
             try:
-                response = yield from call(
-                    self.rules, request, pb.PrepareRecoveryResponse, timeout=self.timeout, only=self.node
+                response = yield from self._watch(
+                    call(self.rules, request, pb.PrepareRecoveryResponse, timeout=self.timeout, only=self.node)
                 )
             except QkmsError as error:
                 if is_unimplemented(error):
@@ -136,6 +160,19 @@ class NewRecovery:
             if self.progress is not None and response.waiting != shown:
                 self.progress(shown := response.waiting)
             yield Pause(POLL_S)
+
+    def _watch(self, flow: Flow[pb.PrepareRecoveryResponse]) -> Flow[pb.PrepareRecoveryResponse]:
+        """Runs the call, and notes whether any attempt may have had an effect: its error shows only one."""
+        step = next(flow)
+        while True:
+            event = yield step
+            if self.replace and isinstance(step, Send) and isinstance(step.request, pb.PrepareRecoveryRequest):
+                self._may_have_removed |= event.error is None or verdict(event.error) is Verdict.UNKNOWN
+            try:
+                step = flow.send(event)
+            except StopIteration as done:
+                response: pb.PrepareRecoveryResponse = done.value
+                return response
 
     def _set(self, key: RecoveryKey, secret_epoch: int, request_id: str) -> Flow[None]:
         public = key.private.public

@@ -6,6 +6,9 @@ from datetime import datetime
 from qkms.redacted import Redacted
 from qkms_client.types.restore import RestoreReport
 
+MAY_BE_REMOVED = "set_may_be_removed"
+"""In the metadata of an error from `init_recovery`: the set to replace may be gone already."""
+
 
 @dataclass(frozen=True)
 class RecoveryInfo:

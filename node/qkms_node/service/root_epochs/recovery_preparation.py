@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 import structlog
 
 from qkms_node.access.guard import Guard
+from qkms_node.errors import QkmsError
 from qkms_node.ledger.commands import RemoveRecovery
 from qkms_node.ledger.roots import exposure
 from qkms_node.ledger.roots.recovery import require_expected
@@ -57,12 +58,18 @@ class RecoveryPreparation:
         self._freshness = freshness
 
     async def prepare(self, principal: str, expected_set: str) -> Readiness:
-        """Takes the next step, if one is due. Raises QkmsError RECOVERY_CONFLICT, SEALED, NO_QUORUM."""
+        """Takes the next step, if one is due. Raises QkmsError RECOVERY_CONFLICT, SEALED, NO_QUORUM,
+        ROOT_NOT_READY.
+        """
         await admit(self._guard, self._freshness, LINEARIZABLE, principal, "recovery.set")
         routes = self._survey.take()
         with self._store.view() as state:
             require_expected(state, expected_set)
             waiting, is_due = _decide(state, routes)
+            needs_root = state.active_epoch and (waiting or exposure.find_safe_epoch(state))
+            if needs_root and routes.me in routes.topology.witnesses:  # before the client sends the secret
+                problem = f"node {routes.me} is a witness, which holds no root for the secret; ask another node"
+                raise QkmsError("ROOT_NOT_READY", problem, witness="true")
             if is_due:  # the old key must stay if this node could not store the new one
                 self._roots.root(state.active_root())
         if is_due:

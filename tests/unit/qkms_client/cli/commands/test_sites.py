@@ -12,7 +12,7 @@ import grpc
 import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
-from tests.unit.qkms_client.conftest import Refuse, header, write_profile
+from tests.unit.qkms_client.conftest import Drop, Refuse, header, write_profile
 
 from documented_commands import problem_of
 from qkms.crypto.recovery import make_shares, share_text
@@ -341,6 +341,22 @@ async def test_recovery_init_gives_an_older_node_no_secret_and_warns(qkms, clust
     cluster.on_all("ClusterService/SetRecovery", pb.SetRecoveryRequest, respond)
     assert "under ML-KEM-768 and X25519 alone" in (await qkms("recovery init")).stderr
     assert [request.secret for request in requests] == [b""]
+
+
+@pytest.mark.parametrize(("fault", "code"), [("witness", 3), ("down", 4), ("response lost", 4)])
+async def test_recovery_init_doubts_the_old_set_only_if_a_node_may_have_removed_it(qkms, cluster, fault, code):
+    faults = [Drop()] * (fault == "response lost")
+
+    def refuse(*_):
+        metadata = {"witness": "true"} if fault == "witness" else {}
+        raise faults.pop() if faults else Refuse("ROOT_NOT_READY", metadata=metadata)
+
+    cluster.on_all("ClusterService/PrepareRecovery", pb.PrepareRecoveryRequest, refuse)
+    if fault == "down":
+        await cluster.stop("node-2")
+    told = (await qkms("recovery init --replace 0a1b --node node-2 --timeout 1", code)).stderr
+    assert ("may be removed already" in told) == (fault == "response lost")
+    assert ("that holds keys with --node" in told) == (fault != "response lost")
 
 
 @pytest.mark.parametrize(("grade", "count"), [("QKD_PQC", 1), ("PQC", 3)])
