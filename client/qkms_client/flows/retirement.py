@@ -75,8 +75,10 @@ def retire_version(
 
 
 def _is_object(key: Key) -> bool:
-    """A node before 0.4.0 shows only the label."""
-    return key.kmip is not None or (is_object_id(key.key_id) and key.labels.get("kmip") == "object")
+    """A node before 0.4.0 shows only the label. A key of another protocol counts from Activate to Revoke."""
+    is_activated = "kmip-activated" in key.labels and "kmip-deactivated" not in key.labels
+    is_labelled = is_object_id(key.key_id) and key.labels.get("kmip") == "object"
+    return key.kmip is not None or is_labelled or is_activated
 
 
 def _require_unsearched(key: Key, version: KeyVersion) -> None:

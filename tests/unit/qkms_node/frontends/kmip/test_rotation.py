@@ -67,6 +67,17 @@ async def test_a_rotated_object_serves_its_client_until_that_revokes_it(node):
     assert await kmip.attempt((Operation.ENCRYPT, uid, DATA)) == [Reason.PERMISSION_DENIED]
 
 
+async def test_retire_spares_a_native_key_that_a_client_has_activated(node):
+    await node.admin.create_key("disk", exportable=True)
+    uid = Item(Tag.UNIQUE_IDENTIFIER, Type.TEXT, "disk")
+    await node.kmip.call(Operation.ACTIVATE, uid)
+    await node.admin.rotate_key("disk")
+    with pytest.raises(errors.VersionIsPrimary, match="KMIP"):
+        await node.admin.retire_version("disk", 1)
+    await node.kmip.call(Operation.REVOKE, uid, because(RevocationReason.SUPERSEDED))
+    assert (await node.admin.retire_version("disk", 1)).disabled
+
+
 async def test_later_versions_of_a_destroyed_object_neither_encrypt_nor_leave(node):
     uid = await node.kmip.create(ACTIVE)
     name = uid.value
