@@ -46,7 +46,8 @@ def build_bundle(backup: KeyBackup, name: str) -> pb.KeyBundle:
         algorithm=pb.KeyAlgorithm.Value(key.algorithm),
         min_decrypt_version=key.min_decrypt,
         min_encrypt_version=key.min_encrypt,
-        min_available_version=settings.min_available,
+        # An operator may have brought back trimmed versions, and lowered the minimum to use them.
+        min_available_version=min(settings.min_available, max(1, key.min_decrypt)),
         exportable=key.exportable,
         deletion_allowed=not key.deletion_protection,
         key_size=settings.key_size,

@@ -192,6 +192,19 @@ async def test_an_earlier_backup_undoes_no_compromise(node):
     await post(node, "restore", **await back_up(), force=True)  # other material under that name and number
 
 
+async def test_the_backup_of_a_key_whose_trim_was_undone_restores(node):
+    await node.transit("keys/k", exportable=True, allow_plaintext_backup=True)
+    old = (await node.transit("encrypt/k", plaintext=DATA))["ciphertext"]
+    await node.transit("keys/k/rotate")
+    await node.transit("keys/k/config", min_decryption_version=2, min_encryption_version=2)
+    await node.transit("keys/k/trim", min_available_version=2)
+    await node.admin.restore_version("k", 1)
+    await node.admin.enable_version("k", 1)
+    await node.admin.update_key("k", min_decrypt_version=1)
+    await post(node, "restore", **await node.transit("backup/k", method="GET"), force=True)
+    assert (await node.transit("decrypt/k", ciphertext=old))["plaintext"] == DATA
+
+
 async def test_name_in_a_backup_evades_no_rule(tmp_path):
     rules = (
         Rule(principals=(ALICE.uri,), actions=("*",)),
