@@ -104,12 +104,16 @@ class KeyReplay:
         self._traces: dict[str, _Trace] = {}
         self._discarded: dict[str, _Trace] = {}
         self._created: dict[str, int] = {}
+        self._imported: set[str] = set()
+        self._compromises = Findings()
 
     def apply(self, record: Mutation) -> None:
         """Raises Refusal if the record does not fit the key's state; AuditBroken."""
         state, key_id = self._state, record.resource_id
         if key_id in INTERNAL:  # it is replaced after every restore
             return
+        if record.method == "import_key":
+            self._imported.add(key_id)
         if record.method == "create_key":
             self._created[key_id] = record.time_ms
         elif record.method == "import_key" and key_id not in state.keys:
@@ -120,6 +124,8 @@ class KeyReplay:
             self._change_discarded(record, record.read_detail(_Detail) or _Detail())
             return
         if key_id not in state.keys:
+            if record.method == "compromise_version" and key_id in self._imported:
+                self._compromise_copies(record)
             return
         if key_id not in self._traces:
             self._traces[key_id] = _Trace(state.keys[key_id], next_number(state, key_id) - 1)
@@ -140,6 +146,8 @@ class KeyReplay:
 
     def finish(self, findings: Findings) -> None:
         """Reports the difference from the backup, so a change that was reversed is not among it."""
+        findings.applied += self._compromises.applied
+        findings.unapplied += self._compromises.unapplied
         for key_id, time_ms in self._created.items():
             findings.lost.append(Finding(f"keys/{key_id}", "created, with all that it encrypted", time_ms))
         for key_id, trace in self._traces.items():
@@ -168,6 +176,19 @@ class KeyReplay:
             if trace.unknown_update_ms:
                 text = "updated, but the log does not say how; check its minimum versions and other settings"
                 findings.unapplied.append(Finding(name, text, trace.unknown_update_ms))
+
+    def _compromise_copies(self, record: Mutation) -> None:
+        """For a lost import. The log does not tell whether a discarded key had the same material."""
+        state, key_id, number = self._state, record.resource_id, record.version
+        for kept_id in list(state.keys.after("", f"{key_id}~")):
+            copy = state.versions.get((kept_id, number))
+            if copy is not None and copy.state is not VersionState.DESTROYED and not copy.compromise_ms:
+                reason = "a later key of this name had it compromised"
+                versions.mark_compromised(state, state.keys[kept_id], copy, record.time_ms, reason)
+                finding = Finding(f"keys/{kept_id}/versions/{number}", f"COMPROMISED: {reason}", record.time_ms)
+                self._compromises.applied.append(finding)
+        text = "was compromised, and its key is lost; if you import that key again, mark this version again"
+        self._compromises.unapplied.append(Finding(f"keys/{key_id}/versions/{number}", text, record.time_ms))
 
     def _note(self, trace: _Trace, number: int) -> None:
         """Remembers a version before it changes."""

@@ -5,11 +5,12 @@ import random
 import pytest
 from tests.unit.qkms_node.ledger.keys.test_importing import importing
 from tests.unit.qkms_node.ledger.keys.test_transit_model import creation, upgraded
-from tests.unit.qkms_node.service.restore.test_replay import catch_up, save, texts
+from tests.unit.qkms_node.service.restore.test_replay import begin, catch_up, save, texts
 
 from ledger_world import request
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.internal import WRAPPING_ML_KEM, WRAPPING_RSA
+from qkms_node.ledger.keys.records import TransitRecord
 
 
 def change(world, draw):
@@ -92,3 +93,16 @@ def test_wrapping_keys_are_neither_reported_nor_left_to_the_operator_to_rotate()
     assert world.do(creation(WRAPPING_ML_KEM)).changed
     _, findings = catch_up(backup, world)
     assert (findings.lost, findings.applied, findings.rotations) == ([], [], {})
+
+
+def test_the_compromise_of_a_lost_import_reaches_the_key_that_it_replaced():
+    world, key = begin(12), {"key_id": "k", "transit": TransitRecord()}
+    assert world.do(importing([1, 2], key=key)).changed
+    backup = save(world)
+    assert world.do(importing([1, 2], c.WhenPresent.REPLACE, key=key, grace_ms=60_000)).changed
+    assert world.do(c.CompromiseVersion(request(), "k", 2, "leaked")).changed
+    restored, findings = catch_up(backup, world)
+    [kept] = restored.keys.after("", "k~")
+    assert [bool(restored.versions[kept, number].compromise_ms) for number in (1, 2)] == [False, True]
+    assert f"keys/{kept}/versions/2" in texts(findings.applied)
+    assert "mark this version again" in texts(findings.unapplied)["keys/k/versions/2"]
