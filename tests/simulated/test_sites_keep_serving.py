@@ -11,6 +11,9 @@ from joining import remove
 from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client.types import EpochState, Grade, SiteLink
+from qkms_client.verdict.checks import check_members, collect_node_warnings
+from qkms_client.verdict.credentials import Caller
+from qkms_client.verdict.members import survey
 from qkms_node.service.root_epochs.rewrapper import SETTLE_MS
 from qkms_qkd.errors import LinkError
 
@@ -44,10 +47,17 @@ async def require_served(sim, encrypted):
     assert (await sim.connect(OPERATOR, ["node-3"]).decrypt("orders", encrypted, timeout=3)).plaintext == b"x"
 
 
+async def list_findings(sim, name):
+    found = survey(responses := await sim.operator.status_of_all())
+    findings = (*collect_node_warnings(found), *check_members(found, responses, Caller()))
+    return [finding.message for finding in findings if finding.name == name]
+
+
 async def require_rewrapped(sim, encrypted):
     await wait_for_root(sim, 2)
     assert await sim.wait_until(lambda: sim.truth.latest.versions["orders", 1].epoch > 1, REWRAP_S)
     await require_served(sim, encrypted)
+    assert not await list_findings(sim, "root-waiting")
 
 
 @pytest.mark.parametrize("is_noticed", [True, False])
@@ -62,7 +72,21 @@ async def test_a_rotation_waits_for_a_site_whose_kme_is_silent(sim, is_noticed):
         assert sim.truth.active_epoch == 1
         assert len(sim.truth.roots) == (1 if is_noticed else 2), "no further epoch and key is spent"
         assert "site c would stop serving keys: at node-3, KME kme-c" in await read_seeding(sim, "node-1")
+        (warning,) = await list_findings(sim, "root-waiting")
+        assert "site c" in warning
     await require_rewrapped(sim, encrypted)
+
+
+@simulated(sites=CHAIN)
+async def test_the_warning_names_the_sites_that_a_leader_with_a_silent_kme_cannot_reach(sim):
+    await prepare(sim)
+    async with sim.qkd.hold(("silent", "node-1"), "a"):
+        await asyncio.sleep(NOTICE_S)
+        assert not await list_findings(sim, "root-waiting")
+        await sim.operator.rotate_root()
+        await asyncio.sleep(NOTICE_S)
+        (warning,) = await list_findings(sim, "root-waiting")
+        assert "waits for site b, site c: " in warning
 
 
 @simulated(sites=CHAIN, policy="prefer_qkd")
@@ -120,6 +144,8 @@ async def test_a_removal_does_not_wait_for_the_site_but_rewrapping_does(sim):
         await asyncio.sleep(REWRAP_S)
         await require_served(sim, encrypted)
         assert "root epoch 2 has not reached site c" in await read_seeding(sim, "node-1")
+        (warning,) = await list_findings(sim, "node-without-root")
+        assert warning.startswith("node-3 lacks the active root, so new key versions fail there; it still serves")
     await require_rewrapped(sim, encrypted)
 
 

@@ -7,6 +7,7 @@ from datetime import datetime, timedelta
 
 from qkms.pki.renewal import is_expiring
 from qkms_client.errors import QkmsError
+from qkms_client.types import NodeStatus
 from qkms_client.verdict.credentials import Caller
 from qkms_client.verdict.findings import Finding, name_warning
 from qkms_client.verdict.members import Condition, Responses, Survey, has_other_history, holds_root
@@ -48,7 +49,7 @@ def check_members(found: Survey, responses: Responses, caller: Caller) -> Iterat
             message = f"{node} is sealed and serves no keys: {own.seal.reason}"
             yield Finding("node-sealed", message, f"Run qkms unseal --node {node}", (node,))
         elif _lacks_root(found, node, member.condition):
-            message = f"{node} lacks the active root and serves no keys"
+            message = f"{node} lacks the active root{_describe_service(own)}"
             advice = "It gets the root from its peers (see qkms links); if none has it, run qkms recovery open"
             yield Finding("node-without-root", message, advice, (node,))
     for node, status in sorted(found.others.items()):
@@ -62,6 +63,15 @@ def _lacks_root(found: Survey, node: str, condition: Condition) -> bool:
         return not holds_root(found.statuses[node])
     confirmed = any(member.holds_root for member in found.reference.members if member.id == node)
     return condition is Condition.UNREACHED and not confirmed
+
+
+def _describe_service(own: NodeStatus | None) -> str:
+    """What a node without the active root still serves. `own`: its status, if it has responded."""
+    if own is None:
+        return ", so the key versions under that root fail there"
+    if any(use.version_count and use.epoch in own.open_epochs for use in own.epoch_uses):
+        return ", so new key versions fail there; it still serves those under its older roots"
+    return " and serves no keys"
 
 
 def collect_node_warnings(found: Survey) -> Iterator[Finding]:
@@ -82,6 +92,7 @@ _ADVICE = {
     "audit-failing": "Check the node's disk and audit folder (docs/operate/audit.md)",
     "certificate-expiring": "Renew it (docs/operate/certificates.md)",
     "ledger-filling": "Raise the limit on every node (docs/operate/capacity.md)",
+    "root-waiting": "Repair the link or its KME, see qkms links (docs/operate/sites.md)",
     "upgrade-pending": "Upgrade the remaining members (docs/operate/upgrade.md)",
 }
 

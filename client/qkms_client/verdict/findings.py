@@ -11,6 +11,7 @@ CRITICAL = ("no-response", "two-histories", "no-quorum", "no-keys")
 _OF_NODES = {
     "root-below-policy": r"^root epoch \d+ (.*below policy|passed without QKD)",
     "root-known-to-removed": r"^root epoch \d+ is known to ",
+    "root-waiting": r"^the next root epoch waits",
     "root-exposed": r"^QKD does not protect root epoch ",
     "keys-exposed": r"^keys were exposed ",
     "recovery-interrupted": r"^recovery set \S+ was removed",

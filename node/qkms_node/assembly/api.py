@@ -242,6 +242,7 @@ def _build_status(
             *base.versions.warnings(),
             *background.seeder.warnings,
             *background.survey.list_warnings(),
+            *filter(None, [background.describe_delay()]),
             *background.attachment.list_warnings(),
             *rules.collect(),
             *background.issuer_keys.list_warnings(),

@@ -43,6 +43,7 @@ from qkms_node.service.maintenance.tasks import (
 from qkms_node.service.qkd.exemptions import follow_exemptions
 from qkms_node.service.qkd.monitoring.reporting import AlarmReporter
 from qkms_node.service.qkd.prefetch_key import PrefetchUnlocker
+from qkms_node.service.root_epochs.delay import explain_delay
 from qkms_node.service.root_epochs.recovery import Recovery
 from qkms_node.service.root_epochs.redistribution import Redistribution
 from qkms_node.service.root_epochs.rewrapper import EpochPruner, Rewrapper
@@ -116,7 +117,7 @@ class Background:
         base.metrics.collect_from(BackupState(self.read_backups, now_ms))
         rewrapper = Rewrapper(store, roots, survey, proposer, monotonic_ms)
         self._root_steps = self.voter, seeder, redistribution, rewrapper
-        self.seeder = seeder
+        self.seeder, self._seed_keys = seeder, seed_keys
         validator = VersionValidator(config.node.id, store, roots, self.materials, proposer)
         keys = KeyMaintenance(roots, self.versions, validator)
         reporter = AlarmReporter(config.node.id, links.monitor, store, proposer, time.monotonic)
@@ -184,6 +185,12 @@ class Background:
         if warnings := self._base.roots.list_warnings():
             return warnings[0]
         return next((step.waiting for step in self._root_steps if step.waiting), self.maintenance.problem)
+
+    def describe_delay(self) -> str:
+        """Warns at the leader that the next root epoch waits for QKD; empty if it does not."""
+        with self._base.store.view() as state:
+            epoch = state.active_epoch
+        return explain_delay(self.survey.take(), epoch, self._seed_keys.waiting)
 
     def _read_policy(self) -> str:
         with self._base.store.view() as state:

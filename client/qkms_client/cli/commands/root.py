@@ -14,8 +14,13 @@ from qkms_client.cli.commands.sites.tables import describe_policy
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import Json, plain, plain_fields, print_json, print_lines, table, warn
 from qkms_client.cli.waiting import wait_for
+from qkms_client.errors import QkmsError
 from qkms_client.sync.client import Client
 from qkms_client.types import EpochUse, NodeStatus, RootEpoch, RootPolicy, Topology
+from qkms_client.verdict.findings import name_warning
+
+LEADER_S = 2.0
+"""How long `show` waits for the leader, once another node has responded."""
 
 
 @click.group()
@@ -78,12 +83,14 @@ def show(settings: Settings, node: str | None) -> None:
 
     Each hop says how a node got the root: between sites under a QKD key and post-quantum key exchange (QKD+PQC),
     within a site under the latter alone (PQC). Each fact is measured (a KME reported it), declared (an operator
-    stated it, see `qkms sites`) or unknown. Keys that an older backup or recovery key has exposed follow.
+    stated it, see `qkms sites`) or unknown. What the next root waits for follows, and the keys that an older
+    backup or recovery key has exposed.
 
     With --json, the active epoch also has `path`, `seeded_by` and `wrapped_for_recovery`.
     """
     with settings.client() as client:
         status = client.status(node, timeout=settings.timeout)
+        waiting = "" if settings.json or status.active_root is None else _fetch_waiting(client, status)
     active = status.active_root
     attempt = "; ".join(filter(None, (root_path.describe_attempt(status), status.seeding)))
     if settings.json:
@@ -97,10 +104,25 @@ def show(settings: Settings, node: str | None) -> None:
     if active and active.path:
         click.echo(table(root_path.COLUMNS, map(root_path.describe_hop, active.path)))
         click.echo(root_path.LEGEND)
+    if waiting:
+        print_lines("", waiting)
     if copy := root_path.describe_recovery_copy(status):
         print_lines("", copy)
     if keys := root_path.describe_exposed_keys(status):
         print_lines("", *keys)
+
+
+def _fetch_waiting(client: Client, status: NodeStatus) -> str:
+    """What the next root or the rewrapping waits for, which only the leader knows; empty: nothing."""
+    leader = status.header.leader_id if status.header else ""
+    if leader and leader != status.node_id:
+        try:
+            status = client.status(leader, timeout=LEADER_S)
+        except QkmsError as error:
+            return f"Only the leader {leader} knows whether a new root waits, and it cannot be asked: {error}"
+    delays = (text for text in status.warnings if name_warning(text) == "root-waiting")
+    reason = next(delays, status.seeding)
+    return f"{status.node_id} reports: {reason}" if reason else ""
 
 
 def _use_json(use: EpochUse, active: RootEpoch | None) -> Json:

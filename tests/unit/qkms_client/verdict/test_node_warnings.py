@@ -26,7 +26,7 @@ from qkms_node.service.cluster import certificates, exposure_report, status, ver
 from qkms_node.service.cluster.signing import Signing
 from qkms_node.service.ledger.capacity import Capacity
 from qkms_node.service.restore.gate import AWAITING
-from qkms_node.service.root_epochs import removals, seeder
+from qkms_node.service.root_epochs import delay, removals, seeder
 from qkms_node.service.sites.attachment import Attachment, RootPolicy
 from statuses import NEW_DISK, NOW
 
@@ -55,6 +55,14 @@ def write_root_known_to_removed(_):
         roots = {1: Given(epoch=1, voters=voters, path=())}
         state = Given(roots=roots, active_epoch=1, root_needed=True, members={"n1": 0}, former_members={"n2": 0})
         yield removals.explain_exposure(state, None)
+
+
+def write_root_waiting(_):
+    for gaps in ({}, {"n2": "why"}):
+        routes = Given(
+            me="n1", leader="n1", has_sites=True, topology=Given(site_of={"n2": "b"}), find_gaps=gaps.copy
+        )
+        yield delay.explain_delay(routes, 1, "why")
 
 
 def write_certificate_expiring(_):
@@ -159,6 +167,7 @@ WRITERS = {
     "recovery-secret-known": lambda _: write_exposure(setting("s2", "s1", 1)),
     "root-below-policy": write_root_below_policy,
     "root-known-to-removed": write_root_known_to_removed,
+    "root-waiting": write_root_waiting,
     "certificate-expiring": write_certificate_expiring,
     "ca-expiring": lambda _: write_signing(""),
     "cannot-sign": lambda _: write_signing("is revoked"),

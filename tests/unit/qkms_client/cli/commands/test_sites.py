@@ -331,6 +331,30 @@ async def test_root_show_says_how_each_fact_is_known(qkms, chain):
     assert [hop["qber"] for hop in active["path"]] == [0.0, None, None, None]
 
 
+@pytest.mark.parametrize(
+    ("fields", "shown"),
+    [
+        ({"seeding": "a new root needs a second site"}, "a new root needs a second site"),
+        (
+            {"seeding": "another note", "warnings": ["the next root epoch waits for site c: why"]},
+            "for site c: why",
+        ),
+    ],
+)
+async def test_root_show_asks_the_leader_what_the_next_root_waits_for(qkms, chain, cluster, fields, shown):
+    def respond(node):
+        response = chain.status(node)
+        response.header.leader_id = "node-2"
+        response.status.MergeFrom(type(response.status)(**fields if node == "node-2" else {}))
+        return response
+
+    for name, node in cluster.nodes.items():
+        node.on("ClusterService/GetStatus", pb.GetStatusRequest, lambda *_, name=name: respond(name))
+    assert shown in (await qkms("root show --node node-1")).stdout
+    await cluster.stop("node-2")
+    assert "Only the leader node-2 knows" in (await qkms("root show --node node-1")).stdout
+
+
 async def test_recovery_init_gives_an_older_node_no_secret_and_warns(qkms, cluster):
     requests = []
 

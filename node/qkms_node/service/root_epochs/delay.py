@@ -1,0 +1,13 @@
+"""The warning that a root epoch is due, but cannot be seeded or activated. Pure."""
+
+from qkms_node.service.root_epochs.routes import Routes
+
+
+def explain_delay(routes: Routes, active_epoch: int, reason: str) -> str:
+    """Empty unless this node leads and has a `reason` (`SeedKeys.waiting`). The first root has its own finding."""
+    if not reason or not active_epoch or routes.leader != routes.me:
+        return ""
+    # A reason names a site only if that would stop serving keys, and otherwise its voters.
+    sites = sorted({routes.topology.site_of[voter] for voter in routes.find_gaps()}) if routes.has_sites else []
+    target = f" for {', '.join(f'site {site}' for site in sites)}" if sites else ""
+    return f"the next root epoch waits{target}: {reason}"
