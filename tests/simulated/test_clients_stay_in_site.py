@@ -161,6 +161,7 @@ async def test_a_client_that_must_stay_fails_and_then_finds_the_successor(sim, s
     sim.install("node-4", sim.truth.members, joining=True)
     assert await sim.wait_until(lambda: sim.hosts["node-4"].holds(sim.truth.roots[1]))
     await sim.operator.remove_member("node-1")
+    await sim.retry(lambda: sim.operator.promote_member("node-4"))
     await wait_for_root(sim, 2)
     assert await app.ask() == {"node-4"}
 
