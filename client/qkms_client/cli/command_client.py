@@ -6,7 +6,7 @@ from uuid import UUID
 
 from qkms_client.cli.effects import Effect, Effects
 from qkms_client.cli.failure import RETRY_FIELDS
-from qkms_client.flows.local_node import choose_local_node
+from qkms_client.flows.local_node import Route, choose_local_node, describe_route, find_local_node
 from qkms_client.flows.sites import recall_change
 from qkms_client.profile import Profile
 from qkms_client.sync.client import Client
@@ -33,6 +33,14 @@ class CommandClient(Client):
     def choose_local_node(self, nodes: Sequence[str]) -> str:
         """The first of these nodes that is in the profile's site, if it has one. Raises Unavailable."""
         return self._run(choose_local_node(self._rules, nodes, None))
+
+    def find_local_node(self, timeout: float | None) -> str | None:
+        """See `flows.local_node.find_local_node`."""
+        return self._run(find_local_node(self._rules, timeout))
+
+    def describe_route(self, node: str, timeout: float | None) -> Route:
+        """See `flows.local_node.describe_route`."""
+        return self._run(describe_route(self._rules, node, timeout or self.profile.attempt_timeout_s))
 
     def recall_change(self, request_id: UUID, intent: str) -> tuple[Topology, bool | None]:
         """See `flows.sites.recall_change`."""

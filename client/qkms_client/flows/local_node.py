@@ -5,6 +5,7 @@ Such a secret travels under TLS alone, so it must stay in the caller's site. A f
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from typing import NamedTuple
 
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.errors import PermissionDenied, QkmsError, Retryable
@@ -12,6 +13,18 @@ from qkms_client.transport.call import Rules, call, fetch_endpoints
 from qkms_client.transport.flow import Flow
 from qkms_client.transport.status import OutsideSite
 from qkms_client.transport.upgrades import is_unimplemented
+
+
+class Route(NamedTuple):
+    """The way of a secret to a node. An empty site is unknown.
+
+    `uses_qkd`: None if no node says. `is_refused`: the profile forbids this way, so nothing will be sent.
+    """
+
+    node_site: str
+    own_site: str
+    uses_qkd: bool | None
+    is_refused: bool
 
 
 def find_local_node(rules: Rules, timeout: float | None) -> Flow[str | None]:
@@ -44,6 +57,18 @@ def choose_local_node(rules: Rules, nodes: Sequence[str], timeout: float | None)
     return _pick(rules, nodes)
 
 
+def describe_route(rules: Rules, node: str, timeout: float | None) -> Flow[Route]:
+    """Asks any node for the sites. Raises nothing: the call with the secret reports a cluster that is down."""
+    home, uses_qkd = rules.home, None
+    with suppress(QkmsError):
+        response = yield from call(rules, pb.ListEndpointsRequest(), pb.ListEndpointsResponse, timeout=timeout)
+        rules.record_endpoints(response)
+        if any(one.HasField("site") for one in response.endpoints):  # from 0.4.0 on
+            uses_qkd = response.uses_qkd and any(one.site for one in response.endpoints)
+    is_refused = not home.may_leave and not home.contains(node)
+    return Route(home.find_site(node), home.site, uses_qkd, is_refused)
+
+
 def _pick(rules: Rules, nodes: Sequence[str]) -> str:
     """Raises OutsideSite, even if other calls may leave the site."""
     home = rules.home
@@ -62,7 +87,7 @@ def explain_no_failover(node: str | None) -> Iterator[None]:
     try:
         yield
     except QkmsError as error:
-        if node is not None and isinstance(error, Retryable):
+        if node is not None and isinstance(error, Retryable) and "--node" not in (error.advice or ""):
             error.advice = (
                 f"only {node} was asked, because a secret must not leave your site; retry, or name another node "
                 "in your site with --node"

@@ -153,6 +153,11 @@ class Home:
         """The site of each member, and whether it is declared."""
         return {node: (one.site, one.is_site_declared) for node, one in self._members.items() if one.site}
 
+    def find_site(self, name: str) -> str:
+        """The site of the node under a name; empty if it has none, or none is known."""
+        member = self._find(name)
+        return member.site or "" if member else ""
+
     def explain_refusal(self, name: str | None = None) -> str:
         """Why a client that may not leave sends no secret to this node, or to any."""
         found = sorted({site for site, is_declared in self.list_sites().values() if is_declared})
@@ -171,8 +176,7 @@ class Home:
         return f"the profile has leave_site = false, and {problem}"
 
     def _describe(self, name: str) -> str:
-        member = self._find(name)
-        return f"{name} is in {member.site if member and member.site else 'an unknown site'}"
+        return f"{name} is in {self.find_site(name) or 'an unknown site'}"
 
     def _is_open(self, name: str) -> bool:
         """Whether only the node itself can tell its site."""

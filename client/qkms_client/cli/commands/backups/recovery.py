@@ -12,6 +12,7 @@ from qkms_client.cli.holders import drop_unreachable, list_holders, uses_qkd
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, warn
 from qkms_client.cli.output_files import FileOutput, Outputs
+from qkms_client.cli.secret_route import announce, pin_with_qkd
 from qkms_client.errors import OutcomeUnknown, QkmsError, Retryable
 from qkms_client.types.roots import MAY_BE_REMOVED, RecoveryShares
 
@@ -51,6 +52,9 @@ def init(
     With QKD, a secret from the shares protects backups and the ledger's copy of each root. It needs a root that no
     earlier shares open. So this may remove the current set, and wait for a new root: for --timeout, or 60 seconds.
     If it is interrupted, run it again.
+
+    That secret goes to one node, under TLS alone, so run this in that node's site. The command names both, and
+    asks first unless your profile is for that site.
     """
     if threshold > shares:
         raise click.UsageError(f"--threshold {threshold} is more than --shares {shares}")
@@ -58,9 +62,15 @@ def init(
         # Temporary targets: the final names contain the set id, which the cluster assigns.
         files = [outputs.file(out_dir / f".share-{n}") for n in range(1, shares + 1)] if out_dir else []
         try:
-            made = client.init_recovery(
-                shares, threshold, replace=replace, node=node, progress=_show_waiting, timeout=settings.timeout
-            )
+            with pin_with_qkd(client, node, "the recovery secret", settings.timeout) as chosen:
+                made = client.init_recovery(
+                    shares,
+                    threshold,
+                    replace=replace,
+                    node=chosen,
+                    progress=_show_waiting,
+                    timeout=settings.timeout,
+                )
         except OutcomeUnknown:
             effects().retry_advice = (
                 "the shares are lost in either case: see `qkms recovery show`, then run init again with --replace "
@@ -137,7 +147,10 @@ def open_(settings: Settings, share_files: tuple[str, ...], nodes: tuple[str, ..
         holders = [] if nodes else list_holders(client, settings.timeout)
         if holders and uses_qkd(client, settings.timeout):
             holders = [client.choose_local_node(holders)]
-        for node in nodes or drop_unreachable(client, holders, settings.timeout, "is left out"):
+        chosen = nodes or drop_unreachable(client, holders, settings.timeout, "is left out")
+        for node in chosen:  # all first: to decline must mean that nothing was sent
+            announce(client, node, "the roots", settings.timeout)
+        for node in chosen:
             try:
                 recovered[node] = list(client.open_recovery(node, texts, timeout=settings.timeout))
             except QkmsError as error:
