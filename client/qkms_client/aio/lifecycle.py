@@ -256,14 +256,19 @@ class AsyncLifecycleCalls(AsyncRunner):
         *,
         method: Method,
         public_key: Octets,
+        import_name: str = "",
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> bytes:
         """Returns the material of a version, wrapped with the given public key.
 
-        The purpose of the wrapping is the name of the version. Raises NotExportable, WrappingRejected.
+        The purpose of the wrapping is the name of the version. To move it to another cluster, pass the `method`,
+        `public_key` and `name` (as `import_name`) of that cluster's import parameters; its `import_wrapped` then
+        takes the result. Raises NotExportable, WrappingRejected, UpgradeRequired.
         """
-        flow = import_export.export_wrapped(self._rules, key, version, method, public_key, consistency, timeout)
+        flow = import_export.export_wrapped(
+            self._rules, key, version, method, public_key, consistency, timeout, import_name
+        )
         return (await self._run(flow)).wrapped_material
 
     async def export_version(

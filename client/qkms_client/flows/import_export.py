@@ -4,6 +4,7 @@ from qkms.crypto.wrapping import Method, WrappingPrivateKey, wrap
 from qkms.v1 import key_pb2 as pb
 from qkms_client.codec import decode
 from qkms_client.consistency import Consistency
+from qkms_client.errors import UpgradeRequired
 from qkms_client.transport.call import Rules, call
 from qkms_client.transport.flow import Flow
 from qkms_client.types import Grade, ImportParameters, Key, KeyVersion
@@ -51,14 +52,21 @@ def export_wrapped(
     public_key: Octets,
     consistency: Consistency | None,
     timeout: float | None,
+    import_name: str = "",
 ) -> Flow[pb.ExportVersionResponse]:
     """ExportVersion, wrapped with a public key chosen by the caller."""
     request = pb.ExportVersionRequest(
         name=version_name(key, version),
         method=int(method),  # type: ignore[arg-type]
         public_key=bytes(public_key),
+        import_name=import_name,
     )
-    return (yield from call(rules, request, pb.ExportVersionResponse, consistency=consistency, timeout=timeout))
+    response = yield from call(rules, request, pb.ExportVersionResponse, consistency=consistency, timeout=timeout)
+    if response.import_name != import_name and method is Method.MLKEM768_AES_KWP:  # RSA binds no purpose
+        raise UpgradeRequired(
+            f"node {response.header.node_id} is too old to wrap for an import with ML-KEM; upgrade it to 0.5.0"
+        )
+    return response
 
 
 def export_version(

@@ -2482,6 +2482,7 @@ class ExportVersionRequest(_message.Message):
     CONSISTENCY_FIELD_NUMBER: _builtins.int
     CLOUD_FIELD_NUMBER: _builtins.int
     PREFERRED_METHOD_FIELD_NUMBER: _builtins.int
+    IMPORT_NAME_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """keys/{key_id}/versions/{n}"""
     method: Global___WrappingMethod.ValueType
@@ -2493,6 +2494,11 @@ class ExportVersionRequest(_message.Message):
     """
     preferred_method: Global___WrappingMethod.ValueType
     """With `cloud`: the method to use if the cloud accepts it for this key."""
+    import_name: _builtins.str
+    """Wraps for this import, usually at another cluster: the `name` of the ImportParameters that
+    `public_key` and `method` are from. It is then the purpose of the wrapping, in place of the
+    version's name. Nodes before 0.5.0 ignore it, so compare it with the response.
+    """
     @_builtins.property
     def consistency(self) -> _common_pb2.Consistency: ...
     def __init__(
@@ -2504,10 +2510,11 @@ class ExportVersionRequest(_message.Message):
         consistency: _common_pb2.Consistency | None = ...,
         cloud: Global___Cloud.ValueType = ...,
         preferred_method: Global___WrappingMethod.ValueType = ...,
+        import_name: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cloud", b"cloud", "consistency", b"consistency", "method", b"method", "name", b"name", "preferred_method", b"preferred_method", "public_key", b"public_key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cloud", b"cloud", "consistency", b"consistency", "import_name", b"import_name", "method", b"method", "name", b"name", "preferred_method", b"preferred_method", "public_key", b"public_key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2522,6 +2529,7 @@ class ExportVersionResponse(_message.Message):
     VERSION_FIELD_NUMBER: _builtins.int
     GRADE_FIELD_NUMBER: _builtins.int
     METHOD_FIELD_NUMBER: _builtins.int
+    IMPORT_NAME_FIELD_NUMBER: _builtins.int
     wrapped_material: _builtins.bytes
     """The wrapped material, in the form that ImportVersion accepts; private keys are
     PKCS #8 in DER.
@@ -2530,6 +2538,8 @@ class ExportVersionResponse(_message.Message):
     grade: _common_pb2.Grade.ValueType
     method: Global___WrappingMethod.ValueType
     """Unspecified for Azure, which takes RSA_OAEP_SHA256_AES_KWP with SHA-1 instead."""
+    import_name: _builtins.str
+    """That of the request."""
     @_builtins.property
     def header(self) -> _common_pb2.ResponseHeader: ...
     def __init__(
@@ -2540,10 +2550,11 @@ class ExportVersionResponse(_message.Message):
         version: _builtins.int = ...,
         grade: _common_pb2.Grade.ValueType = ...,
         method: Global___WrappingMethod.ValueType = ...,
+        import_name: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["grade", b"grade", "header", b"header", "method", b"method", "version", b"version", "wrapped_material", b"wrapped_material"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["grade", b"grade", "header", b"header", "import_name", b"import_name", "method", b"method", "version", b"version", "wrapped_material", b"wrapped_material"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -66,6 +66,7 @@ class ImportExportHandlers(Handlers):
             version=version.version,
             grade=int(version.grade),  # type: ignore[arg-type]
             method=int(method or 0),  # type: ignore[arg-type]
+            import_name=request.import_name,
         )
 
 
@@ -73,7 +74,13 @@ def _read_recipient(request: pb.ExportVersionRequest) -> Recipient:
     if not request.cloud:
         if request.preferred_method:
             raise InvalidField("preferred_method", "needs cloud; without it, set method")
-        return Recipient(request.public_key, key_fields.method(request.method))
+        method = key_fields.method(request.method)
+        if not request.import_name:
+            return Recipient(request.public_key, method)
+        key_id, import_id = key_fields.import_name("import_name", request.import_name)
+        return Recipient(request.public_key, method, import_name=f"keys/{key_id}/imports/{import_id}")
+    if request.import_name:
+        raise InvalidField("import_name", "cannot be combined with cloud; omit one")
     if request.cloud not in _CLOUDS:
         raise InvalidField("cloud", f"is unknown; use one of {', '.join(pb.Cloud.keys()[1:])}")
     if request.method:

@@ -40,11 +40,15 @@ _NO_VERSION = NewVersion(0, 0, b"", b"")
 
 @dataclass(frozen=True)
 class Recipient:
-    """Whom an export is wrapped for. With `cloud`, the method is only a preference, and may be None."""
+    """Whom an export is wrapped for. With `cloud`, the method is only a preference, and may be None.
+
+    `import_name`: the one import that can unwrap it. Without it, no import can, unless the method is RSA.
+    """
 
     public: bytes
     method: Method | None
     cloud: clouds.Cloud | None = None
+    import_name: str = ""
 
 
 class ImportExport:
@@ -110,7 +114,7 @@ class ImportExport:
             key, version = version_for(state, key_id, number, Use.EXPORT)
             root = state.roots[version.epoch]
         require_exportable(key)
-        purpose = f"keys/{key_id}/versions/{version.version}"
+        purpose = recipient.import_name or f"keys/{key_id}/versions/{version.version}"
         with self._materials.open(key, version, root) as material:
             try:
                 wrapped, method = await self._work.run(
@@ -140,7 +144,10 @@ class ImportExport:
             material = await self._work.run(
                 principal, cost_ms, decode_material, key.algorithm, outside, secrets.token_bytes
             )
-        except (WrappingRejected, MaterialRejected) as error:
+        except WrappingRejected as error:
+            advice = "; from another cluster, export it with the name of these parameters"
+            raise InvalidField("wrapped_material", f"{error}{advice}", code=error.code) from None
+        except MaterialRejected as error:
             raise InvalidField("wrapped_material", str(error), code=error.code) from None
         with material:
             return self._materials.wrap(material, key_id, key.algorithm)

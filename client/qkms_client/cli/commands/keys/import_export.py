@@ -163,6 +163,11 @@ def import_(
     type=options.FileName(),
     help="Public key to wrap the material with (RSA: DER SubjectPublicKeyInfo, ML-KEM: raw).",
 )
+@click.option(
+    "--parameters",
+    metavar="NAME",
+    help="Wrap for the import into another cluster: what `qkms keys import-parameters` printed there.",
+)
 @_method
 @click.option(
     "--for",
@@ -180,6 +185,7 @@ def export(
     key: str,
     version: int | None,
     public_key: str | None,
+    parameters: str | None,
     method: str,
     cloud: tuple[str, str] | None,
     kid: str,
@@ -190,6 +196,9 @@ def export(
 
     The key must be exportable. The wrapped content is what import accepts: the bytes of a symmetric key, or a
     private key as PKCS #8 in DER. --json also prints details: on stdout with --out, else on stderr.
+
+    To move a key to another cluster, run `qkms keys import-parameters` there, and give its results here as
+    --parameters and --public-key. Only `qkms keys import` with the same --parameters can unwrap the output.
 
     With --for, the node wraps the key, unless the cloud cannot import its algorithm. The default method depends
     on the cloud. aws: rsa-oaep-sha256 for AES and HMAC keys, else rsa-oaep-sha256-aes-kwp. gcp:
@@ -203,6 +212,10 @@ def export(
     """
     if (public_key is None) is (cloud is None):
         raise click.UsageError("give either --public-key or --for")
+    if parameters is not None and not (parameters and public_key):
+        raise click.UsageError(
+            "--parameters needs the name and the --public-key from `qkms keys import-parameters`"
+        )
     if kid and (cloud is None or Cloud(cloud[0]) is not Cloud.AZURE):
         warn("--kid is not used: only --for azure needs it")
     recipient = read_data(cloud[1] if cloud else str(public_key), encoded=False)
@@ -213,7 +226,9 @@ def export(
             raise click.UsageError(f"{key_name(key)} has no primary version: name the version to export")
         if cloud is None:
             used = METHODS[method].name
-            wrapped = client.export_wrapped(key, version, method=METHODS[method], public_key=recipient)
+            wrapped = client.export_wrapped(
+                key, version, method=METHODS[method], public_key=recipient, import_name=parameters or ""
+            )
         else:
             used = cloud[0]
             chosen = METHODS[method] if _is_method_given() else None
