@@ -12,6 +12,7 @@ from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client.formats.backup_file import read_info
 from qkms_node.config.backup import BackupSection
+from qkms_node.service.backups import part_folder
 from qkms_node.service.cluster import backup
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
@@ -91,7 +92,9 @@ def test_changes_are_written_within_ten_seconds_also_for_a_sealed_node_and_under
             await sim.operator.create_key(key)
             revision = sim.truth.latest.revision
             await asyncio.sleep(10)
-            assert max(read_segment(path).last.revision for path in tmp_path.glob("segments/*")) >= revision
+            assert (
+                max(read_segment(path).last.revision for path in tmp_path.glob("segments/*.segment")) >= revision
+            )
             for host in sim.members:
                 status = await read_status(sim, host.name)
                 assert (status.failure, status.unwritten_age.total_seconds() < 5) == ("", True)
@@ -104,6 +107,33 @@ def test_changes_are_written_within_ten_seconds_also_for_a_sealed_node_and_under
         await require_written("second")
         first, extra = read_backups(tmp_path)
         assert extra.active_epoch == first.active_epoch + 1
+
+    run()
+
+
+def test_steady_changes_leave_few_files_which_restore_everything(tmp_path, monkeypatch):
+    monkeypatch.setattr(part_folder, "OVERLAP_S", 10)
+
+    def configure(config):
+        return replace(config, backup=BackupSection(dir=tmp_path))
+
+    @simulated(configure=configure, policy="pqc_only")
+    async def run(sim):
+        shares = await sim.operator.init_recovery(3, 2)
+        await asyncio.sleep(5)
+        for number in range(60):
+            await sim.operator.create_key(f"key-{number}")
+            await asyncio.sleep(2)
+        await asyncio.sleep(30)
+        for name in ("segments", "audit"):
+            assert 0 < len(list(tmp_path.glob(f"{name}/*@node-1@*"))) <= 20
+        [path] = tmp_path.glob("*.backup")
+        file, audit = io.BytesIO(path.read_bytes()), [tmp_path / "audit"]
+        for segments, keys, lost in ((tmp_path / "segments", 60, 0), (None, 0, 60)):
+            report = await sim.operator.plan_restore(
+                file, "node-1", shares=shares.texts, segments=segments, audit=audit
+            )
+            assert (report.restored["keys"], len(report.lost)) == (keys, lost)
 
     run()
 
@@ -137,5 +167,5 @@ def test_shares_open_segments_and_an_eavesdropper_does_only_without_qkd(tmp_path
             run()
     else:
         run()
-    assert list(tmp_path.glob("segments/*"))
+    assert list(tmp_path.glob("segments/*.segment"))
     assert ("opens a segment" in capsys.readouterr().out) == (fault != "none")

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 import local_node as support
 from eventually import eventually
+from qkms.fs.segment_files import read_segment
 from qkms_client import AsyncClient
 from qkms_node.assembly import background
 from qkms_node.config.backup import BackupSection
@@ -41,6 +42,7 @@ class Site:
             monkeypatch.setattr(module, name, 0.02)
         monkeypatch.setattr(continuous, "PERIOD_S", 0.02)
         monkeypatch.setattr(schedule, "GRACE_MS", 300)
+        monkeypatch.setattr(schedule, "TIDY_S", 3600)
 
     @asynccontextmanager
     async def run(self, name="node", ledger=None, **settings):
@@ -96,7 +98,19 @@ class Site:
         assert self.read_metric("qkms_backup_fails") == bool(text)
 
     def list_segments(self):
-        return sorted(self.folder.glob("segments/*"), key=lambda path: path.stat().st_mtime_ns)
+        return sorted(self.folder.glob("segments/*.segment"), key=lambda path: path.stat().st_mtime_ns)
+
+    def list_audit(self):
+        return sorted(self.folder.glob("audit/*.jsonl"))
+
+    async def wait_until_copied(self, text):
+        await until(lambda: any(text in path.read_bytes() for path in self.list_audit()))
+
+    def read_segment(self):
+        """Returns the only segment as release 0.4.0 stores it, in one file."""
+        paths = sorted(self.list_segments())
+        [preamble] = {read_segment(path).preamble for path in paths}
+        return preamble + b"".join(path.read_bytes().removeprefix(preamble) for path in paths)
 
     async def wait_until_written(self):
         """Returns when the folder has every change so far."""

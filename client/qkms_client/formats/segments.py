@@ -11,7 +11,7 @@ from pathlib import Path
 from qkms.crypto.backup import unwrap_file_key
 from qkms.crypto.recovery import RecoveryKey
 from qkms.errors import BackupRejected, CryptoError
-from qkms.fs.segment_files import Segment, StoredFrame, list_paths, read_segment, walk_frames
+from qkms.fs.segment_files import Segment, StoredFrame, list_paths, read_segment, scan_segment
 from qkms.positions import Position
 from qkms_client.errors import BackupInvalid
 from qkms_client.types.frozen import frozen
@@ -74,7 +74,9 @@ class SegmentChain:
         fitting = [run for run in self._untried if self.position.reaches(run.frames[0].head.start)]
         if not fitting:
             return None
-        best = max(fitting, key=lambda run: run.frames[-1].head.end)
+        best = max(
+            fitting, key=lambda run: (run.frames[-1].head.end, len(run.frames))
+        )  # a joined file stays longer
         self._untried = [run for run in self._untried if run is not best]
         return Run(best.segment, list(dropwhile(lambda frame: not self._is_ahead(frame), best.frames)))
 
@@ -103,26 +105,16 @@ class SegmentChain:
         ]
 
     def _read_runs(self, path: Path) -> list[Run]:
-        problems: list[str] = []
         try:
-            segment = read_segment(path)
-            if segment is None or (segment.is_whole and self.position.reaches(segment.last.end)):
-                return []
-            with path.open("rb") as file:
-                frames = list(walk_frames(file, len(segment.preamble), problems))
-        except FileNotFoundError:  # retention
+            scan = scan_segment(path, self.position)
+        except FileNotFoundError:  # retention, or it was joined with others
             return []
-        except BackupRejected as error:
-            self._problems.append(f"{path}: {error}")
-            return []
-        self._problems += [f"{path}: {problem}" for problem in problems]
-        runs: list[list[StoredFrame]] = []
-        for frame in frames:
-            if self._is_ahead(frame) and (self._limit_ms is None or frame.head.time_ms < self._limit_ms):
-                if not runs or not _follows(runs[-1][-1], frame):
-                    runs.append([])
-                runs[-1].append(frame)
-        return [Run(segment, run) for run in runs]
+        self._problems += [f"{path}: {problem}" for problem in scan.problems]
+        wanted = (list(filter(self._is_wanted, frames)) for frames in scan.runs)
+        return [Run(scan.segment, frames) for frames in wanted if frames and scan.segment]
+
+    def _is_wanted(self, frame: StoredFrame) -> bool:
+        return self._is_ahead(frame) and (self._limit_ms is None or frame.head.time_ms < self._limit_ms)
 
     def _is_ahead(self, frame: StoredFrame) -> bool:
         return not self.position.reaches(frame.head.end)
@@ -144,10 +136,6 @@ def has_keys(folder: Path, backup: BackupInfo) -> bool:
     except OSError as error:
         raise _build_unreadable(error, folder) from None
     return False
-
-
-def _follows(earlier: StoredFrame, frame: StoredFrame) -> bool:
-    return (earlier.offset + earlier.head.size, earlier.head.end) == (frame.offset, frame.head.start)
 
 
 def _build_unreadable(error: OSError, path: Path) -> BackupInvalid:

@@ -9,6 +9,7 @@ from qkms.fs.permissions import keep_owner
 from qkms_node.cli.options import PATH, NodeCommand, config_option, load_config
 from qkms_node.config.node import Config
 from qkms_node.service.audit.archiving import archive_folder, archive_older
+from qkms_node.service.folder_identity import FolderIdentity
 
 
 @click.command("archive-audit", cls=NodeCommand)
@@ -34,8 +35,10 @@ def run(config: Config, target: Path, keep_days: float) -> str:
     Raises AuditBroken, OSError.
     """
     folder = archive_folder(config, target)
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     with keep_owner(config.node.data_dir):
+        if (configured := config.audit.archive_dir) is not None and configured.resolve() == target.resolve():
+            FolderIdentity(configured, config.node).require()
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         moved = list(archive_older(config, folder, keep_days))
     size = sum(path.stat().st_size for path in moved)
     return f"{len(moved)} files moved to {folder}, {size / 1e6:.1f} MB compressed"

@@ -12,7 +12,7 @@ class BackupSection(Section, frozen=True):
     """[backup] scheduled backups to the recovery key, and every change in between. Not at a witness."""
 
     dir: Path
-    """Folder for the backups, which nodes may share. It must exist."""
+    """Folder for the backups, which nodes may share. It must exist, and be mounted at the first start."""
     interval_hours: Annotated[float, msgspec.Meta(ge=0.001, le=8_784)] = 6
     """Age of the folder's newest backup at which the node makes another."""
     keep: Annotated[int, msgspec.Meta(ge=1, le=10_000)] = 28

@@ -1,4 +1,4 @@
-"""The segment file format, version 1: the ledger's changes after a backup, as frames that a node appends.
+"""The segment file format, version 1: the ledger's changes after a backup, as numbered frames.
 
     file  = "QKMSSGMT" || the preamble of a backup || frames
     frame = head || CRC-32 of head || body || CRC-32 of body || size of the frame (4)
@@ -9,6 +9,7 @@
 Numbers are big-endian. The header wraps the file key as in a backup, so nodes cannot read old segments. The root
 authenticates the frames, since anybody can encrypt to the recovery key; a restore takes it from the backup. Heads
 are in clear, so that frames can be chosen without a key. The checksums only tell damage from a torn write.
+A segment may be spread over several files, each with the same bytes before its frames.
 """
 
 import hashlib

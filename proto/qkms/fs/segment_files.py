@@ -1,9 +1,11 @@
 """Reads the segments in a backup folder without any key, so nothing here is authenticated. Raises OSError.
 
-A segment is `segments/CLUSTER@HISTORY@RECOVERY_SET@EPOCH@NODE@TIME-RANDOM.segment`. Its frames follow each other
-without a gap. A crash may tear the last one, or the header.
+A segment is stored as `parts` with the stem `CLUSTER@HISTORY@RECOVERY_SET@EPOCH@NODE@TIME-CHECKSUM`. Their numbers
+are those of its frames, and the checksum is that of its header, which has none of its own. Release 0.4.0 appends
+to one file, whose name ends with `TIME-RANDOM`; a crash may tear its last frame, or its header.
 """
 
+import hashlib
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -16,6 +18,7 @@ from google.protobuf.message import DecodeError
 from qkms.crypto import segment
 from qkms.crypto.segment import HEAD_BYTES, FrameHead
 from qkms.errors import BackupRejected
+from qkms.fs.parts import parse_part
 from qkms.positions import Position
 from qkms.v1 import cluster_pb2 as pb
 
@@ -40,6 +43,25 @@ class StoredFrame:
 
     offset: int
     head: FrameHead
+
+
+@dataclass(frozen=True)
+class Scan:
+    """All that can be read of a file. `runs`: its undamaged frames, split where one is missing.
+
+    `end`: the head of its last frame, even if the rest of that is damaged; None if it cannot be read.
+    """
+
+    segment: Segment | None
+    runs: list[list[StoredFrame]]
+    problems: list[str]
+    end: FrameHead | None
+
+
+def name_segment(header: pb.BackupHeader, preamble: bytes) -> str:
+    """Returns the stem of a segment's parts."""
+    fields = header.cluster_id, header.history, header.recovery_set_id, header.active_epoch, header.node_id
+    return "@".join(map(str, fields)) + f"@{header.create_time.ToDatetime():%Y%m%dT%H%M%SZ}-{_hash(preamble)}"
 
 
 def decode_position(position: pb.LedgerPosition) -> Position:
@@ -74,6 +96,8 @@ def read_segment(path: Path) -> Segment | None:
             if _read_last(file) is None:
                 return None
             raise BackupRejected("its header is damaged") from None
+        if (part := parse_part(path)) is not None and not part.stem.endswith(_hash(preamble)):
+            raise BackupRejected("its header is damaged")
         last = _read_last(file)
         is_whole = last is not None
         if not is_whole:
@@ -82,6 +106,31 @@ def read_segment(path: Path) -> Segment | None:
             if last is None and problems:
                 raise BackupRejected(problems[0])
     return None if last is None else Segment(path, header, preamble, last, is_whole)
+
+
+def scan_segment(path: Path, after: Position | None = None) -> Scan:
+    """Verifies the checksums of a file. One that ends at `after` or earlier has neither runs nor problems."""
+    runs: list[list[StoredFrame]] = []
+    problems: list[str] = []
+    if not path.is_file():
+        return Scan(None, runs, problems, None)
+    with path.open("rb") as file:
+        end, part = _read_last(file, may_be_damaged=True), parse_part(path)
+        if part is not None and end is not None and end.counter != part.last:
+            end = None
+        if end is not None and after is not None and after.reaches(end.end):
+            return Scan(None, runs, problems, end)
+        try:
+            found = read_segment(path)
+        except BackupRejected as error:
+            return Scan(None, runs, [str(error)], end)
+        for frame in walk_frames(file, len(found.preamble), problems) if found else ():
+            if not runs or not _follows(runs[-1][-1], frame):
+                runs.append([])
+            runs[-1].append(frame)
+    if part is not None and not problems and sum(map(len, runs)) != part.span:
+        problems.append("it is incomplete")
+    return Scan(found, runs, problems, end)
 
 
 def walk_frames(file: BinaryIO, offset: int, problems: list[str]) -> Iterator[StoredFrame]:
@@ -97,6 +146,7 @@ def walk_frames(file: BinaryIO, offset: int, problems: list[str]) -> Iterator[St
             if start[-1] or not _has_only_zeros(file):
                 problems.append(f"frame {number} is damaged, and hides those after it")
             return
+        number = head.counter
         frame = start + file.read(head.size - HEAD_BYTES)
         if len(frame) < head.size:
             return
@@ -107,12 +157,20 @@ def walk_frames(file: BinaryIO, offset: int, problems: list[str]) -> Iterator[St
         offset = file.seek(offset + head.size)
 
 
+def _follows(earlier: StoredFrame, frame: StoredFrame) -> bool:
+    return (earlier.offset + earlier.head.size, earlier.head.end) == (frame.offset, frame.head.start)
+
+
+def _hash(preamble: bytes) -> str:
+    return hashlib.sha256(preamble).hexdigest()[:8]
+
+
 def _has_only_zeros(file: BinaryIO) -> bool:
     return not any(any(data) for data in iter(lambda: file.read(65_536), b""))
 
 
-def _read_last(file: BinaryIO) -> FrameHead | None:
-    """Finds the last frame by its trailer, if it is undamaged."""
+def _read_last(file: BinaryIO, *, may_be_damaged: bool = False) -> FrameHead | None:
+    """Finds the last frame by its trailer."""
     length = file.seek(0, SEEK_END)
     file.seek(max(0, length - 4))
     size = int.from_bytes(file.read(4), "big")
@@ -120,6 +178,8 @@ def _read_last(file: BinaryIO) -> FrameHead | None:
         file.seek(length - size)
         with suppress(BackupRejected):
             head = segment.read_head(start := file.read(HEAD_BYTES))
-            if head.size == size and segment.is_undamaged(start + file.read(size - HEAD_BYTES)):
+            if head.size == size and (
+                may_be_damaged or segment.is_undamaged(start + file.read(size - HEAD_BYTES))
+            ):
                 return head
     return None

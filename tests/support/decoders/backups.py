@@ -9,11 +9,12 @@ from decoders.table import Decoder, file, folder
 from qkms.crypto import segment
 from qkms.crypto.backup import preamble
 from qkms.errors import BackupRejected
-from qkms.fs.segment_files import read_segment
+from qkms.fs.segment_files import read_segment, scan_segment
 from qkms.pki.backup_signature import Signer, locate_signature
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.cli.commands.backups.backup_check import check_file
+from qkms_node.config.sections import NodeSection
 from qkms_node.ledger.backups import frames
 from qkms_node.ledger.state import State
 from qkms_node.service.backups.folder import BackupFolder
@@ -47,7 +48,7 @@ DECODERS = (
     Decoder(
         "segment with a torn frame",
         ("qkms.crypto.segment", "qkms.fs.segment_files"),
-        file(SEGMENT, lambda: read_segment(SEGMENT)),
+        file(SEGMENT, lambda: (scan_segment(SEGMENT), read_segment(SEGMENT))),
         BEFORE + ENCRYPTED + ENCRYPTED[:-1],
         (BackupRejected,),
     ),
@@ -68,7 +69,7 @@ DECODERS = (
     Decoder(
         "header in a backup folder",
         ("qkms_node.service.backups.folder",),
-        file(LISTED, BackupFolder(HOME, "c", "node-1", HOME).list_backups),
+        file(LISTED, BackupFolder(HOME, "c", NodeSection(id="node-1", data_dir=HOME)).list_backups),
         CONTENT,
         regressions=(preamble(pb.BackupHeader(create_time={"seconds": 2**62}).SerializeToString()),),
     ),

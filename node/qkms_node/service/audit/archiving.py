@@ -16,6 +16,8 @@ from qkms_node.config.node import Config
 from qkms_node.service.audit.anchoring import FOLDER
 from qkms_node.service.audit.reader import CALLS
 from qkms_node.service.audit.retention import Retention
+from qkms_node.service.detached import run_detached
+from qkms_node.service.folder_identity import FolderIdentity, describe_failure
 from qkms_node.telemetry.audit import Archived
 
 log = structlog.get_logger(__name__)
@@ -76,19 +78,19 @@ class Archiver:
         try:
             while section.archive_dir is not None:
                 self.retention.crowded.clear()
-                await asyncio.to_thread(self._step, archive_folder(self._config, section.archive_dir))
+                await run_detached(self._step, archive_folder(self._config, section.archive_dir))
                 with suppress(TimeoutError):
                     async with asyncio.timeout(min(period_s, RETRY_S) if self.failure else period_s):
                         await self.retention.crowded.wait()
             await asyncio.Event().wait()
         finally:
-            self._stopping = True  # the process ends only when the thread does
+            self._stopping = True
 
     def _step(self, folder: Path) -> None:
         """Deletes what is too old first, because a full archive takes no file. Keeps the reason of a failure."""
         section, failure = self._config.audit, ""
         try:
-            folder.parent.stat()  # never create it: if it is missing, the archive's disk may not be mounted
+            (identity := FolderIdentity(folder.parent, self._config.node)).require()
             folder.mkdir(mode=0o700, exist_ok=True)
             if section.archive_keep_days:
                 before_s = min(time.time(), self._ledger_s()) - section.archive_keep_days * DAY_S
@@ -101,11 +103,11 @@ class Archiver:
                 log.info("audit.archived", file=str(copy))
                 if self._stopping:
                     return
+                identity.require()
         except AuditBroken as broken:
             failure = f"old audit files are not archived: {broken}; run qkms audit verify"
         except OSError as error:
-            why = f"{error.filename or folder}: {error.strerror or error}"
-            failure = f"old audit files are not archived: {why}; check the folder and disk of [audit] archive_dir"
+            failure = f"old audit files are not archived: {describe_failure(error, folder, '[audit] archive_dir')}"
         if failure and failure != self.failure:
             log.error("audit.archive_failed", reason=failure)
         self.failure = failure

@@ -1,33 +1,35 @@
 """Copies the audit records of mutations to the backup folder, within about a second.
 
 After the loss of every node, a restore needs them to destroy and revoke again what the backup brings back. Each
-node appends to its own files, `audit/CLUSTER@HISTORY@RECOVERY_SET@NODE-FIRST_RECORD.jsonl`, so nodes that share
-the folder need no lock, and their files overlap. A sealed node and one without a quorum copy what they have.
+node writes its own files, `audit/CLUSTER@HISTORY@RECOVERY_SET@NODE@FIRST-LAST.jsonl`, so nodes that share the
+folder need no lock, and their files overlap. A sealed node and one without a quorum copy what they have.
 The copy needs no recovery key, so it goes on after one was removed: the earlier backups still need it.
 """
 
 import asyncio
-from contextlib import closing, suppress
+from contextlib import suppress
 from itertools import groupby, islice
 from pathlib import Path
 
 import structlog
 
-from qkms.audit import AuditBroken, Head, fields_of, head_of
-from qkms.fs.atomic import sync_folder
-from qkms_node.audit.chain_files import ChainFiles
+from qkms.audit import AuditBroken, Head, fields_of, follow, head_of
+from qkms.fs.parts import Part
+from qkms_node.audit.segments import segments
 from qkms_node.config.node import Config
 from qkms_node.service.audit.anchoring import FOLDER
 from qkms_node.service.audit.reader import Window, mutation_lines
 from qkms_node.service.backups.folder import BackupFolder
+from qkms_node.service.backups.part_folder import PartFolder
 from qkms_node.service.backups.series import Series, find_latest_series
+from qkms_node.service.detached import run_detached
 from qkms_node.service.ledger.store import LedgerStore
 
 log = structlog.get_logger(__name__)
 
 PERIOD_S = 1.0
-FILE_BYTES = 1024 * 1024
-"""Small, because opening a file verifies it."""
+FILE_RECORDS = 2_000
+"""A file with so many records is not joined with others, so that retention can delete it."""
 LINES_AT_ONCE = 10_000
 _TAIL_BYTES = 16 * 1024
 
@@ -40,34 +42,45 @@ class AuditCopy:
         self._node_id = config.node.id
         self._spool = config.node.data_dir / FOLDER
         self._backups = backups
-        self._folder = backups.path / "audit"
+        self._parts = PartFolder(backups, "audit", ".jsonl", _is_intact)
         self._store = store
+        self._copying = asyncio.Lock()
         self._copied: tuple[Series, int] | None = None
+        self._written: Part | None = None
         self.failure = ""
 
     async def run(self) -> None:
         """Runs forever."""
         while True:
+            await self.flush()
+            await asyncio.sleep(PERIOD_S)
+
+    async def flush(self) -> None:
+        """Copies the new records, or sets `failure`."""
+        async with self._copying:
             failure = ""
             try:
                 await self._step()
             except OSError as error:
-                why = f"{error.filename or self._folder}: {error.strerror or error}"
-                failure = f"the audit log is not copied: {why}; check the folder and disk of [backup] dir"
-            except AuditBroken as broken:
-                failure = f"the audit log is not copied: {broken}; move that file out of {self._folder}"
+                failure = f"the audit log is not copied: {self._backups.describe_failure(error)}"
             if failure and failure != self.failure:
                 log.error("backup.audit_not_copied", reason=failure)
             self.failure = failure
-            await asyncio.sleep(PERIOD_S)
+
+    def compact(self, own: set[Series], now_s: float) -> None:
+        """Joins this node's small files of these series. Blocks; raises OSError."""
+        if self._copied is not None:
+            stems = {self._name_own(series) for series in own}
+            self._parts.compact(stems.__contains__, self._name_own(self._copied[0]), FILE_RECORDS, now_s)
 
     def delete_before(self, revision: int, own: set[Series]) -> None:
         """Deletes the files of these series, by any node, that end before `revision`. Blocks; raises OSError."""
         for series in own:
-            for path in self._folder.glob(f"{self._name(series)}@*.jsonl"):
+            for path in self._parts.path.glob(f"{self._name(series)}@*.jsonl"):
                 with suppress(FileNotFoundError):
-                    if 0 < _read_last_revision(path) < revision:
+                    if 0 < _read_last(path, "revision") < revision:
                         path.unlink()
+        self._parts.delete_abandoned()
 
     async def _step(self) -> None:
         with self._store.view() as state:
@@ -76,38 +89,55 @@ class AuditCopy:
                 return
             base = Head(state.audit_length - len(state.audit), state.audit_base)
             window = Window(base, list(state.audit), Head(state.audit_length, state.audit_head))
-        self._copied = series, await asyncio.to_thread(self._append, series, window)
+        self._copied = series, await run_detached(self._write, self._name_own(series), window)
 
-    def _append(self, series: Series, window: Window) -> int:
-        """Appends the records that the files lack, and returns the number of the last one.
+    def _write(self, stem: str, window: Window) -> int:
+        """Writes the records that the files lack, and returns the number of the last one."""
+        last = self._find_end(stem) or window.base.length
+        lines = islice(mutation_lines(self._spool, last, window), LINES_AT_ONCE)
+        # Records that this node skipped with a snapshot leave a gap, and a new file begins after it.
+        for _, pairs in groupby(enumerate(lines), lambda pair: pair[1].number - pair[0]):
+            run = [line for _, line in pairs]
+            last = run[-1].number
+            self._written = self._parts.write(stem, run[0].number, last, [b"".join(x.text + b"\n" for x in run)])
+        return last
 
-        The files are opened each time, because another program may have moved them, or mounted another disk.
-        """
-        self._backups.require_space(0)
-        if not self._folder.exists():
-            self._folder.mkdir(mode=0o700, exist_ok=True)
-            sync_folder(self._backups.path)
-        with closing(
-            ChainFiles(self._folder, f"{self._name(series)}@{self._node_id}", window.base, FILE_BYTES)
-        ) as files:
-            files.open()
-            lines = islice(mutation_lines(self._spool, files.head.length, window), LINES_AT_ONCE)
-            # Records that this node skipped with a snapshot leave a gap, and a new file begins after it.
-            for _, run in groupby(enumerate(lines), lambda pair: pair[1].number - pair[0]):
-                texts = [line.text for _, line in run]
-                files.write(texts, head_of(texts[-1]))
-            return files.head.length
+    def _find_end(self, stem: str) -> int:
+        """Looks each time, because another program may have moved the files."""
+        own = (part for part in self._parts.list_parts() if part.stem == stem)
+        for part in sorted(own, key=lambda part: -part.last):
+            with suppress(FileNotFoundError):
+                if part == self._written or _is_intact(part):
+                    return part.last
+        appended = segments(self._parts.path, stem)  # by release 0.4.0 or earlier
+        return max((_read_last(path, "n") for path in appended[-2:]), default=0)
 
     def _name(self, series: Series) -> str:
         return f"{self._cluster_id}@{series.history}@{series.recovery_set}"
 
+    def _name_own(self, series: Series) -> str:
+        return f"{self._name(series)}@{self._node_id}"
 
-def _read_last_revision(path: Path) -> int:
-    """Returns the revision of the last complete record of a file; 0 if it cannot be read."""
+
+def _is_intact(part: Part) -> bool:
+    *lines, rest = part.path.read_bytes().split(b"\n")
+    if rest or not lines or len(lines) != part.span:
+        return False
+    try:
+        head = head_of(lines[0])
+        for line in lines[1:]:
+            head = follow(head, line)
+    except AuditBroken:
+        return False
+    return head.length == part.last
+
+
+def _read_last(path: Path, field: str) -> int:
+    """Returns a number from the last complete record of a file; 0 if it cannot be read."""
     with path.open("rb") as file:
         file.seek(max(0, path.stat().st_size - _TAIL_BYTES))
         lines = file.read().split(b"\n")
     try:
-        return int(fields_of(lines[-2])["revision"])
+        return int(fields_of(lines[-2])[field])
     except (ValueError, KeyError, TypeError, IndexError, OverflowError):
         return 0

@@ -1,4 +1,4 @@
-"""Appends the ledger's changes to this node's segment in the backup folder, every two seconds.
+"""Writes the ledger's changes to this node's segment in the backup folder, every two seconds.
 
 One loop cuts frames and another writes them, so a folder that fails or hangs costs only a bounded buffer. Nodes do
 not coordinate: their frames overlap. A change counts as written once a backup and the segments of any nodes reach
@@ -13,9 +13,11 @@ import structlog
 from qkms.positions import Position
 from qkms_node.errors import QkmsError
 from qkms_node.service.backups.buffer import FrameBuffer
-from qkms_node.service.backups.segment_folder import OpenSegment, SegmentFolder, SegmentMoved
+from qkms_node.service.backups.segment_folder import OpenSegment, SegmentFolder
 from qkms_node.service.backups.series import Lineage, read_lineage
 from qkms_node.service.cluster.backup import Backup
+from qkms_node.service.detached import run_detached
+from qkms_node.service.folder_identity import describe_failure
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
 
@@ -48,6 +50,7 @@ class ContinuousBackup:
         with store.view() as state:
             self._buffer = FrameBuffer(state, clock_s())
         self._is_cut = asyncio.Event()
+        self._writing = asyncio.Lock()
         self._open: OpenSegment | None = None
         self._opened_s = 0.0
         self._reach: tuple[Lineage, Position] | None = None
@@ -86,23 +89,22 @@ class ContinuousBackup:
         while True:
             await self._is_cut.wait()
             self._is_cut.clear()
-            failure = ""
-            try:
-                await self._append()
-                if self._buffer.unwritten_since_s is not None and self._buffer.lineage.series.recovery_set:
-                    await self._confirm()
-            except SegmentMoved:
-                self._reach = None
-                self._is_cut.set()
-            except OSError as error:
-                why = f"{error.filename or self._folder.path}: {error.strerror or error}"
-                failure = (
-                    f"changes do not reach the backup folder: {why}; check the folder and disk of [backup] dir"
-                )
-                self._reach = None
-            if failure and failure != self._error:
-                log.error("backup.failed", reason=failure)
-            self._error = failure
+            await self._write_waiting()
+
+    async def flush(self) -> None:
+        """Writes the changes up to now, or sets `failure`."""
+        self._cut()
+        await self._write_waiting()
+
+    def lacks_changes(self, before_s: float) -> bool:
+        """Whether a restore from the folder would lack a change from before this time."""
+        since_s = self._buffer.unwritten_since_s
+        return bool(self._buffer.lineage.series.recovery_set) and since_s is not None and since_s < before_s
+
+    @property
+    def awaits_backup(self) -> bool:
+        """Whether this node's frames are written, but continue no full backup yet."""
+        return self._gap is not None and not (self._error or self._refusal)
 
     async def find_gap(self) -> bool:
         """Reads the folder, and returns whether it needs a full backup. Raises OSError."""
@@ -116,6 +118,20 @@ class ContinuousBackup:
             self._open = None
         self._is_cut.set()
 
+    async def _write_waiting(self) -> None:
+        async with self._writing:
+            failure = ""
+            try:
+                await self._append()
+                if self._buffer.unwritten_since_s is not None and self._buffer.lineage.series.recovery_set:
+                    await self._confirm()
+            except OSError as error:
+                why = describe_failure(error, self._folder.path, "[backup] dir")
+                failure, self._reach = f"changes do not reach the backup folder: {why}", None
+            if failure and failure != self._error:
+                log.error("backup.failed", reason=failure)
+            self._error = failure
+
     async def _append(self) -> None:
         buffer, self._refusal = self._buffer, ""
         if not buffer.waiting:
@@ -128,7 +144,8 @@ class ContinuousBackup:
             return
         if opened is None:
             return
-        await asyncio.to_thread(self._folder.append, opened, list(buffer.waiting))
+        if not await run_detached(self._folder.write, opened, list(buffer.waiting)):
+            self._reach = None
         self._open = opened
         buffer.drop_frames(opened.end)
         if self._reach is not None and self._reach[0] == opened.lineage and self._reach[1].reaches(start):
@@ -154,7 +171,7 @@ class ContinuousBackup:
 
     async def _measure_folder(self) -> bool:
         lineage, start = self._buffer.lineage, self._buffer.start
-        reach = await asyncio.to_thread(self._folder.find_reach, lineage)
+        reach = await run_detached(self._folder.find_reach, lineage)
         self._reach = None if reach is None else (lineage, reach)
         if reach is not None and lineage == self._buffer.lineage:
             self._buffer.confirm(reach)

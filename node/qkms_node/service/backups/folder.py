@@ -22,13 +22,17 @@ from qkms.fs.segment_files import decode_position
 from qkms.pki.backup_signature import locate_signature, read_signature, verify_content
 from qkms.positions import Position
 from qkms.v1 import cluster_pb2 as pb
+from qkms_node.config.sections import NodeSection
 from qkms_node.service.backups.series import Lineage, Series
+from qkms_node.service.folder_identity import FolderIdentity, describe_failure
 
 JOURNAL_RESERVE_BYTES = 256 * 1024 * 1024
 """Space that stays free if the folder is on the disk of the node's journal."""
 WRITING_S = 30
 """Nobody waits for a partial file that has not changed for this long."""
 ABANDONED_S = 86_400
+REREAD_S = 3_600
+"""Files are verified again after this time, because a disk that decays does not change their times."""
 
 
 @dataclass(frozen=True, order=True)
@@ -49,17 +53,27 @@ class Stored:
 class BackupFolder:
     """The scheduled backups of one cluster id."""
 
-    def __init__(self, path: Path, cluster_id: str, node_id: str, data_dir: Path) -> None:
+    def __init__(self, path: Path, cluster_id: str, node: NodeSection) -> None:
         self.path = path
         self._cluster_id = cluster_id
-        self._data_dir = data_dir
-        self._partial = path / f".{cluster_id}@{node_id}.partial"
-        self._checked: dict[Path, tuple[Stamp, bool]] = {}
+        self._data_dir = node.data_dir
+        self._identity = FolderIdentity(path, node)
+        self._partial = path / f".{cluster_id}@{node.id}.partial"
+        self._checked: dict[Path, tuple[tuple[Stamp, int], bool]] = {}
         self._written: dict[bool, tuple[Stored, bool]] = {}
         """The last regular and extra backup of this process, and whether the one before each had vanished."""
 
+    def require_identity(self) -> None:
+        """Raises FolderUnknown if another folder has taken this one's place, as when its disk is not mounted."""
+        self._identity.require()
+
+    def describe_failure(self, error: OSError) -> str:
+        """Says what failed, and what to do. Does not block."""
+        return describe_failure(error, self.path, "[backup] dir")
+
     def list_backups(self) -> list[Stored]:
-        """Returns the backups, newest first. Never creates the folder: its disk may not be mounted."""
+        """Returns the backups, newest first."""
+        self.require_identity()
         paths = [path for path in self.path.iterdir() if path.match(f"{self._cluster_id}-*.backup")]
         self._checked = {path: known for path in paths if (known := self._checked.get(path))}
         return sorted(filter(None, map(self._read, paths)), reverse=True)
@@ -83,8 +97,8 @@ class BackupFolder:
         return has_moved and not any(each.lineage == lineage and self.is_intact(each) for each in backups)
 
     def is_intact(self, backup: Stored) -> bool:
-        """Whether a backup matches its signature. Reads it again only if it has changed."""
-        current = stamp(backup.path, locate_signature(backup.path))
+        """Whether a backup matches its signature. Reads it again if it has changed, or after REREAD_S."""
+        current = stamp_reading(backup.path, locate_signature(backup.path))
         known = self._checked.get(backup.path)
         if known is None or known[0] != current:
             try:
@@ -104,6 +118,7 @@ class BackupFolder:
     def write(self, header: pb.BackupHeader, pieces: Iterable[bytes], sign: Callable[[], bytes]) -> Stored:
         """Stores a backup and its signature. After an error, nothing of them remains."""
         stored, partial = self._describe(header), self._partial
+        self.require_identity()
         try:
             partial.unlink(missing_ok=True)
             with os.fdopen(os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
@@ -122,6 +137,7 @@ class BackupFolder:
             for path in (partial, locate_signature(partial)):
                 with suppress(OSError):
                     path.unlink()
+        self.require_identity()  # the disk may have left meanwhile
         last = self._written.get(stored.is_extra)
         self._written[stored.is_extra] = stored, last is not None and not last[0].path.exists()
         return stored
@@ -164,6 +180,11 @@ class BackupFolder:
         lineage = Lineage(Series(header.history, header.recovery_set_id), header.active_epoch)
         position = decode_position(header.position) if header.HasField("position") else None
         return Stored(header.revision, made.ToMilliseconds(), self.path / name, lineage, position, header.is_extra)
+
+
+def stamp_reading(*paths: Path) -> tuple[Stamp, int]:
+    """A value that changes when these files must be verified again."""
+    return stamp(*paths), int(time.time() // REREAD_S)
 
 
 def _matches_signature(path: Path) -> bool:

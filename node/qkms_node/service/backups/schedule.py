@@ -8,6 +8,7 @@ An extra backup is due when segments cannot continue the last one: after a gap, 
 import asyncio
 import threading
 from collections.abc import Callable, Coroutine, Iterator
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -25,6 +26,8 @@ from qkms_node.service.backups.segment_folder import SegmentFolder
 from qkms_node.service.backups.series import Lineage, Series, list_own_series, read_lineage, read_series
 from qkms_node.service.cluster.backup import NO_RECOVERY_KEY, Backup, Capture
 from qkms_node.service.cluster.members import Members
+from qkms_node.service.detached import run_detached
+from qkms_node.service.folder_identity import FolderUnknown
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
@@ -41,6 +44,9 @@ GRACE_MS = 15_000
 GAP_PAUSE_S = 10.0
 """Gaps that keep recurring cause a backup only this often."""
 CLOCK_SKEW_MS = 300_000
+TIDY_S = 10.0
+"""How often small files are joined."""
+_FLUSH_POLL_S = 0.02
 
 
 class BackupSchedule:
@@ -68,25 +74,59 @@ class BackupSchedule:
         self._freshness = freshness
         self._backup = backup
         self._now_ms = now_ms
-        self._folder = BackupFolder(section.dir, config.cluster.id, config.node.id, config.node.data_dir)
+        self._folder = BackupFolder(section.dir, config.cluster.id, config.node)
         self._audit = AuditCopy(config, self._folder, store)
-        self._segments = SegmentFolder(self._folder, config.cluster.id)
+        self._segments = SegmentFolder(self._folder, config.cluster.id, config.node.id)
         self.continuous = ContinuousBackup(self._segments, store, roots, backup, self.interval_ms / 1000, clock_s)
         self._clock_s = clock_s
         self._last_extra: tuple[Lineage | None, float] = None, 0.0
         self._unreported: Capture | None = None
         self._delayed_ms = 0
-        self._failure = self._undeleted = ""
+        self._failure = self._undeleted = self._unjoined = ""
 
     @property
     def failure(self) -> str:
         """Why backups, segments, their retention or the copy of the audit log fail; empty if they work."""
-        return self._failure or self._undeleted or self.continuous.failure or self._audit.failure
+        return self._failure or self._undeleted or self.continuous.failure or self._audit.failure or self._unjoined
 
     def list_loops(self) -> dict[str, Callable[[], Coroutine[Any, Any, None]]]:
         """Returns the loops to run until the node stops, by name."""
         loops = {"backups": self._run, "frames": self.continuous.cut, "segments": self.continuous.write}
+        loops["backup folder"] = self._tidy
         return loops | ({"audit copy": self._audit.run} if self._section.copy_audit else {})
+
+    async def flush(self, limit_s: float) -> None:
+        """Gives the changes so far up to `limit_s` to reach the folder. The loops must still run."""
+        began_s = self._clock_s()
+
+        async def write_changes() -> None:
+            await self.continuous.flush()
+            while self.continuous.lacks_changes(began_s):
+                if self._failure or not self.continuous.awaits_backup:
+                    return
+                await asyncio.sleep(_FLUSH_POLL_S)
+
+        with suppress(TimeoutError):
+            async with asyncio.timeout(limit_s):
+                await asyncio.gather(write_changes(), *([self._audit.flush()] if self._section.copy_audit else []))
+        if self.continuous.lacks_changes(began_s):
+            reason = self.failure or "the folder or the next full backup took too long"
+            log.error("backup.not_flushed", reason=reason, unwritten_s=round(self.continuous.unwritten_s))
+
+    async def _tidy(self) -> None:
+        while True:
+            await asyncio.sleep(TIDY_S)
+            with self._store.view() as state:
+                own = list_own_series(state)
+            failure = ""
+            try:
+                for files in (self._segments, self._audit):
+                    await run_detached(files.compact, own, self._clock_s())
+            except OSError as error:
+                failure = f"the backup folder is not compacted: {self._folder.describe_failure(error)}"
+            if failure and failure != self._unjoined:
+                log.error("backup.failed", reason=failure)
+            self._unjoined = failure
 
     async def _run(self) -> None:
         while True:
@@ -101,9 +141,8 @@ class BackupSchedule:
             except TlsFilesInvalid as error:
                 failure = f"no backup is made, because it cannot be signed: {error}"
             except OSError as error:
-                why = f"{error.filename or self._section.dir}: {error.strerror or error}"
-                failure = f"backups fail: {why}; check the folder and disk of [backup] dir"
-                if not isinstance(error, FileNotFoundError | PermissionError):
+                failure = f"backups fail: {self._folder.describe_failure(error)}"
+                if not isinstance(error, FileNotFoundError | PermissionError | FolderUnknown):
                     pause_s = min(POLL_S, self.interval_ms / 1000)
             except Exception:
                 self._failure = "backups fail with an internal error; see the log of this node"
@@ -126,14 +165,14 @@ class BackupSchedule:
             return 0
         if not series.recovery_set:
             raise QkmsError("RECOVERY_CONFLICT", NO_RECOVERY_KEY)
-        if await asyncio.to_thread(self._folder.is_another_writing):
+        if await run_detached(self._folder.is_another_writing):
             return RETRY_S
         regular_s, extra_s = await self._find_time_left(series)
         if min(regular_s, extra_s) > 0:
             return RETRY_S
         made = await self._make(is_extra=regular_s > 0)
         try:
-            await asyncio.to_thread(self._delete_old, made)
+            await run_detached(self._delete_old, made)
         except OSError as error:
             self._undeleted = f"old backups are not deleted: {error.filename}: {error.strerror}"
             log.error("backup.failed", reason=self._undeleted)
@@ -144,7 +183,7 @@ class BackupSchedule:
     async def _explain_emptied(self) -> str:
         with self._store.view() as state:
             lineage = read_lineage(state)
-        if not await asyncio.to_thread(self._folder.is_emptied, lineage):
+        if not await run_detached(self._folder.is_emptied, lineage):
             return ""
         return (
             f"full backups keep vanishing from {self._section.dir}, and its segments cannot be restored without "
@@ -159,7 +198,7 @@ class BackupSchedule:
             is_regular = each.lineage.series == series and not each.is_extra
             return is_regular and -CLOCK_SKEW_MS < now_ms - each.create_ms < self.interval_ms
 
-        newest = await asyncio.to_thread(next, self._folder.list_intact(is_recent), None)
+        newest = await run_detached(next, self._folder.list_intact(is_recent), None)
         if newest is None:
             return 0, 0
         regular_s = (newest.create_ms + self.interval_ms - now_ms) / 1000
@@ -181,9 +220,9 @@ class BackupSchedule:
 
         try:
             sign = partial(capture.sign, signer)
-            made = await asyncio.to_thread(self._folder.write, capture.header, read_pieces(), sign)
+            made = await run_detached(self._folder.write, capture.header, read_pieces(), sign)
         finally:
-            cancelled.set()  # the process ends only when the thread does
+            cancelled.set()
         log.info("backup.saved", file=str(made.path), bytes=capture.size, sha256=capture.digest.hexdigest())
         self._unreported = None if await self._backup.report(self._principal, capture) else capture
         if is_extra:

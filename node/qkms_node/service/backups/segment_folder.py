@@ -1,112 +1,98 @@
 """Writes, measures and deletes the segments in a backup folder. All methods block, and raise OSError."""
 
-import os
-import secrets
-import threading
+import sys
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
+from itertools import chain
 from pathlib import Path
+
+import structlog
 
 from qkms.crypto import segment
 from qkms.crypto.segment import FrameCipher
 from qkms.errors import BackupRejected
-from qkms.fs.atomic import sync_folder
-from qkms.fs.segment_files import FOLDER, SUFFIX, Segment, decode_position, list_paths, read_segment
+from qkms.fs.parts import Part
+from qkms.fs.segment_files import (
+    FOLDER,
+    SUFFIX,
+    Segment,
+    decode_position,
+    list_paths,
+    name_segment,
+    read_segment,
+    scan_segment,
+)
 from qkms.positions import Position
 from qkms.v1 import cluster_pb2 as pb
 from qkms_node.service.backups.buffer import Waiting
-from qkms_node.service.backups.folder import ABANDONED_S, BackupFolder, Stored
+from qkms_node.service.backups.folder import ABANDONED_S, BackupFolder, Stored, stamp_reading
+from qkms_node.service.backups.part_folder import PartFolder
 from qkms_node.service.backups.series import Lineage, Series
 
+log = structlog.get_logger(__name__)
 
-class SegmentMoved(OSError):
-    """Another program has moved, deleted or changed the segment that this node was writing."""
+_Spans = list[tuple[Position, Position]]
 
 
 class OpenSegment:
-    """A segment that this node writes. After an error it must be given up, since it may end in a torn frame."""
+    """A segment that this node writes. After an error it must be given up, since its next frames are numbered."""
 
     def __init__(self, header: pb.BackupHeader, file_key: bytes, branch: bytes) -> None:
         self.lineage = Lineage(Series(header.history, header.recovery_set_id), header.active_epoch)
         self.end = decode_position(header.position)
-        self.size = 0
-        fields = header.cluster_id, header.history, header.recovery_set_id, header.active_epoch, header.node_id
-        stamp = f"{header.create_time.ToDatetime():%Y%m%dT%H%M%SZ}-{secrets.token_hex(4)}"
-        self.name = "@".join(map(str, (*fields, stamp))) + SUFFIX
-        self._preamble = segment.preamble(header.SerializeToString())
-        self._cipher = FrameCipher(file_key, branch, self._preamble)
+        self.frames = 0
+        self.preamble = segment.preamble(header.SerializeToString())
+        self.stem = name_segment(header, self.preamble)
+        self._cipher = FrameCipher(file_key, branch, self.preamble)
 
     def encrypt(self, waiting: Waiting) -> bytes:
-        """Returns the next bytes of the file."""
+        """Returns the next frame."""
         frame = waiting.frame
-        data = self._cipher.encrypt(
+        self.frames, self.end = self.frames + 1, frame.end
+        return self._cipher.encrypt(
             frame.content, frame.start, frame.end, frame.time_ms, waiting.revision, waiting.key_count
         )
-        data = data if self.size else self._preamble + data
-        self.size, self.end = self.size + len(data), frame.end
-        return data
 
 
 class SegmentFolder:
     """The segments of one cluster id, by any node."""
 
-    def __init__(self, backups: BackupFolder, cluster_id: str) -> None:
-        self.path = backups.path / FOLDER
+    def __init__(self, backups: BackupFolder, cluster_id: str, node_id: str) -> None:
+        self._parts = PartFolder(backups, FOLDER, SUFFIX, _is_intact, _measure_header)
+        self.path = self._parts.path
         self._backups = backups
         self._cluster_id = cluster_id
-        # Frames can be read before they are durable. So segments are not measured during a write, and one whose
-        # write has failed counts only up to its end before that.
-        self._writing = threading.Lock()
-        self._synced: dict[Path, Position] = {}
+        self._node_id = node_id
+        self._written: Part | None = None
+        self._scanned: dict[Path, tuple[object, _Spans]] = {}
 
-    def append(self, opened: OpenSegment, frames: Iterable[Waiting]) -> None:
-        """Appends frames durably. The file is opened each time, because another disk may have been mounted."""
-        with self._writing:
-            self._append(opened, frames)
+    def write(self, opened: OpenSegment, frames: Sequence[Waiting]) -> bool:
+        """Stores frames durably, as a new file. Returns whether the file before it is still there."""
+        before, first = self._written, opened.frames + 1
+        pieces = chain([opened.preamble], map(opened.encrypt, frames))
+        self._written = self._parts.write(opened.stem, first, opened.frames + len(frames), pieces)
+        return before is None or before.path.exists()
 
-    def _append(self, opened: OpenSegment, frames: Iterable[Waiting]) -> None:
-        path, is_new = self.path / opened.name, not opened.size
-        self._backups.require_space(0)
-        if not self.path.exists():
-            self.path.mkdir(mode=0o700, exist_ok=True)
-            sync_folder(self._backups.path)
-        try:
-            descriptor = os.open(path, os.O_WRONLY | (os.O_CREAT | os.O_EXCL if is_new else os.O_APPEND), 0o600)
-        except FileNotFoundError as error:
-            raise SegmentMoved(error.errno, error.strerror, path) from None
-        self._synced[path] = opened.end
-        try:
-            with os.fdopen(descriptor, "ab") as file:
-                if file.tell() != opened.size:
-                    raise SegmentMoved(f"{path} was changed")
-                file.writelines(map(opened.encrypt, frames))
-                file.flush()
-                os.fsync(file.fileno())
-            if is_new:
-                sync_folder(self.path)
-        except OSError:
-            if is_new:  # or each retry would leave a file
-                with suppress(OSError):
-                    path.unlink()
-                    del self._synced[path]
-            raise
-        del self._synced[path]
+    def compact(self, own: set[Series], now_s: float) -> None:
+        """Joins this node's small files of these series. A segment that has ended becomes one file."""
+        prefixes = tuple(f"{self._cluster_id}@{series.history}@{series.recovery_set}@" for series in own)
+
+        def is_own(stem: str) -> bool:
+            return stem.startswith(prefixes) and stem.split("@")[-2] == self._node_id
+
+        self._parts.compact(is_own, self._written.stem if self._written else "", sys.maxsize, now_s)
 
     def find_reach(self, lineage: Lineage) -> Position | None:
-        """Returns how far the newest backup of a lineage and its segments reach; None without such a backup."""
+        """Returns how far a restore of a lineage's newest backup would reach; None without such a backup."""
         backups = self._backups.list_intact(lambda each: each.lineage == lineage and each.position is not None)
         reach = next((each.position for each in backups), None)
         if reach is None:
             return None
         series = lineage.series
-        with self._writing:
-            paths = list_paths(self.path, self._cluster_id, series.history, series.recovery_set, lineage.epoch)
-            spans = [
-                (decode_position(each.header.position), self._synced.get(each.path, each.last.end))
-                for each in _read_all(paths)
-            ]
-        for start, end in sorted(spans):
+        paths = list_paths(self.path, self._cluster_id, series.history, series.recovery_set, lineage.epoch)
+        scanned = self._scanned = {path: self._scan(path, reach) for path in paths}
+        for start, end in sorted(span for _, spans in scanned.values() for span in spans):
             if reach.reaches(start):
                 reach = max(reach, end)
         return reach
@@ -118,6 +104,29 @@ class SegmentFolder:
                 with suppress(FileNotFoundError):
                     if _is_obsolete(path, oldest):
                         path.unlink()
+        self._parts.delete_abandoned()
+
+    def _scan(self, path: Path, after: Position) -> tuple[object, _Spans]:
+        current = stamp_reading(path), after
+        if (known := self._scanned.get(path)) is not None and known[0] == current:
+            return known
+        try:
+            scan = scan_segment(path, after)
+        except FileNotFoundError:
+            return None, []
+        if scan.problems:
+            log.warning("backup.segment_damaged", file=str(path), reason=scan.problems[0])
+        return current, [(run[0].head.start, run[-1].head.end) for run in scan.runs]
+
+
+def _is_intact(part: Part) -> bool:
+    scan = scan_segment(part.path)
+    return len(scan.runs) == 1 and not scan.problems
+
+
+def _measure_header(part: Part) -> int:
+    found = next(_read_all([part.path]), None)
+    return len(found.preamble) if found else 0
 
 
 def _read_all(paths: Iterable[Path]) -> Iterator[Segment]:

@@ -24,7 +24,9 @@ class CopiedSegments:
         encrypt = OpenSegment.encrypt
 
         def copy(opened: OpenSegment, waiting: Waiting) -> bytes:
-            self._files[opened.name].append(data := encrypt(opened, waiting))
+            parts = self._files[opened.stem]
+            data = encrypt(opened, waiting)
+            parts.append(data if parts else opened.preamble + data)
             return data
 
         runtime.patch(OpenSegment, "encrypt", copy)

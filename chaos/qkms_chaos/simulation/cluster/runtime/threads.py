@@ -20,10 +20,11 @@ class Threads:
         """How long a thread waits for a processor."""
         return self._rng.uniform(0, SLOW_S if self._rng.random() < SLOW_SHARE else USUAL_S)
 
-    def run(self, pool: "Pool | None", work: Callable[[], Any]) -> asyncio.Future[Any]:
+    def run(self, executor: object, work: Callable[[], Any]) -> asyncio.Future[Any]:
         """Like `run_in_executor`: work that has begun goes on when its caller is cancelled."""
         loop = asyncio.get_running_loop()
         future = loop.create_future()
+        pool = executor if isinstance(executor, Pool) else None
 
         def deliver(finish: Callable[[], None]) -> None:
             if not future.done():

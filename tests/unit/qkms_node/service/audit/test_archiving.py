@@ -19,6 +19,7 @@ from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
 from qkms_node.audit.archive import delete_archived
 from qkms_node.audit.segments import segments
+from qkms_node.cli import archive_audit
 from qkms_node.config.sections import AuditSection, MetricsSection
 from qkms_node.service.audit.archiving import Archiver
 from qkms_node.service.audit.logs import build_logs
@@ -95,6 +96,25 @@ async def test_a_missing_archive_is_reported_until_it_is_there(tmp_path: Path) -
         archive.mkdir(parents=True)
         await eventually(lambda: fails(0.0))
         assert "not mounted" not in (await kms.status()).audit
+
+
+async def test_no_file_moves_to_the_bare_mount_point_of_an_archive(tmp_path):
+    (archive := tmp_path / "archive").mkdir()
+    material = DevelopmentPki(tmp_path / "pki").issue(Identity("node", "node-1"))
+    settings = config(tmp_path, material, (), audit=section(archive))
+    spool, calls = build_logs(settings, lambda: 0, asyncio.get_running_loop())
+    archiving = Archiver(settings, time.time, Retention(settings.audit, calls, spool, time.time))
+    archiving._step(archive / "node-1")
+    archive.rename(tmp_path / "disk")
+    archive.mkdir()
+    archiving._step(archive / "node-1")
+    assert "not the folder that this node has used" in archiving.failure
+    with pytest.raises(OSError, match="not the folder"):
+        archive_audit.run(settings, archive, 0)
+    archive.rmdir()
+    (tmp_path / "disk").rename(archive)
+    archiving._step(archive / "node-1")
+    assert archiving.failure == ""
 
 
 async def test_a_clock_that_is_ahead_deletes_nothing(tmp_path: Path) -> None:

@@ -12,11 +12,12 @@ from pathlib import Path
 import pytest
 
 from backup_site import HOUR_MS, Site, until
-from qkms.audit import MUTATIONS_GENESIS, Head, check_chain, fields_of
+from qkms.audit import MUTATIONS_GENESIS, Head, check_chain, fields_of, number_of
+from qkms.fs.parts import parse_part
 from qkms.pki.backup_signature import locate_signature
 from qkms_client import AuditChain
 from qkms_client.formats.backup_file import open_backup, read_info, verify
-from qkms_node.service.backups import audit_copy, folder
+from qkms_node.service.backups import folder
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -34,7 +35,7 @@ async def test_backups_begin_with_the_recovery_key_and_are_audited(site):
     async with site.run() as kms:
         await kms.create_key("payments")
         await site.wait_for_failure("no recovery key")
-        assert (list(site.folder.iterdir()), site.read_metric("qkms_backup_age_seconds")) == ([], math.inf)
+        assert (list(site.folder.glob("[!.]*")), site.read_metric("qkms_backup_age_seconds")) == ([], math.inf)
         made = await site.start()
         await site.wait_for_failure("")
         status = (await kms.status()).backup
@@ -143,7 +144,7 @@ async def test_a_clock_that_was_ahead_stops_no_backups(site):
 @pytest.mark.parametrize("fault", ["full", "journal", "unreadable", "sealed"])
 async def test_a_failure_is_reported_deletes_nothing_and_ends(site, monkeypatch, fault):
     def fill(descriptor, sync=os.fsync):
-        if Path(f"/proc/self/fd/{descriptor}").readlink().suffix == ".partial":
+        if Path(f"/proc/self/fd/{descriptor}").readlink().name == ".test@node-1.partial":
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         sync(descriptor)
 
@@ -167,7 +168,7 @@ async def test_a_failure_is_reported_deletes_nothing_and_ends(site, monkeypatch,
             await kms.unseal("node-1")
         await site.wait_for_failure("")
         assert len(site.list()) == 1
-        assert not before & set(site.folder.iterdir())
+        assert not before & set(site.folder.glob("[!.]*"))
 
 
 async def test_a_missing_folder_is_not_created(site):
@@ -181,10 +182,11 @@ async def test_a_missing_folder_is_not_created(site):
 
 
 def read_audit(site):
-    return [line for path in sorted((site.folder / "audit").iterdir()) for line in path.read_bytes().splitlines()]
+    return [line for path in site.list_audit() for line in path.read_bytes().splitlines()]
 
 
-async def test_the_audit_copy_continues_after_a_torn_write_and_while_sealed(site):
+@pytest.mark.parametrize("is_of_0_4", [False, True])
+async def test_the_audit_copy_continues_after_a_torn_write_and_while_sealed(site, is_of_0_4):
     def has(resource):
         return any(resource in line for line in read_audit(site))
 
@@ -193,13 +195,21 @@ async def test_the_audit_copy_continues_after_a_torn_write_and_while_sealed(site
         await kms.create_key("first")
         await until(lambda: has(b"keys/first"))
         ledger = site.node.ledger()
-    [file] = (site.folder / "audit").iterdir()
-    file.write_bytes(file.read_bytes()[:-20])
+    whole = b"".join(line + b"\n" for line in read_audit(site))
+    file = site.list_audit()[-1]
+    if is_of_0_4:
+        for path in site.list_audit():
+            path.unlink()
+        file = file.with_name(f"{parse_part(file).stem}-000000000001.jsonl")
+        file.write_bytes(whole)
+    file.write_bytes(torn := file.read_bytes()[:-20])
     async with site.run(ledger=ledger) as kms:
         await kms.seal("node-1", even_if_last=True)
         await kms.disable_key("first")
         await until(lambda: has(b"disable"))
-    check_chain(Head(0, MUTATIONS_GENESIS), read_audit(site))
+    whole_lines = {line for line in read_audit(site) if line.endswith(b'"}')}
+    check_chain(Head(0, MUTATIONS_GENESIS), sorted(whole_lines, key=number_of))
+    assert not is_of_0_4 or file.read_bytes() == torn
 
 
 async def test_the_audit_copy_goes_on_without_a_recovery_key(site):
@@ -212,8 +222,7 @@ async def test_the_audit_copy_goes_on_without_a_recovery_key(site):
     check_chain(Head(0, MUTATIONS_GENESIS), read_audit(site))
 
 
-async def test_the_audit_copy_reaches_back_to_the_oldest_backup_only(site, monkeypatch):
-    monkeypatch.setattr(audit_copy, "FILE_BYTES", 1)
+async def test_the_audit_copy_reaches_back_to_the_oldest_backup_only(site):
     async with site.run() as kms:
         await site.start()
         for number in range(4):

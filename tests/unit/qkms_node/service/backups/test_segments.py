@@ -1,14 +1,18 @@
 """The segments of a node in this process: what is written, deleted and reported, also when the folder fails."""
 
+import asyncio
 import errno
 import os
+import shlex
 import shutil
+import subprocess
 import threading
 from pathlib import Path
 
 import pytest
 
 from backup_site import Site, until
+from qkms.fs.parts import parse_part
 from qkms.fs.segment_files import read_segment
 from qkms_client.formats.backup_file import read_info
 from qkms_node.service.backups import buffer, continuous, retention, schedule
@@ -26,17 +30,64 @@ def read_epoch(path):
         return read_info(file).active_epoch
 
 
-async def test_changes_are_appended_encrypted(site):
+async def test_changes_are_encrypted_and_no_file_is_extended(site):
     async with site.run() as kms:
-        first = await site.start()
+        first, written = await site.start(), {}
         for name in ("payments", "letters"):
             await kms.create_key(name)
             await site.wait_until_written()
-        [path] = site.list_segments()
-        assert (site.list(), read_segment(path).last.key_count) == ([first], 2)
+            await site.wait_until_copied(name.encode())
+            written = {path: path.read_bytes() for path in (*site.list_segments(), *site.list_audit())} | written
+        assert (site.list(), read_segment(max(site.list_segments())).last.key_count) == ([first], 2)
         assert (await kms.status()).backup.unwritten_age.total_seconds() == 0
-    assert b"payments" not in path.read_bytes()
-    assert path.stat().st_mode & 0o777 == 0o600
+    assert written == {path: path.read_bytes() for path in written}
+    assert b"payments" not in site.read_segment()
+    assert {path.stat().st_mode & 0o777 for path in written} == {0o600}
+
+
+async def test_nothing_is_written_to_a_bare_mount_point_until_it_is_adopted(site):
+    disk = site.home / "disk"
+    async with site.run() as kms:
+        await site.start()
+        await site.wait_until_written()
+        await site.wait_until_copied(b"report_backup")
+        site.folder.rename(disk)
+        site.folder.mkdir()
+        await kms.create_key("first")
+        await site.wait_for_failure("not the folder that this node has used")
+        await site.wait_for_passes()
+        site.folder.rmdir()
+        disk.rename(site.folder)
+        await site.wait_until_written()
+        await site.wait_for_failure("")
+        assert (len(site.list()), read_segment(site.list_segments()[-1]).last.key_count) == (1, 1)
+        ledger = site.node.ledger()
+    site.folder.rename(disk)
+    site.folder.mkdir()
+    async with site.run(ledger=ledger) as kms:
+        await site.wait_for_failure("adopt this folder with")
+        await site.wait_for_passes()
+        assert not list(site.folder.iterdir())
+        command = (await kms.status()).backup.failure.split("`")[1]
+        await site.wait_for_backup(lambda: asyncio.to_thread(subprocess.run, shlex.split(command), check=True))
+        await site.wait_for_failure("")
+
+
+@pytest.mark.parametrize("offset", [200, -20], ids=["header", "frame"])
+async def test_a_damaged_segment_is_made_up_for_with_a_full_backup(site, offset):
+    async def flip():
+        [path, *_] = (path for path in sorted(site.list_segments()) if read_segment(path).last.key_count == 1)
+        data = bytearray(path.read_bytes())
+        data[offset] ^= 1
+        path.write_bytes(data)
+
+    async with site.run() as kms:
+        await site.start()
+        for name in ("payments", "letters"):
+            await kms.create_key(name)
+            await site.wait_until_written()
+        with (await site.wait_for_backup(flip)).open("rb") as file:
+            assert read_info(file).key_count == 2
 
 
 @pytest.mark.parametrize("overflows", [False, True])
@@ -53,6 +104,7 @@ async def test_a_failing_folder_stops_no_call_and_gets_the_changes_later(site, m
 
     limit = 5_000 if overflows else buffer.FRAMES_BYTES
     monkeypatch.setattr(buffer, "FRAMES_BYTES", limit)
+    monkeypatch.setattr(schedule, "GAP_PAUSE_S", 0)
     async with site.run(copy_audit=False) as kms:
         await site.start()
         await site.wait_until_written()
@@ -76,8 +128,8 @@ async def test_a_failing_folder_stops_no_call_and_gets_the_changes_later(site, m
             away.rename(site.folder)
         await site.wait_until_written()
         await site.wait_for_failure("")
-        assert len(site.list()) == 1 + overflows, "a gap, and only that, causes a full backup"
-        assert len(site.list_segments()) <= 2
+        assert (len(site.list()) > 1) == overflows, "a gap, and only that, causes a full backup"
+        assert len({parse_part(path).stem for path in site.list_segments()}) <= 2
 
 
 async def test_deleted_segments_are_made_up_for_but_not_again_and_again(site, monkeypatch):

@@ -11,9 +11,10 @@ from pathlib import Path
 import pytest
 import tomli_w
 
-from backup_site import Site, until
+from backup_site import Site
 from local_node import local_node
 from qkms.crypto import segment
+from qkms.fs.parts import parse_part
 from qkms.fs.segment_files import read_segment, walk_frames
 from qkms_client import AsyncClient, errors
 from qkms_client.flows import restore as flow
@@ -128,7 +129,8 @@ async def test_damage_is_named_and_all_before_it_is_restored(site, monkeypatch):
     async with site.run():
         await site.start()
         await fill(site)
-        [path] = site.list_segments()
+        path = site.home / f"{parse_part(site.list_segments()[0]).stem}.segment"
+        path.write_bytes(site.read_segment())
         copy = site.home / "segments" / path.name
         copy.parent.mkdir()
         whole, frame = path.read_bytes(), find_frame(path, 2)
@@ -146,7 +148,7 @@ async def test_damage_is_named_and_all_before_it_is_restored(site, monkeypatch):
             copy.write_bytes(content)
             report, warnings = await plan(site, segments=copy.parent)
             assert report.restored["keys"] == keys, named
-            assert (named in warnings and str(copy) in warnings) if named else not warnings
+            assert (named in warnings and str(copy) in warnings) if named else not warnings, warnings
         copy.write_bytes(whole[:start] + forged + whole[end:])
         copy.with_stem(f"{copy.stem}_sorted_later").write_bytes(whole)
         report, warnings = await plan(site, segments=copy.parent)
@@ -168,13 +170,13 @@ async def test_the_audit_log_continues_after_the_segments_or_ends_before_them(si
     async with site.run() as kms:
         await site.start()
         await fill(site, ["a"])
-        await until(lambda: any(b"keys/a" in path.read_bytes() for path in site.folder.glob("audit/*")))
+        await site.wait_until_copied(b"keys/a")
         old_audit = shutil.copytree(site.folder / "audit", site.home / "audit")
         await fill(site, ["b"])
         old_segments = shutil.copytree(site.folder / "segments", site.home / "segments")
         await kms.disable_key("b")
         await fill(site, ["c"])
-        await until(lambda: any(b"keys/c" in path.read_bytes() for path in site.folder.glob("audit/*")))
+        await site.wait_until_copied(b"keys/c")
         for audit in (old_audit, *old_audit.iterdir()):
             report, _ = await plan(site, audit=[audit])
             assert (report.restored["keys"], report.audit.records, report.lost) == (3, 0, ())

@@ -1,0 +1,124 @@
+"""Stores growing logs as files that are each written once. All methods block, and raise OSError.
+
+Mounts of buckets cannot append, or upload a file only once it has stopped changing. So each write is a new part,
+and small parts are joined later. A joined part may not have left this machine yet, and a restore may be reading
+its sources. They therefore stay for a while.
+"""
+
+import os
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+
+from qkms.fs.atomic import sync_folder
+from qkms.fs.parts import Part, name_part, parse_part
+from qkms_node.service.backups.compaction import plan_joins
+from qkms_node.service.backups.folder import ABANDONED_S, BackupFolder
+
+OVERLAP_S = 60.0
+"""How long a part stays beside the one that replaces it."""
+_COPY_BYTES = 1024 * 1024
+
+
+class PartFolder:
+    """The files `*suffix` in the subfolder `name`. `measure_header`: the bytes that each part of a log repeats."""
+
+    def __init__(
+        self,
+        backups: BackupFolder,
+        name: str,
+        suffix: str,
+        is_intact: Callable[[Part], bool],
+        measure_header: Callable[[Part], int] = lambda _: 0,
+    ) -> None:
+        self.path = backups.path / name
+        self._backups = backups
+        self._suffix = suffix
+        self._is_intact = is_intact
+        self._measure_header = measure_header
+        self._seen_s: dict[Part, float] = {}
+        self._damaged: set[Part] = set()
+
+    def list_parts(self) -> list[Part]:
+        """Returns the parts of all logs."""
+        self._backups.require_identity()
+        return list(filter(None, map(parse_part, self.path.glob(f"*{self._suffix}"))))
+
+    def write(self, stem: str, first: int, last: int, pieces: Iterable[bytes]) -> Part:
+        """Stores a part durably. It is visible only once it is complete."""
+        self._backups.require_identity()
+        if not self.path.exists():
+            self.path.mkdir(mode=0o700, exist_ok=True)
+            sync_folder(self._backups.path)
+        part = name_part(self.path, stem, first, last, self._suffix)
+        temporary = self.path / f".{part.path.name}.partial"
+        temporary.unlink(missing_ok=True)
+        try:
+            with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+                for piece in pieces:
+                    self._backups.require_space(len(piece))
+                    file.write(piece)
+                file.flush()
+                os.fsync(file.fileno())
+            temporary.rename(part.path)
+        except OSError:
+            with suppress(OSError):
+                temporary.unlink()
+            raise
+        sync_folder(self.path)
+        self._backups.require_identity()  # the disk may have left meanwhile
+        return part
+
+    def compact(self, is_own: Callable[[str], bool], growing: str, full_span: int, now_s: float) -> None:
+        """Joins and deletes parts of the logs whose stem `is_own`. Only the log `growing` gets further parts."""
+        self._seen_s = {part: self._seen_s.get(part, now_s) for part in self.list_parts() if is_own(part.stem)}
+        self._damaged.intersection_update(self._seen_s)
+        logs: defaultdict[str, list[Part]] = defaultdict(list)
+        for part in self._seen_s:
+            logs[part.stem].append(part)
+        for stem, parts in logs.items():
+            with suppress(FileNotFoundError):  # the retention of any node may delete them
+                self._delete_covered(parts, now_s)
+                for run in plan_joins(set(parts) - self._damaged, full_span, is_growing=stem == growing):
+                    self._join(run, now_s)
+
+    def delete_abandoned(self) -> None:
+        """Deletes the partial files that nodes left when they crashed."""
+        for path in self.path.glob(f".*{self._suffix}.partial"):
+            with suppress(FileNotFoundError):
+                if time.time() - path.stat().st_mtime > ABANDONED_S:
+                    path.unlink()
+
+    def _delete_covered(self, parts: list[Part], now_s: float) -> None:
+        left = set(parts)
+        for cover in sorted(parts, key=lambda part: -part.span):
+            is_settled = cover.span > 1 and now_s - self._seen_s[cover] >= OVERLAP_S
+            if is_settled and (covered := set(filter(cover.covers, left))) and self._verify(cover):
+                left -= covered
+                for part in covered:
+                    part.path.unlink(missing_ok=True)
+
+    def _join(self, run: Sequence[Part], now_s: float) -> None:
+        if len(list(filter(self._verify, run))) < len(run):
+            return
+        joined = self.write(run[0].stem, run[0].first, run[-1].last, self._read_joined(run))
+        if self._is_intact(joined):
+            self._seen_s[joined] = now_s
+            self._damaged.discard(joined)
+        else:  # they do not follow each other, and the same attempt would fail again
+            self._damaged.add(run[0])
+            joined.path.unlink()
+
+    def _read_joined(self, run: Sequence[Part]) -> Iterator[bytes]:
+        header_bytes = self._measure_header(run[0])
+        for part in run:
+            with part.path.open("rb") as file:
+                file.seek(0 if part is run[0] else header_bytes)
+                yield from iter(partial(file.read, _COPY_BYTES), b"")
+
+    def _verify(self, part: Part) -> bool:
+        if part not in self._damaged and not self._is_intact(part):
+            self._damaged.add(part)
+        return part not in self._damaged
