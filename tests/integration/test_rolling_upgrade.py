@@ -101,7 +101,9 @@ def test_a_cluster_is_upgraded_under_load(make_world: MakeWorld, tmp_path: Path)
         assert "upgrade this node" in cluster.layout.log(returned).read_text()
 
 
-@pytest.mark.parametrize("commit", [released.LAST, pytest.param("58ca61e", marks=pytest.mark.soak)])
+@pytest.mark.parametrize(
+    "commit", [released.LAST, *(pytest.param(each, marks=pytest.mark.soak) for each in ("d45fc42", "58ca61e"))]
+)
 def test_a_recent_release_is_upgraded_under_load(make_world, tmp_path, commit):
     release = Release(released.install(tmp_path, commit))
     with make_world(prepared=release.prepare) as world:
@@ -149,7 +151,7 @@ def trust_witness(world, node, *, confirmed):
     [("west-1", "cloud-1", "east-1"), pytest.param(("cloud-1", "east-1", "west-1"), marks=pytest.mark.soak)],
 )
 def test_a_cluster_with_a_witness_outlives_a_site_during_its_upgrade(make_world, tmp_path, order):
-    release = Release(released.install(tmp_path, released.LAST))
+    release = Release(released.install(tmp_path, "d45fc42"))  # the last release that did not mark witnesses
     small_logs = {"node": {"raft": {"snapshot_after_entries": 5, "keep_entries": 0}}}
     topology = parse_topology(read_example("witness"))
     with make_world(prepared=release.prepare, topology=topology, overrides=small_logs) as world:

@@ -19,8 +19,9 @@ first log entry or snapshot that it cannot read.
 | 9 | 0.2.0 | more algorithms and key ids; creators of keys; the settings and formats of Vault and KMIP |
 | 10 | 0.2.0 | token issuers and platform identities; lead times of keys, and the use of their older versions |
 | 11 | 0.3.0 | revocations of a serial number under one CA; ValidateVersion succeeds after the activation |
-| 12 | 0.4.0 | everything that this release adds to commands and records; witnesses in Raft's configuration |
+| 12 | 0.4.0 | the recovery secret; RecoverVersions; doubtful versions; witnesses in Raft's configuration |
 | | | 50,000 policies and roles; the time can go back; revocations of lineages that are dated in the future |
+| 13 | 0.5.0 | everything that this release adds to commands and records |
 """
 
 from msgspec import UNSET
@@ -91,13 +92,14 @@ from qkms_node.ledger.roots.records import AlarmKind
 from qkms_node.ledger.state import State
 
 FIRST_RECORDED = 3
-SUPPORTED = 12
+SUPPORTED = 13
 SITES = 7
 RECOVERY = 8
 INTEGRATIONS = 9
 SERVICES = 10
 RELEASE_0_3 = 11
 RELEASE_0_4 = 12
+RELEASE_0_5 = 13
 RESTORES = 5
 """The version that any restore needs. A backup of a higher version needs that one (`roots.restore`)."""
 
