@@ -126,7 +126,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the node is sealed and serves no keys"
-          runbook: "qkms unseal; docs/operate/backup.md#seal-and-unseal-a-node"
+          runbook: "qkms unseal; docs/operate/seals.md#seal-and-unseal-a-node"
 
       - alert: QkmsNodeLags
         expr: qkms_staleness_seconds > 10 or qkms_raft_apply_lag > 10000

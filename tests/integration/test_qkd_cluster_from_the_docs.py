@@ -131,8 +131,9 @@ def test_new_cluster_with_qkd(shell):
     shell.run(read_commands("backup", "Create recovery shares"))
     shell.wait_until("qkms root show", r"\A.*\n\d+ +ACTIVE +QKD\+PQC .* yes .*\n\n")
     shares = "".join(path.read_text() for path in sorted((shell.folder / "var/shares").iterdir())[:3])
-    for heading in ("Save a backup", "Seal and unseal a node", "Recover the root"):
-        shell.run(read_commands("backup", heading), typed=shares)
+    shell.run(read_commands("backup", "Save a backup"))
+    shell.run(read_commands("seals", "Seal and unseal a node"))
+    shell.run(read_commands("backup", "Recover the root"), typed=shares)
     restore = read_commands("restore", "Rehearse")
     assert "CLUSTER_NOT_EMPTY" in shell.run(restore, typed=shares, status=REFUSED)
 
