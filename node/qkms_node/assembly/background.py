@@ -23,6 +23,7 @@ from qkms_node.service.cluster.successors import Successors
 from qkms_node.service.keys.evidence import VersionValidator
 from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.keys.rotation import Rotator
+from qkms_node.service.keys.salting import Salter
 from qkms_node.service.keys.version_factory import VersionFactory
 from qkms_node.service.keys.versions import Versions
 from qkms_node.service.keys.voters import Voters
@@ -39,6 +40,7 @@ from qkms_node.service.maintenance.tasks import (
     RootMaintenance,
     SettingsMaintenance,
     record_loss,
+    salt_versions,
     search_exposed_keys,
 )
 from qkms_node.service.qkd.exemptions import follow_exemptions
@@ -142,6 +144,7 @@ class Background:
             SettingsMaintenance(settings).step,
             linking.refresh,
             epochs.step,
+            partial(salt_versions, roots, Salter(store, roots, proposer)),
             LedgerClock(store, proposer, now_ms).step,
         )
         self.maintenance = MaintenanceLoop(replica, store, base.members, tasks)

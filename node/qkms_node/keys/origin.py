@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESSIV
 from qkms.crypto import labels
 from qkms.crypto.hkdf import expand, extract
 from qkms_node.keys.errors import WrapRejected
-from qkms_node.keys.secret import VersionSecret
+from qkms_node.keys.secret import VersionSalt, VersionSecret
 
 
 class Format(IntEnum):
@@ -47,6 +47,16 @@ def unwrap_hmac_key(material: VersionSecret, wrapped: bytes) -> bytes:
         raise WrapRejected("the HMAC key of a version was altered, or belongs to another version") from None
 
 
+def change_salt(material: VersionSecret, salt: VersionSalt | None, origin: Origin | None) -> bytes:
+    """Gives material another salt, and returns the origin's `hmac_key` for that. Raises WrapRejected."""
+    hmac_key = unwrap_hmac_key(material, origin.hmac_key) if origin and origin.hmac_key else b""
+    material.salt = salt
+    return hmac_key and wrap_hmac_key(material, hmac_key)
+
+
 def _cipher(material: VersionSecret) -> AESSIV:
+    # Without the salt, the tag would confirm a guess of the material.
+    salt = b"" if material.salt is None else bytes(material.salt.reveal())
     # The material is the message of the extraction, so no MAC or derived key of the version equals this key.
-    return AESSIV(expand(extract(labels.HMAC_KEY_WRAP, material.reveal()), labels.lp(labels.HMAC_KEY_WRAP), 64))
+    key = extract(labels.HMAC_KEY_WRAP + salt, material.reveal())
+    return AESSIV(expand(key, labels.lp(labels.HMAC_KEY_WRAP), 64))

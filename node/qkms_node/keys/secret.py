@@ -18,6 +18,7 @@ from qkms_node.keys.errors import SecretWiped
 
 SECRET_BYTES = 32
 MAX_MATERIAL_BYTES = 4096
+SALT_BYTES = 16
 
 K = TypeVar("K")
 
@@ -121,16 +122,28 @@ class KeyEncryptionKey(Secret):
     __slots__ = ()
 
 
-class VersionSecret(Secret):
-    """The material of one key version, K_v: 32 to 4096 bytes in the encoding of its algorithm."""
+class VersionSalt(Secret):
+    """The salt of an imported version (`keys.salt`). Copies of the version share it."""
 
-    __slots__ = ("_loaded",)
+    __slots__ = ()
+
+    SIZES = range(SALT_BYTES, SALT_BYTES + 1)
+
+
+class VersionSecret(Secret):
+    """The material of one key version, K_v: 32 to 4096 bytes in the encoding of its algorithm.
+
+    `salt`: is wrapped and unwrapped with the material, and enters all that the ledger stores about it.
+    """
+
+    __slots__ = ("_loaded", "salt")
 
     SIZES = range(SECRET_BYTES, MAX_MATERIAL_BYTES + 1)
 
     def __init__(self, data: Octets) -> None:
         super().__init__(data)
         self._loaded: tuple[object, Any] | None = None
+        self.salt: VersionSalt | None = None
 
     def loaded(self, load: Callable[[memoryview], K]) -> K:
         """The library's key object that `load` makes of the material, kept until `wipe`. Raises SecretWiped."""
@@ -143,9 +156,9 @@ class VersionSecret(Secret):
         return cast(K, kept[1])
 
     def wipe(self) -> None:
-        """Also releases the library's key object; OpenSSL zeroes private keys when it frees them."""
+        """Also releases the salt, and the library's key object; OpenSSL zeroes private keys when it frees them."""
         super().wipe()
-        self._loaded = None
+        self._loaded = self.salt = None
 
 
 class QkdSecret(Secret):

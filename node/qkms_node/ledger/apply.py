@@ -27,6 +27,7 @@ from qkms_node.ledger.keys import (
     importing,  # noqa: F401
     recovering,  # noqa: F401
     safeguards,
+    salting,  # noqa: F401
     staging,
     versions,
 )

@@ -58,6 +58,7 @@ from qkms_node.ledger.store.counted import (
     KeyTable,
     NameTable,
     TokenTable,
+    mark_tally,
     sae_key_tally,
     session_tally,
     version_tally,
@@ -140,7 +141,7 @@ class State:
     # Deleted keys: their names are never reused.
     tombstones: NameTable[KeyRecord] = field(default_factory=NameTable)
     # The compromised versions of erased keys, from cluster version 12 on (`keys.copies`).
-    compromises: NameTable[VersionRecord] = field(default_factory=NameTable)
+    compromises: NameTable[VersionRecord] = field(default_factory=mark_tally)
     # Versions that some voter has neither confirmed nor rejected yet, with the revision of their staging.
     unconfirmed: Table[tuple[str, int], int] = field(default_factory=Table)
     # Keys whose rotation is due, with its due time.

@@ -23,6 +23,9 @@ DERIVED_KEY = b"qkms/derived-key/v2"
 SEALED_DATA = b"qkms/sealed-data/v1"
 CONVERGENCE_KEY = b"qkms/convergence-key/v1"
 MESSAGE_KEY = b"qkms/message-key/v1"
+# The salt of an imported version (qkms_node.keys.salt)
+SALT_WRAP = b"qkms/salt-wrap/v1"
+SALTED_CHECK_VALUE = b"qkms/salted-check-value/v1"
 # The HMAC key of a version from Vault (qkms_node.keys.origin)
 HMAC_KEY_WRAP = b"qkms/hmac-key-wrap/v1"
 # Import and export of key material (qkms.crypto.wrapping, qkms_node.keys.importing)

@@ -11,7 +11,16 @@ from math import inf
 
 from qkms_chaos.simulation.cluster.runtime.runtime import Runtime
 from qkms_node.keys.grade import Grade
-from qkms_node.ledger.commands import AnyCommand, Mutation, Outcome, StartHistory, decode_command, decode_outcome
+from qkms_node.keys.salt import is_salted
+from qkms_node.ledger.commands import (
+    AnyCommand,
+    Mutation,
+    Outcome,
+    SaltVersions,
+    StartHistory,
+    decode_command,
+    decode_outcome,
+)
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
 from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.ledger.records import EventRecord
@@ -165,6 +174,8 @@ class Truth:
         for (key_id, number), version in facts.versions.items():
             key = facts.keys[key_id]
             at = key_id, number, key.create_ms if key.transit else 0  # Vault's API frees the name of a key
+            if isinstance(command, SaltVersions) or _is_unsalted_again(version, self._materials.get(at, b"")):
+                self._materials.pop(at, None)
             if version.check_value and self._materials.setdefault(at, version.check_value) != version.check_value:
                 if self._is_survivors_first and _is_set_aside(command, key, version):
                     self._materials[at] = version.check_value
@@ -172,6 +183,11 @@ class Truth:
                     continue
                 self._runtime.breach("histories-differ", f"keys/{at[0]}/versions/{at[1]} has other material now")
         self._is_survivors_first = False
+
+
+def _is_unsalted_again(version: VersionRecord, known: bytes) -> bool:
+    """A history may have lost the salting of a version."""
+    return version.confirms_guesses and is_salted(known)
 
 
 def _is_set_aside(command: AnyCommand, key: KeyRecord, version: VersionRecord) -> bool:

@@ -230,6 +230,7 @@ class ImportKey(Mutation, frozen=True, tag="import_key"):
     `numbered_here`: the versions must have the key's next numbers. `wrapping_key_id`: the key that protected
     the material on its way, if the cluster has it. `authorized_as_new`: the proposer did not know the key, so it
     has not checked that the caller may change it. The settings apply only to a key that is created.
+    `salts_seen`: `copies.digest_salts` when the proposer chose the salts; needs cluster version 13.
     """
 
     key: CreateKey
@@ -243,6 +244,7 @@ class ImportKey(Mutation, frozen=True, tag="import_key"):
     wrapping_key_id: str = ""
     authorized_as_new: bool = False
     grace_ms: int = 0
+    salts_seen: bytes | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def key_id(self) -> str:
@@ -266,6 +268,37 @@ class RecoverVersions(Mutation, frozen=True, tag="recover_versions"):
     def key_id(self) -> str:
         """The resource in the audit record."""
         return self.key.key_id
+
+
+class SaltedVersion(msgspec.Struct, frozen=True, array_like=True):
+    """A version's new form. It applies while the old wrapped form begins with `replaces`."""
+
+    key_id: str
+    version: int
+    replaces: bytes
+    wrapped: bytes
+    check_value: bytes
+    hmac_key: bytes
+
+
+class SaltedMark(msgspec.Struct, frozen=True, array_like=True):
+    """A mark's new form, with its `salt` wrapped under `epoch`. `replaces`: as in SaltedVersion."""
+
+    key_id: str
+    version: int
+    create_ms: int
+    compromise_ms: int
+    replaces: bytes
+    epoch: int
+    salt: bytes
+    check_value: bytes
+
+
+class SaltVersions(Command, frozen=True, tag="salt_versions"):
+    """Replaces versions and marks by salted ones. Needs cluster version 13."""
+
+    versions: tuple[SaltedVersion, ...]
+    marks: tuple[SaltedMark, ...]
 
 
 class ValidateVersion(Mutation, frozen=True, tag="validate_version"):

@@ -24,6 +24,7 @@ from qkms_node.ledger.keys.conditions import (
     require_none_staged,
     usable_root,
 )
+from qkms_node.ledger.keys.copies import digest_salts
 from qkms_node.ledger.keys.discarding import discard, require_discardable
 from qkms_node.ledger.keys.lead_time import get_lead_ms
 from qkms_node.ledger.keys.numbers import list_run_starts, next_number
@@ -37,6 +38,9 @@ from qkms_node.ledger.state import Refusal, State
 @applies(ImportKey)
 def import_key(state: State, command: ImportKey) -> Outcome:
     """Creates the key unless it exists, adds the versions that it lacks, and makes the last one primary."""
+    numbers = [version.version for version in command.versions]
+    if command.salts_seen and command.salts_seen != digest_salts(state, command.key_id, numbers):
+        raise Refusal(PROPOSAL_STALE, f"keys/{command.key_id} may have got a copy of one of these versions")
     key, missing = _find_target(state, command), list_missing(state, command)
     if key is not None:
         if not missing:

@@ -3,9 +3,11 @@
 from enum import IntEnum
 
 import msgspec
+from msgspec.structs import replace
 
 from qkms_node.keys.grade import Grade
 from qkms_node.keys.origin import Origin
+from qkms_node.keys.salt import is_salted
 from qkms_node.ledger.kmip.records import KmipRecord
 from qkms_node.ledger.records import Record
 
@@ -73,6 +75,19 @@ class VersionRecord(Record, frozen=True):
     def origin(self) -> Origin | None:
         """Set if the version has protected data elsewhere. Such a version is imported, so it has a `staging`."""
         return (self.staging.origin or None) if self.staging else None
+
+    @property
+    def confirms_guesses(self) -> bool:
+        """Whether the record may let anyone test a guess of material that a user chose (`keys.salt`)."""
+        if self.grade is not Grade.IMPORTED or self.public_key or is_salted(self.check_value):
+            return False
+        return bool(self.check_value or (self.origin and self.origin.hmac_key))
+
+    def with_hmac_key(self, hmac_key: bytes) -> "VersionRecord":
+        """The version with another `hmac_key` in its origin, if it has one."""
+        if self.staging is None or not self.staging.origin:
+            return self
+        return replace(self, staging=replace(self.staging, origin=replace(self.staging.origin, hmac_key=hmac_key)))
 
 
 class TransitRecord(Record, frozen=True, omit_defaults=True):

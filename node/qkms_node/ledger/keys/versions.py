@@ -20,7 +20,7 @@ from qkms_node.ledger.keys.conditions import public, require_unprotected
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.rules import deactivate, replan
 from qkms_node.ledger.keys.transitions import Step, next_state
-from qkms_node.ledger.members.cluster_version import SERVICES, cluster_version
+from qkms_node.ledger.members.cluster_version import RELEASE_0_5, SERVICES, cluster_version
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.schedule import cancel
@@ -132,6 +132,8 @@ def erase(state: State, key: KeyRecord, version: VersionRecord, step: Step) -> O
     assert target is VersionState.DESTROYED
     state.unconfirmed.pop((key.key_id, version.version), None)
     state.chains.pop((key.key_id, version.version), None)
+    if cluster_version(state) >= RELEASE_0_5:
+        version = version.with_hmac_key(b"")  # without a salt, it confirms guesses of the erased material
     return store(state, key, replace(version, state=target, wrapped=b"", check_value=b"", public_key=b""))
 
 

@@ -28,6 +28,7 @@ from msgspec import UNSET
 
 from qkms.key_ids import is_basic
 from qkms_node.keys.algorithms import ADDED_IN_VERSION_9
+from qkms_node.keys.salt import is_salted
 from qkms_node.ledger.commands import (
     AbortVersion,
     ActivateVersion,
@@ -72,6 +73,7 @@ from qkms_node.ledger.commands import (
     RevokeToken,
     RewrapSecret,
     RotateKey,
+    SaltVersions,
     SetCertificateChain,
     SetRecovery,
     SettleVersion,
@@ -112,6 +114,8 @@ def cluster_version(state: State) -> int:
 
 def required_version(command: AnyCommand) -> int:
     """The lowest cluster version at which every member can apply `command`."""
+    if _needs_salts(command):
+        return RELEASE_0_5
     if _needs_recovery_secret(command) or isinstance(command, RecoverVersions):
         return RELEASE_0_4
     if isinstance(command, StartHistory) and command.doubtful is not UNSET:
@@ -151,6 +155,18 @@ def required_version(command: AnyCommand) -> int:
             return 6
         case _:
             return 1
+
+
+def _needs_salts(command: AnyCommand) -> bool:
+    match command:
+        case ImportKey():
+            return command.salts_seen is not UNSET
+        case ImportVersion():
+            return is_salted(command.new.check_value)
+        case RecoverVersions():
+            return any(is_salted(version.check_value) for version in command.versions)
+        case _:
+            return isinstance(command, SaltVersions)
 
 
 def _needs_recovery_secret(command: AnyCommand) -> bool:

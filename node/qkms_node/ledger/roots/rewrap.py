@@ -10,6 +10,7 @@ whose provenance does not meet the demands of its key.
 from msgspec.structs import replace
 
 from qkms_node.keys.grade import Grade, satisfies
+from qkms_node.keys.salt import is_salted
 from qkms_node.ledger.commands import DestroyRoot, Outcome, RewrapVersions
 from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.ledger.registry import applies
@@ -34,6 +35,8 @@ def uses(state: State, epoch: int) -> str:
     found = []
     if number := state.versions.counts["epoch"][epoch]:
         found.append(f"{number} key versions are wrapped under it")
+    if number := state.compromises.counts["epoch"][epoch]:
+        found.append(f"the salts of {number} compromised versions are wrapped under it")
     if number := state.sessions.counts["epoch"][epoch]:
         found.append(f"{number} open sessions are bound to it")
     if number := state.sae_keys.counts["epoch"][epoch]:
@@ -63,6 +66,8 @@ def rewrap_versions(state: State, command: RewrapVersions) -> Outcome:
         key, version = state.keys.get(item.key_id), state.versions.get((item.key_id, item.version))
         if key is None or version is None or version.epoch != item.from_epoch:
             continue
+        if is_salted(version.check_value) and len(item.wrapped) != len(version.wrapped):
+            continue  # it was salted meanwhile, and this form lacks the salt
         if not movable(version, active, requirements_of(key)):
             continue
         seen = provenance_of(state, version).with_more(provenance_of_root(active))

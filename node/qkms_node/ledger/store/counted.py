@@ -212,11 +212,20 @@ class TokenTable(CountedTable[str, TokenRecord]):
 
 
 def version_tally() -> CountedTable[tuple[str, int], VersionRecord]:
-    """Counts versions by tenant, by the epoch that they are wrapped under, and by state."""
+    """Counts versions by tenant, by the epoch that they are wrapped under, by state, and those to salt."""
     return CountedTable(
         tenant=lambda key, v: None if v.state is VersionState.DESTROYED else tenant_of(key[0]),
         epoch=lambda _, v: v.epoch if v.wrapped else None,
         state=lambda _, v: v.state,
+        unsalted=lambda _, v: v.confirms_guesses or None,
+    )
+
+
+def mark_tally() -> NameTable[VersionRecord]:
+    """Counts the marks of compromises by the epoch that their salts are wrapped under, and those to salt."""
+    return NameTable(
+        epoch=lambda _, mark: mark.epoch if mark.wrapped else None,
+        unsalted=lambda _, mark: mark.confirms_guesses or None,
     )
 
 

@@ -32,6 +32,8 @@ def _missing(state: State) -> Iterator[str]:
             yield f"version {number - 1} of keys/{key_id}"
         if version.wrapped and version.epoch not in state.roots:
             yield f"root epoch {version.epoch}, which version {number} of keys/{key_id} is under"
+    for epoch in sorted(state.compromises.counts["epoch"].keys() - set(state.roots)):
+        yield f"root epoch {epoch}, which the mark of a compromise is under"
     for table in (state.unconfirmed, state.awaiting_qkd):
         for place in table:
             key_id = place[0] if isinstance(place, tuple) else place

@@ -7,18 +7,21 @@ permissions as the first lease, and the same material: after a restore, version 
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
+from hmac import compare_digest
+from typing import Any
 
 from qkms_node.access.guard import Guard
 from qkms_node.audit.trail import trail
 from qkms_node.consensus.model.replica import Replica
 from qkms_node.errors import QkmsError
 from qkms_node.keys.algorithms import SYMMETRIC
+from qkms_node.keys.version import unsalted_check_value
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
 from qkms_node.ledger.keys.transitions import ENCRYPTS
 from qkms_node.service.crypto.admission import KeyUseCases
 from qkms_node.service.crypto.encryption import missing_pairs, require_context
 from qkms_node.service.crypto.formats import require_plain_gcm
-from qkms_node.service.keys.versions import Versions
+from qkms_node.service.keys.versions import Usable, Versions
 from qkms_node.service.ledger.freshness import Consistency, Level
 from qkms_node.service.work.queue import WorkQueue
 
@@ -72,7 +75,7 @@ class Leasing(KeyUseCases):
         require_plain_gcm(used, "lease")
         lifetime_ms = self._lifetime_ms(used.key)
         version = used.version
-        if check_value and check_value != version.check_value:
+        if check_value and not _is_same_material(used, check_value):
             raise _refused(
                 used.key,
                 f"has different key material in version {version.version} than was leased, as after a restore; "
@@ -93,6 +96,13 @@ class Leasing(KeyUseCases):
             problem = f"may be used for {key.max_staleness_ms} ms without a quorum, too short for a lease"
             raise _refused(key, problem, setting="max_staleness")
         return left_ms
+
+
+def _is_same_material(used: Usable[Any], check_value: bytes) -> bool:
+    """The version may have been salted since it was leased."""
+    if check_value == used.version.check_value:
+        return True
+    return compare_digest(check_value, unsalted_check_value(used.material, used.key.key_id, used.version.version))
 
 
 def primary_for(key: KeyRecord, version: VersionRecord, context: Collection[str]) -> int:

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from itertools import pairwise
 
-from msgspec import msgpack
+from msgspec import UNSET, msgpack
 from msgspec.structs import replace
 
 from qkms_node.access.guard import Guard
@@ -17,13 +17,16 @@ from qkms_node.keys.certificate_requests import read_chain
 from qkms_node.keys.errors import InputRefused, MaterialRejected
 from qkms_node.keys.importing import decode_material
 from qkms_node.keys.origin import Format, Origin, wrap_hmac_key
+from qkms_node.keys.salt import SALTED_EXTRA_BYTES, is_salted
 from qkms_node.keys.secret import VersionSecret
 from qkms_node.ledger.apply import replay
 from qkms_node.ledger.commands import CreateKey, ImportedVersion, ImportKey, Outcome, Request, WhenPresent
 from qkms_node.ledger.history.rules import MAX_BY_CLOCK
+from qkms_node.ledger.keys.copies import digest_salts
 from qkms_node.ledger.keys.numbers import next_number
 from qkms_node.ledger.keys.protection import is_guarded
 from qkms_node.ledger.keys.records import KeyRecord
+from qkms_node.ledger.members.cluster_version import RELEASE_0_5, cluster_version
 from qkms_node.service.access.authorization import admit
 from qkms_node.service.keys.deletion import authorize_removal
 from qkms_node.service.keys.key_material import Materials
@@ -38,7 +41,7 @@ MAX_VERSIONS = 3_700
 MAX_MATERIAL_BYTES = 256 * 1024
 """Of all versions together: about 100 of RSA-4096."""
 MAX_ENTRY_BYTES = 750 * 1024
-"""Of all versions as the log has them. The rest of Raft's limit is for the key's settings."""
+"""Of all versions as the log has them. The rest of Raft's limit is for their salts and the key's settings."""
 PER_TURN = 16
 """Versions to handle before other calls get the event loop."""
 
@@ -169,8 +172,10 @@ class KeyImports:
         with self._store.view() as state:
             # If the epoch ends meanwhile, the ledger finds the proposal stale.
             epoch, following = state.active_root().epoch, next_number(state, key.key_id)
+            numbers = [version.number or following for version in versions]
+            seen = digest_salts(state, key.key_id, numbers) if cluster_version(state) >= RELEASE_0_5 else UNSET
         for count, (version, material) in enumerate(zip(versions, decoded, strict=True), start=1):
-            new = self._factory.wrap(material, key.key_id, version.number or following, key.algorithm)
+            new = self._factory.wrap_imported(material, key.key_id, version.number or following, key.algorithm)
             origin = _build_origin(key.key_id, version, material)
             chain = version.chain and _check_chain(version, new.public_key)
             wrapped.append(
@@ -181,7 +186,9 @@ class KeyImports:
             if count % PER_TURN == 0:
                 await asyncio.sleep(0)
         check_entry_size(wrapped)
-        return replace(draft, epoch=epoch, versions=tuple(wrapped), voters=self._voters.list_asked())
+        return replace(
+            draft, epoch=epoch, versions=tuple(wrapped), voters=self._voters.list_asked(), salts_seen=seen
+        )
 
 
 def check_count(count: int) -> None:
@@ -192,7 +199,8 @@ def check_count(count: int) -> None:
 
 def check_entry_size(versions: Sequence[ImportedVersion]) -> None:
     """Raises InvalidField if one log entry cannot take these versions."""
-    if len(msgpack.encode(versions)) > MAX_ENTRY_BYTES:
+    salts = SALTED_EXTRA_BYTES * sum(is_salted(version.check_value) for version in versions)
+    if len(msgpack.encode(versions)) - salts > MAX_ENTRY_BYTES:
         raise _too_many(f"they take more than {MAX_ENTRY_BYTES // 1024} KiB in the ledger")
 
 

@@ -10,8 +10,10 @@ from msgspec.structs import replace
 
 from qkms_node.errors import QkmsError
 from qkms_node.keys.algorithms import ALGORITHMS
+from qkms_node.keys.grade import Grade
+from qkms_node.keys.origin import change_salt
 from qkms_node.keys.secret import VersionSecret
-from qkms_node.keys.version import CheckValueMismatch, VersionBinding, check_version, unwrap_version
+from qkms_node.keys.version import CheckValueMismatch, VersionBinding, check_value, check_version, unwrap_version
 from qkms_node.ledger.apply import replay
 from qkms_node.ledger.commands import AnyCommand, CreateKey, NewVersion, Outcome, Request
 from qkms_node.ledger.keys.conditions import PROPOSAL_STALE
@@ -19,6 +21,8 @@ from qkms_node.ledger.keys.numbers import initial_number, next_number
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
 from qkms_node.ledger.members.cluster_version import INTEGRATIONS, cluster_version
 from qkms_node.ledger.roots.records import RootRecord
+from qkms_node.ledger.state import State
+from qkms_node.service.keys.salts import choose_salt
 from qkms_node.service.keys.version_factory import VersionFactory
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger.proposer import Proposer, require_accepted
@@ -62,8 +66,20 @@ class Materials:
         return new if creation else self._mark(new, algorithm)
 
     def wrap(self, material: VersionSecret, key_id: str, algorithm: str) -> NewVersion:
-        """Validates material and wraps it as the next version of a key. Raises QkmsError ROOT_NOT_READY."""
-        return self._mark(self._factory.wrap(material, key_id, self._next_number(key_id), algorithm), algorithm)
+        """Validates imported material and wraps it as a key's next version. Raises QkmsError ROOT_NOT_READY."""
+        new = self._factory.wrap_imported(material, key_id, self._next_number(key_id), algorithm)
+        return self._mark(new, algorithm)
+
+    def adopt(self, backup: State, key_id: str, version: VersionRecord, material: VersionSecret) -> VersionRecord:
+        """Gives the material of a backup's version its salt here. Returns the record, still to be wrapped again.
+
+        Raises QkmsError ROOT_NOT_READY, WrapRejected.
+        """
+        place, is_imported = (key_id, version.version, version.public_key), version.grade is Grade.IMPORTED
+        with self._store.view() as state:
+            salt = choose_salt(state, self._roots, material, *place, is_imported=is_imported)
+        hmac_key = change_salt(material, salt, version.origin)
+        return replace(version, check_value=check_value(material, *place)).with_hmac_key(hmac_key)
 
     def _mark(self, new: NewVersion, algorithm: str) -> NewVersion:
         with self._store.view() as state:

@@ -14,6 +14,7 @@ from qkms_node.keys.scheme import Scheme
 from qkms_node.keys.secret import VersionSecret
 from qkms_node.keys.version import VersionBinding, check_value, check_version, unwrap_version, wrap_version
 from qkms_node.ledger.commands import NewVersion
+from qkms_node.service.keys.salts import choose_salt
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.work.queue import LONG_MS, WorkQueue
@@ -43,6 +44,13 @@ class VersionFactory:
         ):
             # Look up the root afterwards: generating a key may take longer than an epoch lasts.
             return self.wrap(material, key_id, version, algorithm)
+
+    def wrap_imported(self, material: VersionSecret, key_id: str, version: int, algorithm: str) -> NewVersion:
+        """Like `wrap`, for material that a user may have chosen. Gives `material` its salt."""
+        public = ALGORITHMS[algorithm].public_key(material)
+        with self._store.view() as state:
+            material.salt = choose_salt(state, self._roots, material, key_id, version, public)
+        return self.wrap(material, key_id, version, algorithm)
 
     def wrap(self, material: VersionSecret, key_id: str, version: int, algorithm: str) -> NewVersion:
         """Wraps material for a proposal. Raises QkmsError ROOT_NOT_READY."""

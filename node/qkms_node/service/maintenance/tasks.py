@@ -11,6 +11,7 @@ from qkms_node.service.cluster.reconciler import Membership
 from qkms_node.service.cluster.settings_report import SettingsReporter
 from qkms_node.service.cluster.versions import ClusterVersions
 from qkms_node.service.keys.evidence import VersionValidator
+from qkms_node.service.keys.salting import Salter
 from qkms_node.service.keys.versions import Versions
 from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.ledger.store import LedgerStore
@@ -173,6 +174,12 @@ class EpochMaintenance:
         """Clears what this node reported as the leader."""
         if current.has_leader and not (current.leads and current.is_member):
             self._seeder.waiting = self._rewrapper.waiting = ""
+
+
+async def salt_versions(roots: RootStore, salter: Salter, current: Pass) -> None:
+    """Salts imported versions, on the leader."""
+    if current.leads and current.is_member and not current.is_witness and not roots.sealed:
+        await current.attempt("salting imported keys", salter.step())
 
 
 class LedgerClock:

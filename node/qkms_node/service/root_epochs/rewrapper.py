@@ -25,8 +25,7 @@ from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
 from qkms_node.ledger.members.cluster_version import cluster_version, required_version
 from qkms_node.ledger.roots.provenance import NO_DEMANDS, names_demanding_more, provenance_of_root, requirements_of
 from qkms_node.ledger.roots.records import EpochState, RootRecord
-from qkms_node.ledger.roots.recovery import is_kept_for_secret
-from qkms_node.ledger.roots.rewrap import movable
+from qkms_node.ledger.roots.rewrap import movable, uses
 from qkms_node.ledger.store.tables import Captured
 from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.ledger.store import LedgerStore
@@ -166,12 +165,8 @@ class Rewrapper:
 
     async def _destroy_unused(self, retired: list[RootRecord]) -> None:
         with self._store.view() as state:
-            used = state.versions.counts["epoch"] + state.sessions.counts["epoch"] + state.sae_keys.counts["epoch"]
-            kept = {wrapping.epoch for wrapping in state.wrappings.values()}
-            kept |= {root.epoch for root in retired if is_kept_for_secret(state, root.epoch)}
-        for root in retired:
-            if used[root.epoch] or root.epoch in kept:
-                continue
+            unused = [root for root in retired if not uses(state, root.epoch)]
+        for root in unused:
             outcome = await self._proposer.submit(DestroyRoot(root.epoch))
             log.info("root.destroyed", epoch=root.epoch, note=outcome.note, refused=outcome.code)
 

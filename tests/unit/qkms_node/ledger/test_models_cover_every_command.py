@@ -9,6 +9,7 @@ from tests.unit.qkms_node.ledger.keys.test_importing import ImportsInAnyOrder
 from tests.unit.qkms_node.ledger.keys.test_lead_time_model import RotationsWithLeadTime
 from tests.unit.qkms_node.ledger.keys.test_model import KeysInAnyOrder
 from tests.unit.qkms_node.ledger.keys.test_recovering import RecoveriesInAnyOrder
+from tests.unit.qkms_node.ledger.keys.test_salting import SaltsInAnyOrder
 from tests.unit.qkms_node.ledger.keys.test_transit_model import TransitInAnyOrder
 from tests.unit.qkms_node.ledger.kmip.test_model import ObjectsInAnyOrder
 from tests.unit.qkms_node.ledger.members.test_model import MembersInAnyOrder
@@ -36,6 +37,7 @@ MACHINES = (
     RootsInAnyOrder,
     RotationsWithLeadTime,
     SaeKeysInAnyOrder,
+    SaltsInAnyOrder,
     SitesInAnyOrder,
     TransitInAnyOrder,
 )

@@ -23,6 +23,7 @@ INVARIANTS = {
     "qkd-key-once": "no QKD key or pad is used twice",
     "honest-grade": "a grade claims no more than the links delivered",
     "qkd-between-sites": "an eavesdropper between sites opens no root or key version of grade `QKD_PQC`",
+    "no-guess-confirmed": "nothing that such an eavesdropper records confirms a guess of imported material",
     "secrets-stay-in-site": "a secret leaves a client's true site only if the profile allows it, and visibly",
     "true-path": "recorded sites and hops match the machines' sites, the envelopes and the KMEs",
     "held-in-two-sites": "a root is held in two sites, if there are two, before it becomes active",

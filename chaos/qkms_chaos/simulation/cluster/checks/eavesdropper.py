@@ -4,6 +4,7 @@ all but QKD, AES and SHA-256.
 It looks for envelopes in the recorded bytes, so it does not matter which message carries one. It trusts neither
 the sites nor the paths in the ledger; it reads there only which grades are claimed, and which roots the status
 calls exposed. Whatever it opens may open more, so it repeats its attack until it learns nothing new.
+For imported material it has a dictionary.
 """
 
 from collections import defaultdict
@@ -23,6 +24,7 @@ from qkms.crypto.kem import (
     encapsulate,
 )
 from qkms.errors import BackupRejected, SealedRejected
+from qkms_chaos.simulation.cluster.checks.dictionary import confirm_guess
 from qkms_chaos.simulation.cluster.checks.envelopes import Envelopes, Wrapped
 from qkms_chaos.simulation.cluster.checks.segments import CopiedSegments
 from qkms_chaos.simulation.cluster.cluster import Cluster
@@ -32,7 +34,17 @@ from qkms_node.keys.root import commitment, derive_kek
 from qkms_node.keys.root_envelope import EnvelopeRejected, unwrap_root
 from qkms_node.keys.secret import SECRET_BYTES, QkdSecret, RootSecret
 from qkms_node.keys.version import VersionBinding, WrapRejected, unwrap_version
-from qkms_node.ledger.commands import AnyCommand, Outcome, RewrapSecret, SetRecovery, WrappedSecret
+from qkms_node.ledger.commands import (
+    AnyCommand,
+    ImportKey,
+    ImportVersion,
+    Outcome,
+    RewrapSecret,
+    SetRecovery,
+    WrappedSecret,
+)
+from qkms_node.ledger.keys.discarding import original_id
+from qkms_node.ledger.members.cluster_version import RELEASE_0_5, cluster_version
 from qkms_node.ledger.roots import exposure
 from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.ledger.state import State
@@ -53,7 +65,7 @@ class _BrokenKey:
 
 
 class Eavesdropper:
-    """Holds `qkd-between-sites`. What it opens appears in the timeline."""
+    """Holds `qkd-between-sites` and `no-guess-confirmed`. What it opens appears in the timeline."""
 
     def __init__(self, cluster: Cluster, envelopes: Envelopes) -> None:
         self._cluster = cluster
@@ -67,9 +79,10 @@ class Eavesdropper:
         self._wrapped_secrets: list[tuple[str, WrappedSecret]] = []  # with their sets; also refused ones
         self._secrets: dict[str, bytes] = {"": b""}  # by set; the first stands for none
         self._admitted: set[bytes] = set()  # the commitments of roots that a status has warned of
+        self._unsalted: set[tuple[str, int]] = set()  # versions from before the cluster had salts
         self._segments = CopiedSegments(cluster.runtime)
         cluster.network.taps.append(self._record)
-        cluster.truth.listeners += [self._note_epoch, self._note_exposure]
+        cluster.truth.listeners += [self._note_epoch, self._note_exposure, self._note_unsalted]
         take = Capture._take
 
         def watch(public: HybridPublicKey) -> tuple[HybridCiphertext, SharedSecrets]:
@@ -94,6 +107,20 @@ class Eavesdropper:
             self._open_segments()
             self._unwrap_versions()
             self._unwrap_secrets()
+        self._guess()
+
+    def _guess(self) -> None:
+        imported = {
+            (original_id(key_id), version.version, version.check_value): version
+            for facts in self._cluster.truth.history
+            for (key_id, _), version in facts.versions.items()
+            if version.grade is Grade.IMPORTED
+        }
+        for (key_id, number, _), version in imported.items():
+            self._cluster.runtime.reach("an eavesdropper guesses imported material")
+            if (key_id, number) not in self._unsalted and (way := confirm_guess(key_id, version, self._has_seen)):
+                deed = f"an eavesdropper guesses keys/{key_id}/versions/{number} from {way}"
+                self._cluster.runtime.breach("no-guess-confirmed", deed)
 
     def _open_node_envelopes(self) -> None:
         for wrapped in self._envelopes.for_nodes:
@@ -210,6 +237,14 @@ class Eavesdropper:
     def _note_epoch(self, command: AnyCommand, outcome: Outcome, state: State) -> None:
         if outcome.root is not None:
             self._epochs[outcome.root.commitment] = outcome.root
+
+    def _note_unsalted(self, command: AnyCommand, outcome: Outcome, state: State) -> None:
+        if cluster_version(state) >= RELEASE_0_5:
+            return
+        if isinstance(command, ImportVersion):
+            self._unsalted.add((command.key_id, command.new.version))
+        elif isinstance(command, ImportKey):
+            self._unsalted |= {(command.key_id, version.version) for version in command.versions}
 
     def _note_exposure(self, command: AnyCommand, outcome: Outcome, state: State) -> None:
         if isinstance(command, SetRecovery | RewrapSecret) and command.secret:

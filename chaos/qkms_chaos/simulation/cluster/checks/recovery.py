@@ -117,6 +117,7 @@ class Recovery:
         ):
             yield f"root epoch {active.epoch} has no QKD"
         needed = {session.epoch for session in state.sessions.values()}
+        needed |= {wrapping.epoch for wrapping in state.wrappings.values()}
         if active.grade is Grade.PQC:
             needed |= {version.epoch for version in state.versions.values() if version.grade is not Grade.PQC}
             needed |= {epoch for epoch in state.roots if is_kept_for_secret(state, epoch)}

@@ -11,6 +11,7 @@ from qkms_chaos.simulation.cluster.cluster import Cluster
 from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_chaos.simulation.cluster.workload.changes import ALLOWED, POLICY, Changes
 from qkms_chaos.simulation.cluster.workload.histories import Histories
+from qkms_chaos.simulation.cluster.workload.imports import import_password
 from qkms_chaos.simulation.cluster.workload.pod import Platform, Pod
 from qkms_chaos.simulation.cluster.workload.service import CONTEXT, Database, Service
 from qkms_chaos.simulation.cluster.workload.signing_key import KEY as SIGNING_KEY
@@ -60,6 +61,8 @@ class Workload:
         ]
         for service in (*self.services, *self._create_local_service()):
             self._uses.append(service.process.spawn(service.run(len(sites) / CALLS_PER_S)))
+        if (imports := cluster.runtime.make_rng("imports")).random() < 0.3:
+            self._uses.append(asyncio.create_task(import_password(cluster, imports)))
         self._watcher = Watcher(self.services[-1])
         self.services[-1].process.spawn(self._watcher.run())
         self.is_ready.set()

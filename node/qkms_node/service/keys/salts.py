@@ -1,0 +1,66 @@
+"""Chooses the salts of versions that come from outside (`keys.salt`).
+
+The ledger recognizes copies by equal check values, and cannot unwrap a salt. So the proposer gives a version the
+salt of a copy that the ledger has, and a new one only if there is none.
+"""
+
+import secrets
+from collections.abc import Iterable
+from contextlib import suppress
+from hmac import compare_digest
+
+from qkms_node.keys.errors import WrapRejected
+from qkms_node.keys.salt import is_salted, salt_check_value, unwrap_salt
+from qkms_node.keys.secret import SALT_BYTES, VersionSalt, VersionSecret
+from qkms_node.keys.version import unsalted_check_value
+from qkms_node.ledger.keys.copies import list_namesakes
+from qkms_node.ledger.keys.records import VersionRecord
+from qkms_node.ledger.members.cluster_version import RELEASE_0_5, cluster_version
+from qkms_node.ledger.state import State
+from qkms_node.service.root_store.roots import RootStore
+
+
+def choose_salt(
+    state: State,
+    roots: RootStore,
+    material: VersionSecret,
+    key_id: str,
+    number: int,
+    public_key: bytes,
+    *,
+    is_imported: bool = True,
+) -> VersionSalt | None:
+    """The salt for material that comes from outside the ledger. Raises QkmsError ROOT_NOT_READY.
+
+    It gets none while a member could not unwrap it, or while a copy lacks one: `salting` then salts both. A
+    private key needs none, because its public key confirms guesses anyway.
+    """
+    if cluster_version(state) < RELEASE_0_5:
+        return material.salt
+    unsalted = unsalted_check_value(material, key_id, number, public_key)
+    namesakes = [version for _, version in list_namesakes(state, key_id, number)]
+    if salt := find_salt(state, roots, namesakes, key_id, unsalted):
+        return salt
+    if any(compare_digest(version.check_value, unsalted) for version in namesakes):
+        return None
+    return material.salt or (draw_salt() if is_imported and not public_key else None)
+
+
+def find_salt(
+    state: State, roots: RootStore, namesakes: Iterable[VersionRecord], key_id: str, unsalted: bytes
+) -> VersionSalt | None:
+    """The salt of the namesake that has the material of this check value. Raises QkmsError ROOT_NOT_READY."""
+    for version in namesakes:
+        if not is_salted(version.check_value):
+            continue
+        with suppress(WrapRejected):  # a damaged version must not keep its backup from replacing it
+            kek = roots.kek(state.roots[version.epoch])
+            salt = unwrap_salt(kek, version.wrapped, key_id, version.version, version.epoch)
+            if compare_digest(salt_check_value(unsalted, salt), version.check_value):
+                return salt
+    return None
+
+
+def draw_salt() -> VersionSalt:
+    """A new salt."""
+    return VersionSalt(secrets.token_bytes(SALT_BYTES))
