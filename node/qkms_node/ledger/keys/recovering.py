@@ -1,7 +1,7 @@
 """The rule that brings versions of a key back from a backup, into a running cluster.
 
-They return suspended or compromised, so they serve nothing until an operator says so, and none is an active
-primary version again. A version that the cluster still has stays as it is.
+They return suspended or compromised, so they serve nothing until an operator says so. Only the version of a KMIP
+client can be an active primary version again. A version that the cluster still has stays as it is.
 """
 
 from msgspec import UNSET
@@ -17,7 +17,9 @@ from qkms_node.ledger.keys.numbers import first_number, list_run_starts
 from qkms_node.ledger.keys.protection import derive_export, serves_kmip_client
 from qkms_node.ledger.keys.records import KeyRecord, TransitRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.rules import deactivate
+from qkms_node.ledger.kmip.labels import is_object
 from qkms_node.ledger.kmip.objects import SHARED_NAMES, exists, list_holders
+from qkms_node.ledger.members.cluster_version import RELEASE_0_5, cluster_version
 from qkms_node.ledger.mounts.rules import require_mount
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.registry import applies
@@ -54,7 +56,9 @@ def recover_versions(state: State, command: RecoverVersions) -> Outcome:
         revoked=tuple(sorted(revoked)) or UNSET,
         revision=state.revision + 1,
     )
-    if key.primary in numbers and not key.deactivate_ms:  # or enabling it would let it protect data
+    if key.primary in numbers and resumes_service(state, command, key.primary):
+        key = replace(key, deactivate_ms=UNSET)
+    elif key.primary in numbers and not key.deactivate_ms:  # or enabling it would let it protect data
         key = deactivate(state, key)
     state.keys[key_id] = key
     if is_missing:
@@ -62,6 +66,18 @@ def recover_versions(state: State, command: RecoverVersions) -> Outcome:
     for record in records:
         state.emit(EventType.VERSION_STATE_CHANGED, f"keys/{key_id}", record.version, record.state)
     return Outcome(state.revision + 1, changed=True, key=key)
+
+
+def resumes_service(state: State, command: RecoverVersions, number: int) -> bool:
+    """Whether a version may be active again: a KMIP client knows no other one, and nobody has revoked it."""
+    saved = command.key
+    if cluster_version(state) < RELEASE_0_5 or not serves_kmip_client(saved):
+        return False
+    names = command.key_id, *state.keys.after("", f"{command.key_id}~")
+    return (is_object(saved) or number == saved.primary) and not any(
+        number in (key.revoked or ()) or (key.deactivate_ms and key.primary == number)
+        for key in (saved, *filter(None, map(state.keys.get, names)))
+    )
 
 
 def list_taken_names(state: State, key: KeyRecord) -> list[str]:
