@@ -122,7 +122,8 @@ class KeyVersion:
     """A key version's public record, including the origin of its secrecy.
 
     `relayed`: whether it is or was under a root epoch whose QKD keys passed relays. `qber`: the highest QBER of
-    those epochs.
+    those epochs. `protection_grade`: the lowest grade of those epochs, which tells how an imported version is
+    protected; UNSPECIFIED from nodes before 0.5.0.
     """
 
     name: str
@@ -142,6 +143,7 @@ class KeyVersion:
     replayed: bool = field(default=False, compare=False)
     header: Header | None = field(default=None, compare=False, repr=False)
     format: VersionFormat = VersionFormat.NATIVE
+    protection_grade: Grade = Grade.UNSPECIFIED
 
 
 @frozen

@@ -863,6 +863,7 @@ class KeyVersion(_message.Message):
     RELAYED_FIELD_NUMBER: _builtins.int
     QBER_FIELD_NUMBER: _builtins.int
     FORMAT_FIELD_NUMBER: _builtins.int
+    PROTECTION_GRADE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """keys/{key_id}/versions/{n}"""
     version: _builtins.int
@@ -878,6 +879,10 @@ class KeyVersion(_message.Message):
     """The highest `qber` of the root epochs that it is, or has been, under."""
     format: Global___VersionFormat.ValueType
     """Unspecified in responses of older nodes, which have only native versions."""
+    protection_grade: _common_pb2.Grade.ValueType
+    """The grade of the weakest root epoch that it has been under. It differs from `grade` only
+    if that is IMPORTED. Unspecified in responses of nodes before 0.5.0.
+    """
     @_builtins.property
     def create_time(self) -> _timestamp_pb2.Timestamp: ...
     @_builtins.property
@@ -912,10 +917,11 @@ class KeyVersion(_message.Message):
         relayed: _builtins.bool = ...,
         qber: _builtins.float = ...,
         format: Global___VersionFormat.ValueType = ...,
+        protection_grade: _common_pb2.Grade.ValueType = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["activate_time", b"activate_time", "compromise_time", b"compromise_time", "create_time", b"create_time", "destroy_time", b"destroy_time", "staging", b"staging"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["activate_time", b"activate_time", "compromise_time", b"compromise_time", "create_time", b"create_time", "destroy_time", b"destroy_time", "format", b"format", "grade", b"grade", "name", b"name", "qber", b"qber", "qkd_key_ids", b"qkd_key_ids", "reason", b"reason", "relayed", b"relayed", "root_epoch", b"root_epoch", "staging", b"staging", "state", b"state", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["activate_time", b"activate_time", "compromise_time", b"compromise_time", "create_time", b"create_time", "destroy_time", b"destroy_time", "format", b"format", "grade", b"grade", "name", b"name", "protection_grade", b"protection_grade", "qber", b"qber", "qkd_key_ids", b"qkd_key_ids", "reason", b"reason", "relayed", b"relayed", "root_epoch", b"root_epoch", "staging", b"staging", "state", b"state", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

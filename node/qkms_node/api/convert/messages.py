@@ -69,6 +69,7 @@ _version = MessageOf(
     VersionRecord,
     given=("name", "qkd_key_ids"),
     root_epoch=lambda record: record.epoch,
+    protection_grade=lambda record: int((record.staging and record.staging.protection_grade) or record.grade),
     format=lambda record: int(record.origin.format) if record.origin else key_pb2.VERSION_FORMAT_NATIVE,
     staging=lambda record: None if record.staging is None else _staging(record.staging),
 )

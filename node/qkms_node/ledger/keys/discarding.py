@@ -20,7 +20,7 @@ from qkms_node.ledger.members.cluster_version import RELEASE_0_4, cluster_versio
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.roots.provenance import requirements_of
-from qkms_node.ledger.roots.rewrap import movable
+from qkms_node.ledger.roots.rewrap import may_move
 from qkms_node.ledger.schedule import cancel
 from qkms_node.ledger.state import Refusal, State
 
@@ -79,8 +79,8 @@ def recover_key(state: State, command: RecoverKey) -> Outcome:
     if state.is_taken(command.key_id):
         raise Refusal("KEY_EXISTS", f"{name} was created again; delete that key first", name=name)
     # A rewrap of another key that had this name may still be in the log; it must not match these versions.
-    active, demands = state.active_root(), requirements_of(kept)
-    if any(movable(state.versions[kept.key_id, n], active, demands) for n in iterate_numbers(state, kept.key_id)):
+    demands = requirements_of(kept)
+    if any(may_move(state, state.versions[kept.key_id, n], demands) for n in iterate_numbers(state, kept.key_id)):
         raise Refusal("ROOT_NOT_READY", f"{name} is being rewrapped to a new root; retry", wait_ms=1000)
     return Outcome(state.revision + 1, changed=True, key=recover(state, kept))
 

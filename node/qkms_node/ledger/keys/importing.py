@@ -30,6 +30,7 @@ from qkms_node.ledger.keys.lead_time import get_lead_ms
 from qkms_node.ledger.keys.numbers import list_run_starts, next_number
 from qkms_node.ledger.keys.records import KeyRecord, StagingRecord, TransitRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.rules import create_key, make_primary
+from qkms_node.ledger.members.cluster_version import RELEASE_0_5, cluster_version
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.roots.provenance import provenance_of, provenance_of_root, require_version, requirements_of
 from qkms_node.ledger.state import Refusal, State
@@ -137,7 +138,8 @@ def _build_records(
 ) -> list[VersionRecord]:
     """Returns the versions as DEACTIVATED records, or refuses if they do not meet the key's requirements."""
     name, now_ms = f"keys/{command.key_id}", state.time_ms
-    seen = provenance_of_root(usable_root(state, command.epoch))
+    root = usable_root(state, command.epoch)
+    seen, has_grades = provenance_of_root(root), cluster_version(state) >= RELEASE_0_5
     if (wrapping := state.keys.get(command.wrapping_key_id)) is not None:
         seen = seen.with_more(provenance_of(state, state.versions[wrapping.key_id, wrapping.primary]))
     records = [
@@ -157,6 +159,7 @@ def _build_records(
                 command.voters if new is versions[-1] else (),
                 validate_ms=now_ms,
                 origin=new.origin or UNSET,
+                protection_grade=root.grade if has_grades else UNSET,
             ),
             public_key=new.public_key,
             relayed=seen.relayed,

@@ -31,7 +31,7 @@ class StagingRecord(Record, frozen=True):
     `confirmed`: voters that unwrapped the material and matched its check value, each with the revision
     it had applied. `rejected`: voters that failed to after the version became active, each with the
     reason. `activate_after_ms`: the time when every cache from before the staging has expired.
-    `origin`: see VersionRecord.
+    `origin`: see VersionRecord. `protection_grade`: of an imported version (`roots.protection_grade`).
     """
 
     revision: int
@@ -42,6 +42,7 @@ class StagingRecord(Record, frozen=True):
     rejected: dict[str, str] = {}
     validate_ms: int = 0
     origin: Origin | msgspec.UnsetType = msgspec.UNSET
+    protection_grade: Grade | msgspec.UnsetType = msgspec.UNSET
 
 
 class VersionRecord(Record, frozen=True):

@@ -109,11 +109,12 @@ def plan_recovery(state: State, command: RecoverVersions) -> list[VersionRecord]
     seen, marks = provenance_of_root(root), list(iterate_compromised(state, command.key_id))
     records = []
     for version in list_absent(state, command):
-        if not movable(replace(version, epoch=0), root, demands):
+        grade = (version.staging and version.staging.protection_grade) or version.grade
+        if not movable(replace(version, epoch=0, grade=grade), root, demands):
             raise Refusal(
                 "GRADE_TOO_LOW",
                 f"root epoch {root.epoch}, of grade {root.grade.name}, would weaken keys/{command.key_id}/"
-                f"versions/{version.version}, of grade {version.grade.name}, or fails its key's limits on relays "
+                f"versions/{version.version}, of grade {grade.name}, or fails its key's limits on relays "
                 "and QBER; wait for a root that meets them (qkms root show)",
             )
         copies = (each for each in marks if each.version == version.version and is_copy(each, version))

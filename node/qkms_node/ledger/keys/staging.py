@@ -44,8 +44,9 @@ from qkms_node.ledger.keys.records import KeyRecord, StagingRecord, VersionRecor
 from qkms_node.ledger.keys.rules import EXPIRE_IMPORT, drop_wrapping, make_primary
 from qkms_node.ledger.keys.transitions import Step
 from qkms_node.ledger.keys.versions import end_staging, erase, require_transition, store
-from qkms_node.ledger.members.cluster_version import RELEASE_0_3, cluster_version
+from qkms_node.ledger.members.cluster_version import RELEASE_0_3, RELEASE_0_5, cluster_version
 from qkms_node.ledger.registry import applies
+from qkms_node.ledger.roots.protection_grade import with_protection_grade
 from qkms_node.ledger.roots.provenance import (
     provenance_of,
     provenance_of_root,
@@ -308,6 +309,8 @@ def _stage(
     after_ms = max(state.time_ms + key.max_staleness_ms, key.stale_until_ms) if waits else state.time_ms
     staging = StagingRecord(state.revision + 1, state.time_ms, after_ms, voters)
     version = replace(version, state=VersionState.PRE_ACTIVATION, activate_ms=0, staging=staging)
+    if cluster_version(state) >= RELEASE_0_5:
+        version = with_protection_grade(version, state.active_root().grade)
     state.unconfirmed[key.key_id, version.version] = staging.revision
     return store(state, replace(key, staged=version.version, version_count=version.version), version)
 

@@ -114,7 +114,7 @@ def cluster_version(state: State) -> int:
 
 def required_version(command: AnyCommand) -> int:
     """The lowest cluster version at which every member can apply `command`."""
-    if _needs_salts(command):
+    if _protects_imports(command):
         return RELEASE_0_5
     if _needs_recovery_secret(command) or isinstance(command, RecoverVersions):
         return RELEASE_0_4
@@ -157,14 +157,16 @@ def required_version(command: AnyCommand) -> int:
             return 1
 
 
-def _needs_salts(command: AnyCommand) -> bool:
+def _protects_imports(command: AnyCommand) -> bool:
     match command:
         case ImportKey():
             return command.salts_seen is not UNSET
         case ImportVersion():
             return is_salted(command.new.check_value)
         case RecoverVersions():
-            return any(is_salted(version.check_value) for version in command.versions)
+            return any(
+                is_salted(v.check_value) or (v.staging and v.staging.protection_grade) for v in command.versions
+            )
         case _:
             return isinstance(command, SaltVersions)
 

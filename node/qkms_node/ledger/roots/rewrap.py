@@ -2,8 +2,8 @@
 
 The material of a version never changes, so a compare-and-swap on its epoch is
 enough: if two leaders rewrap the same version, one wins and the other's entry
-changes nothing. A version never moves to an epoch of lower grade, because its
-wrapped form would then be as weak as that epoch. Nor does it move to an epoch
+changes nothing. A version never moves to an epoch of lower grade than its present one,
+because its wrapped form would then be as weak as that epoch. Nor does it move to an epoch
 whose provenance does not meet the demands of its key.
 """
 
@@ -13,8 +13,10 @@ from qkms_node.keys.grade import Grade, satisfies
 from qkms_node.keys.salt import is_salted
 from qkms_node.ledger.commands import DestroyRoot, Outcome, RewrapVersions
 from qkms_node.ledger.keys.records import VersionRecord
+from qkms_node.ledger.members.cluster_version import RELEASE_0_5, cluster_version
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.roots.path import drop_path
+from qkms_node.ledger.roots.protection_grade import is_weaker, record_protection_grade
 from qkms_node.ledger.roots.provenance import Requirements, provenance_of, provenance_of_root, requirements_of
 from qkms_node.ledger.roots.records import EpochState, RootRecord
 from qkms_node.ledger.roots.recovery import drop_secret_under, is_kept_for_secret
@@ -22,12 +24,19 @@ from qkms_node.ledger.state import Refusal, State
 
 
 def movable(version: VersionRecord, active: RootRecord, demands: Requirements) -> bool:
-    """Returns True if a version should be moved to the active epoch."""
+    """Whether the active epoch meets the grade of a version that is under another, and its key's demands."""
     if not demands.met(provenance_of_root(active)):
         return False
     behind = bool(version.wrapped) and version.epoch != active.epoch
-    # Grade IMPORTED promises nothing that a weaker epoch could break.
     return behind and (version.grade is Grade.IMPORTED or satisfies(active.grade, version.grade))
+
+
+def may_move(state: State, version: VersionRecord, demands: Requirements) -> bool:
+    """Whether the ledger moves a version to the active epoch. Before cluster version 13, also to a weaker one."""
+    active = state.active_root()
+    if not movable(version, active, demands):
+        return False
+    return cluster_version(state) < RELEASE_0_5 or not is_weaker(active, state.roots[version.epoch])
 
 
 def uses(state: State, epoch: int) -> str:
@@ -68,8 +77,10 @@ def rewrap_versions(state: State, command: RewrapVersions) -> Outcome:
             continue
         if is_salted(version.check_value) and len(item.wrapped) != len(version.wrapped):
             continue  # it was salted meanwhile, and this form lacks the salt
-        if not movable(version, active, requirements_of(key)):
+        if not may_move(state, version, requirements_of(key)):
             continue
+        if cluster_version(state) >= RELEASE_0_5:
+            version = record_protection_grade(state.roots, version)
         seen = provenance_of(state, version).with_more(provenance_of_root(active))
         moved_version = replace(
             version, epoch=active.epoch, wrapped=item.wrapped, relayed=seen.relayed, qber=seen.qber

@@ -1,6 +1,7 @@
 """Tells the operator what recovery keys and backups have exposed, and how to regain the protection of QKD."""
 
 import asyncio
+from collections.abc import Mapping
 from dataclasses import dataclass
 from itertools import takewhile
 
@@ -12,6 +13,8 @@ from qkms_node.keys.grade import Grade
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.roots import exposure
+from qkms_node.ledger.roots.protection_grade import find_protection_grade
+from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.ledger.state import State
 from qkms_node.ledger.store.tables import Captured
 from qkms_node.service.ledger.store import LedgerStore
@@ -53,9 +56,9 @@ class ExposureReport:
             ):
                 self._revision = revision
                 return
-            keys, versions = state.keys.capture(), state.versions.capture()
+            keys, versions, roots = state.keys.capture(), state.versions.capture(), dict(state.roots.items())
         # In a thread: scanning a large ledger must not block calls.
-        self._key_ids = await asyncio.to_thread(_find_keys, keys, versions, end_ms)
+        self._key_ids = await asyncio.to_thread(_find_keys, keys, versions, roots, end_ms)
         self._searched, self._revision = searched, revision
 
     def report(self, principal: str) -> ExposureView:
@@ -125,16 +128,17 @@ def _find_end_ms(state: State) -> int:
     return min(later, default=0) if exposed else 0
 
 
-def _is_exposed(version: VersionRecord, end_ms: int) -> bool:
+def _is_exposed(roots: Mapping[int, RootRecord], version: VersionRecord, end_ms: int) -> bool:
     """QKD never protects a private key from an attacker who can break its public key."""
-    has_qkd = version.grade is Grade.QKD_PQC and not version.public_key
-    return has_qkd and bool(version.wrapped) and version.create_ms <= end_ms
+    since_ms = version.staging.stage_ms if version.staging else version.create_ms  # an import may be older
+    is_from_then = bool(version.wrapped) and since_ms <= end_ms and not version.public_key
+    return is_from_then and find_protection_grade(roots, version) is Grade.QKD_PQC
 
 
 def _needs_rotation(state: State, key_id: str, end_ms: int) -> bool:
     key = state.keys.get(key_id)
     versions = (state.versions.get((key_id, number)) for number in (key.primary, key.staged)) if key else ()
-    return any(version and _is_exposed(version, end_ms) for version in versions)
+    return any(version and _is_exposed(state.roots, version, end_ms) for version in versions)
 
 
 def _may_have_returned(state: State, revision: int, end_ms: int) -> bool:
@@ -145,11 +149,13 @@ def _may_have_returned(state: State, revision: int, end_ms: int) -> bool:
     return is_unknown or any(_needs_rotation(state, key_id, end_ms) for key_id in created)
 
 
-def _find_keys(keys: Captured[KeyRecord], versions: Captured[VersionRecord], end_ms: int) -> list[str]:
+def _find_keys(
+    keys: Captured[KeyRecord], versions: Captured[VersionRecord], roots: Mapping[int, RootRecord], end_ms: int
+) -> list[str]:
     exposed = {
         msgspec.msgpack.decode(stored, type=tuple[str, int])
         for stored, version in versions
-        if _is_exposed(version, end_ms)
+        if _is_exposed(roots, version, end_ms)
     }
     return sorted(
         key.key_id

@@ -19,7 +19,8 @@ from qkms_node.ledger.commands import AnyCommand, CreateKey, NewVersion, Outcome
 from qkms_node.ledger.keys.conditions import PROPOSAL_STALE
 from qkms_node.ledger.keys.numbers import initial_number, next_number
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
-from qkms_node.ledger.members.cluster_version import INTEGRATIONS, cluster_version
+from qkms_node.ledger.members.cluster_version import INTEGRATIONS, RELEASE_0_5, cluster_version
+from qkms_node.ledger.roots.protection_grade import record_protection_grade
 from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.ledger.state import State
 from qkms_node.service.keys.salts import choose_salt
@@ -71,13 +72,15 @@ class Materials:
         return self._mark(new, algorithm)
 
     def adopt(self, backup: State, key_id: str, version: VersionRecord, material: VersionSecret) -> VersionRecord:
-        """Gives the material of a backup's version its salt here. Returns the record, still to be wrapped again.
+        """Returns a backup's version with its protection grade, and gives its material the salt that it has here.
 
         Raises QkmsError ROOT_NOT_READY, WrapRejected.
         """
         place, is_imported = (key_id, version.version, version.public_key), version.grade is Grade.IMPORTED
         with self._store.view() as state:
             salt = choose_salt(state, self._roots, material, *place, is_imported=is_imported)
+            if cluster_version(state) >= RELEASE_0_5:
+                version = record_protection_grade(backup.roots, version)
         hmac_key = change_salt(material, salt, version.origin)
         return replace(version, check_value=check_value(material, *place)).with_hmac_key(hmac_key)
 

@@ -32,6 +32,7 @@ from qkms_node.ledger.keys.lead_time import find_ready_ms, is_published
 from qkms_node.ledger.keys.numbers import first_number, iterate_numbers
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.members.cluster_version import SERVICES, cluster_version
+from qkms_node.ledger.roots.protection_grade import record_protection_grade
 from qkms_node.ledger.roots.provenance import provenance_of
 from qkms_node.ledger.state import State
 from qkms_node.service.access.authorization import admit
@@ -215,12 +216,12 @@ class Keys:
 
 
 def provenance(state: State, key_id: str, version: VersionRecord) -> tuple[VersionRecord, tuple[str, ...]]:
-    """Returns a version with the QKD key ids mixed into its root epoch, and its current `relayed`, `qber` and
-    earliest activation."""
+    """Returns a version with the QKD key ids mixed into its root epoch, and its current `relayed`, `qber`,
+    protection grade and earliest activation."""
     key = state.keys.get(key_id)
     if key is not None and version.staging is not None and is_published(key, version):
         ready_ms = find_ready_ms(state, key, version.staging)
         version = replace(version, staging=replace(version.staging, activate_after_ms=ready_ms))
     root = state.roots.get(version.epoch)
-    seen = provenance_of(state, version)
+    seen, version = provenance_of(state, version), record_protection_grade(state.roots, version)
     return replace(version, relayed=seen.relayed, qber=seen.qber), root.qkd_key_ids if root else ()

@@ -12,7 +12,6 @@ import structlog
 
 from qkms_node.errors import QkmsError
 from qkms_node.keys.errors import CheckValueMismatch, WrapRejected
-from qkms_node.keys.grade import satisfies
 from qkms_node.keys.origin import change_salt
 from qkms_node.keys.salt import is_salted, salt_check_value, unwrap_salt, wrap_salt
 from qkms_node.keys.secret import VersionSalt
@@ -23,6 +22,7 @@ from qkms_node.ledger.keys.discarding import original_id
 from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.ledger.keys.salting import REPLACED_BYTES
 from qkms_node.ledger.members.cluster_version import RELEASE_0_5, cluster_version
+from qkms_node.ledger.roots.protection_grade import is_weaker
 from qkms_node.ledger.state import State
 from qkms_node.service.keys.salts import draw_salt, find_salt
 from qkms_node.service.ledger.proposer import Proposer
@@ -141,7 +141,7 @@ class Salter:
 
 def _can_move(state: State, mark: VersionRecord) -> bool:
     is_behind = bool(mark.wrapped) and mark.epoch != state.active_epoch
-    return is_behind and satisfies(state.active_root().grade, state.roots[mark.epoch].grade)
+    return is_behind and not is_weaker(state.active_root(), state.roots[mark.epoch])
 
 
 def _find_versions(state: State, places: Iterable[Place]) -> Iterator[Place]:

@@ -5,8 +5,8 @@ once are harmless. The ledger itself records the progress. The first batch waits
 new epoch, for up to SETTLE_MS; otherwise some could not use the rewrapped versions. No batch is moved while that
 would stop a running site, even after a removal: rewrapping hides nothing from a node that knew the old root.
 
-Versions stay in their epoch until a suitable one is active if their grade is higher than the active epoch's, or if
-their keys demand better QKD keys than it used (`provenance_rules`).
+Versions stay in their epoch until a suitable one is active if the active epoch has a lower grade, or if their keys
+demand better QKD keys than it used (`ledger.roots.provenance`).
 """
 
 import asyncio
@@ -23,6 +23,7 @@ from qkms_node.ledger.commands import DestroyRoot, ForgetEpochs, Rewrapped, Rewr
 from qkms_node.ledger.keys.discarding import original_id
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
 from qkms_node.ledger.members.cluster_version import cluster_version, required_version
+from qkms_node.ledger.roots.protection_grade import is_weaker
 from qkms_node.ledger.roots.provenance import NO_DEMANDS, names_demanding_more, provenance_of_root, requirements_of
 from qkms_node.ledger.roots.records import EpochState, RootRecord
 from qkms_node.ledger.roots.rewrap import movable, uses
@@ -111,12 +112,14 @@ class Rewrapper:
 
     async def _find_outdated(self, active: RootRecord) -> list[VersionId]:
         with self._store.view() as state:
-            if set(state.versions.counts["epoch"]) <= {active.epoch}:
+            used = state.versions.counts["epoch"].keys() - {active.epoch}
+            epochs = {epoch for epoch in used if not is_weaker(active, state.roots[epoch])}
+            if not epochs:
                 return []
             keys = state.keys.capture()
             versions = state.versions.capture()
         # In a thread: scanning a large ledger must not block calls.
-        found, spent_s = await asyncio.to_thread(_find_movable, keys, versions, active)
+        found, spent_s = await asyncio.to_thread(_find_movable, keys, versions, epochs, active)
         self._pause_ms = max(CHECK_AGAIN_MS, int(20 * 1000 * spent_s))
         return [i for i in found if i not in self._damaged]
 
@@ -142,7 +145,7 @@ class Rewrapper:
             source = state.roots.get(version.epoch) if version is not None else None
         if key is None or version is None or source is None:
             return None
-        if not movable(version, active, requirements_of(key)):
+        if not movable(version, active, requirements_of(key)) or is_weaker(active, source):
             return None
         if not self._roots.holds(source):
             self.waiting = f"the leader does not hold root epoch {source.epoch}, which key versions still use"
@@ -172,15 +175,15 @@ class Rewrapper:
 
 
 def _find_movable(
-    keys: Captured[KeyRecord], versions: Captured[VersionRecord], active: RootRecord
+    keys: Captured[KeyRecord], versions: Captured[VersionRecord], epochs: set[int], active: RootRecord
 ) -> tuple[list[VersionId], float]:
-    """Ids of the versions to rewrap under the active epoch, and the CPU time that this took, in seconds."""
+    """Ids of the versions to move from `epochs` to the active one, and the CPU time that this took, in seconds."""
     begun_s = time.thread_time()
     kept = names_demanding_more(keys, provenance_of_root(active))
     behind = (
         msgspec.msgpack.decode(stored, type=VersionId)
         for stored, version in versions
-        if movable(version, active, NO_DEMANDS)
+        if version.epoch in epochs and movable(version, active, NO_DEMANDS)
     )
     found = [version_id for version_id in behind if version_id[0] not in kept]
     return found, time.thread_time() - begun_s

@@ -22,7 +22,8 @@ INVARIANTS = {
     "frames-merge": "a backup plus the changed rows of any nodes equals the committed state",
     "qkd-key-once": "no QKD key or pad is used twice",
     "honest-grade": "a grade claims no more than the links delivered",
-    "qkd-between-sites": "an eavesdropper between sites opens no root or key version of grade `QKD_PQC`",
+    "qkd-between-sites": "an eavesdropper between sites opens no root or key version of grade `QKD_PQC`, "
+    "and no version that was imported under such a root",
     "no-guess-confirmed": "nothing that such an eavesdropper records confirms a guess of imported material",
     "secrets-stay-in-site": "a secret leaves a client's true site only if the profile allows it, and visibly",
     "true-path": "recorded sites and hops match the machines' sites, the envelopes and the KMEs",

@@ -80,9 +80,10 @@ class Eavesdropper:
         self._secrets: dict[str, bytes] = {"": b""}  # by set; the first stands for none
         self._admitted: set[bytes] = set()  # the commitments of roots that a status has warned of
         self._unsalted: set[tuple[str, int]] = set()  # versions from before the cluster had salts
+        self._imported_under_qkd: set[bytes] = set()  # check values
         self._segments = CopiedSegments(cluster.runtime)
         cluster.network.taps.append(self._record)
-        cluster.truth.listeners += [self._note_epoch, self._note_exposure, self._note_unsalted]
+        cluster.truth.listeners += [self._note_epoch, self._note_exposure, self._note_import]
         take = Capture._take
 
         def watch(public: HybridPublicKey) -> tuple[HybridCiphertext, SharedSecrets]:
@@ -199,6 +200,8 @@ class Eavesdropper:
                         self._cluster.runtime.reach("an eavesdropper opens a key of grade PQC")
                     elif version.grade is Grade.QKD_PQC and epoch.grade is Grade.PQC:
                         self._breach(f"opens version {version.version} of keys/{key.key_id} of grade QKD_PQC")
+                    elif version.check_value in self._imported_under_qkd and epoch.grade is Grade.PQC:
+                        self._breach(f"opens version {version.version} of keys/{key.key_id}, imported under QKD")
 
     def _unwrap_secrets(self) -> None:
         for set_id, secret in self._wrapped_secrets:
@@ -238,13 +241,14 @@ class Eavesdropper:
         if outcome.root is not None:
             self._epochs[outcome.root.commitment] = outcome.root
 
-    def _note_unsalted(self, command: AnyCommand, outcome: Outcome, state: State) -> None:
-        if cluster_version(state) >= RELEASE_0_5:
+    def _note_import(self, command: AnyCommand, outcome: Outcome, state: State) -> None:
+        if not isinstance(command, ImportVersion | ImportKey):
             return
-        if isinstance(command, ImportVersion):
-            self._unsalted.add((command.key_id, command.new.version))
-        elif isinstance(command, ImportKey):
-            self._unsalted |= {(command.key_id, version.version) for version in command.versions}
+        for new in (command.new,) if isinstance(command, ImportVersion) else command.versions:
+            if cluster_version(state) < RELEASE_0_5:
+                self._unsalted.add((command.key_id, new.version))
+            if outcome.changed and state.active_root().grade is Grade.QKD_PQC:
+                self._imported_under_qkd.add(new.check_value)
 
     def _note_exposure(self, command: AnyCommand, outcome: Outcome, state: State) -> None:
         if isinstance(command, SetRecovery | RewrapSecret) and command.secret:

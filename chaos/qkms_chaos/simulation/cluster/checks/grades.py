@@ -4,6 +4,7 @@ from qkms_chaos.simulation.cluster.checks.envelopes import Envelopes
 from qkms_chaos.simulation.cluster.cluster import Cluster
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger.commands import ActivateRoot, AnyCommand, Outcome, ReplaceEnvelope, RewrapVersions, StageRoot
+from qkms_node.ledger.roots.protection_grade import find_protection_grade
 from qkms_node.ledger.roots.records import EpochState, RootRecord
 from qkms_node.ledger.sites.topology import get_declaration
 from qkms_node.ledger.state import State
@@ -44,7 +45,7 @@ class Grades:
             for (key, number), version in state.versions.items():
                 if (
                     version.wrapped
-                    and version.grade is Grade.QKD_PQC
+                    and find_protection_grade(state.roots, version) is Grade.QKD_PQC
                     and state.roots[version.epoch].grade is Grade.PQC
                 ):
                     self._breach(

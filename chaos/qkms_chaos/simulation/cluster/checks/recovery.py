@@ -119,7 +119,8 @@ class Recovery:
         needed = {session.epoch for session in state.sessions.values()}
         needed |= {wrapping.epoch for wrapping in state.wrappings.values()}
         if active.grade is Grade.PQC:
-            needed |= {version.epoch for version in state.versions.values() if version.grade is not Grade.PQC}
+            used = state.versions.counts["epoch"]
+            needed |= {epoch for epoch in used if state.roots[epoch].grade is not Grade.PQC}
             needed |= {epoch for epoch in state.roots if is_kept_for_secret(state, epoch)}
         for root in state.roots.values():
             if root.state is EpochState.RETIRED and root.epoch not in needed:

@@ -10,7 +10,7 @@ from qkms.durations import describe_duration
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import field_lines, narrow_table, print_json, print_lines, table
 from qkms_client.key_facts import describe_state, is_fixed, list_facts
-from qkms_client.types import Key, KeyEvent, KeyVersion, VersionFormat, VersionState
+from qkms_client.types import Grade, Key, KeyEvent, KeyVersion, VersionFormat, VersionState
 
 
 def show_keys(settings: Settings, keys: list[Key], *, single: bool = False, wide: bool = False) -> None:
@@ -134,6 +134,13 @@ def _note_all(version: KeyVersion) -> str:
 
 
 def _note(version: KeyVersion) -> str:
+    """Ends with the protection of an imported version, which its grade does not show."""
+    is_shown = version.grade is Grade.IMPORTED and version.state is not VersionState.DESTROYED
+    protection = f"protected by {version.protection_grade}" if is_shown and version.protection_grade else ""
+    return "; ".join(filter(None, (_describe_state(version), protection)))
+
+
+def _describe_state(version: KeyVersion) -> str:
     """How many nodes have unwrapped a staged version, why one was aborted, or a format other than native."""
     staging = version.staging
     if staging is not None and version.state is VersionState.PRE_ACTIVATION:

@@ -60,7 +60,7 @@ async def test_a_recovered_key_is_named_again(monkeypatch, events):
     world.state.keys["deleted"] = replace(world.state.keys["deleted"], transit=TransitRecord())
     kept = world.do(c.DiscardKey(request(), "deleted", 60_000)).key
     assert report.report("admin").key_ids == []
-    monkeypatch.setattr(discarding, "movable", lambda *_: False)  # as after its rewrapping
+    monkeypatch.setattr(discarding, "may_move", lambda *_: False)  # as after its rewrapping
     assert world.do(c.RecoverKey(request(), "deleted", kept.delete_ms)).changed
     assert world.create("another").changed
     await report.search()

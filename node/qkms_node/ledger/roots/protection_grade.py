@@ -1,0 +1,46 @@
+"""The protection grade of a version: the grade of the weakest root that it has been under.
+
+For a generated version that is its grade. IMPORTED says only where a version comes from, so from cluster version
+13 its record has the protection grade too. For an earlier import it follows from the times of the epochs, because
+earlier releases moved such a version to every new root.
+"""
+
+from collections.abc import Mapping
+
+from msgspec.structs import replace
+
+from qkms_node.keys.grade import Grade, satisfies
+from qkms_node.ledger.keys.records import VersionRecord
+from qkms_node.ledger.roots.records import RootRecord
+
+
+def find_protection_grade(roots: Mapping[int, RootRecord], version: VersionRecord) -> Grade:
+    """Never IMPORTED."""
+    staging = version.staging
+    if version.grade is not Grade.IMPORTED:
+        return version.grade
+    if staging is None:
+        return Grade.PQC
+    if staging.protection_grade:
+        return staging.protection_grade
+    root = roots.get(version.epoch)
+    while root is not None and root.grade is not Grade.PQC and root.activate_ms >= staging.stage_ms:
+        root = roots.get(root.base_epoch)
+    return Grade.PQC if root is None else root.grade
+
+
+def with_protection_grade(version: VersionRecord, grade: Grade) -> VersionRecord:
+    """Records the protection grade of an imported version; returns any other as it is."""
+    if version.grade is not Grade.IMPORTED or version.staging is None:
+        return version
+    return replace(version, staging=replace(version.staging, protection_grade=grade))
+
+
+def record_protection_grade(roots: Mapping[int, RootRecord], version: VersionRecord) -> VersionRecord:
+    """Records the present protection grade, before the version leaves its epoch."""
+    return with_protection_grade(version, find_protection_grade(roots, version))
+
+
+def is_weaker(root: RootRecord, than: RootRecord) -> bool:
+    """Whether a root lacks a source of secrecy that another has."""
+    return not satisfies(root.grade, than.grade)

@@ -1,0 +1,83 @@
+"""Imported material against the eavesdropper: its dictionary, and roots without QKD."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from directed import simulated, wait_for_root
+from qkms_chaos.simulation.cluster.checks.dictionary import DICTIONARY
+from qkms_chaos.simulation.cluster.sites import Sites
+from qkms_client import Grade, RootPolicy
+from qkms_node.ledger.members.cluster_version import RELEASE_0_4, RELEASE_0_5
+from qkms_node.service.cluster import versions
+from vault_backups import encode, make_content, text
+
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
+TWO_SITES = Sites.parse("a:1,2 b:3", "a-b")
+
+
+async def bring(sim, name):
+    """Imports a word of the dictionary as version 2 of a key, and as version 1 of a key from Vault."""
+    await sim.operator.create_key(name)
+    await sim.operator.import_version(name, DICTIONARY[0])
+    content = make_content(1)
+    content["policy"]["keys"]["1"]["key"] = text(DICTIONARY[1])
+    await sim.operator.import_vault_backup(f"{name}-vault", encode(content))
+
+
+async def read_imports(sim, name):
+    found = [each for key in (name, f"{name}-vault") for each in await sim.operator.list_versions(key)]
+    [same] = {(each.root_epoch, each.protection_grade) for each in found if each.grade is Grade.IMPORTED}
+    return same
+
+
+async def change_root(sim, policy):
+    epoch = sim.truth.active_epoch
+    known = await sim.operator.get_topology()
+    wanted = replace(known.declared, root_policy=RootPolicy[policy.upper()])
+    await sim.operator.set_topology(wanted, expected_revision=known.revision)
+    if policy == "pqc_only":
+        await sim.operator.rotate_root()
+    await wait_for_root(sim, epoch + 1)
+    await asyncio.sleep(15)
+
+
+@simulated(sites=Sites.parse("a:1 b:3 w:2!", "a-b"))
+async def test_an_import_keeps_its_root_when_the_other_site_is_removed(sim):
+    await bring(sim, "db")
+    async with sim.lose_site("b"):
+        await sim.retry(lambda: sim.operator.remove_member("node-3"))
+        await wait_for_root(sim, 2)
+        await asyncio.sleep(15)
+        assert sim.truth.roots[2].grade.name == "PQC"
+        assert await read_imports(sim, "db") == (1, Grade.QKD_PQC)
+
+
+@simulated(sites=TWO_SITES)
+async def test_versions_move_only_to_roots_that_are_as_strong(sim):
+    await bring(sim, "early")
+    await change_root(sim, "pqc_only")
+    await bring(sim, "late")
+    await change_root(sim, "require_qkd")
+    assert await read_imports(sim, "early") == (3, Grade.QKD_PQC)
+    assert await read_imports(sim, "late") == (3, Grade.PQC)
+    await change_root(sim, "pqc_only")
+    assert {version.epoch for version in sim.truth.latest.versions.values()} == {3}
+
+
+@pytest.fixture
+def before_the_upgrade(monkeypatch):
+    monkeypatch.setattr(versions, "SUPPORTED", RELEASE_0_4)
+
+
+@simulated(sites=TWO_SITES)
+async def test_an_earlier_import_is_salted_under_its_own_root(sim, before_the_upgrade):
+    await bring(sim, "db")
+    await change_root(sim, "pqc_only")
+    versions.SUPPORTED = RELEASE_0_5
+    assert await sim.wait_until(lambda: not any(v.confirms_guesses for v in sim.truth.latest.versions.values()))
+    assert await read_imports(sim, "db") == (1, Grade.QKD_PQC)
+    await change_root(sim, "require_qkd")
+    assert await read_imports(sim, "db") == (3, Grade.QKD_PQC)
