@@ -41,8 +41,8 @@ class KeyMaintenance:
         self._versions.sweep()
 
     async def validate(self, current: Pass) -> None:
-        """Supplies this node's evidence on staged versions."""
-        if current.has_leader and current.is_member and not self._roots.sealed:
+        """Supplies this node's evidence on staged versions. A witness has none, and may not propose it."""
+        if current.has_leader and current.is_member and not current.is_witness and not self._roots.sealed:
             await current.attempt("checking staged versions", self._validator.step())
 
 
