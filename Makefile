@@ -16,10 +16,12 @@ TOXIPROXY := github.com/Shopify/toxiproxy/v2/cmd/server@v2.12.0
 H2SPEC := github.com/summerwind/h2spec/cmd/h2spec@v2.2.1+incompatible
 # Debian packages: a compiler for the disk fault shim, a PKCS #11 token, network namespaces, wrong clocks, the tunnels
 # for tests of qkms-agent, promtool and systemd-analyze for the files in examples/, age, a browser for the console,
-# Ceph's gateway, which contains libkmip, PostgreSQL, and protoc and Node.js for the examples in other languages.
+# Ceph's gateway, which contains libkmip, PostgreSQL, protoc and Node.js for the examples in other languages, and the
+# programs whose configuration the manual shows.
 PACKAGES := gcc libc6-dev softhsm2 iproute2 iputils-ping nftables faketime wireguard-tools strongswan-charon \
 	strongswan-swanctl libstrongswan-standard-plugins libcharon-extra-plugins prometheus systemd age chromium \
-	radosgw postgresql protobuf-compiler libprotobuf-dev bubblewrap wrk $(if $(shell command -v npm),,nodejs npm)
+	radosgw postgresql protobuf-compiler libprotobuf-dev bubblewrap wrk syslog-ng-core haproxy nginx-light \
+	$(if $(shell command -v npm),,nodejs npm)
 OTHERS := vault cosign go-sops kubernetes-server kubernetes-client etcd mongodb
 SOURCE := proto node qkd_adapter client chaos scripts examples
 PROTOS ?= build/protos

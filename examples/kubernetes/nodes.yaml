@@ -39,7 +39,9 @@ metadata:
   name: qkms
   namespace: qkms
 spec:
-  maxUnavailable: 1
+  # A majority of the voters; raise it when you add nodes. `maxUnavailable` would count only the ReplicaSets that
+  # have a pod, and so allow a second eviction while a replacement pod cannot be created.
+  minAvailable: 2
   selector:
     matchLabels:
       app.kubernetes.io/name: qkms

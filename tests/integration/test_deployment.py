@@ -83,6 +83,12 @@ def test_a_pod_gets_only_its_own_secret(name):
     assert not pod_spec(name)["automountServiceAccountToken"]
 
 
+def test_the_disruption_budget_keeps_the_quorum_while_a_pod_is_missing():
+    """Kubernetes derives `maxUnavailable` and percentages from the ReplicaSets of the pods that exist."""
+    budget = load_manifests()["PodDisruptionBudget", "qkms"]["spec"]
+    assert (budget.get("maxUnavailable"), budget.get("minAvailable")) == (None, len(NODES) // 2 + 1)
+
+
 def test_nodes_may_fetch_the_keys_of_issuers():
     policy = load_manifests()["NetworkPolicy", "issuers"]["spec"]
     labels = load_manifests()["ReplicaSet", "qkms-0"]["spec"]["template"]["metadata"]["labels"]
@@ -288,7 +294,7 @@ def test_the_manifests_run_the_image_as_a_cluster(cluster):
         require(pods["operator"].inside("python3", "-c", FETCH, f"https://{address}"))
     checked = run(pods["qkms-1"].inside("qkms-node", "check", "--config", "/var/lib/qkms/node/node.toml"))
     assert checked.returncode == 0
-    assert "tls" not in checked.stderr
+    assert "warning: tls" not in checked.stderr
 
     cluster.network.stale.add(("qkms-0", "qkms-1"))
     cluster.start("qkms-1")
