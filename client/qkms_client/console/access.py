@@ -1,17 +1,20 @@
-"""The page about access: who may do what, and the roles, policies, grants, tenants and issuers."""
+"""The page about access: who may do what, and every source of that: node.toml, roles, grants and defaults."""
 
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from typing import TypeVar
 
 from nicegui import ui
 
-from qkms_client.console.layout import first, heading, listing, page_layout, problem
-from qkms_client.console.live import Live
+from qkms.access_patterns import ALLOWED_BY_DEFAULT
+from qkms_client.console.layout import MAX_ROWS, first, heading, listing, page_layout, problem
+from qkms_client.console.live import Live, follow
 from qkms_client.console.monitor import Monitor
 from qkms_client.errors import QkmsError
 from qkms_client.types.access import Rule, Tenant
+from qkms_client.types.cluster import ConfiguredAccess, ConfiguredRule, NodeStatus
 
 _Record = TypeVar("_Record")
+_DEFAULTS = ", ".join(sorted(ALLOWED_BY_DEFAULT))
 
 
 def add_page(monitor: Monitor) -> None:
@@ -27,8 +30,13 @@ def add_page(monitor: Monitor) -> None:
         async def fetch() -> list[Sequence[object]]:
             return [describe(record) for record in await first(read(consistency=monitor.consistency))]
 
+        def draw(rows: Sequence[Sequence[object]]) -> None:
+            listing(columns, rows)
+            if len(rows) == MAX_ROWS:
+                ui.label(f"Only the first {MAX_ROWS:,} are shown. The command line lists all.")
+
         heading(title)
-        Live(monitor, fetch, lambda rows: listing(columns, rows))
+        Live(monitor, fetch, draw)
 
     @ui.page("/access")
     def access_page() -> None:
@@ -73,6 +81,7 @@ def add_page(monitor: Monitor) -> None:
 
                 ui.button("Explain", on_click=explain).props("no-caps")
             result = ui.column().classes("w-full")
+            follow(lambda: group_configured(monitor.responding), _draw_configured)
             add_listing(
                 "Roles",
                 client.list_roles,
@@ -91,6 +100,14 @@ def add_page(monitor: Monitor) -> None:
                 ("from", "to", "actions", "keys", "until"),
                 lambda one: (one.grantor, one.grantee, one.actions, one.keys, one.expire_time),
             )
+            heading("Allowed without a rule")
+            ui.label(f"Every principal of the cluster, unless a rule denies it: {_DEFAULTS}.")
+            add_listing(
+                "Tokens",
+                client.list_tokens,
+                ("token", "stands for", "created by", "until"),
+                lambda one: (one.name, one.principal, one.issuer, one.expire_time),
+            )
             add_listing("Tenants", client.list_tenants, ("tenant", "keys", "versions", "sessions"), _quotas)
             add_listing(
                 "Issuers",
@@ -100,14 +117,47 @@ def add_page(monitor: Monitor) -> None:
             )
 
 
+def group_configured(statuses: Mapping[str, NodeStatus]) -> dict[ConfiguredAccess | None, list[str]]:
+    """The nodes that serve keys, by the access that their node.toml gives; None for those that do not say."""
+    groups: dict[ConfiguredAccess | None, list[str]] = {}
+    for node, status in sorted(statuses.items()):
+        if not status.witness:
+            groups.setdefault(status.configured_access, []).append(node)
+    return groups
+
+
+def _draw_configured(groups: Mapping[ConfiguredAccess | None, Sequence[str]]) -> None:
+    if not groups:
+        heading("Rules in node.toml")
+        ui.label("Unknown, because no node has reported its status.").classes("text-negative")
+    for access, nodes in groups.items():
+        heading(f"Rules in node.toml of {', '.join(nodes)}")
+        if access is None:
+            unknown = "Unknown: that needs nodes of 0.5.0, and the action policies.list. Explain includes them."
+            ui.label(unknown).classes("text-negative")
+            continue
+        rows: list[Sequence[object]] = [
+            (f"configuration/rules/{number}", rule.principals, _describe_effect(rule))
+            for number, rule in enumerate(access.rules)
+        ]
+        if access.admins:
+            rows.append(("access.admin", access.admins, "manage access and revoke certificates, despite any deny"))
+        listing(("rule", "principals", "effect"), rows, "None.")
+        if access.foreign_principals:
+            ui.label(f"Other CAs may name these principals: {', '.join(access.foreign_principals)}")
+
+
+def _describe_effect(rule: Rule | ConfiguredRule) -> str:
+    return f"{'allow' if rule.allow else 'deny'} {', '.join(rule.actions)} on {', '.join(rule.keys)}"
+
+
 def _describe_rule(rule: Rule) -> str:
     conditions = [f"created by {' or '.join(('the caller', *rule.creators))}"] if rule.own_keys else []
     conditions += [f"context {', '.join(rule.context_keys)}"] if rule.context_keys else []
     conditions += [f"grade {', '.join(map(str, rule.grades))}"] if rule.grades else []
     conditions += [f"{rule.rate_limit.per_minute} per minute"] if rule.rate_limit else []
-    effect = "allow" if rule.allow else "deny"
     limits = f" if {' and '.join(conditions)}" if conditions else ""
-    return f"{effect} {', '.join(rule.actions)} on {', '.join(rule.keys)}{limits}"
+    return _describe_effect(rule) + limits
 
 
 def _quotas(tenant: Tenant) -> tuple[str, ...]:

@@ -18,6 +18,8 @@ if TYPE_CHECKING:
         RevocationResult,
     )
     from qkms_client.types.cluster import (
+        ConfiguredAccess,
+        ConfiguredRule,
         EpochUse,
         Exposure,
         Member,
@@ -81,6 +83,8 @@ __all__ = [
     "BackupStatus",
     "CertificateSelector",
     "CertificateSource",
+    "ConfiguredAccess",
+    "ConfiguredRule",
     "DeclaredTopology",
     "Encrypted",
     "EpochState",

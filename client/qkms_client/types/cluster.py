@@ -173,6 +173,28 @@ class Exposure:
 
 
 @frozen
+class ConfiguredRule:
+    """A rule of `[[access.rules]]` in a node's configuration. All lists hold patterns."""
+
+    principals: tuple[str, ...]
+    actions: tuple[str, ...]
+    keys: tuple[str, ...]
+    allow: bool
+
+
+@frozen
+class ConfiguredAccess:
+    """The access that a node's configuration gives, in addition to roles and grants.
+
+    `admins`: who may always manage access. `foreign_principals`: whom other CAs than the cluster's may name.
+    """
+
+    rules: tuple[ConfiguredRule, ...]
+    admins: tuple[str, ...]
+    foreign_principals: tuple[str, ...]
+
+
+@frozen
 class NodeStatus:
     """A node's view of itself. Nodes at the same `applied_index` have the same `state_digest`.
 
@@ -183,6 +205,7 @@ class NodeStatus:
     because it cannot write its audit log. `call_counts`: the calls that it
     has finished since `start_time`, by result (OK or an error code); empty before release 0.2.0.
     `exposure`: None before release 0.4.0. `findings`: from then on, the `warnings` with their codes, and more.
+    `configured_access`: None before release 0.5.0, and unless the caller may `policies.list`.
     """
 
     node_id: str
@@ -218,6 +241,7 @@ class NodeStatus:
     call_counts: dict[str, int] = field(default_factory=dict, compare=False)
     exposure: Exposure | None = None
     findings: tuple[NodeFinding, ...] = ()
+    configured_access: ConfiguredAccess | None = None
 
     @property
     def active_root(self) -> RootEpoch | None:

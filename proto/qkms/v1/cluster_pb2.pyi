@@ -750,6 +750,7 @@ class NodeStatus(_message.Message):
     CALL_COUNTS_FIELD_NUMBER: _builtins.int
     EXPOSURE_FIELD_NUMBER: _builtins.int
     FINDINGS_FIELD_NUMBER: _builtins.int
+    CONFIGURED_ACCESS_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     cluster_id: _builtins.str
     role: Global___Role.ValueType
@@ -830,6 +831,10 @@ class NodeStatus(_message.Message):
     def findings(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeFinding]:
         """All of `warnings` with their codes, and further findings. Nodes before 0.4.0 send only `warnings`."""
 
+    @_builtins.property
+    def configured_access(self) -> Global___ConfiguredAccess:
+        """Absent unless the caller may `policies.list`, and from nodes before 0.5.0."""
+
     def __init__(
         self,
         *,
@@ -865,14 +870,85 @@ class NodeStatus(_message.Message):
         call_counts: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         exposure: Global___Exposure | None = ...,
         findings: _abc.Iterable[Global___NodeFinding] | None = ...,
+        configured_access: Global___ConfiguredAccess | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "certificate_expire_time", b"certificate_expire_time", "exposure", b"exposure", "history", b"history", "root", b"root", "seal", b"seal", "start_time", b"start_time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "certificate_expire_time", b"certificate_expire_time", "configured_access", b"configured_access", "exposure", b"exposure", "history", b"history", "root", b"root", "seal", b"seal", "start_time", b"start_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "audit", b"audit", "audit_refuses", b"audit_refuses", "backup", b"backup", "call_counts", b"call_counts", "certificate_expire_time", b"certificate_expire_time", "cluster_id", b"cluster_id", "cluster_version", b"cluster_version", "commit_index", b"commit_index", "crypto_address", b"crypto_address", "enrol_address", b"enrol_address", "epoch_uses", b"epoch_uses", "exposure", b"exposure", "findings", b"findings", "history", b"history", "key_count", b"key_count", "members", b"members", "node_id", b"node_id", "open_epochs", b"open_epochs", "recovery_set_id", b"recovery_set_id", "revision", b"revision", "role", b"role", "root", b"root", "seal", b"seal", "seeding", b"seeding", "settings", b"settings", "signs", b"signs", "start_time", b"start_time", "state_digest", b"state_digest", "term", b"term", "version", b"version", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "audit", b"audit", "audit_refuses", b"audit_refuses", "backup", b"backup", "call_counts", b"call_counts", "certificate_expire_time", b"certificate_expire_time", "cluster_id", b"cluster_id", "cluster_version", b"cluster_version", "commit_index", b"commit_index", "configured_access", b"configured_access", "crypto_address", b"crypto_address", "enrol_address", b"enrol_address", "epoch_uses", b"epoch_uses", "exposure", b"exposure", "findings", b"findings", "history", b"history", "key_count", b"key_count", "members", b"members", "node_id", b"node_id", "open_epochs", b"open_epochs", "recovery_set_id", b"recovery_set_id", "revision", b"revision", "role", b"role", "root", b"root", "seal", b"seal", "seeding", b"seeding", "settings", b"settings", "signs", b"signs", "start_time", b"start_time", "state_digest", b"state_digest", "term", b"term", "version", b"version", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___NodeStatus: _TypeAlias = NodeStatus  # noqa: Y015
+
+@_typing.final
+class ConfiguredAccess(_message.Message):
+    """The access that one node's node.toml gives, in addition to the ledger's roles and grants."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RULES_FIELD_NUMBER: _builtins.int
+    ADMINS_FIELD_NUMBER: _builtins.int
+    FOREIGN_PRINCIPALS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def rules(self) -> _containers.RepeatedCompositeFieldContainer[Global___ConfiguredRule]:
+        """`[[access.rules]]`, in order."""
+
+    @_builtins.property
+    def admins(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """`access.admin`: patterns of the principals that may always manage access."""
+
+    @_builtins.property
+    def foreign_principals(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Patterns of the principals that other CAs may name: foreign trust domains, and a listener's `client_ca`."""
+
+    def __init__(
+        self,
+        *,
+        rules: _abc.Iterable[Global___ConfiguredRule] | None = ...,
+        admins: _abc.Iterable[_builtins.str] | None = ...,
+        foreign_principals: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["admins", b"admins", "foreign_principals", b"foreign_principals", "rules", b"rules"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ConfiguredAccess: _TypeAlias = ConfiguredAccess  # noqa: Y015
+
+@_typing.final
+class ConfiguredRule(_message.Message):
+    """A rule of node.toml. All lists hold patterns."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PRINCIPALS_FIELD_NUMBER: _builtins.int
+    ACTIONS_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    ALLOW_FIELD_NUMBER: _builtins.int
+    allow: _builtins.bool
+    """False for a deny."""
+    @_builtins.property
+    def principals(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def actions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        principals: _abc.Iterable[_builtins.str] | None = ...,
+        actions: _abc.Iterable[_builtins.str] | None = ...,
+        keys: _abc.Iterable[_builtins.str] | None = ...,
+        allow: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actions", b"actions", "allow", b"allow", "keys", b"keys", "principals", b"principals"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ConfiguredRule: _TypeAlias = ConfiguredRule  # noqa: Y015
 
 @_typing.final
 class NodeFinding(_message.Message):

@@ -81,6 +81,18 @@ def test_text_of_others_is_never_markup(page, healthy):
         healthy.operator.delete_policy("shown")
 
 
+def test_access_shows_the_rules_of_node_toml(page, healthy):
+    at(page, "/access")
+    expect(page.get_by_text("Rules in node.toml of node-1, node-2, node-3")).to_be_visible()
+    services = page.get_by_role("row").filter(has_text="spiffe://qkms.dev/service/*")
+    expect(
+        services.filter(has_text=re.compile(r"configuration/rules/\d.*allow .*crypto\.\*")).first
+    ).to_be_visible()
+    expect(page.get_by_role("row").filter(has_text="access.admin")).to_be_visible()
+    expect(page.get_by_text("unless a rule denies it: auth.login")).to_be_visible()
+    assert healthy.payments.status().configured_access is None  # it may not list policies
+
+
 def test_links_audit_and_members_are_shown(page, healthy):
     at(page, "/links")
     page.get_by_role("link", name="node-2 - node-3").click()

@@ -7,6 +7,7 @@ from qkms.v1 import cluster_pb2 as pb
 from qkms_node.access.guard import Guard
 from qkms_node.api.caller import Caller
 from qkms_node.api.convert import messages
+from qkms_node.api.convert.configured_access import describe_access
 from qkms_node.api.convert.header import Headers
 from qkms_node.api.convert.mapping import timestamp
 from qkms_node.api.handlers.roots import seal_status
@@ -83,6 +84,7 @@ class StatusHandlers(Handlers):
             exposure=pb.Exposure(
                 epoch=view.exposure.epoch, key_count=view.exposure.key_count, key_ids=view.exposure.key_ids
             ),
+            configured_access=describe_access(config) if view.shows_access else None,
             history=None if view.history is None else _convert_history(view.history),
         )
         if view.root is not None:

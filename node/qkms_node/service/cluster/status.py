@@ -63,6 +63,8 @@ class NodeView:
     exposure: ExposureView
     audit: str = ""
     audit_refuses: bool = False
+    shows_access: bool = False
+    """Whether the caller may see the rules of the configuration."""
 
 
 @dataclass(frozen=True)
@@ -137,6 +139,7 @@ class StatusReporter:
             signs=self._certificates.signs,
             audit=self._diagnostics.audit_failure(),
             audit_refuses=self._diagnostics.audit_refuses(),
+            shows_access=self._guard.allows(principal, "policies.list"),
         )
 
     def summarize(self) -> Summary:
