@@ -82,6 +82,7 @@ def name_link_alarm(alarm: str, is_major: bool, *, is_standby: bool = False) -> 
 _HINT, _WARNING, _ALARM, _CRITICAL = Severity
 _ALARMS, _BACKUP, _CERTIFICATES = "qkd/alarms.md", "operate/backup.md", "operate/certificates.md"
 _TROUBLE, _POLICY = "operate/troubleshooting.md", "qkd/policy.md"
+_SEALS, _CONDITIONS = "operate/seals.md", "internals/guarantees.md"
 
 # fmt: off
 _KINDS = (
@@ -109,11 +110,11 @@ _KINDS = (
          "If it does not catch up, check its network, disk and log", _TROUBLE, "QkmsNodeLags"),
     Kind("node-unreachable", _WARNING, "a node in your profile runs, but your call failed",
          "Check its address in your profile, and whether its log says that it hangs", _TROUBLE, NO_ALERT),
-    Kind("node-sealed", _WARNING, "a member is sealed", "Run qkms unseal", _BACKUP, "QkmsNodeSealed"),
+    Kind("node-sealed", _WARNING, "a member is sealed", "Run qkms unseal", _SEALS, "QkmsNodeSealed"),
     Kind("node-without-root", _WARNING, "a member lacks a root epoch that is in use",
          "It gets the root from its peers (see qkms links); if none has it, run qkms recovery open", _BACKUP),
     Kind("token-failed", _WARNING, "a node cannot use its PKCS #11 token",
-         "Repair the token or its PIN; root rotations wait for it", _BACKUP, was_unnamed=True),
+         "Repair the token or its PIN; root rotations wait for it", _SEALS, was_unnamed=True),
     Kind("may-not-vote", _WARNING, "a voter with a new disk does not vote yet",
          "Let it reach a leader", _TROUBLE),
     Kind("node-rejoining", _WARNING, "a node has no data, or cannot save what it needs to rejoin",
@@ -203,6 +204,18 @@ _KINDS = (
          "Limit the rule to its clients' own keys", "operate/access.md"),
     Kind("objects-without-creator", _WARNING, "KMIP objects have no creator", "Assign one", "operate/access.md"),
 
+    Kind("disk-opens-keys", _WARNING, "a stolen data disk would open the keys",
+         "Keep these secrets on another device", _SEALS),
+    Kind("secret-readable", _WARNING, "other users can read a node's TLS key",
+         "Correct the file's mode; if somebody may have read it, revoke the certificate", _SEALS),
+    Kind("ca-key-on-node", _WARNING, "a node has the root CA's key, or a CA's key that it no longer uses",
+         "", _CERTIFICATES),
+    Kind("no-administrator", _WARNING, "a policy could lock everybody out", "", "operate/access.md"),
+    Kind("reserved-permission", _WARNING, "somebody who is no operator has an administrator's power",
+         "Narrow or deny these actions; qkms policy explain names the rule", "operate/access.md"),
+    Kind("too-many-witnesses", _WARNING, "witnesses are not a minority of the voters",
+         "Add a voter that holds the root, or remove a witness", "operate/witnesses.md"),
+
     Kind("audit-failing", _WARNING, "a node cannot write, anchor or archive its audit log",
          "Check the node's disk and audit folder", "operate/audit.md"),
     Kind("audit-growing", _WARNING, "the audit log will fill a disk", "Set audit.max_bytes", "operate/audit.md"),
@@ -218,6 +231,10 @@ _KINDS = (
          "Check what happened at the wrong time", "operate/clocks.md"),
     Kind("node-warning", _WARNING, "a node of an earlier release warns", "", _TROUBLE, NO_ALERT),
 
+    Kind("safeguard-off", _HINT, "a setting turns off a default protection",
+         "Remove the setting unless you need it", _CONDITIONS),
+    Kind("qkd-not-strict", _HINT, "an optional protection of QKD is unused",
+         "Set these fields if you can accept their cost", _CONDITIONS),
     Kind("qber-rising", _HINT, "the QBER of a link is above its baseline", "Watch it with qkms links watch",
          _ALARMS),
     Kind("store-low", _HINT, "a KME's store is low or falling", "Watch it with qkms links", _POLICY),

@@ -3,7 +3,9 @@
 import json
 import os
 import re
+import shutil
 import signal
+from tempfile import TemporaryDirectory
 
 import pytest
 from click.testing import CliRunner
@@ -17,7 +19,13 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 @pytest.fixture
 def site(tmp_path):
-    with open_runbook_cluster(tmp_path) as cluster:
+    def move_secrets(_):
+        for path in (*tmp_path.glob("example/node-*/*.passphrase"), *tmp_path.glob("example/node-*/node.key")):
+            path.symlink_to(shutil.move(path, f"{memory}/{path.parent.name}-{path.name}"))
+        for config in tmp_path.glob("example/node-*/node.toml"):
+            config.write_text(config.read_text().replace('"seal.key"', f'"{memory}/{config.parent.name}.key"'))
+
+    with TemporaryDirectory(dir="/dev/shm") as memory, open_runbook_cluster(tmp_path, move_secrets) as cluster:
         yield cluster
 
 

@@ -9,7 +9,7 @@ from typing import Any
 
 from qkms.access_patterns import check_principal, find_problems
 from qkms.findings import Report, report_all
-from qkms_node.access import key_warnings
+from qkms_node.access import key_warnings, reserved
 from qkms_node.access.policy import Rule, Rules
 from qkms_node.access.rules import Compiler, ConfiguredRule, compile_role
 from qkms_node.ledger.access.patterns import any_matches
@@ -57,6 +57,11 @@ class RuleWarnings:
         self._for_objects: set[str] = set()
         self._shared_for: tuple[int, set[str]] | None = None
         self._shared: list[str] = []
+        self._admins = admins
+        self._with_reserved: set[str] = set()
+        self._reserved_for: int | None = None
+        self.reserved_holders: dict[str, list[str]] = {}
+        """The reserved actions of each pattern of principals that is no administrator, as of the last check."""
         self._work: Iterator[None] = iter(())
 
     async def run(self) -> None:
@@ -69,7 +74,7 @@ class RuleWarnings:
         """Checks one slice; returns whether more may be left."""
         steps = len(list(islice(self._work, SLICE)))
         if steps < SLICE:
-            self._work = chain(self._check_changes(), self._check_sharing())
+            self._work = chain(self._check_changes(), self._check_sharing(), self._check_reserved())
             steps += len(list(islice(self._work, SLICE - steps)))
         return steps == SLICE
 
@@ -116,13 +121,15 @@ class RuleWarnings:
             changed = table.list_changed(since) if table is earlier else None  # a snapshot replaces the table
             if changed is not None:
                 return changed
-            return [*table.ordered(), *self._problems[collection], *self._capitalized, *self._for_objects]
+            remembered = *self._problems[collection], *self._capitalized, *self._for_objects, *self._with_reserved
+            return [*table.ordered(), *remembered]
 
     def _check(self, collection: str, name: str, record: Record | None) -> None:
         self._problems[collection].pop(name, None)
         if collection == "policies":
             self._capitalized.pop(name, None)
             self._for_objects.discard(name)
+            self._with_reserved.discard(name)
         if record is not None and (problems := tuple(_check_record(record))):
             self._problems[collection][name] = problems
         if isinstance(record, PolicyRecord):
@@ -130,6 +137,8 @@ class RuleWarnings:
                 self._capitalized[name] = capitalized
             if any(key_warnings.names_objects(rule) and not rule.own_keys for rule in record.rules):
                 self._for_objects.add(name)
+            if any(rule.effect == "allow" and reserved.names_reserved(rule.actions) for rule in record.rules):
+                self._with_reserved.add(name)
 
     def _check_sharing(self) -> Iterator[None]:
         """A rule counts if it is written for KMIP objects, or applies to the creator of one."""
@@ -154,6 +163,27 @@ class RuleWarnings:
         distinct = {rule.name: rule for rule in rules}.values()
         self._shared = key_warnings.check_shared_objects(distinct, tenants, self._compile)
         self._shared_for = inputs if is_checked else None
+
+    def _check_reserved(self) -> Iterator[None]:
+        """Decides for each pattern that a rule gives a reserved action, so that denies count."""
+        with self._view() as state:
+            revision = state.access_revision
+            is_checked = all(table.changes == seen for table, seen in self._seen.values())
+        if revision == self._reserved_for:
+            return
+        configured = (rule for rule in self._compiler.configured.items if reserved.names_reserved(rule.actions))
+        patterns = {pattern for rule in configured for pattern in rule.principals}
+        for policy_id in sorted(self._with_reserved):
+            with self._view() as state:
+                roles = (state.roles[role_id] for role_id in state.roles.by_policy.get(policy_id, ()))
+                patterns.update(pattern for role in roles for pattern in role.principals)
+            yield
+        holders = {}
+        for pattern in sorted(each for each in patterns if not reserved.is_administrator(each, self._admins)):
+            if actions := reserved.list_held(self._compile(pattern), pattern):
+                holders[pattern] = actions
+            yield
+        self.reserved_holders, self._reserved_for = holders, revision if is_checked else None
 
     def _compile_role(self, role_id: str) -> tuple[Rule, ...]:
         with self._view() as state:

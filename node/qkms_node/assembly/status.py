@@ -7,6 +7,7 @@ from qkms.findings import Report, report_all
 from qkms_node.access.expiring_clients import ExpiringClients
 from qkms_node.access.weak_certificates import WeakCertificates
 from qkms_node.assembly.background import Background
+from qkms_node.assembly.conditions import Conditions
 from qkms_node.assembly.foundation import Foundation
 from qkms_node.config.trust_domains import find_bundle_errors, find_bundle_warnings
 from qkms_node.pki.expiry import list_expiring_files
@@ -27,6 +28,7 @@ def build_status(
     """Also registers the metrics of the findings."""
     config = base.config
     issuers = UnsafeIssuers(base.store)
+    conditions = Conditions(config, base.store, background.rule_warnings, background.certificates)
 
     def list_warnings() -> Iterator[Report]:
         yield from report_all("awaiting-restore", *base.gate.list_warnings())
@@ -61,6 +63,7 @@ def build_status(
             clients = expiring.list_findings(state)
         yield from clients
         yield from issuers.list_findings()
+        yield from conditions.list_findings()
         with base.store.view() as state:
             rewinds = list_rewinds(state, int(now.timestamp() * 1000))
         yield from rewinds

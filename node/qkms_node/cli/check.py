@@ -23,6 +23,7 @@ from qkms.fs.permissions import describe_exposure
 from qkms.fs.redaction import redact
 from qkms.net.sockets import open_listeners, resolve
 from qkms.pki.authority import AuthorityUnusable
+from qkms.pki.development import is_development_ca
 from qkms.pki.leaf import host_names, list_names, list_uris
 from qkms.pki.pem_pair import PairInvalid, check_pair
 from qkms.pki.refusals import explain_unfit_key
@@ -31,10 +32,12 @@ from qkms.tls.psk import read_psks
 from qkms_node.access.rule_warnings import check_configured
 from qkms_node.cli.options import BAD_INPUT, NodeCommand, config_option, find_config, load_config
 from qkms_node.cli.start_checks import find_start_errors, find_start_warnings
+from qkms_node.config.disk_secrets import check_secret_files
 from qkms_node.config.kme_checks import find_kme_errors, find_kme_warnings
 from qkms_node.config.listeners import ListenerSettings, build_rpc_tls, list_listeners, list_own_listeners
 from qkms_node.config.node import Config
 from qkms_node.config.qkd import NorthboundSection
+from qkms_node.config.safeguards import NO_ADMINISTRATOR
 from qkms_node.config.site_checks import describe_layout, find_site_warnings
 from qkms_node.config.trust_domains import find_bundle_errors, find_bundle_warnings
 from qkms_node.consensus.net.identity import PeerRefused, node_id
@@ -44,6 +47,7 @@ from qkms_node.ledger.access.patterns import any_matches
 from qkms_node.ledger.store.known_encodings import EncodingChanged, check_encoding
 from qkms_node.pki import tls_files
 from qkms_node.pki.node_ca import NodeCa
+from qkms_node.service.root_store.roots import FILE_NAME as ROOT_STORE
 from qkms_node.telemetry.files import earliest_expiry
 from qkms_qkd.http.tls import read_ca
 
@@ -125,12 +129,12 @@ def warnings(config: Config) -> Iterator[str]:
             "issue one with this name"
         )
     if not config.access.admin:
-        yield (
-            "access.admin: is empty, so nobody can manage access unless a policy in the ledger allows it; name an "
-            "operator's principal"
-        )
-    if exposed := describe_exposure(config.tls.private_key):
-        yield f"tls.private_key: {config.tls.private_key}: {exposed}"
+        yield NO_ADMINISTRATOR
+    for report in check_secret_files(config, is_new=not os.path.lexists(config.node.data_dir / ROOT_STORE)):
+        if report.kind.code == "secret-readable":
+            yield report
+        elif not is_development_ca(config.tls.ca):
+            yield f"{report}. {report.kind.advice}"
     backups = None if config.backup is None else config.backup.dir
     for field, folder in (("audit.archive_dir", config.audit.archive_dir), ("backup.dir", backups)):
         if folder is not None and not (os.access(folder, os.W_OK | os.X_OK) and folder.is_dir()):

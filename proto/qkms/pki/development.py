@@ -19,7 +19,9 @@ from typing import Literal
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
+from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.atomic import replace_durably
+from qkms.fs.pem import read_pem
 from qkms.pki.authority import (
     CERTIFICATE,
     CLOCK_SLACK,
@@ -29,9 +31,10 @@ from qkms.pki.authority import (
     AuthorityUnusable,
     is_issued_by,
 )
-from qkms.pki.leaf import build_name, generate_key, list_uris, private_pem
+from qkms.pki.leaf import build_name, common_name_of, generate_key, list_uris, private_pem
 
 TRUST_DOMAIN = "qkms.dev"
+CA_NAME = "qkms development CA"
 # A certificate that expires sooner is issued again on request.
 RENEW_BEFORE = timedelta(days=1)
 
@@ -78,10 +81,18 @@ class Material:
         }
 
 
+def is_development_ca(path: Path) -> bool:
+    """Whether a file begins with the CA of a development cluster. `init` gives no CA that name."""
+    try:
+        return common_name_of(x509.load_pem_x509_certificate(read_pem(path))) == CA_NAME
+    except (OSError, *UNREADABLE):
+        return False
+
+
 class DevelopmentPki:
     """A folder with the files of `authority`, and a certificate and a key file for each owner."""
 
-    def __init__(self, folder: Path, name: str = "qkms development CA") -> None:
+    def __init__(self, folder: Path, name: str = CA_NAME) -> None:
         """Opens the CA in `folder`, or creates one. Raises ValueError if its two files do not match."""
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         self._folder = folder

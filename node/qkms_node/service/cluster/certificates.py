@@ -95,6 +95,10 @@ class Certificates:
         """Whether this node can sign certificates now."""
         return self._signing is not None and self._signing.find_authority() is not None
 
+    def describe_root_key(self) -> str:
+        """See `NodeCa.describe_root_key`."""
+        return "" if self._signing is None else self._signing.describe_root_key()
+
     async def run(self) -> None:
         """Runs forever."""
         while True:

@@ -50,6 +50,10 @@ class Signing:
         if advice := self._ca.describe_root_key():
             log.info("ca.root_key", advice=advice)
 
+    def describe_root_key(self) -> str:
+        """See `NodeCa.describe_root_key`."""
+        return self._ca.describe_root_key()
+
     def find_authority(self) -> Authority | None:
         """Returns the CA, if this node has one that may sign."""
         authority = self._ca.get_current()

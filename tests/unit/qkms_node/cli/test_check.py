@@ -22,8 +22,9 @@ KEY_FILE = 'mode = "keyfile"\nkey_file = "seal.key"'
 
 
 @pytest.fixture
-def home(tmp_path: Path) -> Path:
-    """The folder of a new node on this machine."""
+def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The folder of a new node on this machine, as if its data had a disk of its own: see test_conditions.py."""
+    monkeypatch.setattr("qkms.fs.disks.Disks.reveals", lambda *_: False)
     # Between the ports of other tests and those of outgoing connections: the ports above it must be free too.
     [port] = free_ports(1, range(32_000, 32_600))
     nodes = [InitialNode.parse(f"node-1=127.0.0.1:{port}"), InitialNode.parse("node-2=10.0.0.2")]

@@ -1,0 +1,57 @@
+"""Reports each condition of SECURITY.md that this node can see its operator has not met.
+
+docs/internals/guarantees.md lists all conditions. A development cluster meets few, and claims none.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from heapq import nsmallest
+
+from qkms.findings import Report, report_all
+from qkms.pki.development import is_development_ca
+from qkms_node.access.rule_warnings import MAX_WARNINGS, RuleWarnings
+from qkms_node.config.disk_secrets import check_secret_files
+from qkms_node.config.node import Config
+from qkms_node.config.safeguards import check_safeguards
+from qkms_node.ledger.sites.topology import get_declaration
+from qkms_node.ledger.state import State, voters
+from qkms_node.service.cluster.certificates import Certificates
+from qkms_node.service.ledger.store import LedgerStore
+
+
+class Conditions:
+    """Checks them anew for each status, because files and rules change while the node runs."""
+
+    def __init__(
+        self, config: Config, store: LedgerStore, rules: RuleWarnings, certificates: Certificates
+    ) -> None:
+        self._config, self._store, self._rules, self._certificates = config, store, rules, certificates
+        self._is_development = is_development_ca(config.tls.ca)
+
+    def list_findings(self) -> Iterator[Report]:
+        """Yields nothing in a development cluster."""
+        if self._is_development:
+            return
+        yield from check_secret_files(self._config)
+        yield from check_safeguards(self._config)
+        yield from report_all("ca-key-on-node", self._certificates.describe_root_key())
+        foreign = tuple(f"spiffe://{domain.name}/" for domain in self._config.tls.trust_domains)
+        yield from check_holders(self._rules.reserved_holders, foreign)
+        with self._store.view() as state:
+            witnesses = check_witnesses(state)
+        yield from witnesses
+
+
+def check_holders(holders: Mapping[str, Sequence[str]], foreign: tuple[str, ...]) -> Iterator[Report]:
+    """`holders`: the reserved actions of each. `foreign`: prefixes of principals that never administer."""
+    for pattern in nsmallest(MAX_WARNINGS, (each for each in holders if not each.startswith(foreign))):
+        yield Report("reserved-permission", f"{pattern} is no operator, but may {', '.join(holders[pattern])}")
+
+
+def check_witnesses(state: State) -> list[Report]:
+    """Reports witnesses that are not a minority of the voters."""
+    voting = voters(state)
+    witnesses = sorted(voting.intersection(get_declaration(state).witnesses))
+    if not witnesses or 2 * len(witnesses) < len(voting):
+        return []
+    text = f"of {len(voting)} voters, {len(witnesses)} are witnesses ({', '.join(witnesses)})"
+    return [Report("too-many-witnesses", f"{text}, so the ledger's time depends on their clocks")]

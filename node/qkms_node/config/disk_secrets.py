@@ -1,0 +1,55 @@
+"""Finds the secrets of a node that a thief of its data disk would get, or that other users can read."""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from qkms.findings import Report
+from qkms.fs.disks import Disks
+from qkms.fs.permissions import describe_exposure
+from qkms.pki.intermediates import CaFiles
+from qkms_node.config.node import Config
+
+CREDENTIALS = Path("/run/credentials")
+HOST_KEY = Path("/var/lib/systemd/credential.secret")
+TPM = Path("/sys/class/tpm/tpm0")
+
+
+def check_secret_files(config: Config, *, is_new: bool = False) -> Iterator[Report]:
+    """`is_new`: the node has no root store yet, so it will create a seal key that is missing."""
+    disks, data_dir = Disks(), config.node.data_dir
+    exposed = []
+    for path, effect in _list_secrets(config):
+        with suppress(OSError):  # a folder of the node's user, or a failing disk: neither tells anything
+            will_exist = path.exists() or (is_new and path == config.seal.key_file)
+            if will_exist and disks.reveals(data_dir, _find_origin(path)):
+                exposed.append(effect)
+    if exposed:
+        yield Report("disk-opens-keys", f"node.data_dir: its disk also holds {'; '.join(exposed)}")
+    with suppress(OSError):
+        if problem := describe_exposure(config.tls.private_key):
+            yield Report("secret-readable", f"tls.private_key: {config.tls.private_key}: {problem}")
+
+
+def _find_origin(path: Path) -> Path:
+    """A credential of systemd is in memory. But without a TPM, systemd encrypts it under a key on the disk."""
+    is_credential = path.resolve().is_relative_to(CREDENTIALS)
+    return HOST_KEY if is_credential and HOST_KEY.exists() and not TPM.exists() else path
+
+
+def _list_secrets(config: Config) -> Iterator[tuple[Path, str]]:
+    """Yields each file that leads to the root, and how. A PIN does not: it is useless without its token."""
+    seal, section = config.seal, config.ca
+    if not config.me.witness:
+        if seal.mode == "keyfile" and seal.key_file is not None:
+            yield seal.key_file, "seal.key_file, which opens every key"
+        if seal.mode == "passphrase" and seal.secret_file is not None:
+            yield seal.secret_file, "seal.secret_file, which opens every key"
+        yield config.tls.private_key, "tls.private_key, with which a thief gets the root from the other nodes"
+    cas = {CaFiles.beside(config.tls.private_key)}
+    if section is not None and section.key_file and section.passphrase_file:
+        cas.add(CaFiles(section.key_file, section.passphrase_file))
+    for files in sorted(cas):
+        with suppress(OSError):
+            if files.key.exists():
+                yield files.passphrase, f"{files.passphrase.name}, which opens the key of a CA"

@@ -1,0 +1,53 @@
+"""Finds the settings of a node that give up a protection of SECURITY.md, or leave an optional one unused. Pure."""
+
+from collections.abc import Iterator
+
+from qkms.findings import Report, report_all
+from qkms_node.config.node import Config
+from qkms_node.config.qkd import QkdSection
+
+NO_ADMINISTRATOR = (
+    "access.admin: is empty, so nobody can manage access unless a policy in the ledger allows it; name an "
+    "operator's principal"
+)
+
+
+def check_safeguards(config: Config) -> Iterator[Report]:
+    """Each message begins with its field."""
+    if not config.access.admin and not config.me.witness:
+        yield Report("no-administrator", NO_ADMINISTRATOR)
+    qkd = config.qkd if config.root.policy != "pqc_only" else None
+    yield from report_all("safeguard-off", *_list_disabled(config, qkd))
+    if qkd is not None:
+        yield from report_all("qkd-not-strict", "; ".join(_list_unused(config, qkd)))
+
+
+def _list_disabled(config: Config, qkd: QkdSection | None) -> Iterator[str]:
+    if config.audit.on_failure == "warn":
+        yield "audit.on_failure: is warn, so keys are used without a record while the audit log fails"
+    for name, section in (*config.listener_sections, ("metrics", config.metrics)):
+        if section is not None and section.legacy_ciphers:
+            yield f"{name}.legacy_ciphers: a later theft of the listener's key may open recorded calls"
+    if qkd is None:
+        return
+    if config.raft.link_keys == "off":
+        yield "raft.link_keys: is off, so Raft's traffic between sites has TLS alone"
+    if qkd.allow_relays:
+        yield "qkd.allow_relays: the operators of relays see the QKD keys of the root"
+    if qkd.allow_shared_kme:
+        yield "qkd.allow_shared_kme: a link counts as QKD even if one KME serves both ends"
+    for field in ("on_qber_rise", "on_telemetry_loss"):
+        if getattr(qkd.alarms, field) == "report":
+            yield f"qkd.alarms.{field}: is report, so a link's keys are used while somebody may be listening"
+    if any(kme.old_ciphers for kme in qkd.sources):
+        yield "qkd.old_ciphers: a later theft of the KME's key may open recorded QKD keys"
+
+
+def _list_unused(config: Config, qkd: QkdSection) -> Iterator[str]:
+    if config.raft.link_keys == "prefer_qkd":
+        yield "raft.link_keys: is prefer_qkd, so Raft falls back to TLS alone"
+    kmes = [kme for kme in qkd.sources if kme.protocol != "files"]
+    if kmes and qkd.alarms.qber_baseline is None:
+        yield "qkd.alarms.qber_baseline: is unset, so a patient eavesdropper becomes part of the baseline"
+    if any(kme.ca is not None and kme.kme_identity is None for kme in kmes):
+        yield "qkd.kme_identity: is unset, so the KME's CA can certify another in its place"
