@@ -13,7 +13,7 @@ from qkms.pki.chains import is_issued_by
 from qkms_client import Client, errors, load_profile
 from qkms_client.transport.renewal import renew
 from qkms_dev.cluster.waits import NotYet, wait_for
-from runbook_cluster import NODES, SERVICE, open_runbook_cluster
+from runbook_cluster import INIT, NODES, SERVICE, open_runbook_cluster
 from walkthrough import read_blocks
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
@@ -117,7 +117,7 @@ def test_a_compromised_signing_node_among_programs_of_the_last_release(tmp_path,
 def test_a_stolen_key_of_a_root_that_the_last_release_gave_to_nodes(tmp_path, old):
     def create_with_old_release(cluster):
         shutil.rmtree(tmp_path / "example")
-        cluster.shell.run(f"{old}/{read_blocks('operate/deploy.md', 'Create the cluster')[0]}")
+        cluster.shell.run(f"{old}/{INIT}")
         unhurried.slow_elections(tmp_path / "example")
 
     with open_runbook_cluster(tmp_path, create_with_old_release) as cluster:

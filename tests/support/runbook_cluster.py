@@ -9,9 +9,10 @@ import unhurried
 from attached_service import KEY, LEASED, AttachedService
 from qkms_client import Client
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
-from walkthrough import Shell, read_blocks
+from walkthrough import Shell
 
 NODES = ("node-1", "node-2", "node-3")
+INIT = "qkms-node init --cluster example " + " ".join(f"--node {node}=10.0.0.{node[-1]}" for node in NODES)
 SERVICE = "spiffe://example/service/shop"
 
 
@@ -26,7 +27,7 @@ class RunbookCluster:
         self.shell, self.folder, self._cleanup = shell, shell.folder, cleanup
 
     def deploy(self, prepare):
-        self.shell.run(read_blocks("operate/deploy.md", "Create the cluster")[0])
+        self.shell.run(INIT)
         unhurried.slow_elections(self.folder / "example")
         profile = self.folder / "example/operator/profile.toml"
         profile.write_text(f"timeout_s = {patient(15.0)}\n{profile.read_text()}")

@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 import click
 
 from qkms.pki.authority import AuthorityUnusable
+from qkms_node.cli.init_steps import Step, finish, number_steps, start_nodes
 from qkms_node.cli.options import PATH, NodeCommand
 from qkms_node.cli.topology_steps import list_steps
 from qkms_node.setup.bootstrap import OPERATOR, BootstrapFailed, ClusterSpec, InitialNode, bootstrap_cluster
@@ -34,6 +35,7 @@ class InitOptions:
     dir: Path | None
     backup_dir: Path | None = None
     for_restore: bool = False
+    metrics: bool = False
 
 
 @click.command("init", cls=NodeCommand)
@@ -72,6 +74,11 @@ class InitOptions:
     help="A folder on the nodes' machines for scheduled backups, best on another machine's disk.",
 )
 @click.option(
+    "--metrics",
+    is_flag=True,
+    help="Serve metrics over TLS, and write a certificate with which Prometheus may read.",
+)
+@click.option(
     "--for-restore",
     is_flag=True,
     help="The cluster replaces a lost one: services wait until a backup is restored.",
@@ -79,7 +86,7 @@ class InitOptions:
 def command(**options: Any) -> None:
     """Create a cluster: its CA, a folder for each node, and the first operator's profile.
 
-    Copy each node's folder to its machine.
+    It prints the further steps, up to a cluster whose status is OK.
     """
     print(init(InitOptions(**options)))
 
@@ -103,6 +110,7 @@ def init(options: InitOptions) -> str:
     if cluster is None:
         raise BootstrapFailed(f"--cluster: the CA in {options.ca} does not tell the cluster's name; give it")
     spec = ClusterSpec(cluster, nodes, options.trust_domain or (ca and ca.trust_domain) or cluster, kmes)
+    spec = _apply_options(spec, options)
     folder, ca_folder, notes = _bootstrap(spec, options, ca)
     steps = _list_next_steps(folder, spec, ca_folder, _list_restore(options))
     return "\n".join([*notes, *steps, *explain_site_profiles(folder / OPERATOR, spec.list_site_profiles())])
@@ -121,6 +129,12 @@ def _open_ca(options: InitOptions) -> ExistingCa | None:
         raise BootstrapFailed(f"--ca: {error}") from None
 
 
+def _apply_options(spec: ClusterSpec, options: InitOptions) -> ClusterSpec:
+    if options.backup_dir is not None:
+        spec = _add_backups(spec, options.backup_dir.absolute())
+    return replace(_await_restore(spec) if options.for_restore else spec, has_metrics=options.metrics)
+
+
 def _bootstrap(
     spec: ClusterSpec, options: InitOptions, ca: ExistingCa | None
 ) -> tuple[Path, Path | None, list[str]]:
@@ -128,12 +142,11 @@ def _bootstrap(
     folder = options.dir or Path(spec.cluster)
     notes = []
     if options.backup_dir is not None:
-        spec = _add_backups(spec, backups := options.backup_dir.absolute())
+        backups = options.backup_dir.absolute()
         notes.append(
             f"Backups go to {backups} once the cluster has a recovery key; create that folder for each node."
         )
     if options.for_restore:
-        spec = _await_restore(spec)
         notes.append(
             "Add your own sections, such as listeners and the seal, to each node.toml: no backup has them."
         )
@@ -192,6 +205,7 @@ def _init_from_file(path: Path, options: InitOptions, ca: ExistingCa | None) -> 
             raise BootstrapFailed(
                 f"{option}: {path} has {stated}; leave the option out, or set cluster.{field} there"
             )
+    spec = _apply_options(spec, options)
     folder, ca_folder, notes = _bootstrap(spec, options, ca)
     steps = list_steps(path, topology, folder, spec, ca_folder, _list_restore(options))
     return "\n".join([*notes, *steps, *explain_site_profiles(folder / OPERATOR, spec.list_site_profiles())])
@@ -211,20 +225,12 @@ def _list_next_steps(folder: Path, spec: ClusterSpec, ca: Path | None, restore: 
     yield f"{folder} has a folder for each of the {len(spec.nodes)} nodes."
     if spec.kmes:
         yield from _explain_kmes(folder, spec, ca)
-    if ca is None:
-        yield f"1. Have your CA sign node.csr in each folder, and {OPERATOR}/{OPERATOR}.csr, with all their names."
-        yield f"   Save the certificates beside them as node.pem and {OPERATOR}.pem, and your CA's as ca.pem."
-    else:
-        yield f"1. Move {ca} to a safe place: whoever has it can make certificates for anyone."
-    yield "2. Copy each folder to its machine:"
-    for node in spec.nodes:
-        host, _, _ = node.address().rpartition(":")  # an IPv6 address is in brackets
-        yield f"     scp -r {quote(str(folder / node.id))} {quote(f'{host}:')}"
-    yield "3. On each machine:"
-    yield "     qkms-node check --config NODE/node.toml"
-    yield "     qkms-node serve --config NODE/node.toml"
-    yield "4. Here, once the nodes run:"
-    yield from (f"     {_format_qkms(folder)} {arguments}" for arguments in restore or ["status"])
+    signing = (
+        f"Have your CA sign each request (.csr) in these folders, such as {OPERATOR}/{OPERATOR}.csr, with all\n"
+        "   its names. Save each certificate beside its request, with .pem for .csr, and your CA's as ca.pem."
+    )
+    steps: list[Step] = [(signing, [])] if ca is None else []
+    yield from number_steps([*steps, *start_nodes(folder, spec), *finish(folder, spec, ca, restore)])
 
 
 def _explain_kmes(folder: Path, spec: ClusterSpec, ca: Path | None) -> Iterator[str]:

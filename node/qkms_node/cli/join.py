@@ -83,6 +83,7 @@ def command(
         print(f"qkms-node: {config}: warning: {warning}", file=sys.stderr)
     for line in _describe(inherited, config) if inherited else ():
         print(line)
+    print(f"In production, keep its secrets off the data disk: sudo examples/systemd/install-node {config.parent}")
     if inherited and inherited.needs:
         print(f"Then: qkms-node check --config {config} && qkms-node serve --config {config}")
     else:

@@ -1,18 +1,16 @@
-"""What `qkms-node init --topology` prints: the analysis of the layout, and the commands up to the first key."""
+"""What `qkms-node init --topology` prints: the analysis of the layout, and the steps, with those for the KMEs."""
 
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from shlex import quote
 
 from qkms.sites import format_analysis
+from qkms_node.cli.init_steps import Step, finish, number_steps, start_nodes
 from qkms_node.setup.bootstrap import OPERATOR, ClusterSpec
 from qkms_qkd.topology import TopologyFile
 from qkms_qkd.topology.addresses import format_host, is_local, parse_kme_url
 from qkms_qkd.topology.file import KME_FOLDER
 from qkms_qkd.topology.layout import analyse_topology, explain_unused_links
-
-_Step = tuple[str, list[str]]
-"""An instruction and its commands."""
 
 
 def list_steps(
@@ -36,16 +34,10 @@ def list_steps(
     steps = [
         *([_sign_requests(folder, spec)] if ca is None else []),
         *_start_kmes(path, topology, folder),
-        *_start_nodes(folder, spec),
-        _restore(folder, restore)
-        if restore
-        else _create_key(folder, " --required-grade qkd+pqc" if required else ""),
+        *start_nodes(folder, spec),
+        *finish(folder, spec, ca, restore, " --required-grade qkd+pqc" if required else ""),
     ]
-    if ca is not None:
-        steps.append((f"Move {ca} to a safe place: whoever has it can make certificates for anyone.", []))
-    for number, (instruction, commands) in enumerate(steps, 1):
-        yield f"{number}. {instruction}"
-        yield from (f"     {command}" for command in commands)
+    yield from number_steps(steps)
 
 
 def _list_notes(path: Path, topology: TopologyFile) -> Iterator[str]:
@@ -62,7 +54,7 @@ def _list_notes(path: Path, topology: TopologyFile) -> Iterator[str]:
         yield f"the planner expects no key between {ends}; see qkms-kme plan {quote(str(path))}"
 
 
-def _sign_requests(folder: Path, spec: ClusterSpec) -> _Step:
+def _sign_requests(folder: Path, spec: ClusterSpec) -> Step:
     names = ", ".join(f"{name}.csr" for name in ("node", *(["kme"] if spec.certified_kmes else []), OPERATOR))
     return (
         f"Have your CA sign each request in {folder} ({names}) with all its names.\n"
@@ -71,7 +63,7 @@ def _sign_requests(folder: Path, spec: ClusterSpec) -> _Step:
     )
 
 
-def _start_kmes(path: Path, topology: TopologyFile, folder: Path) -> Iterator[_Step]:
+def _start_kmes(path: Path, topology: TopologyFile, folder: Path) -> Iterator[Step]:
     if topology.cluster.root_policy == "pqc_only":
         return
     simulated = [kme for kme in topology.kmes if not topology.explain_not_simulated(kme)]
@@ -94,32 +86,3 @@ def _start_kmes(path: Path, topology: TopologyFile, folder: Path) -> Iterator[_S
     yield f"Install each folder of {folder / KME_FOLDER} in its KME. Or, to simulate the KMEs, copy them:", copies
     serve = f"qkms-kme serve --network {quote(path.name)} --dir ."
     yield "Start each simulated KME on its machine:", [f"{serve} --site {kme.id}" for kme in simulated]
-
-
-def _start_nodes(folder: Path, spec: ClusterSpec) -> Iterator[_Step]:
-    if all(is_local(node.host) for node in spec.nodes):
-        files = [[quote(str(folder / node.id / f"node.{end}")) for end in ("toml", "log")] for node in spec.nodes]
-        yield "Start the nodes:", [f"qkms-node serve --config {config} 2> {log} &" for config, log in files]
-        return
-    targets = {node.id: f"{format_host(node.host)}:" for node in spec.nodes}
-    yield (
-        "Copy each node's folder to its machine:",
-        [f"scp -r {quote(str(folder / name))} {quote(target)}" for name, target in targets.items()],
-    )
-    yield (
-        "Check and start each node on its machine:",
-        [f"qkms-node check --config {n}/node.toml && qkms-node serve --config {n}/node.toml" for n in targets],
-    )
-
-
-def _restore(folder: Path, commands: Sequence[str]) -> _Step:
-    profile = quote(str(folder / OPERATOR / "profile.toml"))
-    return "Restore the backup:", [f"qkms --profile {profile} {arguments}" for arguments in commands]
-
-
-def _create_key(folder: Path, options: str) -> _Step:
-    return "Create a key; this waits for the first root:", [
-        f"export QKMS_PROFILE={quote(str(folder / OPERATOR / 'profile.toml'))}",
-        f"qkms keys create first{options} --timeout 2m",
-        "qkms root show",
-    ]

@@ -3,6 +3,7 @@
     DIR/ca/          the root CA; keep it offline
     DIR/NODE/        node.toml, certificate and key, and a signing node's intermediate: copy it to that machine
     DIR/operator/    profile and certificate of the first administrator; under require_qkd, a profile per site too
+    DIR/prometheus/  with metrics: profile and certificate of a service that may read them
     DIR/kmes/KME/    with a topology file: certificate and key of each KME that has no vendor's CA
 
 With a company's CA there is no DIR/ca; every folder holds a request, node.csr, in place of the certificate.
@@ -12,7 +13,7 @@ With an existing CA there is none either, and DIR may exist: see `_merge`.
 import re
 import shutil
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import count
 from pathlib import Path
 from typing import Any, Self
@@ -50,7 +51,9 @@ from qkms_qkd.topology.file import KME_FOLDER
 
 SIGNERS = 2
 """Nodes that get an intermediate CA, to renew certificates and admit members: one may be down."""
-OPERATOR = "operator"
+OPERATOR, PROMETHEUS = "operator", "prometheus"
+METRICS_OFFSET = 9465 - RAFT_PORT
+"""Of `metrics.tls_listen`. The listener without TLS has the port below."""
 
 _ID = re.compile(BASIC_NAME)
 AUDIT_BYTES = 4 * 1024**3
@@ -119,6 +122,7 @@ class ClusterSpec:
     settings: Mapping[str, Mapping[str, Mapping[str, Any]]] = field(default_factory=dict)
     files: Mapping[str, Mapping[str, bytes]] = field(default_factory=dict, repr=False)
     certified_kmes: Mapping[str, str] = field(default_factory=dict)
+    has_metrics: bool = False
 
     def __post_init__(self) -> None:
         ids, addresses = [node.id for node in self.nodes], [node.address() for node in self.nodes]
@@ -126,11 +130,12 @@ class ClusterSpec:
             raise BootstrapFailed(f"--cluster: {self.cluster!r} must be 1 to 63 of a-z 0-9 . _ -")
         if not ids or len(set(ids)) < len(ids) or len(set(addresses)) < len(ids) or not len(ids) <= 9:
             raise BootstrapFailed("--node: name 1 to 9 nodes, each with an id and an address of its own")
-        if reserved := {"ca", OPERATOR}.intersection(ids):
+        if reserved := {"ca", OPERATOR, *[PROMETHEUS] * self.has_metrics}.intersection(ids):
             raise BootstrapFailed(f"--node: {min(reserved)} is the name of another folder; choose another id")
         taken: dict[str, str] = {}
+        offsets = (*NODE_OFFSETS, *(METRICS_OFFSET - 1, METRICS_OFFSET) * self.has_metrics)
         for node in self.nodes:
-            for address in map(node.address, NODE_OFFSETS):
+            for address in map(node.address, offsets):
                 if (other := taken.setdefault(address, node.id)) != node.id:
                     raise BootstrapFailed(
                         f"--node: {other} and {node.id} would both use {address}; on one host, give them ports "
@@ -212,16 +217,11 @@ def bootstrap_cluster(
             uri, host = f"spiffe://{spec.trust_domain}/kme/{kme_id}", parse_kme_url(url)[0]
             subject = Subject(uri, f"kme {kme_id}"[:MAX_COMMON_NAME], (host,))
             _write_identity(staging / KME_FOLDER / kme_id, "kme", authority, trusted, subject)
-        uri = _operator_uri(spec.trust_domain)
-        _write_identity(staging / OPERATOR, OPERATOR, authority, trusted, Subject(uri, f"operator {OPERATOR}"))
-        profile = {
-            "ca": "ca.pem",
-            "certificate": f"{OPERATOR}.pem",
-            "private_key": f"{OPERATOR}.key",
-            "renew": authority is not None,
-            "endpoints": {node.id: node.address(RPC_OFFSET) for node in spec.nodes if not node.witness},
-        }
-        write_durably(staging / OPERATOR / "profile.toml", tomli_w.dumps(profile).encode())
+        if spec.has_metrics:
+            subject = Subject(_prometheus_uri(spec.trust_domain), f"service {PROMETHEUS}")
+            _write_client(staging / PROMETHEUS, spec, authority, trusted, subject)
+        subject = Subject(_operator_uri(spec.trust_domain), f"operator {OPERATOR}")
+        profile = _write_client(staging / OPERATOR, spec, authority, trusted, subject)
         for site in spec.list_site_profiles():
             write_durably(staging / OPERATOR / site.file_name, tomli_w.dumps(site.narrow(profile)).encode())
         for node_id, certificate in intermediates.items():
@@ -271,7 +271,8 @@ def _merge(staging: Path, folder: Path, spec: ClusterSpec) -> Iterator[str]:
                 home / name, (staging / OPERATOR / name).read_bytes(), 0o644 if ".pem" in name else 0o600
             )
         yield f"{home} has a new certificate and key. The previous ones are in {old}; this revokes nothing."
-    for name in (OPERATOR, *(f"{KME_FOLDER}/{kme_id}" for kme_id in spec.certified_kmes)):
+    kmes = (f"{KME_FOLDER}/{kme_id}" for kme_id in spec.certified_kmes)
+    for name in (OPERATOR, *[PROMETHEUS] * spec.has_metrics, *kmes):
         if not (folder / name).exists():
             (folder / name).parent.mkdir(mode=0o700, exist_ok=True)
             (staging / name).rename(folder / name)
@@ -304,6 +305,10 @@ def _choose_signers(nodes: Sequence[InitialNode]) -> list[InitialNode]:
 def _operator_uri(trust_domain: str) -> str:
     """The principal of the first administrator."""
     return f"spiffe://{trust_domain}/operator/{OPERATOR}"
+
+
+def _prometheus_uri(trust_domain: str) -> str:
+    return f"spiffe://{trust_domain}/service/{PROMETHEUS}"
 
 
 def _build_config(spec: ClusterSpec, node: InitialNode, *, signs: bool) -> dict[str, Any]:
@@ -350,6 +355,12 @@ def _build_config(spec: ClusterSpec, node: InitialNode, *, signs: bool) -> dict[
     }
     if node.witness:
         del table["enrol"], table["rpc"]["crypto_listen"]
+    if spec.has_metrics:
+        address = parse_ip(node.host)
+        local = node if address and address.is_loopback else replace(node, host="127.0.0.1")
+        table["metrics"] = {"listen": local.address(METRICS_OFFSET - 1), "tls_listen": node.listen(METRICS_OFFSET)}
+        reader = {"principals": [_prometheus_uri(spec.trust_domain)], "actions": ["metrics.read"], "keys": ["*"]}
+        table["access"]["rules"].append(reader)
     if signs:
         table["ca"] = {"key_file": KEY, "passphrase_file": PASSPHRASE}
     if kmes := [{"kme_id": spec.kme_ids[url], "kme_url": url} for url in spec.kmes.get(node.id, ())]:
@@ -357,6 +368,22 @@ def _build_config(spec: ClusterSpec, node: InitialNode, *, signs: bool) -> dict[
     for section, fields in spec.settings.get(node.id, {}).items():
         table.setdefault(section, {}).update(fields)
     return table
+
+
+def _write_client(
+    home: Path, spec: ClusterSpec, authority: Authority | None, trusted: bytes, subject: Subject
+) -> dict[str, Any]:
+    """Writes a client's identity and its profile for all nodes. Returns that profile."""
+    _write_identity(home, home.name, authority, trusted, subject)
+    profile = {
+        "ca": "ca.pem",
+        "certificate": f"{home.name}.pem",
+        "private_key": f"{home.name}.key",
+        "renew": authority is not None,
+        "endpoints": {node.id: node.address(RPC_OFFSET) for node in spec.nodes if not node.witness},
+    }
+    write_durably(home / "profile.toml", tomli_w.dumps(profile).encode())
+    return profile
 
 
 def _write_identity(home: Path, name: str, authority: Authority | None, trusted: bytes, subject: Subject) -> None:

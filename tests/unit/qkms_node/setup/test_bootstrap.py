@@ -70,7 +70,9 @@ def test_the_next_steps_are_commands_for_any_address_and_folder(tmp_path: Path) 
     steps = init("--node=a=fd00::1", "--node=b=10.0.0.2", f"--dir={folder}").stdout
     copied = [split(line) for line in steps.splitlines() if "scp" in line]
     assert copied == [["scp", "-r", f"{folder}/a", "[fd00::1]:"], ["scp", "-r", f"{folder}/b", "10.0.0.2:"]]
-    assert split(steps.splitlines()[-1]) == ["qkms", "--profile", f"{folder}/operator/profile.toml", "status"]
+    commands = [split(line) for line in steps.splitlines() if line.startswith(" " * 5)]
+    assert ["export", f"QKMS_PROFILE={folder}/operator/profile.toml"] in commands
+    assert ["mv", *(f"{folder}/{name}" for name in ("ca", "a", "b")), "/media/safe"] in commands
 
 
 def test_each_folder_holds_a_valid_configuration(tmp_path: Path) -> None:

@@ -1,0 +1,107 @@
+"""The steps that `qkms-node init` prints, up to a status of OK. They are those of docs/operate/deploy.md."""
+
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
+from shlex import quote
+
+from qkms_node.setup.bootstrap import METRICS_OFFSET, OPERATOR, PROMETHEUS, ClusterSpec
+from qkms_qkd.topology.addresses import format_host, is_local
+
+Step = tuple[str, list[str]]
+"""An instruction and its commands."""
+
+SAFE = "/media/safe"
+SERVICE_POLICY = (
+    "--allow 'keys.*' --allow 'crypto.*' --key 'billing.*' --deny keys.make_exportable --deny keys.purge "
+    "--deny crypto.encrypt_raw --deny crypto.decrypt_raw"
+)
+
+
+def number_steps(steps: Iterable[Step]) -> Iterator[str]:
+    """Yields the lines. Commands are indented."""
+    for number, (instruction, commands) in enumerate(steps, 1):
+        yield f"{number}. {instruction}"
+        yield from (f"     {command}" for command in commands)
+
+
+def start_nodes(folder: Path, spec: ClusterSpec) -> Iterator[Step]:
+    """Under systemd, or by hand if all nodes are on this machine."""
+    if _is_trial(spec):
+        files = [[quote(str(folder / node.id / f"node.{end}")) for end in ("toml", "log")] for node in spec.nodes]
+        yield (
+            "Start the nodes. This is for a trial: their secrets are on the disk of their data, so a copy of it\n"
+            "   opens every key. docs/operate/deploy.md keeps them apart.",
+            [f"qkms-node serve --config {config} 2> {log} &" for config, log in files],
+        )
+        return
+    targets = {node.id: f"{format_host(node.host)}:" for node in spec.nodes}
+    yield (
+        "Copy each node's folder to its machine:",
+        [f"scp -r {quote(str(folder / name))} {quote(target)}" for name, target in targets.items()],
+    )
+    yield (
+        "On each machine, mount a data disk at /var/lib/qkms, and run this in a checkout. It keeps the secrets\n"
+        "   off that disk; in one folder with the data, a copy would open every key. For containers, see\n"
+        "   docs/operate/containers.md.",
+        [
+            "sudo python3 -m venv /opt/qkms && sudo /opt/qkms/bin/pip install '.[node]'",
+            "sudo examples/systemd/install-node ~/NODE",
+        ],
+    )
+
+
+def finish(
+    folder: Path, spec: ClusterSpec, ca: Path | None, restore: Sequence[str], key_options: str = ""
+) -> Iterator[Step]:
+    """`ca`: its folder; None for a company's. `restore`: the arguments of the commands that restore a backup."""
+    profile = quote(str(folder / OPERATOR / "profile.toml"))
+    if restore:
+        yield "Restore the backup:", [f"qkms --profile {profile} {arguments}" for arguments in restore]
+    else:
+        create = f"qkms keys create first{key_options} --timeout 2m"
+        commands = [f"export QKMS_PROFILE={profile}", create, *["qkms root show"] * _is_trial(spec)]
+        yield "Create a key; this waits for the first root:", commands
+    is_new = not (restore or _is_trial(spec))
+    if is_new:
+        yield from _protect_keys(folder, spec)
+        yield _add_service(spec, ca)
+    if spec.has_metrics:
+        targets = ", ".join(node.address(METRICS_OFFSET) for node in spec.nodes)
+        yield (
+            f"Give Prometheus the folder {folder / PROMETHEUS} and the files of examples/monitoring.\n"
+            f"   Its targets are {targets}.",
+            [],
+        )
+    if is_new:
+        folders = [*([ca] if ca else []), *(folder / node.id for node in spec.nodes)]
+        move = f"mv {' '.join(quote(str(each)) for each in folders)} {SAFE}"
+        yield "Take these folders offline, because each gives access to every key:", [move]
+        yield "Check that every guarantee holds. This says OK, or what is missing:", ["qkms status --check"]
+    elif ca is not None:
+        yield f"Move {ca} to a safe place: whoever has it can make certificates for anyone.", []
+
+
+def _protect_keys(folder: Path, spec: ClusterSpec) -> Iterator[Step]:
+    instruction = f"Mount a removable disk at {SAFE}, create recovery shares, and give each to a different person"
+    profile = ""
+    if spec.list_site_profiles():
+        instruction += ".\n   Do that in one of the sites, with its profile"
+        profile = f" --profile {quote(str(folder / OPERATOR / 'profile-SITE.toml'))}"
+    yield f"{instruction}:", [f"qkms{profile} recovery init --out-dir {SAFE}"]
+    if not any("backup" in sections for sections in spec.settings.values()):
+        yield "Without --backup-dir, no node makes backups: schedule them (docs/operate/backup.md).", []
+
+
+def _add_service(spec: ClusterSpec, ca: Path | None) -> Step:
+    principal = f"spiffe://{spec.trust_domain}/service/billing"
+    permit = [
+        f"qkms policy create billing-keys {SERVICE_POLICY}",
+        f"qkms role create billing --policy billing-keys --principal {principal}",
+    ]
+    if ca is None:
+        return f"Have your CA issue a certificate for a service, such as {principal}, and permit it:", permit
+    return "Add a service, such as billing:", [f"qkms cert issue service billing --ca {quote(str(ca))}", *permit]
+
+
+def _is_trial(spec: ClusterSpec) -> bool:
+    return all(is_local(node.host) for node in spec.nodes)
