@@ -14,7 +14,7 @@ from functools import partial
 from qkms.key_ids import BASIC_NAME
 from qkms.sites import count_tolerated
 from qkms_client.errors import InvalidField, MemberExists, MemberNotFound, UpgradeRequired
-from qkms_client.types import Member, MemberRole
+from qkms_client.types import Member, MemberRole, RootPolicy
 from qkms_client.types.frozen import frozen
 from qkms_client.types.replacement import ReplacementAction as Action
 from qkms_client.types.replacement import ReplacementStep
@@ -51,6 +51,7 @@ class Membership:
     """The members and the removed ones, by id. `placed`: the members whose site is declared.
 
     `is_recorded`: the cluster records settings and replacements. `nodes`: those that the client can call.
+    `root_policy`: the one in effect, if known.
     """
 
     members: Mapping[str, Member]
@@ -58,6 +59,7 @@ class Membership:
     placed: Collection[str] = ()
     is_recorded: bool = True
     nodes: Collection[str] = ()
+    root_policy: RootPolicy = RootPolicy.UNSPECIFIED
 
 
 def plan_step(cluster: Membership, request: Request) -> ReplacementStep:
@@ -163,6 +165,7 @@ def _begin(cluster: Membership, request: Request, old: Member | None, predecesso
     if old is not None and shared:
         if old.removal_risk:
             warnings.append(f"until {new.id} runs, {describe_removal_risk(old)}")
+        warnings += [each for each in _list_downgrades(cluster, old, new) if each not in warnings]
         why = f"remove {old.id}, which is down, to free its {shared}"
         return step(Action.REMOVE, why, warnings=tuple(warnings))
     return step(Action.ADD, f"add {new.id} as a learner", warnings=tuple(warnings))
@@ -270,6 +273,8 @@ def _list_losses(cluster: Membership, old: Member | None, predecessor: Member, n
     """Yields how the remaining steps lower the failures that the cluster can take."""
     if old is None:
         return
+    if new.role is MemberRole.LEARNER and _must_make_room(cluster, old):
+        yield from _list_downgrades(cluster, old, new)
     rest = [member for member in cluster.members.values() if member.role and member.id not in (old.id, new.id)]
     promoted = replace(new, role=max(new.role, predecessor.role))
     before, after = _count_failures([*rest, old]), _count_failures([*rest, promoted])
@@ -281,6 +286,19 @@ def _list_losses(cluster: Membership, old: Member | None, predecessor: Member, n
             yield f"afterwards, the cluster can take {after[kind]} instead of {before[kind]} {kind} failures"
         elif between[kind] < before[kind]:
             yield f"{moment}, the cluster can take {between[kind]} instead of {before[kind]} {kind} failures"
+
+
+def _list_downgrades(cluster: Membership, old: Member, new: Member) -> Iterator[str]:
+    """Warns if `old` goes before `new` votes, and QKD has no second site meanwhile."""
+    voters = [m for m in cluster.members.values() if m.role is MemberRole.VOTER and not m.witness]
+    left = {member.site or member.id for member in voters if member.id != old.id}
+    is_last = old in voters and KME in old.duties and len(left) == 1 and old.site not in left
+    if is_last and cluster.root_policy is RootPolicy.PREFER_QKD:
+        yield (
+            f"until {new.id} is promoted, all voters that hold the root are in one site, so under prefer_qkd the "
+            "next root has grade PQC, as do the key versions that are made or imported under it; to avoid that, "
+            "first run qkms root policy require_qkd"
+        )
 
 
 def _count_failures(members: Iterable[Member]) -> dict[str, int]:

@@ -12,7 +12,7 @@ from qkms_client.flows.sites import get_topology
 from qkms_client.replacement import ENROLMENT, SIGNING, Membership, Request, plan_step
 from qkms_client.transport.call import Rules, call
 from qkms_client.transport.flow import Flow
-from qkms_client.types import Member
+from qkms_client.types import Member, RootPolicy
 from qkms_client.types.replacement import ReplacementStep
 
 
@@ -24,16 +24,17 @@ def plan_replacement(rules: Rules, request: Request, timeout: float | None) -> F
         with suppress(QkmsError):  # Only the leader knows why a change is pending.
             found = yield from _fetch(rules, leader, timeout)
     members = {m.id: replace(decode.member(m), connected=m.connected and not m.silent) for m in found.members}
-    new, placed = members.get(request.new), set[str]()
+    new, placed, policy = members.get(request.new), set[str](), RootPolicy.UNSPECIFIED
     if (new is None or request.old == request.new) and any(member.site for member in members.values()):
         topology = yield from get_topology(rules, linearizable(), timeout)
         placed = {node for site in topology.declared.sites for node in site.node_ids}
+        policy = topology.root_policy
     if not found.records_replacements and new is not None and new.joined:
         for member in list(members.values()):
             members[member.id] = yield from _ask_duties(rules, member)
     former = {member.id: decode.member(member) for member in found.former_members}
     nodes = rules.router.endpoints
-    return plan_step(Membership(members, former, placed, found.records_replacements, nodes), request)
+    return plan_step(Membership(members, former, placed, found.records_replacements, nodes, policy), request)
 
 
 def _fetch(rules: Rules, node: str | None, timeout: float | None) -> Flow[pb.ListMembersResponse]:

@@ -44,6 +44,7 @@ from qkms_node.service.maintenance.tasks import (
     search_exposed_keys,
 )
 from qkms_node.service.qkd.exemptions import follow_exemptions
+from qkms_node.service.qkd.monitoring.inheritance import AlarmInheritance
 from qkms_node.service.qkd.monitoring.reporting import AlarmReporter
 from qkms_node.service.qkd.prefetch_key import PrefetchUnlocker
 from qkms_node.service.root_epochs.delay import explain_delay
@@ -128,7 +129,8 @@ class Background:
         members = MemberMaintenance(self.membership, base.versions, now_ms)
         epochs = EpochMaintenance(roots, seeder, rewrapper, EpochPruner(store, proposer))
         settings = SettingsReporter(config, store, proposer, lambda: self.certificates.signs)
-        linking = LinkMaintenance(attachment, base.reports, reporter)
+        inheritance = AlarmInheritance(config.node.id, links, store, freshness, attachment.follow)
+        linking = LinkMaintenance(attachment, base.reports, reporter, inheritance)
         tasks = (
             # A step that lacks the quorum ends the pass, so those that propose nothing come first.
             keys.sweep,

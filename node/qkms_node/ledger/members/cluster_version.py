@@ -114,7 +114,7 @@ def cluster_version(state: State) -> int:
 
 def required_version(command: AnyCommand) -> int:
     """The lowest cluster version at which every member can apply `command`."""
-    if _protects_imports(command):
+    if _protects_imports(command) or (isinstance(command, ReportLinkAlarm) and command.baseline is not UNSET):
         return RELEASE_0_5
     if _needs_recovery_secret(command) or isinstance(command, RecoverVersions):
         return RELEASE_0_4

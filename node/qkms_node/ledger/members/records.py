@@ -5,6 +5,7 @@ from enum import IntEnum
 from msgspec import UNSET, UnsetType
 
 from qkms_node.ledger.records import Record
+from qkms_node.ledger.roots.records import LinkAlarmRecord
 
 
 class MemberRole(IntEnum):
@@ -40,13 +41,17 @@ class SettingsRecord(Record, frozen=True):
 
 
 class FormerMemberRecord(Record, frozen=True):
-    """A member as it was when it was removed, at `revision`. `site`: empty unless it was declared."""
+    """A member as it was when it was removed, at `revision`. `site`: empty unless it was declared.
+
+    `alarms`: those of its links, for its successor. From cluster version 13.
+    """
 
     member: MemberRecord
     site: str
     witness: bool
     settings: SettingsRecord | None
     revision: int
+    alarms: tuple[LinkAlarmRecord, ...] | UnsetType = UNSET
 
 
 class JoinTokenRecord(Record, frozen=True):

@@ -7,7 +7,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from qkms_node.ledger.commands import AddMember, Outcome, ReportSettings
-from qkms_node.ledger.members.cluster_version import RECOVERY, cluster_version
+from qkms_node.ledger.members.cluster_version import RECOVERY, RELEASE_0_5, cluster_version
 from qkms_node.ledger.members.records import FormerMemberRecord, MemberRecord, MemberRole, SettingsRecord
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.sites.topology import read_topology
@@ -53,7 +53,11 @@ def remember(state: State, member: MemberRecord) -> None:
     is_abandoned_return = member.replaces == node_id and settings is None and node_id in state.former_members
     if cluster_version(state) < RECOVERY or is_abandoned_return:
         return
-    state.former_members[node_id] = _describe(state, member, settings, state.revision + 1)
+    former = _describe(state, member, settings, state.revision + 1)
+    if cluster_version(state) >= RELEASE_0_5:
+        alarms = tuple(alarm for _, alarm in sorted(state.link_alarms.items()) if alarm.node_id == node_id)
+        former = replace(former, alarms=alarms or UNSET)
+    state.former_members[node_id] = former
     if len(state.former_members) > MAX_FORMER:
         del state.former_members[min(state.former_members, key=lambda each: state.former_members[each].revision)]
 

@@ -204,9 +204,13 @@ class FinishRestore(Mutation, frozen=True, tag="finish_restore"):
 
 
 class ReportLinkAlarm(Command, frozen=True, tag="report_link_alarm"):
-    """Reports the severity of an alarm on the link from `node_id` to `peer_node_id`; CLEARED ends the alarm."""
+    """Reports the severity of an alarm on the link from `node_id` to `peer_node_id`; CLEARED ends the alarm.
+
+    `baseline`: as in LinkAlarmRecord. Needs cluster version 13.
+    """
 
     node_id: str
     peer_node_id: str
     alarm: AlarmKind
     severity: AlarmSeverity
+    baseline: float | msgspec.UnsetType = msgspec.UNSET

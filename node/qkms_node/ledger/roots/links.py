@@ -30,7 +30,9 @@ def report_link_alarm(state: State, command: ReportLinkAlarm) -> Outcome:
     record = known or LinkAlarmRecord(
         command.node_id, command.peer_node_id, command.alarm, command.severity, state.time_ms, state.time_ms
     )
-    state.link_alarms[name] = replace(record, severity=command.severity, change_ms=state.time_ms)
+    state.link_alarms[name] = replace(
+        record, severity=command.severity, change_ms=state.time_ms, baseline=command.baseline
+    )
     state.emit(EventType.LINK_ALARM_RAISED, name, 0, command.severity)
     return Outcome(state.revision + 1, changed=True)
 

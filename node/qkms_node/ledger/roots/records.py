@@ -184,7 +184,10 @@ class AlarmKind(IntEnum):
 
 
 class LinkAlarmRecord(Record, frozen=True):
-    """An active alarm that node `node_id` reported for its link to `peer_node_id`."""
+    """An active alarm that node `node_id` reported for its link to `peer_node_id`.
+
+    `baseline`: the link's usual QBER, for the node after a loss of its data. From cluster version 13.
+    """
 
     node_id: str
     peer_node_id: str
@@ -192,6 +195,7 @@ class LinkAlarmRecord(Record, frozen=True):
     severity: AlarmSeverity
     raise_ms: int
     change_ms: int
+    baseline: float | UnsetType = UNSET
 
 
 def alarm_name(node_id: str, peer_node_id: str, kind: AlarmKind) -> str:

@@ -16,6 +16,7 @@ from qkms_node.service.keys.versions import Versions
 from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.maintenance.loop import PERIOD_S, Pass
+from qkms_node.service.qkd.monitoring.inheritance import AlarmInheritance
 from qkms_node.service.qkd.monitoring.reporting import AlarmReporter
 from qkms_node.service.root_epochs.recovery import Recovery
 from qkms_node.service.root_epochs.redistribution import Redistribution
@@ -60,8 +61,11 @@ async def search_exposed_keys(report: ExposureReport, current: Pass) -> None:
 class LinkMaintenance:
     """Keeps this node's QKD links open, and reports them and their alarms to the cluster."""
 
-    def __init__(self, attachment: Attachment, reports: Reports, reporter: AlarmReporter) -> None:
+    def __init__(
+        self, attachment: Attachment, reports: Reports, reporter: AlarmReporter, inheritance: AlarmInheritance
+    ) -> None:
         self._attachment = attachment
+        self._inheritance = inheritance
         self._reports = reports
         self._reporter = reporter
 
@@ -71,6 +75,8 @@ class LinkMaintenance:
         self._reports.publish(current.status.connected)
         if current.has_leader and current.is_member:
             await current.attempt("recording this node's KMEs", self._attachment.record())
+            await current.attempt("reading this node's earlier link alarms", self._inheritance.step())
+            self._reports.publish(current.status.connected)
             await current.attempt("reporting link alarms", self._reporter.step())
 
     async def refresh(self, current: Pass) -> None:

@@ -100,7 +100,7 @@ class Links:
             self._retire(peer, self._links.pop(peer))
             self._opened_with.pop(peer, None)
             self.last_statuses.pop(peer, None)
-            self.monitor.forget(peer, time.time())
+            self.monitor.suspend(peer, time.time())
         for peer, sae in peer_saes.items():
             agreed = terms.get(peer, LinkTerms())
             wanted = (local_sae, sae, self._stamp(), agreed.declared)

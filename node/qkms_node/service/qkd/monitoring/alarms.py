@@ -60,6 +60,14 @@ class Alarms:
         """Applies the findings of a sample; returns the changed alarms, cleared ones with severity CLEARED."""
         return [step for finding in found if (step := self._apply(finding, time_s)) is not None]
 
+    def adopt(self, finding: Finding, time_s: float) -> list[Alarm]:
+        """Raises an alarm at once; returns the change, unless it was as severe already."""
+        now = self.raised.get(finding.kind)
+        if now is not None and now.severity >= finding.severity:
+            return []
+        self._counts.pop(finding.kind, None)
+        return [self._step(now, finding, finding.severity, time_s)]
+
     def clear(self, kind: AlarmKind, cause: str, time_s: float) -> list[Alarm]:
         """Clears an alarm at once; returns the change, if it was raised."""
         self._counts.pop(kind, None)

@@ -1,8 +1,8 @@
 """Link history that survives a restart: the file `links.history` in the node's data folder.
 
 Holds no secret. The file is replaced as a whole, on every alarm change and otherwise every five minutes: a crash
-loses recent samples, but no alarm change. If the file is unreadable, the node logs it, starts a new history and
-learns the baselines again.
+loses recent samples, but no alarm change. If the file is unreadable, the node logs it, and starts a new history
+with what the ledger knows (`inheritance`).
 """
 
 from pathlib import Path
@@ -42,12 +42,14 @@ class History(msgspec.Struct, frozen=True, tag="qkms-links-1"):
 
     Only in the file, `new_raised` (by link) and `new_steps` (by position) hold the alarms of NEW_KINDS. An older
     release ignores these fields, so it keeps its baselines and suspect periods after a rollback.
+    `awaits_ledger`: the history is new, and lacks the alarms that only the ledger knows.
     """
 
     links: dict[str, LinkHistory] = {}
     steps: list[Alarm] = []
     new_raised: dict[str, list[Alarm]] = {}
     new_steps: dict[int, Alarm] = {}
+    awaits_ledger: bool = False
 
 
 class HistoryUnreadable(Exception):
@@ -66,7 +68,7 @@ def decode_history(raw: bytes) -> History:
     links = {
         n: replace(link, raised=link.raised + stored.new_raised.get(n, [])) for n, link in stored.links.items()
     }
-    return History(links, steps)
+    return History(links, steps, awaits_ledger=stored.awaits_ledger)
 
 
 def _encode_history(history: History) -> bytes:
@@ -78,6 +80,7 @@ def _encode_history(history: History) -> bytes:
         select(history.steps, new=False),
         {name: select(link.raised, new=True) for name, link in history.links.items()},
         {position: step for position, step in enumerate(history.steps) if step.kind in NEW_KINDS},
+        history.awaits_ledger,
     )
     return msgspec.msgpack.encode(stored)
 
@@ -92,12 +95,12 @@ class HistoryFile:
     def read(self) -> History:
         """Reads the history; returns an empty one if there is none or it is unreadable."""
         if self._path is None or not self._path.exists():
-            return History()
+            return History(awaits_ledger=self._path is not None)
         try:
             return decode_history(self._path.read_bytes())
         except (OSError, HistoryUnreadable) as error:
             log.warning("links.history_unreadable", file=str(self._path), error=str(error))
-            return History()
+            return History(awaits_ledger=True)
 
     def write(self, history: History) -> None:
         """Replaces the stored history. Logs a failure and lets monitoring continue."""

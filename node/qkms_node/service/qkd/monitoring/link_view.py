@@ -12,14 +12,15 @@ from collections.abc import Iterator, Sequence
 from functools import cached_property
 from itertools import groupby
 from math import inf
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from qkms_node.ledger.roots.records import AlarmKind, AlarmSeverity
 from qkms_node.service.qkd.monitoring.alarms import Alarm, Alarms
-from qkms_node.service.qkd.monitoring.baseline import Baseline
+from qkms_node.service.qkd.monitoring.baseline import FIRST_SAMPLES, Baseline
 from qkms_node.service.qkd.monitoring.figures import CONSUMPTION_S, Figures, figures
-from qkms_node.service.qkd.monitoring.findings import Thresholds, findings
+from qkms_node.service.qkd.monitoring.findings import Finding, Thresholds, findings
 from qkms_node.service.qkd.monitoring.history_file import LinkHistory, Suspicion
 from qkms_node.service.qkd.monitoring.sample import LinkSample
 from qkms_qkd.admission import AdmissionRules, admit_link
@@ -35,6 +36,16 @@ SUSPICIONS_KEPT = 64
 USES_KEPT = 10_000
 
 _QBER = (AlarmKind.QBER_HIGH, AlarmKind.QBER_RISE)
+
+
+class PastAlarm(NamedTuple):
+    """An alarm from before the node's own history. `clear_s` None: it is still raised."""
+
+    kind: AlarmKind
+    severity: AlarmSeverity
+    raise_s: float
+    clear_s: float | None = None
+    baseline: float | None = None
 
 
 class LinkView:
@@ -133,6 +144,25 @@ class LinkView:
         self._suspect(refused, time_s)
         return steps
 
+    def inherit(self, past: PastAlarm, time_s: float) -> list[Alarm]:
+        """Takes over an alarm; returns the change. The last normal sample is lost, so any older key is suspect."""
+        if past.clear_s is not None:
+            if self._refuses(past):
+                ended = [each.until_s for each in self._suspicions if each.until_s is not None]
+                ongoing = [each for each in self._suspicions if each.until_s is None]
+                self._suspicions = deque([Suspicion(0.0, max([past.clear_s, *ended])), *ongoing], SUSPICIONS_KEPT)
+            return []
+        # What the node has learned so far may be the eavesdropper's QBER.
+        if past.baseline is not None:
+            self._baseline = Baseline(past.baseline, FIRST_SAMPLES, time_s)
+        elif past.kind is AlarmKind.QBER_RISE:
+            self._baseline = Baseline()
+        cause = "it was raised before this node was rebuilt or replaced"
+        steps = self._alarms.adopt(Finding(past.kind, past.severity, cause), past.raise_s)
+        if self._refuses(past):
+            self._suspicions = deque([Suspicion(0.0)], SUSPICIONS_KEPT)
+        return steps
+
     def use(self, time_s: float, bits: int, *, drawn: bool) -> None:
         """Records a key taken from the store, as master (`drawn`) or as slave."""
         self._used.append((time_s, bits))
@@ -175,7 +205,7 @@ class LinkView:
         raised = list(self._alarms.raised.values())
         return LinkHistory(self._baseline, raised, list(self._suspicions), list(self._history))
 
-    def _refuses(self, alarm: Alarm) -> bool:
+    def _refuses(self, alarm: Alarm | PastAlarm) -> bool:
         if alarm.kind is AlarmKind.QBER_HIGH:
             return alarm.severity is AlarmSeverity.CRITICAL
         alarms = self._thresholds.alarms

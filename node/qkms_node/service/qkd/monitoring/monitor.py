@@ -6,8 +6,9 @@ link is given up, its state is deleted, but its alarm changes stay. Runs on the 
 on another thread reads only attributes that are replaced as a whole.
 """
 
+import time
 from collections import deque
-from collections.abc import Collection
+from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 
 import structlog
@@ -17,7 +18,7 @@ from qkms_node.ledger.roots.records import AlarmKind, AlarmSeverity
 from qkms_node.service.qkd.monitoring.alarms import Alarm
 from qkms_node.service.qkd.monitoring.findings import Thresholds
 from qkms_node.service.qkd.monitoring.history_file import History, HistoryFile
-from qkms_node.service.qkd.monitoring.link_view import LinkView
+from qkms_node.service.qkd.monitoring.link_view import LinkView, PastAlarm
 from qkms_node.service.qkd.monitoring.sample import LinkSample
 from qkms_node.telemetry.links import LinkFigures
 
@@ -41,6 +42,8 @@ class LinkMonitor:
         self._kept = kept.links
         self._steps = deque(kept.steps, STEPS_KEPT)
         self._written_s = 0.0
+        self.awaits_ledger = kept.awaits_ledger
+        """Whether `inherit` is still to be called."""
         self.views: dict[str, LinkView] = {}
         self.serving: dict[str, str] = {}
         """The serving KME of each peer that has several; empty: none serves."""
@@ -105,6 +108,24 @@ class LinkMonitor:
             self._note(step)
         self.save(time_s)
 
+    def inherit(self, past: Mapping[str, Iterable[PastAlarm]]) -> None:
+        """Completes a new history, by peer. The ledger names no KME, so an alarm applies to all of its link."""
+        time_s = time.time()
+        for peer, alarms in past.items():
+            views = [view for view in self.views.values() if view.peer == peer] or [self.view(peer)]
+            for step in [step for alarm in alarms for view in views for step in view.inherit(alarm, time_s)]:
+                self._note(step)
+        self.awaits_ledger = False
+        self.save(time_s)
+
+    def suspend(self, peer: str, time_s: float) -> None:
+        """Like `forget`, but a link that refuses its keys goes on doing so if a node of that id returns."""
+        kept = {name: view.kept() for name, view in self.views.items() if view.peer == peer and view.refusal}
+        self.forget(peer, time_s)
+        if kept:
+            self._kept |= kept
+            self.save(time_s)
+
     def forget(self, peer: str, time_s: float, kept_kmes: Collection[str] = ()) -> None:
         """Deletes the state of the link to `peer` and clears its alarms, except through `kept_kmes`."""
 
@@ -126,7 +147,7 @@ class LinkMonitor:
     def save(self, time_s: float) -> None:
         """Writes the history to disk."""
         links = {name: view.kept() for name, view in self.views.items()}
-        self._file.write(History({**self._kept, **links}, list(self._steps)))
+        self._file.write(History({**self._kept, **links}, list(self._steps), awaits_ledger=self.awaits_ledger))
         self._written_s = time_s
 
     def _note(self, step: Alarm) -> None:

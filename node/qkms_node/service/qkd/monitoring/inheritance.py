@@ -1,0 +1,71 @@
+"""Gives a node without a history of its links what the ledger knows of their alarms.
+
+A rebuilt node, or the successor of one, would otherwise learn an eavesdropper's QBER as the baseline, clear the
+alarm, and use the keys that were distilled meanwhile.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable
+
+from qkms_node.ledger.members.succession import find_predecessor
+from qkms_node.ledger.records import EventType
+from qkms_node.ledger.roots.records import AlarmKind, AlarmSeverity, alarm_name
+from qkms_node.ledger.state import State
+from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
+from qkms_node.service.ledger.store import LedgerStore
+from qkms_node.service.qkd.links import Links
+from qkms_node.service.qkd.monitoring.alarms import IMMEDIATE
+from qkms_node.service.qkd.monitoring.link_view import PastAlarm
+
+
+class AlarmInheritance:
+    """`follow`: opens the links that the ledger asks for."""
+
+    def __init__(
+        self, node_id: str, links: Links, store: LedgerStore, freshness: Freshness, follow: Callable[[], None]
+    ) -> None:
+        self._node_id = node_id
+        self._links = links
+        self._store = store
+        self._freshness = freshness
+        self._follow = follow
+
+    async def step(self) -> None:
+        """Does its work once. Call it before the node asks for a root or reports alarms. Raises QkmsError."""
+        monitor = self._links.monitor
+        if not monitor.awaits_ledger:
+            return
+        await self._freshness.ensure(LINEARIZABLE)
+        with self._store.view() as state:
+            found = list_past_alarms(state, self._node_id)
+        if found:
+            self._follow()
+            await self._links.poll()  # so that the monitor knows every KME
+        monitor.inherit({peer: alarms for peer, alarms in found.items() if peer in self._links.peers})
+
+
+def list_past_alarms(state: State, node_id: str) -> dict[str, list[PastAlarm]]:
+    """By peer, the alarms of a node and of its predecessor that may have made keys suspect."""
+    member = state.members.get(node_id)
+    old = find_predecessor(state, member) if member else None
+    owners = {node_id, old.member.node_id} if old else {node_id}
+    found = defaultdict(list)
+    for alarm in (*((old and old.alarms) or ()), *state.link_alarms.values()):
+        if alarm.node_id in owners and alarm.kind in IMMEDIATE:
+            past = PastAlarm(alarm.kind, alarm.severity, alarm.raise_ms / 1000, baseline=alarm.baseline or None)
+            found[alarm.peer_node_id].append(past)
+    names: dict[str, tuple[str, AlarmKind]] = {
+        alarm_name(owner, peer, kind): (peer, kind)
+        for owner in sorted(owners)
+        for peer in state.members
+        for kind in IMMEDIATE
+    }
+    worst: dict[str, int] = {}
+    for event in (event for event in state.events if event.name in names):
+        if event.type is EventType.LINK_ALARM_RAISED:
+            worst[event.name] = max(event.state, worst.get(event.name, 0))
+        else:
+            peer, kind = names[event.name]
+            severity = AlarmSeverity(worst.pop(event.name, AlarmSeverity.CRITICAL))
+            found[peer].append(PastAlarm(kind, severity, 0.0, clear_s=event.time_ms / 1000))
+    return found
