@@ -46,6 +46,7 @@ async def change_root(sim, policy):
 
 @simulated(sites=Sites.parse("a:1 b:3 w:2!", "a-b"))
 async def test_an_import_keeps_its_root_when_the_other_site_is_removed(sim):
+    await sim.operator.init_recovery(3, 2)  # its envelope of a root without QKD opens for the eavesdropper
     await bring(sim, "db")
     async with sim.lose_site("b"):
         await sim.retry(lambda: sim.operator.remove_member("node-3"))
