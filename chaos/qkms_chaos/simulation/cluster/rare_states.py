@@ -55,6 +55,7 @@ RARE_STATES = (
     "an eavesdropper opens a key of grade PQC",
     "an eavesdropper opens a recovery envelope",
     "an eavesdropper opens a backup",
+    "an eavesdropper guesses imported material",
     "a recovery secret is stored",
     *OF_KMES,
     *map(describe_served, SERVED),
