@@ -179,6 +179,11 @@ class Background:
             loops |= self._schedule.list_loops()
         return {name: supervise(name, loop) for name, loop in loops.items()}
 
+    async def flush_backups(self, limit_s: float) -> None:
+        """Writes the last changes to the backup folder, before the loops end."""
+        if self._schedule is not None:
+            await self._schedule.flush(limit_s)
+
     async def close(self) -> None:
         """Ends what the loops and calls have left running."""
         await self.issuer_keys.close()

@@ -1,8 +1,8 @@
 """Assembles a node, starts its parts in order, and shuts them down.
 
 Start: audit files, replica (binds its listener, loads journal and snapshot), listeners, background loops.
-Shutdown is the reverse: health reports NOT_SERVING, calls in progress finish, the loops end, a leader hands
-over, the replica stops, and secrets are wiped.
+Shutdown is the reverse: health reports NOT_SERVING, calls in progress finish, the last changes are backed up, the
+loops end, a leader hands over, the replica stops, and secrets are wiped.
 """
 
 import asyncio
@@ -27,6 +27,8 @@ log = structlog.get_logger(__name__)
 
 ROOT_PERIOD_S = 0.5
 ROLE_PERIOD_S = 0.5
+MIN_FLUSH_S = 1.0
+"""Time for the backup folder if calls have used up the drain."""
 
 # Cancel again after this time: a library may lose a cancellation, as asyncio.wait_for does in Python 3.11.
 CANCEL_AGAIN_S = 0.2
@@ -104,7 +106,10 @@ class Node:
         """Drains and stops everything, within rpc.drain_ms and a few seconds."""
         log.info("node.stopping", node=self._config.node.id)
         self._health.stop()
-        await self._listeners.stop(self._config.rpc.drain_ms / 1000)
+        drain_s, clock_s = self._config.rpc.drain_ms / 1000, asyncio.get_running_loop().time
+        end_s = clock_s() + drain_s
+        await self._listeners.stop(drain_s)
+        await self._background.flush_backups(max(end_s - clock_s(), MIN_FLUSH_S))
         await self._end_loops()
         await self._background.close()
         await self._background.successors.hand_over()
