@@ -129,10 +129,11 @@ class VersionRecovery:
                     unwrap_version(kek, version.wrapped, old) as material,
                 ):
                     check_version(material, key_id, version.version, version.public_key, version.check_value)
+                    adopted = self._materials.adopt(source.state, key_id, version, material)
                     data = wrap_version(self._roots.kek(root), material, new, secrets.token_bytes(12))
             except (WrapRejected, CheckValueMismatch):
                 raise rejected(f"keys/{key_id}/versions/{version.version} is damaged in the backup") from None
-            wrapped.append(replace(version, wrapped=data, epoch=root.epoch))
+            wrapped.append(replace(adopted, wrapped=data, epoch=root.epoch))
             if count % PER_TURN == 0:
                 await asyncio.sleep(0)
         return replace(draft, epoch=root.epoch, versions=tuple(wrapped))

@@ -26,6 +26,7 @@ WITHOUT_EFFECT = frozenset(
         *("open_session", "answer_session", "confirm_session", "expire_session", "forget_session"),
         *("draw_sae_keys", "collect_sae_keys", "expire_sae_key", "forget_sae_key", "advance_time"),
         *("open_import", "expire_import", "confirm_version", "settle_version", "validate_version", "rotate"),
+        "salt_versions",  # the restored cluster repeats it
     }
 )
 """The methods that mean nothing for a restored cluster. One that is neither here nor replayed is reported."""
