@@ -11,9 +11,9 @@ from qkms_client.cli.backup_choice import choose_backup, find_audit_copy, find_s
 from qkms_client.cli.backup_input import open_seekable, read_backup_secret
 from qkms_client.cli.commands.access.audit import TimeType
 from qkms_client.cli.commands.backups.restore import STEP_S, build_progress, check_signature
-from qkms_client.cli.holders import list_holders
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, warn
+from qkms_client.cli.secret_route import choose_recipient
 from qkms_client.formats.backup_file import is_made_before, read_info
 from qkms_client.types.restore import VersionRecovery
 
@@ -75,7 +75,7 @@ def recover(
         passphrase, shares = read_backup_secret(source, passphrase_file, share_files)
         outcome = client.recover_versions(
             source,
-            node or client.choose_local_node(list_holders(client, settings.timeout)),
+            choose_recipient(client, node, "the backup's roots", settings.timeout),
             names,
             passphrase=passphrase,
             shares=shares,

@@ -16,9 +16,9 @@ from qkms_client.cli.commands.access.audit import TimeType
 from qkms_client.cli.commands.backups.backup_check import check_file, load_cas
 from qkms_client.cli.commands.backups.restore_report import describe_report
 from qkms_client.cli.failure import REFUSED
-from qkms_client.cli.holders import list_holders
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, warn
+from qkms_client.cli.secret_route import choose_recipient
 from qkms_client.formats.backup_file import is_made_before, read_info
 from qkms_client.types.restore import RestoreReport
 from qkms_client.types.roots import RestoreResult
@@ -114,7 +114,7 @@ def restore(
         if not is_made_before(read_info(source), audit_until):
             raise click.UsageError(f"{file} has changes from after --audit-until; restore an older backup")
         passphrase, shares = read_backup_secret(source, passphrase_file, share_files)
-        node = node or client.choose_local_node(list_holders(client, settings.timeout))
+        node = choose_recipient(client, node, "the backup's roots", settings.timeout)
         outcome = (client.plan_restore if dry_run else client.restore_backup)(
             source,
             node,
