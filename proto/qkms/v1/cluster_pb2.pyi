@@ -1674,6 +1674,7 @@ class BackupHeader(_message.Message):
     HAS_SECRET_FIELD_NUMBER: _builtins.int
     POSITION_FIELD_NUMBER: _builtins.int
     IS_EXTRA_FIELD_NUMBER: _builtins.int
+    HISTORY_START_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     node_id: _builtins.str
     revision: _builtins.int
@@ -1696,6 +1697,10 @@ class BackupHeader(_message.Message):
     def position(self) -> Global___LedgerPosition:
         """Where a backup ends, or a segment starts; absent before 0.4.0."""
 
+    @_builtins.property
+    def history_start(self) -> Global___History:
+        """How `history` began; absent for a cluster's first history, in segments, and before 0.5.0."""
+
     def __init__(
         self,
         *,
@@ -1712,10 +1717,11 @@ class BackupHeader(_message.Message):
         has_secret: _builtins.bool = ...,
         position: Global___LedgerPosition | None = ...,
         is_extra: _builtins.bool = ...,
+        history_start: Global___History | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "key", b"key", "passphrase", b"passphrase", "position", b"position", "recovery_set_id", b"recovery_set_id"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "history_start", b"history_start", "key", b"key", "passphrase", b"passphrase", "position", b"position", "recovery_set_id", b"recovery_set_id"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_epoch", b"active_epoch", "cluster_id", b"cluster_id", "create_time", b"create_time", "has_secret", b"has_secret", "history", b"history", "is_extra", b"is_extra", "key", b"key", "key_count", b"key_count", "node_id", b"node_id", "passphrase", b"passphrase", "position", b"position", "recovery_set_id", b"recovery_set_id", "revision", b"revision", "sealed_file_key", b"sealed_file_key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_epoch", b"active_epoch", "cluster_id", b"cluster_id", "create_time", b"create_time", "has_secret", b"has_secret", "history", b"history", "history_start", b"history_start", "is_extra", b"is_extra", "key", b"key", "key_count", b"key_count", "node_id", b"node_id", "passphrase", b"passphrase", "position", b"position", "recovery_set_id", b"recovery_set_id", "revision", b"revision", "sealed_file_key", b"sealed_file_key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_key: _TypeAlias = _typing.Literal["recovery_set_id", "passphrase"]  # noqa: Y015
     _WhichOneofArgType_key: _TypeAlias = _typing.Literal["key", b"key"]  # noqa: Y015
@@ -2425,6 +2431,7 @@ class RecoverVersionsRequest(_message.Message):
     NAMES_FIELD_NUMBER: _builtins.int
     REPLACE_DESTROYED_FIELD_NUMBER: _builtins.int
     DRY_RUN_FIELD_NUMBER: _builtins.int
+    SKIP_MISSING_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     restore_id: _builtins.str
     """As in PrepareRestore."""
@@ -2432,6 +2439,8 @@ class RecoverVersionsRequest(_message.Message):
     """Also brings back versions that this cluster has destroyed, and keys that it has deleted."""
     dry_run: _builtins.bool
     """Checks and reports, and changes nothing."""
+    skip_missing: _builtins.bool
+    """Leaves out the names that the backup lacks, instead of refusing. Nodes before 0.5.0 refuse them."""
     @_builtins.property
     def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Up to 1,000 of keys/{key_id}/versions/{n}, or keys/{key_id} for all its versions that the backup has."""
@@ -2444,10 +2453,11 @@ class RecoverVersionsRequest(_message.Message):
         names: _abc.Iterable[_builtins.str] | None = ...,
         replace_destroyed: _builtins.bool = ...,
         dry_run: _builtins.bool = ...,
+        skip_missing: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["dry_run", b"dry_run", "names", b"names", "replace_destroyed", b"replace_destroyed", "request_id", b"request_id", "restore_id", b"restore_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dry_run", b"dry_run", "names", b"names", "replace_destroyed", b"replace_destroyed", "request_id", b"request_id", "restore_id", b"restore_id", "skip_missing", b"skip_missing"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
