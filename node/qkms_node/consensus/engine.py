@@ -36,6 +36,7 @@ from qkms_node.consensus.raft.round_trips import LONGEST_S
 from qkms_node.consensus.raft.witnesses import IsReport
 from qkms_node.consensus.tick_thread import TickThread
 from qkms_node.consensus.ticker import Member
+from qkms_node.shared_work import wait_shared
 
 __all__ = ["Limits", "LinkEncryption", "SyncObjReplica", "Timing", "Tls"]
 
@@ -161,7 +162,7 @@ class SyncObjReplica:
     async def wait_fatal(self) -> BaseException:
         """Returns the fault that stopped the engine; the node must then exit."""
         assert self._fatal is not None, "start the replica first"
-        return await asyncio.shield(self._fatal)
+        return await wait_shared(self._fatal)
 
     async def propose(self, command: bytes, timeout_s: float) -> bytes:
         """Returns the answer of `apply` once the command is committed and applied here. See Replica.propose."""

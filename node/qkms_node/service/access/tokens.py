@@ -35,6 +35,7 @@ from qkms_node.service.access.authorization import admit
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Consistency, Freshness
 from qkms_node.service.ledger.proposer import Proposer, make_request, require_accepted
 from qkms_node.service.ledger.store import LedgerStore
+from qkms_node.shared_work import wait_shared
 
 ID_BYTES = 16
 PREFIX = "qkms."
@@ -202,7 +203,7 @@ class Tokens:
         if not token.startswith(PREFIX):
             return None
         self._next_barrier = self._next_barrier or asyncio.create_task(self._catch_up())
-        return self.find_valid(token) if await asyncio.shield(self._next_barrier) else None
+        return self.find_valid(token) if await wait_shared(self._next_barrier) else None
 
     def find_valid(self, token: str) -> TokenRecord | None:
         """The record of a token that is valid now; None if there is none.

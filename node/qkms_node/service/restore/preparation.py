@@ -41,6 +41,7 @@ from qkms_node.service.restore.plan import Target, plan_restore, require_no_lock
 from qkms_node.service.restore.replay.records import Mutation, Tail
 from qkms_node.service.restore.upload import Upload, conflict, read_snapshot_header, rejected
 from qkms_node.service.root_store.roots import RootStore
+from qkms_node.shared_work import wait_shared
 
 log = structlog.get_logger(__name__)
 
@@ -123,7 +124,7 @@ class Preparation:
         if request.HasField("segment"):
             self._begin_merge(pending, request.segment)
         if pending.merging is not None:
-            await asyncio.shield(pending.merging)  # the first part decodes the backup, which may take long
+            await wait_shared(pending.merging)  # the first part decodes the backup, which may take long
         tail = pending.tail
         assert pending.position is not None
         response.position.CopyFrom(encode_position(pending.position))
@@ -167,9 +168,9 @@ class Preparation:
         if pending is None or not is_own or pending.tail is None or pending.planning is not None:
             raise conflict(f"the backup of {restore_id} is not at this node")
         if pending.merging is not None:
-            await asyncio.shield(pending.merging)
+            await wait_shared(pending.merging)
         pending.opening = pending.opening or asyncio.create_task(asyncio.to_thread(_open, pending))
-        return await asyncio.shield(pending.opening)
+        return await wait_shared(pending.opening)
 
     def release(self, restore_id: str) -> None:
         """Drops a backup that `open_ledger` has returned, with its roots."""
@@ -215,7 +216,7 @@ class Preparation:
             planning = asyncio.to_thread(_plan, pending, target, request, refusal)
             pending.planning = asyncio.create_task(planning)
         # A large backup may take longer than one attempt of the caller.
-        report, _ = await asyncio.shield(pending.planning)
+        report, _ = await wait_shared(pending.planning)
         return report
 
     def _inspect_cluster(

@@ -40,6 +40,7 @@ from qkms_node.service.root_store.seals.seal import (
     SessionLost,
     SessionSeal,
 )
+from qkms_node.shared_work import wait_shared
 
 FILE_NAME = "roots.sealed"
 MARK_NAME = "sealed"
@@ -231,13 +232,8 @@ class RootStore:
         await self._opening.acquire()
         # Nothing stops the thread if the caller gives up. Until it has ended, a retry must not start another.
         unsealing = asyncio.create_task(self._unseal(secret, wiped, on_open))
-        unsealing.add_done_callback(self._end_unseal)
-        return await asyncio.shield(unsealing)
-
-    def _end_unseal(self, unsealing: asyncio.Task[bool]) -> None:
-        self._opening.release()
-        if not unsealing.cancelled():
-            unsealing.exception()  # or asyncio would log it as a fault, if the caller has given up
+        unsealing.add_done_callback(lambda _: self._opening.release())
+        return await wait_shared(unsealing)
 
     async def _unseal(self, secret: bytes, wiped: threading.Event, on_open: Callable[[], None]) -> bool:
         if not self.sealed:

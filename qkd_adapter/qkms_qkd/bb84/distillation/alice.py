@@ -109,7 +109,7 @@ class Alice:
         before = np.concatenate([np.array([last]), positions[:-1]])
         if (
             positions.size != message.count
-            or (positions.size and row.max() >= sent.position.size)
+            or np.any(row >= sent.position.size)
             or (sent.position[row] != positions).any()
             or (positions <= before[: positions.size]).any()
         ):

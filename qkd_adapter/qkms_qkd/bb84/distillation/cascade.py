@@ -76,7 +76,7 @@ class ParityResponder:
         """The parities of the first `cuts[i]` bits in the order of pass `number`. Raises ValueError."""
         if not 0 <= number < PASSES:
             raise ValueError(f"there is no pass {number}")
-        if cuts.size and not (cuts.min() >= 1 and cuts.max() <= self.bits.size):
+        if np.any((cuts < 1) | (cuts > self.bits.size)):
             raise ValueError("a cut lies outside the frame")
         if number not in self._prefixes:
             self._prefixes[number] = _prefix_parities(self.bits[order(self.seed, number, self.bits.size)])
@@ -168,7 +168,8 @@ class Corrector:
         lengths = middle - low
         starts = np.cumsum(lengths) - lengths
         positions = np.arange(int(lengths.sum())) + np.repeat(low - starts, lengths)
-        return np.bitwise_xor.reduceat(self.bits[one.order[positions]], starts)
+        parities: Bits = np.bitwise_xor.reduceat(self.bits[one.order[positions]], starts)
+        return parities
 
     def _flip(self, wrong: NDArray[np.int64]) -> None:
         # Alice's parities determine the bits flipped here. Flipping one back means that her responses conflict.
