@@ -168,3 +168,13 @@ async def test_the_status_says_why_pqc_only_keeps_a_node_from_opening_its_envelo
     assert f"{node} needs root epoch 2: it crosses sites only by QKD" in (await sim.operator.status(other)).seeding
     await declare(sim, RootPolicy.PREFER_QKD)
     await require_served(sim, node, encrypted)
+
+
+@simulated(nodes=2, spares=1, policy="pqc_only")
+async def test_the_successor_confirms_a_version_that_the_old_voter_has_not(sim):
+    await encrypt(sim)
+    [old] = list_followers(sim)
+    await sim.operator.seal(old)
+    staged = await sim.operator.stage_version("payments")
+    await replace(sim, old, "node-3")
+    assert (await sim.operator.validate_version(staged)).version == 2

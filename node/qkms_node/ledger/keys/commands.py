@@ -346,7 +346,7 @@ class ConfirmVersion(Command, frozen=True, tag="confirm_version"):
 
 
 class SettleVersion(Command, frozen=True, tag="settle_version"):
-    """Stops waiting for the confirmations of voters that have left the cluster."""
+    """Lets the voters that must confirm a version follow those of the cluster."""
 
     key_id: str
     version: int

@@ -27,7 +27,7 @@ class VersionState(IntEnum):
 class StagingRecord(Record, frozen=True):
     """How a version was staged, and which voters confirmed it; kept with the version.
 
-    `revision`: the ledger's revision when the version was staged. `voters`: the voters at that time.
+    `revision`: the ledger's revision when the version was staged. `voters`: those that are asked to confirm it.
     `confirmed`: voters that unwrapped the material and matched its check value, each with the revision
     it had applied. `rejected`: voters that failed to after the version became active, each with the
     reason. `activate_after_ms`: the time when every cache from before the staging has expired.

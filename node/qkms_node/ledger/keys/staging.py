@@ -178,18 +178,35 @@ def reject_version(state: State, command: RejectVersion) -> Outcome:
 
 @applies(SettleVersion)
 def settle_version(state: State, command: SettleVersion) -> Outcome:
-    """Stops waiting for confirmations that can no longer arrive; otherwise changes nothing."""
+    """Asks the present voters, or stops waiting for confirmations that can no longer arrive, if either is due."""
+    if asked := find_present_voters(state, command.key_id, command.version):
+        version = state.versions[command.key_id, command.version]
+        assert version.staging is not None
+        _record(state, state.key(command.key_id), version, replace(version.staging, voters=asked))
+        return Outcome(state.revision + 1, changed=True)
     if not awaits_only_removed_voters(state, command.key_id, command.version):
         return Outcome(state.revision, note="nothing to settle")
     del state.unconfirmed[command.key_id, command.version]
     return Outcome(state.revision + 1, changed=True)
 
 
-def awaits_only_removed_voters(state: State, key_id: str, number: int) -> bool:
-    """Whether a version has its quorum, and every voter that has not reported has left the cluster.
+def find_present_voters(state: State, key_id: str, number: int) -> tuple[str, ...]:
+    """Whom to ask about a version that lacks its quorum, if the voters have changed since its staging; else ().
 
-    A version without a quorum keeps waiting, because a node may join again under the same id.
+    Evidence of a former voter still counts: it has shown that the material can be unwrapped.
     """
+    if (key_id, number) not in state.unconfirmed or cluster_version(state) < RELEASE_0_5:
+        return ()
+    staging = state.versions[key_id, number].staging
+    present = voters(state).difference(get_declaration(state).witnesses)
+    if staging is None or not present or len(staging.confirmed) >= count_needed(state, staging):
+        return ()
+    asked = {*present, *staging.confirmed, *staging.rejected}
+    return () if asked == set(staging.voters) else tuple(sorted(asked))
+
+
+def awaits_only_removed_voters(state: State, key_id: str, number: int) -> bool:
+    """Whether a version has its quorum, and every voter that has not reported has left the cluster."""
     if (key_id, number) not in state.unconfirmed or not state.members:
         return False
     staging = state.versions[key_id, number].staging

@@ -3,7 +3,7 @@
 For each staged version that awaits this node's evidence: unwraps it under the root that this node holds, compares
 the check value, and proposes a confirmation or a rejection. Repeating a step after a crash changes nothing. If the
 root is not held yet, the node waits. Material that cannot be unwrapped under the right root is rejected, which
-aborts the version. Once a voter has left the cluster, the others stop the wait for its evidence.
+aborts the version. When the voters change, the others stop waiting for one that has left, and ask a new one.
 """
 
 import time
@@ -14,7 +14,7 @@ import structlog
 from qkms_node.keys.errors import CheckValueMismatch, WrapRejected
 from qkms_node.ledger.commands import ConfirmVersion, RejectVersion, SettleVersion
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
-from qkms_node.ledger.keys.staging import awaits_only_removed_voters
+from qkms_node.ledger.keys.staging import awaits_only_removed_voters, find_present_voters
 from qkms_node.ledger.members.cluster_version import cluster_version, required_version
 from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.ledger.state import State
@@ -92,10 +92,9 @@ class VersionValidator:
 
 
 def _find_abandoned(state: State, staged: Iterable[tuple[str, int]]) -> Iterator[SettleVersion]:
-    """The commands for the versions that wait only for voters that have left."""
+    """The commands for the versions that wait for other voters than the cluster has."""
     for key_id, number in staged:
         command = SettleVersion(key_id, number)
-        if awaits_only_removed_voters(state, key_id, number) and cluster_version(state) >= required_version(
-            command
-        ):
+        is_due = find_present_voters(state, key_id, number) or awaits_only_removed_voters(state, key_id, number)
+        if is_due and cluster_version(state) >= required_version(command):
             yield command

@@ -6,7 +6,7 @@ from ledger_world import HOUR_MS, NODES, World, new, request, seeded
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.records import VersionState
-from qkms_node.ledger.members.cluster_version import required_version
+from qkms_node.ledger.members.cluster_version import RELEASE_0_4, RELEASE_0_5, required_version
 from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.sites.records import DeclarationRecord
@@ -339,3 +339,20 @@ def test_wait_ends_if_only_removed_voters_are_silent(confirmed: int, removed: st
     assert bool(world.state.unconfirmed) != settles
     assert not world.do(command).changed
     assert required_version(command) == 6
+
+
+@pytest.mark.parametrize("version", [RELEASE_0_4, RELEASE_0_5])
+def test_a_new_voter_is_asked_about_a_version_that_lacks_its_quorum(version):
+    world = staged()
+    world.do(c.RaiseVersion(version))
+    members = ("node-1", "node-4", "node-5")
+    world.witness(2, "node-2")
+    world.do(c.BootstrapMembers(tuple(MemberRecord(n, f"{n}:1", f"{n}:2", n, MemberRole.VOTER) for n in members)))
+    assert world.do(c.SettleVersion("payments", 2)).changed == (version == RELEASE_0_5)
+    assert not world.do(c.SettleVersion("payments", 2)).changed
+    if version == RELEASE_0_5:
+        assert world.state.versions["payments", 2].staging.voters == ("node-1", "node-2", "node-4", "node-5")
+        world.witness(2, "node-4")
+        assert world.validate(2).code == "VERSION_NOT_VALIDATED"
+        world.witness(2, "node-5")
+        assert world.validate(2).changed
