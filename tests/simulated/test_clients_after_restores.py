@@ -7,6 +7,7 @@ import pytest
 
 from directed import simulated, wait_for_root
 from qkms_chaos.simulation.cluster.configuration import OPERATOR, PASSPHRASE
+from qkms_client import errors
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -78,3 +79,18 @@ async def test_a_client_returns_to_nodes_that_it_has_given_up_when_its_own_is_se
         assert await find_server(client, timeout_s=4) != "node-1"
 
     await sim.start_client_process("service").spawn(serve())
+
+
+@simulated(policy="pqc_only")
+async def test_versions_of_a_second_restore_are_lost_after_a_third_from_the_first_backup(sim):
+    first = await back_up(sim)
+    await lose_and_restore(sim, first, 5)
+    second = io.BytesIO()
+    await sim.connect(OPERATOR).save_backup(second.write, passphrase=PASSPHRASE, argon2_memory_kib=8 * 1024)
+    await lose_and_restore(sim, second.getvalue(), 5)
+    kms = sim.connect(OPERATOR)
+    await kms.rotate_key("data")
+    encrypted = await kms.encrypt("data", b"secret")
+    await lose_and_restore(sim, first, 5)
+    with pytest.raises(errors.VersionLost):
+        await sim.connect(OPERATOR).decrypt("data", encrypted)

@@ -10,6 +10,7 @@ from qkms_node.ledger.history.doubtful import set_aside
 from qkms_node.ledger.history.records import HistoryCause, HistoryRecord
 from qkms_node.ledger.keys.lead_time import restart_lead_time
 from qkms_node.ledger.keys.rules import replan
+from qkms_node.ledger.members.cluster_version import RELEASE_0_5, cluster_version
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.roots.exposure import mark_used
 from qkms_node.ledger.state import State
@@ -32,14 +33,23 @@ def skip_lost_revisions(now_ms: int, base_revision: int, base_ms: int) -> int:
     return max(now_ms * 1000, base_revision + max(0, now_ms - base_ms) * 1000)
 
 
+def _skip_lost_versions(state: State, now_ms: int, base_ms: int) -> int:
+    """A version number that no lost history has reached.
+
+    A history that starts ahead of the clock uses numbers that a later restore of an older backup would take again.
+    So the margin is added only where the clock is no guide: it is wrong, or a key's numbers are far ahead of it.
+    """
+    clock, passed_s = now_ms // 1000 - VERSIONS_SINCE_S, max(0, now_ms - base_ms) // 1000
+    highest = max(state.first_version, max((key.version_count for key in state.keys.values()), default=0))
+    is_near_clock = highest + passed_s < clock + SKIPPED_VERSIONS // 2 and clock < MAX_BY_CLOCK
+    highest += 1 if is_near_clock and cluster_version(state) >= RELEASE_0_5 else SKIPPED_VERSIONS
+    return max(highest, min(max(clock, highest + passed_s), MAX_BY_CLOCK))
+
+
 def start_history(state: State, cause: HistoryCause, now_ms: int, base_revision: int, base_ms: int) -> None:
     """Starts a history at the revision that the current command will have. Watches must begin anew."""
-    passed_ms = max(0, now_ms - base_ms)
     history_id = max(skip_lost_revisions(now_ms, base_revision, base_ms), state.revision + SKIPPED_REVISIONS)
-    highest = max((key.version_count for key in state.keys.values()), default=0)
-    highest = max(highest, state.first_version) + SKIPPED_VERSIONS
-    by_clock = max(now_ms // 1000 - VERSIONS_SINCE_S, highest + passed_ms // 1000)
-    first_version = max(highest, min(by_clock, MAX_BY_CLOCK))
+    first_version = _skip_lost_versions(state, now_ms, base_ms)
     state.histories[history_id] = HistoryRecord(history_id, cause, now_ms, base_revision, base_ms, first_version)
     state.revision = history_id - 1
     state.forget_events()

@@ -18,7 +18,8 @@ from qkms_chaos.simulation.cluster.runtime.loop import MONOTONIC_ORIGIN_S
 from qkms_chaos.simulation.cluster.runtime.patches import Patches
 from qkms_chaos.simulation.cluster.runtime.process import CURRENT
 
-EPOCH_S = 1_700_000_000
+EPOCH_S = 1_800_000_000
+"""In 2027: the version numbers of a new history follow the clock only from 2026 on."""
 """The true wall time at which every run begins."""
 
 
