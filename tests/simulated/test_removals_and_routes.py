@@ -6,6 +6,8 @@ import pytest
 
 from directed import simulated, wait_for_root
 from joining import remove
+from qkms_chaos.simulation.cluster.episodes.context import RunContext
+from qkms_chaos.simulation.cluster.episodes.sites import declare, keep_roots_reachable
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client import Grade
 from qkms_client import ReplacementAction as Action
@@ -105,3 +107,20 @@ async def test_the_root_keeps_its_grade_if_the_voter_is_removed_before_its_succe
         await sim.operator.promote_member("node-3")
     await wait_for_root(sim, 2)
     assert sim.truth.roots[2].grade.name == ("PQC" if is_given_up else "QKD_PQC")
+
+
+@simulated(sites=Sites.parse("a:1 b:2", "a-b"))
+async def test_an_operator_who_follows_the_advice_gets_a_root_for_a_site_with_only_a_learner(sim):
+    await remove(sim, "node-2")
+    await sim.operator.add_member("node-2", "node-2:9101", "node-2:9201", site="b")
+    await declare(run := RunContext(sim, None, None))
+    sim.hosts["node-2"].kill()
+    sim.hosts["node-2"].replace_disk()
+    sim.install("node-2", sim.truth.members, joining=True)
+    await asyncio.sleep(30)
+    assert "promote a node there" in (await sim.operator.status("node-1")).seeding
+
+    operator = asyncio.create_task(keep_roots_reachable(run))
+    await wait_for_root(sim, 2)
+    assert sim.truth.roots[sim.truth.active_epoch].grade.name == Grade.QKD_PQC.name
+    operator.cancel()

@@ -1,6 +1,7 @@
 """Faults of whole sites and fibres, and what operators declare about them."""
 
 import asyncio
+import re
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -14,6 +15,7 @@ from qkms_client.types import RootPolicy, Site, SiteLink
 
 CALL_S = 5.0
 LOOK_EVERY_S = 10.0
+_PROMOTE = re.compile(r"reach ([\w-]+).* without QKD; promote a node there")
 
 
 async def lose_site(episode: EpisodeContext) -> None:
@@ -67,13 +69,16 @@ async def declare_policy(episode: EpisodeContext) -> None:
 
 
 async def keep_roots_reachable(run: RunContext) -> None:
-    """Leaves the policy pqc_only whenever a node's status advises that, for ever."""
+    """Follows the advice of a root that waits, for ever: leaves the policy pqc_only, or promotes a learner."""
+    cluster = run.cluster
     while True:
         await asyncio.sleep(LOOK_EVERY_S)
-        nodes = [host.node for host in run.cluster.members if host.node]
-        if any("set prefer_qkd" in node._background.describe_waiting() for node in nodes):
-            with suppress(QkmsError):
+        advice = "\n".join(host.node._background.describe_waiting() for host in cluster.members if host.node)
+        with suppress(QkmsError):
+            if "set prefer_qkd" in advice:
                 await declare(run, root_policy=RootPolicy.PREFER_QKD)
+            if (named := _PROMOTE.search(advice)) and (host := cluster.hosts[named[1]]) not in run.busy:
+                await cluster.operator.promote_member(host.name, timeout=CALL_S)
 
 
 async def declare(run: RunContext, with_links: bool | None = None, **changes: Any) -> None:
