@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
-from functools import partial
+from itertools import count
 from multiprocessing import get_context
 from typing import TypeVar
 from unittest.mock import patch
@@ -61,10 +61,17 @@ def start_workers(workers: int | None) -> Iterator[ProcessPoolExecutor]:
 
 @contextmanager
 def show_progress(console: Console, runs: int) -> Iterator[Callable[[], None]]:
-    """Yields the function to call after each run."""
+    """Yields the function to call after each run. A log gets a line for each tenth, since it cannot show a bar."""
     columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
     with Progress(*columns, console=console) as progress:
-        yield partial(progress.advance, progress.add_task("simulating", total=runs))
+        task, done = progress.add_task("simulating", total=runs), count(1)
+
+        def advance() -> None:
+            progress.advance(task)
+            if not console.is_terminal and (number := next(done)) % max(10, runs // 10) == 0 and number < runs:
+                console.print(f"simulated {number:,} of {runs:,}", highlight=False)
+
+        yield advance
 
 
 def run_all(todo: list[Task], workers: int | None, finished: Callable[[Outcome], None]) -> dict[str, Tally]:

@@ -2,7 +2,7 @@
 
 import json
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from concurrent.futures import Executor
 from dataclasses import asdict
 from functools import partial
@@ -42,6 +42,8 @@ def simulate_clusters(
                     click.echo(_encode(outcome))
                 elif timeline:
                     _print_run(console, outcome, outcome.timeline)
+                elif outcome.breach is not None:
+                    _say(console, f"seed {outcome.task.seed}: {outcome.breach}", _STYLES["breach"])
                 outcomes.append(outcome)
                 advance()
         failed = [outcome for outcome in outcomes if outcome.breach is not None]
@@ -56,16 +58,15 @@ def simulate_clusters(
     return not failed and not missed
 
 
-def shrink(pool: Executor, failed: Outcome) -> Outcome:
+def shrink(pool: Executor, failed: Outcome, on_progress: Callable[[str], None] = lambda _: None) -> Outcome:
     """Returns the run with the fewest episodes that still breaks the same invariant, with its timeline."""
 
     def try_only(episodes: tuple[int, ...]) -> Outcome | None:
         outcome = pool.submit(run, Task(failed.task.seed, episodes)).result()
-        return (
-            outcome
-            if outcome.breach and failed.breach and outcome.breach.invariant == failed.breach.invariant
-            else None
-        )
+        fails = bool(outcome.breach and failed.breach and outcome.breach.invariant == failed.breach.invariant)
+        verdict = "still fail" if fails else "are too few"
+        on_progress(f"  {len(episodes)} of {len(failed.episodes)} episodes {verdict}")
+        return outcome if fails else None
 
     shortest = leave_out([episode.number for episode in failed.episodes], try_only) or failed
     return pool.submit(run, shortest.task, trace=True).result()
@@ -92,11 +93,11 @@ def _print_states(console: Console, reached: Counter[str], are_required: bool) -
 
 def _print_failures(console: Console, pool: Executor, failed: list[Outcome]) -> None:
     for outcome in failed[:SHRUNK_FAILURES]:
-        with console.status(f"shrinking seed {outcome.task.seed}"):
-            short = shrink(pool, outcome)
+        _say(console, f"shortening seed {outcome.task.seed}, with one run for each episode; Ctrl-C ends this")
+        _say(console, f"as found:   {build_replay_command(outcome.task)}")
+        short = shrink(pool, outcome, partial(_say, console))
         notable = [event for event in short.timeline if event[2] != "rpc.call" or "code=OK" not in event[3]]
         _print_run(console, short, notable[-SHOWN_EVENTS:])
-        _say(console, f"as found:   {build_replay_command(outcome.task)}")
         _say(console, f"shortened:  {build_replay_command(short.task)}\n")
     for outcome in failed[SHRUNK_FAILURES:]:
         _say(console, f"also: seed {outcome.task.seed}: {outcome.breach}")

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 from msgspec.structs import replace
 
 from qkms_chaos.simulation import cluster as package
-from qkms_chaos.simulation.cluster.campaign import build_replay_command, shrink
+from qkms_chaos.simulation.cluster import campaign
 from qkms_chaos.simulation.cluster.checks import INVARIANTS
 from qkms_chaos.simulation.cluster.rare_states import RARE_STATES
 from qkms_chaos.simulation.cluster.run import Task, draw, run
@@ -144,14 +144,19 @@ def test_a_disaster_reveals_reused_version_numbers(monkeypatch):
 
 
 @pytest.mark.slow
-def test_a_failure_is_shrunk_to_the_episodes_that_it_needs(monkeypatch):
+def test_a_failure_is_printed_at_once_and_shrunk_to_the_episodes_that_it_needs(monkeypatch):
     answer_before_the_record(monkeypatch)
-    failed = run(Task(5))
-    with ThreadPoolExecutor(1) as pool:  # in this process, where the product is broken
-        short = shrink(pool, failed)
-    assert (len(failed.episodes) > 1, short.episodes, short.breach.invariant) == (True, [], "audited")
-    assert short.timeline[-1][1:3] == ("breach", "audited")
-    assert build_replay_command(short.task) == "qkms-chaos simulate --cluster --seeds 5 --only none --timeline"
+    monkeypatch.setattr(campaign, "start_workers", lambda _: ThreadPoolExecutor(1))  # where the product is broken
+    printed = CliRunner().invoke(simulate, ["--cluster", "--seeds", "5"])
+    assert printed.exit_code == 1
+    steps = (
+        r"\Aseed 5: [^\n]*audited",
+        r"shortening seed 5",
+        r"  0 of \d+ episodes still fail",
+        r"breach +audited",
+        r"shortened:  qkms-chaos simulate --cluster --seeds 5 --only none --timeline",
+    )
+    assert re.search(".*".join(steps), printed.output, re.DOTALL), printed.output
 
 
 @pytest.mark.slow
