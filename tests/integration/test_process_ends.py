@@ -1,16 +1,24 @@
-"""A process ends when a thread of it has died, and on SIGTERM while it starts, also as process 1."""
+"""A process ends when a thread of it has died, and on SIGTERM while it starts, also as process 1.
 
+It does not end under libfaketime, as the scenario clock-jump runs it.
+"""
+
+import json
 import os
+import re
 import signal
 import subprocess
 import sys
 from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
 from tests.integration.test_bootstrap import first_port
 from tests.integration.typed_site import Site
 
+from qkms_chaos.faults.faulty_clock import FaultyClock
+from qkms_chaos.faults.network import Unsupported
 from qkms_dev.cluster.config import overlay_file
 from qkms_dev.cluster.waits import patient
 
@@ -43,6 +51,18 @@ def fail(_):
 CallLog._write_waiting = fail
 CallLog.close = lambda _: time.sleep(3_600)
 ending.STOP_S = 0.1
+qkms_node()
+"""
+FAILING_SLEEP = """
+import threading, time
+from qkms.cli.entry_points import qkms_node
+
+def fail_once_the_node_runs(seconds, sleep=time.sleep):
+    if threading.current_thread().name == "qkms-log" and threading.excepthook is not threading.__excepthook__:
+        raise OSError(22, "Invalid argument")
+    sleep(seconds)
+
+time.sleep = fail_once_the_node_runs
 qkms_node()
 """
 
@@ -88,3 +108,25 @@ def test_dead_thread_ends_the_node_even_if_stopping_hangs(serve):
     assert done.returncode == 1
     assert '"reason": "thread qkms-audit: LookupError at <string>:8", "event": "node.failed"' in done.stderr
     assert "secret" not in done.stderr
+
+
+def test_node_says_why_it_ends_if_the_thread_of_its_log_has_died(serve):
+    command = [sys.executable, "-c", FAILING_SLEEP, *serve]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=patient(30))
+    assert done.returncode == 1
+    assert re.search(r'"reason": "thread qkms-log: OSError at [^"]+", "event": "node.failed"', done.stderr)
+
+
+def test_node_runs_and_stops_under_a_wrong_clock(serve, tmp_path):
+    try:
+        clock = FaultyClock(tmp_path / "clock")
+    except Unsupported as error:
+        pytest.skip(str(error))
+    clock.set(3 * 3_600)
+    command, environment = [sys.executable, "-m", "qkms_node", *serve], os.environ | clock.environment
+    with subprocess.Popen(command, env=environment, stderr=subprocess.PIPE, text=True) as node:
+        started = next((json.loads(line) for line in node.stderr if '"event": "node.ready"' in line), None)
+        node.terminate()
+        rest = node.stderr.read()
+    assert (node.returncode, '"event": "node.stopped"' in rest) == (0, True), rest
+    assert datetime.fromisoformat(started["timestamp"]) - datetime.now(UTC) > timedelta(hours=2)

@@ -3,6 +3,7 @@
 The process reads the offset from a file once a second.
 """
 
+import os
 from pathlib import Path
 
 from qkms_chaos.faults.network import Unsupported
@@ -12,6 +13,13 @@ LIBRARIES = (
     Path("/usr/lib/aarch64-linux-gnu/faketime/libfaketimeMT.so.1"),
     Path("/usr/lib/faketime/libfaketimeMT.so.1"),
 )
+
+_SITECUSTOMIZE = """\
+import select, time
+time.sleep = lambda seconds: select.select([], [], [], seconds) and None
+"""
+"""Python sleeps until a monotonic time. libfaketime shifts that time although it leaves the monotonic clock alone,
+so `time.sleep` would raise EINVAL."""
 
 
 class FaultyClock:
@@ -23,7 +31,11 @@ class FaultyClock:
             raise Unsupported("libfaketime is not installed: run `make test-tools` as root")
         self._file = file
         self.set(0.0)
+        modules = file.with_suffix(".modules").absolute()
+        modules.mkdir(exist_ok=True)
+        (modules / "sitecustomize.py").write_text(_SITECUSTOMIZE)
         self.environment = {
+            "PYTHONPATH": os.pathsep.join(filter(None, (str(modules), os.environ.get("PYTHONPATH")))),
             "LD_PRELOAD": str(library),
             "FAKETIME_TIMESTAMP_FILE": str(file),
             "FAKETIME_CACHE_DURATION": "1",

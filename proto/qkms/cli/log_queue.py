@@ -47,7 +47,7 @@ class LogQueue:
         self._reported = 0
         self.dropped = 0
         """Number of lines lost since the start."""
-        threading.Thread(target=self._run, name="qkms-log", daemon=True).start()
+        self._writer = _start_writer(self._run)
 
     def write(self, text: str) -> None:
         """Queues whole lines. Never waits."""
@@ -72,7 +72,9 @@ class LogQueue:
     def close(self, deadline: float) -> None:
         """Waits until the queue is written, or until this monotonic time. Later lines are discarded."""
         while self._size and time.monotonic() < deadline:
-            time.sleep(PAUSE_S / 5)
+            if not self._writer.is_alive():  # its death stops a node, whose last line says so
+                self._writer = _start_writer(self._write_waiting)
+            self._writer.join(PAUSE_S / 5)
         self._is_closed = True
 
     def _run(self) -> None:
@@ -108,6 +110,12 @@ class LogQueue:
                 except BlockingIOError:  # another process has set O_NONBLOCK
                     _wait(self.descriptor, select.POLLOUT)
         return sent
+
+
+def _start_writer(write: Callable[[], None]) -> threading.Thread:
+    thread = threading.Thread(target=write, name="qkms-log", daemon=True)
+    thread.start()
+    return thread
 
 
 class _Relay:
