@@ -1,5 +1,6 @@
 """No file of a node confirms a guess of imported material, and copies are still recognized."""
 
+import io
 from base64 import b64decode
 from datetime import timedelta
 
@@ -8,8 +9,10 @@ from msgspec.structs import replace
 
 from eventually import eventually
 from frontend_node import frontend_node
+from kmip_requests import Number, Session, key_block
 from qkms.v1 import crypto_pb2, crypto_pb2_grpc
 from qkms_client import errors
+from qkms_node.frontends.kmip.enumerations import ObjectType
 from qkms_node.keys.errors import WrapRejected
 from qkms_node.keys.importing import decode_material
 from qkms_node.keys.origin import unwrap_hmac_key
@@ -20,6 +23,8 @@ from qkms_node.service.cluster import versions
 from vault_backups import encrypt, make_backup, secret, text
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
+
+PASSPHRASE = b"of the backup, long enough"
 
 
 @pytest.fixture
@@ -96,10 +101,15 @@ async def import_password(node, key_id):
 
 
 async def test_new_imports_confirm_no_guess(node):
-    assert not is_confirmed(node, "password", 2, await import_password(node, "password"))
+    password, kmip = await import_password(node, "password"), Session(node.kmip)
+    content = {"secret_data_type": Number(1), "key_block": key_block(b"hunter2")}
+    uid = await kmip.register(ObjectType.SECRET_DATA, content)
+    assert not is_confirmed(node, "password", 2, password)
+    assert not is_confirmed(node, uid, 1, password)
     await node.admin.import_vault_backup("orders", make_backup())
     assert not is_confirmed(node, "orders", 1, secret(1))
     await rotate_root(node)
+    assert await kmip.get(uid) == b"hunter2"
     assert (await node.admin.export_version("password", 2)).material == b"hunter2"
 
 
@@ -156,6 +166,22 @@ async def test_lease_is_renewed_across_the_salting(old):
     await upgrade(old)
     renewed = await lease(crypto_pb2.LeaseKeyRequest(name="keys/data", held=True, check_value=held))
     assert renewed.check_value != held
+
+
+async def test_versions_of_an_old_backup_are_recognized_and_come_back_salted(old):
+    await post(old, "restore", backup=make_backup(2))
+    mac, file = await old.transit("hmac/orders", input=text(b"data"), key_version=1), io.BytesIO()
+    await old.admin.save_backup(file.write, passphrase=PASSPHRASE, argon2_memory_kib=8_192)
+    await upgrade(old)
+    await old.transit("keys/orders/config", deletion_allowed=True)
+    await old.admin.destroy_version("orders", 1, grace=timedelta())
+    await wait_for(old, lambda state: not state.versions["orders", 1].wrapped)
+
+    file.seek(0)
+    await old.admin.recover_versions(file, "node-1", ["orders"], passphrase=PASSPHRASE, replace_destroyed=True)
+    assert not is_confirmed(old, "orders", 1, secret(1))
+    await old.admin.enable_version("orders", 1)
+    assert await old.transit("hmac/orders", input=text(b"data"), key_version=1) == mac
 
 
 async def test_damaged_version_holds_up_no_other(old):
