@@ -1,7 +1,8 @@
 """From the installed wheel to a key of grade QKD_PQC, with the commands of docs/operate and docs/qkd.
 
 Commands come from the pages. Only addresses change, and the numbers of those that are repeated for each node.
-A generated file is edited only where a page says so. Each machine is a folder.
+A generated file is edited only where a page says so. Each machine is a folder, and nodes run without systemd:
+test_deploy_path.py has those steps.
 """
 
 import re
@@ -53,11 +54,13 @@ def renumber(text, site):
 def start_nodes(shell, sites, grade):
     for n in sites:
         shutil.copytree(shell.folder / f"example/node-{n}", shell.folder / f"host-{n}/node-{n}")
-        shell.run(renumber(read_commands("deploy", "Start the nodes"), n), f"host-{n}")
-    export, status, *first_key = split_commands(read_commands("deploy", "Create the first key"))
+        shell.run(renumber(read_commands("deploy", "Without systemd"), n), f"host-{n}")
+    export, create, _ = split_commands(read_commands("deploy", "Create the first key and the shares"))
     shell.run(export)
-    shell.wait_until(status, rf"^node-\d +(\S+ +){{6}}{re.escape(grade)} ", len(sites))
-    output = shell.run("\n".join(first_key))
+    shell.wait_until("qkms status", rf"^node-\d +(\S+ +){{6}}{re.escape(grade)} ", len(sites))
+    output = shell.run(
+        f"{create}\nqkms keys versions first\necho -n secret | qkms encrypt first | qkms decrypt first"
+    )
     assert f" {grade} " in output
     assert output.endswith("secret")
 
@@ -140,7 +143,8 @@ def test_new_cluster_with_qkd(shell):
 
 @pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is missing; install it with `make test-tools`")
 def test_attaching_vendor_kmes_to_a_running_cluster(shell):
-    shell.run(read_commands("deploy", "Create the cluster"))
+    init, _ = split_commands(read_commands("deploy", "Create the cluster"))
+    shell.run(init.partition(" --backup-dir")[0])
     start_nodes(shell, SITES, "PQC")
     shell.run("echo -n earlier | qkms encrypt first > earlier")
     start_vendor_kmes(shell)
@@ -187,7 +191,7 @@ def test_growing_from_one_node_and_from_a_survivor(shell):
     shell.stop("host-2")
     shell.stop("host-1")
     shell.run("qkms-node continue-alone --config node-1/node.toml --yes", "host-1")
-    shell.run(read_commands("deploy", "Start the nodes"), "host-1")
+    shell.run(read_commands("deploy", "Without systemd"), "host-1")
     shell.wait_until("qkms status", alone)
     add_member(shell, 3)
     assert_reseeded(shell, 2)
