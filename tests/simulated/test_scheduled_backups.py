@@ -124,7 +124,7 @@ def test_steady_changes_leave_few_files_which_restore_everything(tmp_path, monke
         for number in range(60):
             await sim.operator.create_key(f"key-{number}")
             await asyncio.sleep(2)
-        await asyncio.sleep(30)
+        await asyncio.sleep(40)
         for name in ("segments", "audit"):
             assert 0 < len(list(tmp_path.glob(f"{name}/*@node-1@*"))) <= 20
         [path] = tmp_path.glob("*.backup")

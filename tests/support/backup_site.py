@@ -1,9 +1,13 @@
 """A node in this process with a backup folder, whose loops run fast."""
 
 import asyncio
+import subprocess
+import sys
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime
+from pathlib import Path
 
+import tomli_w
 from msgspec.structs import replace
 
 import local_node as support
@@ -12,7 +16,7 @@ from qkms.fs.segment_files import read_segment
 from qkms_client import AsyncClient
 from qkms_node.assembly import background
 from qkms_node.config.backup import BackupSection
-from qkms_node.service.backups import audit_copy, continuous, schedule
+from qkms_node.service.backups import audit_copy, continuous, schedule, segment_folder
 
 HOUR_MS = 3_600_000
 
@@ -43,6 +47,7 @@ class Site:
         monkeypatch.setattr(continuous, "PERIOD_S", 0.02)
         monkeypatch.setattr(schedule, "GRACE_MS", 300)
         monkeypatch.setattr(schedule, "TIDY_S", 3600)
+        monkeypatch.setattr(segment_folder, "FRESH_S", 0)
 
     @asynccontextmanager
     async def run(self, name="node", ledger=None, **settings):
@@ -117,6 +122,15 @@ class Site:
         with self.node.machine.view() as state:
             changes = state.changes
         await until(lambda: not changes.rows and self.read_metric("qkms_backup_unwritten_seconds") == 0)
+
+    async def run_command(self, node, *words):
+        """Runs `qkms backup` with two shares, in another process, because the node logs to this one's stdout."""
+        known, profile = node.profile(), self.home / "profile.toml"
+        fields = {name: str(getattr(known, name)) for name in ("ca", "certificate", "private_key")}
+        profile.write_text(tomli_w.dumps(fields | {"endpoints": dict(known.endpoints)}))
+        command = [Path(sys.executable).with_name("qkms"), "--profile", profile, "backup", *map(str, words)]
+        typed = "\n".join(self.shares.texts[:2])
+        return await asyncio.to_thread(subprocess.run, command, input=typed, capture_output=True, text=True)
 
     def read_metric(self, name):
         return self.node.node.base.metrics.registry.get_sample_value(name)

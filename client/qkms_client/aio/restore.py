@@ -103,6 +103,7 @@ class AsyncRestoreCalls(AsyncRunner):
         audit: Sequence[str | Path] = (),
         at: datetime | None = None,
         replace_destroyed: bool = False,
+        skip_missing: bool = False,
         dry_run: bool = False,
         progress: Callable[[str, int, int], object] | None = None,
         timeout: float | None = None,
@@ -112,6 +113,7 @@ class AsyncRestoreCalls(AsyncRunner):
         `names`: versions such as `payments/versions/2`, or keys for all their versions. `segments` continue the
         backup up to `at`; later compromises come from `audit`. A missing key comes back disabled.
         `replace_destroyed`: also undoes destructions and deletions in this cluster. Repeating the call is safe.
+        `skip_missing`: leaves out the names that the backup lacks, which nodes before 0.5.0 refuse.
         Raises VersionDestroyed, KeyDeleted, KeyExists, BackupInvalid, BackupNotAccepted, UpgradeRequired.
         """
         if isinstance(names, str) or not names:
@@ -126,8 +128,10 @@ class AsyncRestoreCalls(AsyncRunner):
         if not audit:
             warnings.append("no audit log was given: repeat later compromises that this cluster does not know")
         wanted = [key_name(name) for name in names]
-        versions = await self._run(restoring.recover(wanted, replace_destroyed=replace_destroyed, dry_run=dry_run))
-        return VersionRecovery(versions, dry_run, tuple(warnings))
+        flow = restoring.recover(
+            wanted, replace_destroyed=replace_destroyed, skip_missing=skip_missing, dry_run=dry_run
+        )
+        return VersionRecovery(await self._run(flow), dry_run, tuple(warnings))
 
     async def _open_backup(
         self,
@@ -168,7 +172,8 @@ class AsyncRestoreCalls(AsyncRunner):
             warnings += chain.list_warnings()
         if audit:
             sources = list(map(Path, audit))
-            tail = await self._compute(read_tail, sources, merged or head, until, merged_time, backup.cluster_id)
+            origin = backup.cluster_id, backup.history
+            tail = await self._compute(read_tail, sources, merged or head, until, merged_time, *origin)
             if until is not None and restoring.position is None:
                 tail = cut_tail(tail, until)
             await self._run(restoring.send_audit(tail.lines))

@@ -1,51 +1,54 @@
-"""Chooses the scheduled backup to restore from a folder, and finds the segments and audit log beside it."""
+"""Chooses what to restore or recover from a folder, and finds the segments and audit log beside a backup."""
 
+from collections.abc import Iterator
 from datetime import datetime
 from pathlib import Path
 
 import click
 
 from qkms.fs.segment_files import FOLDER
-from qkms_client.errors import BackupInvalid
-from qkms_client.formats.backup_file import is_made_before, read_info
-from qkms_client.formats.segments import has_keys
-from qkms_client.types.roots import BackupInfo
+from qkms_client.cli.output import warn
+from qkms_client.formats.inventory import Inventory, Reach, StoredHistory, read_named_revision, take_inventory
+from qkms_client.formats.segments import format_time
+from qkms_client.types.enums import HistoryCause
 
 _ADVICE = "name the backup to restore"
 
 
-def choose_backup(folder: Path, before: datetime | None, option: str = "--audit-until") -> Path:
-    """Returns the newest backup by its header. Raises click.UsageError if that could be the wrong one."""
-    found: dict[Path, BackupInfo] = {}
-    for path in sorted(folder.glob("*.backup")):
-        try:
-            with path.open("rb") as file:
-                found[path] = read_info(file)
-        except (OSError, BackupInvalid) as error:  # passing over it could restore an older state unnoticed
-            raise click.UsageError(f"{path} cannot be read: {error}; {_ADVICE}") from None
-    if len(clusters := sorted({info.cluster_id for info in found.values()})) > 1:
-        raise click.UsageError(f"{folder} has backups of {' and '.join(clusters)}; {_ADVICE}")
-    # The new cluster may have saved one while it was still empty.
-    ordered = sorted(
-        (info.create_time, info.history, path)
-        for path, info in found.items()
-        if info.create_time
-        and is_made_before(info, before)
-        and (info.key_count or has_keys(folder / FOLDER, info))
-    )
-    if not ordered:
-        when = f" from before {option}" if before else ""
-        raise click.UsageError(f"{folder} has no file *.backup with keys{when}; {_ADVICE}")
-    history = ordered[-1][1]
-    # A clock may have been wrong, so within a history the revision decides.
-    newest = max((found[path].revision, time, path) for time, each, path in ordered if each == history)[2]
-    first = next(time for time, each, _ in ordered if each == history)
-    if rivals := [path for time, each, path in ordered if each != history and time > first]:
-        raise click.UsageError(
-            f"two histories wrote to {folder} at the same time, as after a rehearsal; their newest backups are "
-            f"{newest.name} and {rivals[-1].name}; {_ADVICE}"
-        )
-    return newest
+def choose_backup(folder: Path, before: datetime | None) -> Path:
+    """Returns the backup that reaches furthest. Raises click.UsageError if that could be the wrong one."""
+    inventory, saved = _read_folder(folder, before, "--audit-until")
+    *rivals, history = inventory.list_current(saved[0].cluster_id)
+    if rivals:
+        raise click.UsageError(f"{describe_rivals(folder, [*rivals, history])}; {_ADVICE}")
+    best = history.reaches[0] if history.reaches else None
+    # Passing over a backup could restore an older state unnoticed.
+    for path, problem, revision in _list_unusable(inventory, history):
+        if best is None or revision is None or revision > best.revision:
+            older = next((each for each in reversed(saved) if each.reaches), None)
+            way = f"copy it again, or name the best other one: {_describe(older)}" if older else "copy it again"
+            raise click.UsageError(f"{path} cannot be read: {problem}; {way}")
+        warn(f"{path} is passed over, because another backup and its segments reach as far: {problem}")
+    assert best is not None
+    for warning in _list_warnings(inventory, history, best, before):
+        warn(warning)
+    return best.backup.path
+
+
+def choose_each_history(folder: Path, before: datetime | None) -> list[Path]:
+    """Returns the backup that reaches furthest in each history, newest first. Raises click.UsageError."""
+    inventory, saved = _read_folder(folder, before, "--at")
+    for path, problem in {path: why for each in saved for path, why, _ in _list_unusable(inventory, each)}.items():
+        warn(f"{path} is not searched: {problem}")
+    if not (paths := [each.reaches[0].backup.path for each in reversed(saved) if each.reaches]):
+        raise click.UsageError(f"{folder} has no intact backup with keys; copy it again")
+    return paths
+
+
+def describe_rivals(folder: Path, histories: list[StoredHistory]) -> str:
+    """Names histories of which the folder cannot tell the right one."""
+    each = "; ".join(f"history {history.id}: {_describe(history)}" for history in histories)
+    return f"{len(histories)} histories wrote to {folder} at the same time, as after a rehearsal ({each})"
 
 
 def find_segments(backup: Path) -> Path | None:
@@ -58,3 +61,52 @@ def find_audit_copy(backup: Path) -> Path | None:
     """Returns the folder to which nodes copy the audit log, if there is one beside the backup."""
     folder = backup.parent / "audit"
     return folder if any(folder.glob("*@*.jsonl")) else None
+
+
+def _read_folder(folder: Path, before: datetime | None, option: str) -> tuple[Inventory, list[StoredHistory]]:
+    """Also returns the histories that have keys and a backup; there is at least one."""
+    inventory = take_inventory(folder, before)
+    if len(clusters := sorted({each.cluster_id for each in inventory.histories if each.backups})) > 1:
+        raise click.UsageError(f"{folder} has backups of {' and '.join(clusters)}; {_ADVICE}")
+    if saved := [each for each in inventory.histories if each.has_keys and (each.reaches or each.damaged)]:
+        return inventory, saved
+    for path, problem in inventory.unreadable.items():
+        raise click.UsageError(f"{path} cannot be read: {problem}; {_ADVICE}")
+    when = f" from before {option}" if before else ""
+    raise click.UsageError(f"{folder} has no file *.backup with keys{when}; {_ADVICE}")
+
+
+def _list_unusable(inventory: Inventory, history: StoredHistory) -> Iterator[tuple[Path, str, int | None]]:
+    """Yields the backups that may be a history's newest but cannot be used, with their problems and revisions."""
+    yield from ((path, problem, read_named_revision(path)) for path, problem in inventory.unreadable.items())
+    yield from ((each.path, problem, each.info.revision) for each, problem in history.damaged.items())
+
+
+def _list_warnings(
+    inventory: Inventory, history: StoredHistory, best: Reach, before: datetime | None
+) -> Iterator[str]:
+    if not best.is_signed and (signed := next((each for each in history.reaches if each.is_signed), None)):
+        yield f"{best.backup.path} has no signature; if it is incomplete, name {_describe_reach(signed)}"
+    start, parent = history.start, inventory.find_parent(history)
+    if (
+        start
+        and parent
+        and start.cause is not HistoryCause.BACKUP_RESTORED
+        and parent.revision > start.base_revision
+    ):
+        yield (
+            f"this history gave up the changes of history {parent.id} from {format_time(start.base_time)} to "
+            f"{format_time(parent.last_time)}; `qkms backup recover` brings their key versions back"
+        )
+    for later in inventory.histories:
+        is_later = later.cluster_id == history.cluster_id and later.id > history.id
+        if is_later and later.has_keys and before is None:
+            yield f"history {later.id} has changes up to {format_time(later.last_time)}, but no backup to restore"
+
+
+def _describe(history: StoredHistory) -> str:
+    return _describe_reach(history.reaches[0]) if history.reaches else "no intact backup"
+
+
+def _describe_reach(reach: Reach) -> str:
+    return f"{reach.backup.path}, which reaches {format_time(reach.time)} with {reach.key_count} keys"

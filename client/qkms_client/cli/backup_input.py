@@ -1,7 +1,8 @@
 """Opens a backup file, and asks for what decrypts it."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from pathlib import Path
 from typing import BinaryIO
 
 import click
@@ -25,6 +26,17 @@ def read_backup_secret(
     if share_files:
         warn("--share-file is not used: this backup needs a passphrase")
     return secrets.read_secret(passphrase_file, "Passphrase"), []
+
+
+def read_secrets_of(
+    backups: Sequence[Path], passphrase_file: str | None, share_files: tuple[str, ...]
+) -> tuple[bytes | None, list[str]]:
+    """For several backups: reads the secrets that were named, or else asks for that of the first backup."""
+    if passphrase_file is None and not share_files:
+        with open_seekable(str(backups[0])) as source:
+            return read_backup_secret(source, None, ())
+    passphrase = None if passphrase_file is None else secrets.read_secret(passphrase_file, "Passphrase")
+    return passphrase, secrets.read_shares(share_files) if share_files else []
 
 
 @contextmanager

@@ -137,7 +137,7 @@ class Restoring:
         return self._build_result(response, (yield from self._rotate(report, max(response.epochs, default=0))))
 
     def recover(
-        self, names: Sequence[str], *, replace_destroyed: bool, dry_run: bool
+        self, names: Sequence[str], *, replace_destroyed: bool, skip_missing: bool, dry_run: bool
     ) -> Flow[tuple[RecoveredVersion, ...]]:
         """In place of `plan` and `commit`: brings only these keys or versions into the running cluster."""
         request = pb.RecoverVersionsRequest(
@@ -145,6 +145,7 @@ class Restoring:
             restore_id=self._id,
             names=names,
             replace_destroyed=replace_destroyed,
+            skip_missing=skip_missing,
             dry_run=dry_run,
         )
         response = yield from call(

@@ -6,6 +6,7 @@ copies beside scheduled backups. Such files overlap, may end in a torn line, and
 """
 
 import gzip
+import re
 import zlib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
@@ -14,8 +15,10 @@ from itertools import takewhile
 from pathlib import Path
 
 from qkms.audit import AuditBroken, Head, append, fields_of, follow, head_of, number_of
+from qkms.fs.parts import parse_part
 from qkms_client.errors import ExportInvalid
 from qkms_client.formats.audit_export import ANCHORS_FILE, CALLS, MUTATIONS, read_anchors
+from qkms_client.formats.given_up import describe_given_up, find_given_up
 from qkms_client.types.frozen import frozen
 
 MAX_LINE_BYTES = 64 * 1024
@@ -48,14 +51,34 @@ def read_tail(
     until: datetime | None = None,
     merged: datetime | None = None,
     cluster_id: str = "",
+    history: int = 0,
 ) -> AuditTail:
     """Returns the verified records after `start`. Damage after `until` only gives a warning.
 
     `merged`: the time of `start`, if segments have led there. The log may then end before it. With `until`, the
     later records of the cluster's other histories follow, because they may hold a defence too.
+    `history`: that of `start`. A warning names what it gave up when it began.
     Raises ExportInvalid if a source cannot be read, or a record of the chain is missing or altered.
     """
     files = [file for source in sources for file in _list_files(source)]
+    tail = _read_chain(files, sources, start, until, merged, cluster_id)
+    copies: dict[int, list[Path]] = {}
+    for file in files:
+        if named := re.match(f"{re.escape(cluster_id)}@([0-9]+)@", file.path.name):
+            copies.setdefault(int(named[1]), []).append(file.path)
+    given_up = find_given_up(copies, history, _read_lines)
+    earlier = [line for line in given_up if until is None or _read_time(line) < convert_to_ms(until)]
+    return AuditTail(tail.lines, [*tail.warnings, *describe_given_up(earlier)])
+
+
+def _read_chain(
+    files: list[_File],
+    sources: Sequence[Path],
+    start: Head,
+    until: datetime | None,
+    merged: datetime | None,
+    cluster_id: str,
+) -> AuditTail:
     distinct: dict[bytes, bytes] = {}
     for file in files:
         for line in _read_lines(file.path):
@@ -137,6 +160,8 @@ def _read_lines(path: Path) -> Iterator[bytes]:
                 if line.strip() and line.endswith((b"\n", b'"}')):
                     yield line.rstrip(b"\r\n")
     except (OSError, EOFError, zlib.error) as error:
+        if isinstance(error, FileNotFoundError) and parse_part(path):
+            return  # a running node has joined it with others
         raise ExportInvalid(f"{path}: cannot be read: {getattr(error, 'strerror', None) or error}") from None
 
 

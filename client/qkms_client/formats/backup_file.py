@@ -42,6 +42,7 @@ from qkms.redacted import Redacted
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.codec import mapping
 from qkms_client.errors import AnswerNotUnderstood, BackupInvalid, RecoveryFailed
+from qkms_client.types.history import History
 from qkms_client.types.roots import BackupCheck, BackupInfo
 
 START_BYTES = len(MAGIC) + 4 + MAX_HEADER_BYTES
@@ -84,6 +85,15 @@ def read_position(file: BinaryIO) -> Position | None:
     """Reads where a backup ends, without verifying it; None for one from before 0.4.0. Raises BackupInvalid."""
     header = _header(file)[0]
     return decode_position(header.position) if header.HasField("position") else None
+
+
+def read_history_start(file: BinaryIO) -> History | None:
+    """Reads how a backup's history began; None for a first one, and before 0.5.0. Raises BackupInvalid."""
+    header = _header(file)[0]
+    try:
+        return mapping.record(History, header.history_start) if header.HasField("history_start") else None
+    except AnswerNotUnderstood as error:
+        raise BackupInvalid("the header of this backup is damaged") from error
 
 
 def is_made_before(info: BackupInfo, time: datetime | None) -> bool:

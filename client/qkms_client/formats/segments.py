@@ -4,6 +4,7 @@ It goes by the heads of the frames, which are in clear. The restoring node authe
 """
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 from itertools import dropwhile
 from pathlib import Path
@@ -50,7 +51,7 @@ class Run:
 class SegmentChain:
     """The frames after a backup's `position`, and before `until`. Raises BackupInvalid if a file cannot be read.
 
-    `position` and `end_time` say how far the frames so far reach.
+    `position`, `end_time`, `revision` and `key_count` say how far the frames so far reach.
     """
 
     def __init__(
@@ -58,9 +59,13 @@ class SegmentChain:
     ) -> None:
         self.position = position
         self.end_time = backup.create_time
+        self.revision, self.key_count = backup.revision, backup.key_count
         self._backup = backup
         self._limit_ms = None if until is None else round(until.timestamp() * 1000)
         self._problems: list[str] = []
+        self._damaged_ends: list[Position] = []
+        self._damaged_s = 0.0
+        """When the newest of the damaged files was written whose end is unknown."""
         try:
             paths = list_paths(folder, backup.cluster_id, backup.history)
             self._runs = [run for path in paths for run in self._read_runs(path)]
@@ -88,7 +93,14 @@ class SegmentChain:
                 why = rejection or "the file has changed meanwhile"
                 self._problems.append(f"{run.segment.path}: frame {frame.head.counter} is not used: {why}")
                 return
-            self.end_time = _convert_time(frame.head.time_ms)
+            self.end_time = convert_time(frame.head.time_ms)
+            self.revision, self.key_count = frame.head.revision, frame.head.key_count
+
+    def is_cut(self) -> bool:
+        """At the end: whether a gap or damage keeps the chain from changes that it should reach."""
+        ends = [run.frames[-1].head.end for run in self._runs if self._is_of_backup(run.segment)]
+        reached_s = max(time.timestamp() if time else 0 for time in (self.end_time, self._backup.create_time))
+        return self._damaged_s > reached_s or not all(map(self.position.reaches, ends + self._damaged_ends))
 
     def list_warnings(self) -> list[str]:
         """Names damaged and rejected frames, and the changes that the chain does not reach."""
@@ -96,17 +108,21 @@ class SegmentChain:
         if not left:
             return self._problems
         frame, segment = min(left, key=lambda pair: pair[0].head.start)
-        last = _convert_time(max(each.head.time_ms for each, _ in left))
+        last = convert_time(max(each.head.time_ms for each, _ in left))
         why = "are behind a gap" if self._is_of_backup(segment) else "need a newer backup, or other shares"
         return [
             *self._problems,
-            f"the segments continue this backup only up to {_format_time(self.end_time)}. Later changes, up to "
-            f"{_format_time(last)}, {why}; they begin with frame {frame.head.counter} of {segment.path}",
+            f"the segments continue this backup only up to {format_time(self.end_time)}. Later changes, up to "
+            f"{format_time(last)}, {why}; they begin with frame {frame.head.counter} of {segment.path}",
         ]
 
     def _read_runs(self, path: Path) -> list[Run]:
         try:
             scan = scan_segment(path, self.position)
+            if scan.problems and scan.end is not None:
+                self._damaged_ends.append(scan.end.end)
+            elif scan.problems:
+                self._damaged_s = max(self._damaged_s, path.stat().st_mtime)
         except FileNotFoundError:  # retention, or it was joined with others
             return []
         self._problems += [f"{path}: {problem}" for problem in scan.problems]
@@ -124,18 +140,16 @@ class SegmentChain:
         return (header.recovery_set_id, header.active_epoch) == (backup.recovery_set_id, backup.active_epoch)
 
 
-def has_keys(folder: Path, backup: BackupInfo) -> bool:
-    """Whether the segments of a backup's history and recovery key end with any keys. Raises BackupInvalid."""
+def list_segments(folder: Path) -> list[Segment]:
+    """Returns the files whose header and at least one frame can be read. Raises BackupInvalid."""
+    found = []
     try:
-        for path in list_paths(folder, backup.cluster_id, backup.history, backup.recovery_set_id):
-            try:
-                if (segment := read_segment(path)) is not None and segment.last.key_count:
-                    return True
-            except (BackupRejected, FileNotFoundError):
-                continue
+        for path in list_paths(folder):
+            with suppress(BackupRejected, FileNotFoundError):
+                found.append(read_segment(path))
     except OSError as error:
         raise _build_unreadable(error, folder) from None
-    return False
+    return list(filter(None, found))
 
 
 def _build_unreadable(error: OSError, path: Path) -> BackupInvalid:
@@ -145,9 +159,11 @@ def _build_unreadable(error: OSError, path: Path) -> BackupInvalid:
     )
 
 
-def _convert_time(time_ms: int) -> datetime:
+def convert_time(time_ms: int) -> datetime:
+    """Returns a time of the ledger."""
     return datetime.fromtimestamp(time_ms / 1000, UTC)
 
 
-def _format_time(time: datetime | None) -> str:
+def format_time(time: datetime | None) -> str:
+    """Returns a time as messages about a folder show it."""
     return f"{time:%Y-%m-%d %H:%M:%S} UTC" if time else "an unknown time"

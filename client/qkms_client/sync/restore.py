@@ -104,6 +104,7 @@ class RestoreCalls(Runner):
         audit: Sequence[str | Path] = (),
         at: datetime | None = None,
         replace_destroyed: bool = False,
+        skip_missing: bool = False,
         dry_run: bool = False,
         progress: Callable[[str, int, int], object] | None = None,
         timeout: float | None = None,
@@ -113,6 +114,7 @@ class RestoreCalls(Runner):
         `names`: versions such as `payments/versions/2`, or keys for all their versions. `segments` continue the
         backup up to `at`; later compromises come from `audit`. A missing key comes back disabled.
         `replace_destroyed`: also undoes destructions and deletions in this cluster. Repeating the call is safe.
+        `skip_missing`: leaves out the names that the backup lacks, which nodes before 0.5.0 refuse.
         Raises VersionDestroyed, KeyDeleted, KeyExists, BackupInvalid, BackupNotAccepted, UpgradeRequired.
         """
         if isinstance(names, str) or not names:
@@ -127,8 +129,10 @@ class RestoreCalls(Runner):
         if not audit:
             warnings.append("no audit log was given: repeat later compromises that this cluster does not know")
         wanted = [key_name(name) for name in names]
-        versions = self._run(restoring.recover(wanted, replace_destroyed=replace_destroyed, dry_run=dry_run))
-        return VersionRecovery(versions, dry_run, tuple(warnings))
+        flow = restoring.recover(
+            wanted, replace_destroyed=replace_destroyed, skip_missing=skip_missing, dry_run=dry_run
+        )
+        return VersionRecovery(self._run(flow), dry_run, tuple(warnings))
 
     def _open_backup(
         self,
@@ -169,7 +173,8 @@ class RestoreCalls(Runner):
             warnings += chain.list_warnings()
         if audit:
             sources = list(map(Path, audit))
-            tail = self._compute(read_tail, sources, merged or head, until, merged_time, backup.cluster_id)
+            origin = backup.cluster_id, backup.history
+            tail = self._compute(read_tail, sources, merged or head, until, merged_time, *origin)
             if until is not None and restoring.position is None:
                 tail = cut_tail(tail, until)
             self._run(restoring.send_audit(tail.lines))

@@ -65,6 +65,7 @@ class RestoreHandlers(Handlers):
             restore_id,
             _parse_names(request.names),
             replace_destroyed=request.replace_destroyed,
+            skip_missing=request.skip_missing,
             dry_run=request.dry_run,
         )
         return pb.RecoverVersionsResponse(header=self._headers.make(), versions=versions)

@@ -6,6 +6,9 @@ patterns match its initiator. A repeated command that adds nothing passes; its
 own rule reports the retry.
 """
 
+from collections import Counter
+from collections.abc import Iterable
+
 from qkms.key_ids import tenant_of
 from qkms_node.ledger.access.patterns import any_matches
 from qkms_node.ledger.access.records import TenantRecord
@@ -43,6 +46,20 @@ def check_quota(state: State, command: AnyCommand) -> None:
         _check(owner, "versions", state.versions.counts["tenant"][owner.tenant_id], owner.max_versions, versions)
 
 
+def check_recoveries(state: State, commands: Iterable[RecoverVersions]) -> None:
+    """Refuses with QUOTA_EXCEEDED if these commands, each of another key, would together exceed a quota."""
+    keys, versions = Counter[str](), Counter[str]()
+    for command in commands:
+        if (tenant_id := tenant_of(command.key_id)) in state.tenants and (absent := list_absent(state, command)):
+            keys[tenant_id] += command.key_id not in state.keys
+            versions[tenant_id] += len(absent)
+    for tenant_id, added in versions.items():
+        tenant, whole = state.tenants[tenant_id], "the recovery adds"
+        if keys[tenant_id]:
+            _check(tenant, "keys", state.keys.counts["tenant"][tenant_id], tenant.max_keys, keys[tenant_id], whole)
+        _check(tenant, "versions", state.versions.counts["tenant"][tenant_id], tenant.max_versions, added, whole)
+
+
 def belongs(tenant: TenantRecord, principal: str) -> bool:
     """Returns True if a principal's sessions count towards the tenant's quota."""
     return any_matches(tenant.principals, principal)
@@ -54,9 +71,11 @@ def sessions_of(state: State, tenant: TenantRecord) -> int:
     return sum(count for initiator, count in sessions.items() if belongs(tenant, initiator))
 
 
-def _check(tenant: TenantRecord, what: str, used: int, limit: int, added: int = 1) -> None:
+def _check(
+    tenant: TenantRecord, what: str, used: int, limit: int, added: int = 1, whole: str = "the key has"
+) -> None:
     if limit and used + added > limit:
-        more = f", and the key has {added}" if added > 1 else ""
+        more = f", and {whole} {added}" if added > 1 else ""
         raise Refusal(
             "QUOTA_EXCEEDED",
             f"tenants/{tenant.tenant_id} has {used} {what} of at most {limit}{more}; "

@@ -2,7 +2,7 @@
 
 Mounts of buckets cannot append, or upload a file only once it has stopped changing. So each write is a new part,
 and small parts are joined later. A joined part may not have left this machine yet, and a restore may be reading
-its sources. They therefore stay for a while.
+its sources. They therefore stay for a while. A new part is not even read, since that postpones its upload too.
 """
 
 import os
@@ -72,11 +72,15 @@ class PartFolder:
         return part
 
     def compact(self, is_own: Callable[[str], bool], growing: str, full_span: int, now_s: float) -> None:
-        """Joins and deletes parts of the logs whose stem `is_own`. Only the log `growing` gets further parts."""
-        self._seen_s = {part: self._seen_s.get(part, now_s) for part in self.list_parts() if is_own(part.stem)}
+        """Joins and deletes parts of the logs whose stem `is_own`. Only the log `growing` gets further parts.
+
+        Parts that are new since the last call wait for the next.
+        """
+        earlier = self._seen_s
+        self._seen_s = {part: earlier.get(part, now_s) for part in self.list_parts() if is_own(part.stem)}
         self._damaged.intersection_update(self._seen_s)
         logs: defaultdict[str, list[Part]] = defaultdict(list)
-        for part in self._seen_s:
+        for part in sorted(self._seen_s.keys() & earlier.keys()):
             logs[part.stem].append(part)
         for stem, parts in logs.items():
             with suppress(FileNotFoundError):  # the retention of any node may delete them

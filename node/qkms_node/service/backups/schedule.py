@@ -2,7 +2,8 @@
 
 Each node decides by what it sees in its folder. So nodes that share a folder make one backup between them, nodes
 with their own folders make one each, and a restart changes nothing. If two race, there is one backup more.
-An extra backup is due when segments cannot continue the last one: after a gap, or under a new root.
+An extra backup is due when segments cannot continue the last one: after a gap, or under a new root. One is also
+due when a later history appears in the folder, such as a rehearsal's: it shows a restore that this one went on.
 """
 
 import asyncio
@@ -82,6 +83,8 @@ class BackupSchedule:
         self._last_extra: tuple[Lineage | None, float] = None, 0.0
         self._unreported: Capture | None = None
         self._delayed_ms = 0
+        self._rival = self._outlived = 0
+        """The id of a later history in the folder, and of the last one after which this node made a backup."""
         self._failure = self._undeleted = self._unjoined = ""
 
     @property
@@ -117,9 +120,13 @@ class BackupSchedule:
         while True:
             await asyncio.sleep(TIDY_S)
             with self._store.view() as state:
-                own = list_own_series(state)
+                own, history = list_own_series(state), state.history_id
             failure = ""
             try:
+                if (newest := await run_detached(self._segments.find_newest_history)) > max(history, self._rival):
+                    log.warning("backup.folder_shared", history=newest, folder=str(self._section.dir))
+                    self._rival = newest
+                    self._store.wake()
                 for files in (self._segments, self._audit):
                     await run_detached(files.compact, own, self._clock_s())
             except OSError as error:
@@ -130,7 +137,7 @@ class BackupSchedule:
 
     async def _run(self) -> None:
         while True:
-            series, gaps, pause_s, failure = self._read_series(), self.continuous.gaps, RETRY_S, ""
+            series, news, pause_s, failure = self._read_series(), self._read_news(), RETRY_S, ""
             try:
                 pause_s = await self._step(series)
                 self._delayed_ms, failure = 0, await self._explain_emptied()
@@ -151,7 +158,7 @@ class BackupSchedule:
             if failure and failure != self._failure:
                 log.error("backup.failed", reason=failure)
             self._failure = failure
-            await self._pause(series, gaps, pause_s)
+            await self._pause(series, news, pause_s)
 
     async def _step(self, series: Series) -> float:
         """Makes a backup if one is due. Returns the seconds until the next step."""
@@ -170,7 +177,9 @@ class BackupSchedule:
         regular_s, extra_s = await self._find_time_left(series)
         if min(regular_s, extra_s) > 0:
             return RETRY_S
+        rival = self._rival
         made = await self._make(is_extra=regular_s > 0)
+        self._outlived = rival
         try:
             await run_detached(self._delete_old, made)
         except OSError as error:
@@ -198,10 +207,16 @@ class BackupSchedule:
             is_regular = each.lineage.series == series and not each.is_extra
             return is_regular and -CLOCK_SKEW_MS < now_ms - each.create_ms < self.interval_ms
 
+        def is_after_rival(each: Stored) -> bool:  # the id of a history is its start, in microseconds
+            return each.lineage.series == series and each.create_ms * 1000 > self._rival
+
         newest = await run_detached(next, self._folder.list_intact(is_recent), None)
         if newest is None:
             return 0, 0
         regular_s = (newest.create_ms + self.interval_ms - now_ms) / 1000
+        has_rival = self._rival > max(series.history, self._outlived)
+        if has_rival and await run_detached(next, self._folder.list_intact(is_after_rival), None) is None:
+            return regular_s, 0
         if not await self.continuous.find_gap():
             return regular_s, regular_s
         with self._store.view() as state:
@@ -243,12 +258,15 @@ class BackupSchedule:
             self._segments.delete_before(min(backups), own)
             self._audit.delete_before(min(backups).revision, own)
 
-    async def _pause(self, series: Series, gaps: int, seconds: float) -> None:
+    async def _pause(self, series: Series, news: tuple[int, int], seconds: float) -> None:
         await self._store.wait_for(
-            lambda state: (read_series(state), self.continuous.gaps) != (series, gaps), seconds
+            lambda state: (read_series(state), self._read_news()) != (series, news), seconds
         )
         if self._read_series() != series:
             self._failure, self._delayed_ms = "", 0  # its reason may be gone, and a large backup takes a while
+
+    def _read_news(self) -> tuple[int, int]:
+        return self.continuous.gaps, self._rival
 
     def _read_series(self) -> Series:
         with self._store.view() as state:

@@ -32,6 +32,9 @@ from qkms_node.service.backups.series import Lineage, Series
 
 log = structlog.get_logger(__name__)
 
+FRESH_S = 10.0
+"""A node does not read its own file for so long: a mount that caches writes would postpone the upload."""
+
 _Spans = list[tuple[Position, Position]]
 
 
@@ -65,6 +68,7 @@ class SegmentFolder:
         self._cluster_id = cluster_id
         self._node_id = node_id
         self._written: Part | None = None
+        self._fresh: dict[Path, tuple[float, _Spans]] = {}
         self._scanned: dict[Path, tuple[object, _Spans]] = {}
 
     def write(self, opened: OpenSegment, frames: Sequence[Waiting]) -> bool:
@@ -72,6 +76,8 @@ class SegmentFolder:
         before, first = self._written, opened.frames + 1
         pieces = chain([opened.preamble], map(opened.encrypt, frames))
         self._written = self._parts.write(opened.stem, first, opened.frames + len(frames), pieces)
+        fresh = {path: known for path, known in self._fresh.items() if _is_fresh(known[0])}
+        self._fresh = fresh | {self._written.path: (time.monotonic(), [(frames[0].frame.start, opened.end)])}
         return before is None or before.path.exists()
 
     def compact(self, own: set[Series], now_s: float) -> None:
@@ -82,6 +88,11 @@ class SegmentFolder:
             return stem.startswith(prefixes) and stem.split("@")[-2] == self._node_id
 
         self._parts.compact(is_own, self._written.stem if self._written else "", sys.maxsize, now_s)
+
+    def find_newest_history(self) -> int:
+        """Returns the highest id of a history that has segments here."""
+        ids = (path.name.split("@")[1] for path in list_paths(self.path, self._cluster_id))
+        return max((int(each) for each in ids if each.isdecimal()), default=0)
 
     def find_reach(self, lineage: Lineage) -> Position | None:
         """Returns how far a restore of a lineage's newest backup would reach; None without such a backup."""
@@ -107,6 +118,8 @@ class SegmentFolder:
         self._parts.delete_abandoned()
 
     def _scan(self, path: Path, after: Position) -> tuple[object, _Spans]:
+        if (fresh := self._fresh.get(path)) is not None and _is_fresh(fresh[0]):
+            return fresh
         current = stamp_reading(path), after
         if (known := self._scanned.get(path)) is not None and known[0] == current:
             return known
@@ -117,6 +130,10 @@ class SegmentFolder:
         if scan.problems:
             log.warning("backup.segment_damaged", file=str(path), reason=scan.problems[0])
         return current, [(run[0].head.start, run[-1].head.end) for run in scan.runs]
+
+
+def _is_fresh(written_s: float) -> bool:
+    return time.monotonic() - written_s < FRESH_S
 
 
 def _is_intact(part: Part) -> bool:

@@ -30,6 +30,7 @@ from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.ledger.backups.frames import read_position
 from qkms_node.ledger.backups.rules import find_last_backup_ms
 from qkms_node.ledger.commands import ExposeRoots, ReportBackup
+from qkms_node.ledger.history.records import HistoryRecord
 from qkms_node.ledger.keys.internal import count_keys
 from qkms_node.ledger.roots import exposure
 from qkms_node.ledger.roots.records import EpochState, RootRecord
@@ -166,6 +167,8 @@ class Backup:
             roots = self._encode_roots([root for root in state.roots.values() if root.state in IN_USE])
             rows = snapshot(state)
             header.revision, header.key_count, header.is_extra = state.revision, count_keys(state), is_extra
+            if (history := state.histories.get(state.history_id)) is not None:
+                _describe_history(header.history_start, history)
         file_key = self._add_file_key(header, public, secret)
         log.warning("backup.begun", principal=principal, revision=header.revision, keys=header.key_count)
         return Capture(header, file_key, _frame_records(roots, rows))
@@ -231,6 +234,13 @@ class Backup:
 
     def _encode_roots(self, in_use: list[RootRecord]) -> bytes:
         return msgspec.msgpack.encode({root.epoch: bytes(self._roots.root(root).reveal()) for root in in_use})
+
+
+def _describe_history(message: pb.History, history: HistoryRecord) -> None:
+    message.id, message.first_version = history.history_id, history.first_version
+    message.cause, message.base_revision = history.cause.value, history.base_revision  # type: ignore[assignment]
+    message.start_time.FromMilliseconds(history.start_ms)
+    message.base_time.FromMilliseconds(history.base_ms)
 
 
 def _would_expose(state: State, key: PassphraseKey) -> bool:

@@ -10,9 +10,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from uuid import UUID, uuid5
 
-from msgspec import msgpack
+from msgspec import UNSET, Struct, msgpack
 from msgspec.structs import replace
 
+from qkms.audit import AuditBroken
 from qkms.v1 import cluster_pb2 as pb
 from qkms_node.access.guard import Guard
 from qkms_node.errors import QkmsError
@@ -20,13 +21,14 @@ from qkms_node.keys.algorithms import MACS
 from qkms_node.keys.errors import CheckValueMismatch, WrapRejected
 from qkms_node.keys.root import derive_kek
 from qkms_node.keys.version import VersionBinding, check_version, unwrap_version, wrap_version
-from qkms_node.ledger.access.quotas import check_quota
+from qkms_node.ledger.access.quotas import check_recoveries
 from qkms_node.ledger.commands import RecoverVersions, Request
 from qkms_node.ledger.keys.internal import INTERNAL
-from qkms_node.ledger.keys.numbers import iterate_numbers
+from qkms_node.ledger.keys.numbers import first_number, iterate_numbers
 from qkms_node.ledger.keys.records import VersionRecord, VersionState
-from qkms_node.ledger.keys.recovering import list_taken_names, plan_recovery
+from qkms_node.ledger.keys.recovering import list_taken_names, plan_recovery, resumes_service
 from qkms_node.ledger.kmip.labels import is_object
+from qkms_node.ledger.kmip.records import Restrictions
 from qkms_node.ledger.roots.provenance import provenance_of
 from qkms_node.ledger.state import Refusal, State
 from qkms_node.service.cluster.versions import ClusterVersions
@@ -72,7 +74,14 @@ class VersionRecovery:
         self._last: tuple[Request, list[pb.RecoveredVersion]] | None = None
 
     async def recover(
-        self, request: Request, restore_id: str, wanted: Wanted, *, replace_destroyed: bool, dry_run: bool
+        self,
+        request: Request,
+        restore_id: str,
+        wanted: Wanted,
+        *,
+        replace_destroyed: bool,
+        skip_missing: bool,
+        dry_run: bool,
     ) -> list[pb.RecoveredVersion]:
         """Checks every key before it changes the first. Raises QkmsError, Refusal."""
         self._guard.require(request.principal, "backup.restore")
@@ -83,9 +92,12 @@ class VersionRecovery:
             if self._last is not None and self._last[0] == request:  # the backup is gone by now
                 return self._last[1]
             source = await self._preparation.open_ledger(request.principal, restore_id)
+            wanted = _keep_held(source.state, wanted) if skip_missing else wanted
             try:
                 drafts = [_select(source, request, *each, replace_destroyed) for each in sorted(wanted.items())]
                 results = [each for draft in drafts for each in await self._check(source, draft)]
+                with self._store.view() as state:
+                    check_recoveries(state, drafts)
             except (QkmsError, Refusal) as error:
                 if error.code != "ROOT_NOT_READY":
                     self._preparation.release(restore_id)
@@ -109,7 +121,6 @@ class VersionRecovery:
         with self._store.view() as state:
             command = replace(command, epoch=state.active_epoch)  # it is never proposed
             added = {record.version: record for record in plan_recovery(state, command)}
-            check_quota(state, command)
             return [_describe(state, command, each, added.get(each.version)) for each in command.versions]
 
     async def _wrap(self, source: OpenedLedger, draft: RecoverVersions) -> RecoverVersions:
@@ -139,14 +150,26 @@ class VersionRecovery:
         return replace(draft, epoch=root.epoch, versions=tuple(wrapped))
 
 
+def _list_held(backup: State, key_id: str) -> list[int]:
+    """The numbers of the versions of which the backup has material."""
+    numbers = iterate_numbers(backup, key_id) if key_id in backup.keys and key_id not in INTERNAL else ()
+    return [number for number in numbers if backup.versions[key_id, number].wrapped]
+
+
+def _keep_held(backup: State, wanted: Wanted) -> Wanted:
+    held = {key_id: set(_list_held(backup, key_id)) for key_id in wanted}
+    kept = {key_id: sorted(held[key_id].intersection(wanted[key_id] or held[key_id])) for key_id in wanted}
+    return {key_id: numbers for key_id, numbers in kept.items() if numbers}
+
+
 def _select(
     source: OpenedLedger, request: Request, key_id: str, numbers: Sequence[int] | None, replace_destroyed: bool
 ) -> RecoverVersions:
-    """Returns the versions as the backup has them, with the compromises in the audit log after it."""
+    """Returns the versions as the backup has them, with the later compromises and revocations in the audit log."""
     backup, advice = source.state, "choose another backup, or a time at which it existed (--at)"
     if key_id not in backup.keys or key_id in INTERNAL:
         raise rejected(f"the backup has no keys/{key_id}; {advice}")
-    held = [number for number in iterate_numbers(backup, key_id) if backup.versions[key_id, number].wrapped]
+    held = _list_held(backup, key_id)
     if not held or set(numbers or ()) - set(held):
         which = f"version {min(set(numbers) - set(held))}" if numbers else "any version"
         raise rejected(f"the backup has no material of {which} of keys/{key_id}; {advice}")
@@ -163,7 +186,28 @@ def _select(
             version = replace(version, compromise_ms=marks[number].time_ms, reason="compromised after the backup")
         versions.append(replace(version, relayed=seen.relayed, qber=seen.qber))
     chains = tuple((number, chain) for number in held if (chain := backup.chains.get((key_id, number))))
-    return RecoverVersions(request, backup.keys[key_id], 0, tuple(versions), chains, replace_destroyed)
+    key = backup.keys[key_id]
+    revoked = {*(key.revoked or ()), *_list_revoked(source, key_id)}
+    key = replace(key, revoked=tuple(sorted(revoked)) or UNSET)
+    return RecoverVersions(request, key, 0, tuple(versions), chains, replace_destroyed)
+
+
+class _ObjectChange(Struct):
+    restrictions: Restrictions = Restrictions()
+
+
+def _list_revoked(source: OpenedLedger, key_id: str) -> Iterator[int]:
+    """Yields the versions that were revoked after the backup. Only the log tells, once their key is deleted."""
+    for record in (each for each in source.records if each.resource_id == key_id):
+        if record.method == "deactivate_version":
+            yield record.version
+        elif record.method == "change_object":
+            try:
+                change = record.read_detail(_ObjectChange) or _ObjectChange()
+            except AuditBroken as broken:
+                raise QkmsError("AUDIT_BROKEN", f"in the audit log, {broken}; nothing has changed") from None
+            if change.restrictions.is_deactivated(source.records[-1].time_ms / 1000):
+                yield first_number(source.state, key_id)
 
 
 def _split(draft: RecoverVersions) -> Iterator[RecoverVersions]:
@@ -193,8 +237,15 @@ def _describe(
         notes.append(f"`qkms keys restore {key_id} {number}` cancels its destruction")
     if added and key is None:
         notes.append("its key comes back disabled")
-    if added and is_object(key or command.key):
-        notes.append("KMIP clients get it as Deactivated: it only decrypts, so let them rotate to a new object")
+    if added and not added.compromise_ms and is_object(key or command.key):
+        record = (key or command.key).kmip
+        is_ended = record and record.restrictions.is_deactivated(state.time_ms / 1000)
+        if resumes_service(state, command, number) and not is_ended:
+            notes.append("once enabled, KMIP clients get it as it was in the backup")
+        else:
+            notes.append(
+                "KMIP clients get it as Deactivated: it only decrypts, so let them rotate to a new object"
+            )
     if added and (taken := list_taken_names(state, key or command.key)):
         notes.append(f"it loses the name {taken[0]!r}, which another object has now")
     if added and key and key.allow_older_versions and key.algorithm in MACS and number >= key.min_encrypt:

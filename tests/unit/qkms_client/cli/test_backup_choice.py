@@ -1,4 +1,4 @@
-"""A folder stands for its newest backup, unless that could be the wrong one."""
+"""A folder stands for the backup that reaches furthest, unless that could be the wrong one."""
 
 import click
 import pytest
@@ -24,7 +24,9 @@ def test_newest_of_successive_histories_is_chosen(tmp_path):
 @pytest.mark.parametrize("histories", [[0, 7, 0], [0, 7, 0, 7]])
 def test_histories_that_ran_side_by_side_are_refused(tmp_path, histories):
     write(tmp_path, histories)
-    with pytest.raises(click.UsageError, match=f"are {len(histories)}.backup and {len(histories) - 1}.backup"):
+    with pytest.raises(
+        click.UsageError, match=f"history 0: .*3.backup.*history 7: .*{len(histories) // 2 * 2}.backup"
+    ):
         choose_backup(tmp_path, None)
 
 

@@ -1,26 +1,28 @@
-"""`qkms backup check`: verifies the signatures of backups, without their key."""
+"""`qkms backup check`: verifies backups and the histories in a folder, without their key."""
 
 import os
 from dataclasses import dataclass, replace
-from datetime import datetime
+from datetime import UTC, datetime
 from pathlib import Path
 
 import click
 from cryptography import x509
 
-from qkms.cli.parameters import DiskPath
+from qkms.cli.parameters import DiskPath, Duration
 from qkms.crypto.unreadable import UNREADABLE
+from qkms.durations import describe_duration
 from qkms.errors import BackupRejected
 from qkms.fs.pem import PemSource, read_pem
 from qkms.pki.backup_signature import locate_signature, read_signature, verify_content, verify_signer
 from qkms_client.cli import options
-from qkms_client.cli.backup_choice import find_segments
+from qkms_client.cli.backup_choice import describe_rivals, find_segments
+from qkms_client.cli.commands.backups.folder_report import CheckedHistory, describe_history, judge_history
 from qkms_client.cli.failure import UNTRUSTED
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, warn
 from qkms_client.errors import BackupInvalid, ProfileInvalid
-from qkms_client.formats.backup_file import read_info, read_position
-from qkms_client.formats.segments import SegmentChain
+from qkms_client.formats.backup_file import read_info
+from qkms_client.formats.inventory import take_inventory
 from qkms_client.profile import VARIABLE
 from qkms_client.profile_variables import LOGIN
 from qkms_client.types.roots import BackupInfo
@@ -30,7 +32,8 @@ from qkms_client.types.roots import BackupInfo
 class Checked:
     """The result for one file. `signer`: its SPIFFE id; empty if it was not verified.
 
-    `segments_until`: how far segments continue it; only for the newest backup of a folder.
+    `segments_until`: how far segments continue it, and `history`: what else the folder has. Only the backup that
+    reaches furthest in its history has these two.
     """
 
     file: str
@@ -39,6 +42,7 @@ class Checked:
     problem: str = ""
     info: BackupInfo | None = None
     segments_until: datetime | None = None
+    history: CheckedHistory | None = None
 
 
 @click.command()
@@ -55,16 +59,35 @@ class Checked:
     type=DiskPath(dir_okay=False),
     help="The signature of a single backup. Default: PATH.signature.",
 )
+@click.option(
+    "--max-age",
+    type=Duration(min_open=True),
+    help="Fail if a PATH ends longer ago than this, such as 7h. Allow for [backup] interval_hours.",
+)
 @options.common
-def check(settings: Settings, paths: tuple[Path, ...], ca_file: Path | None, signature_file: Path | None) -> None:
+def check(
+    settings: Settings,
+    paths: tuple[Path, ...],
+    ca_file: Path | None,
+    signature_file: Path | None,
+    max_age: float | None,
+) -> None:
     """Check backups offline, without shares or passphrase.
 
     Each PATH is a backup, or a folder with files named *.backup. The check proves that a node under the CA wrote
     exactly these bytes; without a CA or a profile, only that they are undamaged. Only `qkms backup verify` proves
-    that your shares open a backup. The exit code is 6 if a backup fails, or has no signature.
+    that your shares open a backup.
 
-    For a folder, it also tells how far segments continue the newest backup, and warns of gaps and damage. They are
-    not signed: `qkms backup restore --dry-run` authenticates them.
+    For a folder, it shows each history, where it forked, and how far a restore would reach. Segments are not
+    signed: `qkms backup restore --dry-run` authenticates them.
+
+    The exit code is 6 if a backup fails or has no signature, if a restore would lack changes because of damage or
+    a gap, or if --max-age is exceeded.
+
+    \b
+    Examples:
+      qkms backup check keys.backup
+      qkms backup check /mnt/backups --max-age 7h
     """
     files = [file for path in paths for file in _list_backups(path)]
     if signature_file is not None and len(files) > 1:
@@ -75,11 +98,20 @@ def check(settings: Settings, paths: tuple[Path, ...], ca_file: Path | None, sig
         results.append(result := check_file(file, signature_file or locate_signature(file), trusted))
         if not settings.json:
             print_lines(_describe(result))
-    for folder in filter(Path.is_dir, paths):
-        _check_segments(folder, results, is_quiet=settings.json)
+    failures = []
+    for path in paths:
+        if path.is_dir():
+            problems, end_time = _check_folder(path, results, is_quiet=settings.json)
+            failures += problems
+        else:
+            end_time = next((x.info.create_time for x in results if x.info and x.file == str(path)), None)
+        if max_age and end_time and (age_s := (datetime.now(UTC) - end_time).total_seconds()) > max_age:
+            failures.append(f"{path} ends {describe_duration(int(age_s))} ago; see `qkms status`, and the mount")
     if settings.json:
         print_json(results)
-    if not all(result.intact for result in results):
+    for failure in failures:
+        print_lines(f"qkms: {failure}", err=True)
+    if failures or not all(result.intact for result in results):
         raise click.exceptions.Exit(UNTRUSTED)
 
 
@@ -106,30 +138,33 @@ def check_file(file: Path, signature_file: Path, trusted: list[x509.Certificate]
     return Checked(str(file), True, signer, info=info)
 
 
-def _check_segments(folder: Path, results: list[Checked], *, is_quiet: bool) -> None:
-    """Follows the segments from the newest intact backup of a folder, and adds their end to its result."""
-    own = (each for each in results if Path(each.file).parent == folder)
-    infos = ((each.info, each) for each in own if each.info)
-    ranked = {(info.revision, info.create_time): each for info, each in infos if info.create_time}
-    newest = ranked[max(ranked)] if ranked else None
-    if newest is None or newest.info is None or (segments := find_segments(Path(newest.file))) is None:
-        return
+def _check_folder(folder: Path, results: list[Checked], *, is_quiet: bool) -> tuple[list[str], datetime | None]:
+    """Adds the histories of a folder to `results`. Returns what fails, and the time that a restore reaches."""
     try:
-        with Path(newest.file).open("rb") as file:
-            position = read_position(file)
-        if position is None:
-            return
-        chain = SegmentChain(segments, newest.info, position)
-    except (BackupInvalid, OSError) as error:
-        warn(f"the segments are not checked: {error}")
-        return
-    while (run := chain.take_run()) is not None:
-        chain.advance(run, run.frames[-1].head.end)
-    results[results.index(newest)] = replace(newest, segments_until=chain.end_time)
-    if not is_quiet:
-        print_lines(f"{segments}: continue the newest backup up to {chain.end_time:%Y-%m-%d %H:%M:%S} UTC")
-    for warning in chain.list_warnings():
-        warn(warning)
+        inventory = take_inventory(folder)
+    except BackupInvalid as error:
+        return [error.message], None
+    failures, ends = [], dict[str, datetime]()
+    for stored in inventory.histories:
+        history = judge_history(inventory, stored)
+        if not is_quiet:
+            print_lines("", *describe_history(history))
+        for warning in stored.reaches[0].warnings if stored.reaches else ():
+            warn(warning)
+        if history.is_current and history.problem:
+            failures.append(f"history {history.id} in {folder} is incomplete: {history.problem}")
+        if history.is_current and history.end_time:
+            ends[history.cluster_id] = max(ends.get(history.cluster_id, history.end_time), history.end_time)
+        for place, result in enumerate(results):
+            if result.file == history.backup:
+                until = history.end_time if find_segments(Path(result.file)) else None
+                results[place] = replace(result, segments_until=until, history=history)
+    for cluster_id in ends:
+        if len(current := inventory.list_current(cluster_id)) > 1:
+            warn(
+                f"{describe_rivals(folder, current)}; a restore will ask which, until you delete the other's files"
+            )
+    return failures, min(ends.values(), default=None)
 
 
 def _list_backups(path: Path) -> list[Path]:

@@ -1,14 +1,16 @@
 """`qkms backup recover`: brings key versions from a backup into the running cluster."""
 
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 
 import click
 
 from qkms.cli.parameters import STREAM, DiskPath
 from qkms_client.cli import options, secrets
-from qkms_client.cli.backup_choice import choose_backup, find_audit_copy, find_segments
-from qkms_client.cli.backup_input import open_seekable, read_backup_secret
+from qkms_client.cli.backup_choice import choose_each_history, find_audit_copy, find_segments
+from qkms_client.cli.backup_input import open_seekable, read_backup_secret, read_secrets_of
+from qkms_client.cli.backup_search import search_backups
 from qkms_client.cli.commands.access.audit import TimeType
 from qkms_client.cli.commands.backups.restore import STEP_S, build_progress, check_signature
 from qkms_client.cli.options import Settings
@@ -52,8 +54,8 @@ def recover(
     """Bring key versions from FILE, or a backup folder, into the running cluster.
 
     Undoes a destruction without an outage, and saves the keys of a second history. KEY stands for all its
-    versions. They come back SUSPENDED, or COMPROMISED if they were marked so, and never become primary again.
-    A missing key comes back disabled. Nothing else changes.
+    versions. In a folder, it searches every history. They come back SUSPENDED, or COMPROMISED if they were marked
+    so. Only a KMIP object can become active again. A missing key comes back disabled. Nothing else changes.
 
     \b
     Examples:
@@ -62,31 +64,44 @@ def recover(
     """
     if no_audit and audit:
         raise click.UsageError("--no-audit cannot be combined with --audit")
-    if is_folder := file != STREAM and Path(file).is_dir():
-        file = str(choose_backup(Path(file), at, "--at"))
-        print_lines(f"using the newest backup{' before that time' if at else ''}, {file}", err=True)
+    is_folder = file != STREAM and Path(file).is_dir()
+    backups = choose_each_history(Path(file), at) if is_folder else [Path(file)]
+    file = str(backups[0]) if is_folder else file
+    if is_folder and len(backups) == 1:
+        print_lines(f"using {file}, which reaches furthest{' before that time' if at else ''}", err=True)
     if not audit and not no_audit and file != STREAM and (beside := find_audit_copy(Path(file))):
         audit = (beside,)
-    if file != STREAM and Path(file).is_file():
-        check_signature(settings, Path(file), is_chosen=is_folder)
+    for path in filter(Path.is_file, backups if file != STREAM else ()):
+        check_signature(settings, path, is_chosen=is_folder)
     with open_seekable(file) as source, settings.client() as client:
         if not is_made_before(read_info(source), at):
             raise click.UsageError(f"{file} has changes from after --at; name an older backup")
-        passphrase, shares = read_backup_secret(source, passphrase_file, share_files)
-        outcome = client.recover_versions(
-            source,
-            choose_recipient(client, node, "the backup's roots", settings.timeout),
-            names,
+        if len(backups) == 1:
+            passphrase, shares = read_backup_secret(source, passphrase_file, share_files)
+        else:
+            passphrase, shares = read_secrets_of(backups, passphrase_file, share_files)
+        recover_from = partial(
+            client.recover_versions,
+            node=choose_recipient(client, node, "the backup's roots", settings.timeout),
+            names=names,
             passphrase=passphrase,
             shares=shares,
             segments=None if file == STREAM else find_segments(Path(file)),
             audit=audit,
             at=at,
             replace_destroyed=replace_destroyed,
-            dry_run=dry_run,
             progress=build_progress(),
             timeout=settings.timeout or STEP_S,
         )
+
+        def search(path: Path, is_dry_run: bool) -> VersionRecovery:
+            with open_seekable(str(path)) as each:
+                return recover_from(each, skip_missing=True, dry_run=is_dry_run)
+
+        if len(backups) == 1:
+            outcome = recover_from(source, dry_run=dry_run)
+        else:
+            outcome = search_backups(backups, names, search, dry_run=dry_run)
     if settings.json:
         print_json(outcome)
     else:

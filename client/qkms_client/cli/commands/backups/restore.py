@@ -79,7 +79,7 @@ def restore(
     passphrase_file: str | None,
     share_files: tuple[str, ...],
 ) -> None:
-    """Restore FILE (- for stdin), or a folder's newest backup, into a new cluster.
+    """Restore FILE (- for stdin), or a backup folder, into a new cluster.
 
     The segments beside a scheduled backup bring back the later changes, up to seconds before the loss. With the
     audit log after those, whatever was destroyed, compromised, disabled, revoked or banned stays so. Reports what
@@ -94,7 +94,7 @@ def restore(
     """
     if is_folder := file != STREAM and Path(file).is_dir():
         file = str(choose_backup(Path(file), audit_until))
-        print_lines(f"using the newest backup{' before that time' if audit_until else ''}, {file}", err=True)
+        print_lines(f"using {file}, which reaches furthest{' before that time' if audit_until else ''}", err=True)
     if no_audit and audit:
         raise click.UsageError("--no-audit cannot be combined with --audit")
     if not audit and not no_audit and file != STREAM and (beside := find_audit_copy(Path(file))):

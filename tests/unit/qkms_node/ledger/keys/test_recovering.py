@@ -13,7 +13,7 @@ from qkms_node.ledger.apply import apply
 from qkms_node.ledger.keys.numbers import iterate_numbers, next_number
 from qkms_node.ledger.keys.records import TransitRecord
 from qkms_node.ledger.keys.records import VersionState as S
-from qkms_node.ledger.kmip.labels import AES_256
+from qkms_node.ledger.kmip.labels import ACTIVATED, AES_256
 from qkms_node.ledger.kmip.objects import list_names
 from qkms_node.ledger.kmip.records import KmipRecord, Name
 from qkms_node.ledger.store.references import missing_record
@@ -22,9 +22,9 @@ from qkms_node.ledger.store.snapshot import restore, snapshot
 KEY = "payments"
 
 
-def begin(versions):
+def begin(versions, cluster_version=12):
     world = seeded()
-    world.do(c.RaiseVersion(12))
+    world.do(c.RaiseVersion(cluster_version))
     world.create()
     for primary in range(1, versions):
         world.rotate(primary)
@@ -156,6 +156,34 @@ def test_an_unfit_recovery_is_refused(code):
 def test_a_recovered_primary_version_only_decrypts():
     world = begin(1)
     backup = restore(snapshot(world.state))
+    destroy(world, 1)
+    assert world.do(recovery(backup, 1)).changed
+    assert world.do(c.EnableVersion(request(), KEY, 1)).version.state is S.DEACTIVATED
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+@pytest.mark.parametrize("case", ["object", "activated", "revoked in the backup", "native", "older cluster"])
+def test_only_the_unrevoked_version_of_a_kmip_client_is_active_again(case, is_deleted):
+    world = begin(1, 12 if case == "older cluster" else 13)
+    marks = {"native": {}, "activated": {"labels": {ACTIVATED: "1"}}}.get(case, {"kmip": KmipRecord(AES_256)})
+    world.state.keys[KEY] = replace(world.state.keys[KEY], **marks)
+    if case == "revoked in the backup":
+        world.do(c.DeactivateVersion(request(), KEY, 1))
+    backup = restore(snapshot(world.state))
+    destroy(world, 1)
+    if is_deleted:
+        assert world.do(c.DeleteKey(request(), KEY)).changed
+    assert world.do(recovery(backup, 1)).changed
+    assert world.state.versions[KEY, 1].state is S.SUSPENDED
+    expected = S.ACTIVE if case in ("object", "activated") else S.DEACTIVATED
+    assert world.do(c.EnableVersion(request(), KEY, 1)).version.state is expected
+
+
+def test_an_object_that_was_revoked_after_the_backup_stays_deactivated():
+    world = begin(1, 13)
+    world.state.keys[KEY] = replace(world.state.keys[KEY], kmip=KmipRecord(AES_256))
+    backup = restore(snapshot(world.state))
+    world.do(c.DeactivateVersion(request(), KEY, 1))
     destroy(world, 1)
     assert world.do(recovery(backup, 1)).changed
     assert world.do(c.EnableVersion(request(), KEY, 1)).version.state is S.DEACTIVATED

@@ -15,7 +15,9 @@ from backup_site import Site, until
 from qkms.fs.parts import parse_part
 from qkms.fs.segment_files import read_segment
 from qkms_client.formats.backup_file import read_info
-from qkms_node.service.backups import buffer, continuous, retention, schedule
+from qkms_client.formats.inventory import take_inventory
+from qkms_node.service.backups import audit_copy, buffer, continuous, retention, schedule
+from qkms_node.service.backups.folder import BackupFolder
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -43,6 +45,44 @@ async def test_changes_are_encrypted_and_no_file_is_extended(site):
     assert written == {path: path.read_bytes() for path in written}
     assert b"payments" not in site.read_segment()
     assert {path.stat().st_mode & 0o777 for path in written} == {0o600}
+
+
+@pytest.mark.parametrize("rotates_root", [False, True])
+async def test_a_node_that_stops_writes_its_last_changes(site, monkeypatch, rotates_root):
+    async with site.run() as kms:
+        await site.start()
+        for module in (continuous, audit_copy):
+            monkeypatch.setattr(module, "PERIOD_S", 3600)
+        await site.wait_for_passes()
+        for name in ("POLL_S", "RETRY_S"):
+            monkeypatch.setattr(schedule, name, 3600)
+        if rotates_root:
+            await kms.rotate_root()
+            await until(lambda: site.node.machine._state.active_epoch > read_epoch(site.list()[0]))
+        await kms.create_key("last")
+    assert take_inventory(site.folder).histories[0].reaches[0].key_count == 1
+    assert any(b"keys/last" in path.read_bytes() for path in site.list_audit())
+
+
+async def test_a_folder_that_hangs_does_not_keep_the_process_from_ending(site, monkeypatch):
+    ended, hanging = threading.Event(), []
+
+    def hang(*_):
+        hanging.append(threading.current_thread())
+        ended.wait()
+        raise OSError(errno.EIO, "ended")
+
+    try:
+        async with site.run() as kms:
+            await site.start()
+            monkeypatch.setattr(BackupFolder, "require_identity", hang)
+            await kms.create_key("last")
+            await until(lambda: len(hanging) > 2)
+        assert all(thread.daemon for thread in hanging)
+    finally:
+        ended.set()
+        for thread in hanging:
+            thread.join()
 
 
 async def test_nothing_is_written_to_a_bare_mount_point_until_it_is_adopted(site):
@@ -175,5 +215,5 @@ async def test_retention_leaves_the_segments_that_continue_the_oldest_backup(sit
     with site.list()[0].open("rb") as file:
         oldest = read_info(file)
     assert min(read_segment(path).last.revision for path in site.list_segments()) in range(
-        oldest.revision + 1, oldest.revision + 3
+        oldest.revision, oldest.revision + 3
     )

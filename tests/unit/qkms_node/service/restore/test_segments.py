@@ -1,15 +1,10 @@
 """`qkms backup restore` of a folder with segments, from one node in this process to another."""
 
-import asyncio
 import json
 import shutil
-import subprocess
-import sys
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 
 import pytest
-import tomli_w
 
 from backup_site import Site
 from local_node import local_node
@@ -52,15 +47,6 @@ async def plan(site, backup=None, **options):
     return report, " ".join(each for each in report.warnings if "segment" in each)
 
 
-async def run(site, node, *words):
-    known, profile = node.profile(), site.home / "profile.toml"
-    fields = {name: str(getattr(known, name)) for name in ("ca", "certificate", "private_key")}
-    profile.write_text(tomli_w.dumps(fields | {"endpoints": dict(known.endpoints)}))
-    command = [Path(sys.executable).with_name("qkms"), "--profile", profile, "backup", *map(str, words)]
-    typed = "\n".join(site.shares.texts[:2])
-    return await asyncio.to_thread(subprocess.run, command, input=typed, capture_output=True, text=True)
-
-
 async def test_a_folder_restores_what_followed_its_empty_backup_or_ends_at_a_time(site):
     async with site.run() as kms:
         await site.start()
@@ -72,14 +58,16 @@ async def test_a_folder_restores_what_followed_its_empty_backup_or_ends_at_a_tim
         before = datetime.now(UTC)
         await kms.destroy_version("payments", 1, grace=timedelta(0))
         await fill(site, ["later"])
-        assert "continue the newest backup up to" in (await run(site, site.node, "check", site.folder)).stdout
+        assert ", 2 keys" in (await site.run_command(site.node, "check", site.folder)).stdout
     async with local_node(site.home / "new") as node, AsyncClient(node.profile()) as kms:
         restore = ("restore", site.folder)
-        cut = json.loads((await run(site, node, *restore, "--dry-run", "--json", "--audit-until", before)).stdout)
+        cut = json.loads(
+            (await site.run_command(node, *restore, "--dry-run", "--json", "--audit-until", before)).stdout
+        )
         assert (cut["restored"]["keys"], cut["versions"]) == (1, {"ACTIVE": 1, "DEACTIVATED": 1})
-        alone = await run(site, node, *restore, "--dry-run", "--no-audit")
+        alone = await site.run_command(node, *restore, "--dry-run", "--no-audit")
         assert ("keys 0" in alone.stdout, "also leaves out" in alone.stderr) == (True, True)
-        done = await run(site, node, *restore)
+        done = await site.run_command(node, *restore)
         assert done.stdout.startswith("2 keys restored"), done.stderr
         assert "frames, up to revision" in done.stdout
         assert "Lost" not in done.stdout
@@ -107,13 +95,13 @@ async def test_versions_come_back_into_the_running_cluster(site, monkeypatch):
         await kms.rotate_root()
         await site.wait_until_written()
         recover = ("recover", site.folder, "payments", "letters", "--at", before)
-        refused = await run(site, site.node, *recover)
+        refused = await site.run_command(site.node, *recover)
         assert (refused.returncode, "give --replace-destroyed" in refused.stderr) == (3, True), refused.stderr
-        planned = await run(site, site.node, *recover, "--replace-destroyed", "--dry-run")
+        planned = await site.run_command(site.node, *recover, "--replace-destroyed", "--dry-run")
         assert "keys/payments/versions/1: would come back, SUSPENDED" in planned.stdout, planned.stderr
         with pytest.raises(errors.VersionDestroyed):
             await kms.decrypt("payments", old["payments"])
-        done = json.loads((await run(site, site.node, *recover, "--replace-destroyed", "--json")).stdout)
+        done = json.loads((await site.run_command(site.node, *recover, "--replace-destroyed", "--json")).stdout)
         states = [(each["state"], each["added"]) for each in done["versions"]]
         assert states == [("SUSPENDED", True), ("COMPROMISED", True), ("SUSPENDED", True), ("ACTIVE", False)]
         await kms.enable_key("letters")
@@ -197,7 +185,7 @@ async def test_changes_under_a_new_root_need_its_backup(site):
         assert (report.restored["keys"], warnings) == (2, "")
         ciphertext = await kms.encrypt("a", b"x")
     async with local_node(site.home / "new") as node, AsyncClient(node.profile()) as kms:
-        assert (await run(site, node, "restore", site.folder)).returncode == 0
+        assert (await site.run_command(node, "restore", site.folder)).returncode == 0
         assert (await kms.decrypt("a", ciphertext)).plaintext == b"x"
 
 

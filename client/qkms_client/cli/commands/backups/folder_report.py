@@ -1,0 +1,78 @@
+"""Judges the inventory of a backup folder for `qkms backup check`, and formats it."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import datetime
+
+from qkms_client.formats.inventory import Inventory, StoredHistory
+from qkms_client.formats.segments import format_time
+from qkms_client.types.enums import HistoryCause
+from qkms_client.types.history import History
+
+_CAUSES = {
+    HistoryCause.BACKUP_RESTORED: "a restore",
+    HistoryCause.CONTINUED_ALONE: "continue-alone",
+    HistoryCause.LOSS_ACCEPTED: "accept-loss",
+}
+
+
+@dataclass(frozen=True)
+class CheckedHistory:
+    """A history in a folder. A restore of `backup` reaches `revision`, at `end_time`, and has `key_count` keys.
+
+    `is_current`: no later history has replaced it. `start` and `parent`: how and from which history it forked, if
+    the folder tells. `problem`: why a restore would lack changes; empty if it would not.
+    """
+
+    cluster_id: str
+    id: int
+    is_current: bool
+    first_time: datetime
+    start: History | None
+    parent: int | None
+    backups: int
+    problem: str
+    backup: str | None = None
+    revision: int = 0
+    end_time: datetime | None = None
+    key_count: int = 0
+
+
+def judge_history(inventory: Inventory, history: StoredHistory) -> CheckedHistory:
+    """Sums up one history of an inventory."""
+    current, parent = inventory.list_current(history.cluster_id), inventory.find_parent(history)
+    is_newest = history.has_keys and all(each.last_time < history.first_time for each in current)
+    is_current = is_newest or history in current  # the newest may have only segments
+    known = history.cluster_id, history.id, is_current, history.first_time, history.start
+    facts = *known, parent.id if parent else None, len(history.backups)
+    if not history.reaches:
+        return CheckedHistory(*facts, "it has no intact backup, so it cannot be restored")
+    best = history.reaches[0]
+    problem = "" if history.is_complete else "later changes are damaged, or need a file that the folder lacks"
+    return CheckedHistory(*facts, problem, str(best.backup.path), best.revision, best.time, best.key_count)
+
+
+def describe_history(history: CheckedHistory) -> Iterator[str]:
+    """Yields the lines of one history."""
+    state = "current" if history.is_current else "replaced"
+    yield f"history {history.id} of cluster {history.cluster_id}: {state}"
+    fields = {"began": _describe_start(history), "backups": str(history.backups)}
+    if history.backup is not None:
+        fields["restore from"] = history.backup
+        fields["reaches"] = (
+            f"{format_time(history.end_time)}, revision {history.revision}, {history.key_count} keys"
+        )
+    if history.problem:
+        fields["FAILED" if history.is_current else "incomplete"] = history.problem
+    yield from (f"  {name + ':':14}{text}" for name, text in fields.items())
+
+
+def _describe_start(history: CheckedHistory) -> str:
+    start = history.start
+    if start is None:
+        return f"by {format_time(history.first_time)}, at an unknown fork" if history.id else "with the cluster"
+    parent = "" if history.parent is None else f" from history {history.parent}"
+    return (
+        f"{format_time(start.start_time)}, by {_CAUSES.get(start.cause, 'an unknown cause')}; forked{parent} at "
+        f"revision {start.base_revision}, {format_time(start.base_time)}"
+    )

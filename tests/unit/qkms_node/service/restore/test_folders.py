@@ -1,0 +1,180 @@
+"""`qkms backup check`, `restore` and `recover` of a folder with several histories, or with damage."""
+
+import io
+import json
+import shutil
+import time
+from datetime import timedelta
+
+import click
+import pytest
+from click.testing import CliRunner
+
+from backup_site import Site, until
+from ledger_world import request
+from qkms.fs.segment_files import read_segment
+from qkms.pki.backup_signature import locate_signature
+from qkms_client import errors
+from qkms_client.cli.backup_choice import choose_backup
+from qkms_client.cli.failure import UNTRUSTED
+from qkms_client.cli.main import main
+from qkms_client.formats.inventory import take_inventory
+from qkms_node.ledger import commands as c
+from qkms_node.ledger.apply import apply
+from qkms_node.ledger.certificates.records import Selector
+from qkms_node.ledger.history.records import HistoryCause
+from qkms_node.ledger.store.snapshot import restore, snapshot
+from qkms_node.service.backups import schedule
+
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
+
+@pytest.fixture
+def site(tmp_path, monkeypatch):
+    return Site(tmp_path, monkeypatch)
+
+
+async def create(site, *names):
+    for name in names:
+        await site.kms.create_key(name)
+        await site.wait_until_written()
+
+
+def check(folder, *options):
+    words = ["backup", "check", str(folder), *options]
+    return CliRunner().invoke(main, words, env={"QKMS_PROFILE": "", "HOME": "/none"})
+
+
+def continue_alone(ledger):
+    state, now_ms = restore(ledger), int(time.time() * 1000)
+    assert apply(state, c.StartHistory(request(), "node-1", HistoryCause.CONTINUED_ALONE, now_ms), now_ms).changed
+    return list(snapshot(state))
+
+
+async def test_what_continue_alone_gave_up_is_shown_warned_of_and_recovered(site):
+    async with site.run() as kms:
+        await site.start()
+        await create(site, "payments")
+        survivor = site.node.ledger()
+        await kms.rotate_key("payments")
+        lost = await kms.encrypt("payments", b"lost")
+        selector = Selector(principal="spiffe://test/service/thief", issued_before_ms=1)
+        await site.node.node.base.proposer.execute(c.RevokeCertificates(request(), selector))
+        await create(site, "only-old")
+        await site.wait_until_copied(b"only-old")
+    async with site.run(ledger=continue_alone(survivor)) as kms:
+        await create(site, "only-new")
+        await site.wait_until_copied(b"only-new")
+        checked = await site.run_command(site.node, "check", site.folder, "--json")
+        old, new = (each["history"] for each in json.loads(checked.stdout) if each["history"])
+        assert (checked.returncode, old["is_current"], new["is_current"], new["parent"]) == (0, False, True, 0)
+        assert restore(survivor).revision == new["start"]["base_revision"] < old["revision"]
+
+        planned = await site.run_command(site.node, "restore", site.folder, "--dry-run")
+        assert f"using {new['backup']}" in planned.stderr
+        assert "gave up the changes of history 0" in planned.stderr
+        assert "repeat these, unless you have: revoke_certificates" in planned.stderr
+
+        absent = await site.run_command(site.node, "recover", site.folder, "payments", "absent")
+        assert (absent.returncode, "has material of keys/absent" in absent.stderr) == (3, True), absent.stderr
+        with pytest.raises(errors.VersionLost):
+            await kms.decrypt("payments", lost)
+        done = await site.run_command(
+            site.node, "recover", site.folder, "payments", "only-old", "only-new", "--json"
+        )
+        added = [each["name"] for each in json.loads(done.stdout)["versions"] if each["added"]]
+        assert added == ["keys/only-old/versions/1", "keys/payments/versions/2"]
+        await kms.enable_version("payments", 2)
+        assert (await kms.decrypt("payments", lost)).plaintext == b"lost"
+    assert "by continue-alone; forked from history 0 at revision" in check(site.folder).stdout
+
+
+async def test_a_rehearsal_is_told_from_a_restore_even_if_production_is_idle(site, monkeypatch):
+    async with site.run() as kms:
+        await kms.create_key("payments")
+        first = await site.start()
+        await site.wait_until_written()
+        production = site.node.ledger()
+    async with site.run("rehearsal") as kms:
+        await kms.restore_backup(io.BytesIO(first.read_bytes()), "node-1", shares=site.shares.texts)
+        await create(site, "trial")
+    rehearsed = choose_backup(site.folder, None)
+    assert rehearsed != first, "so far, it is a restore after a loss"
+    monkeypatch.setattr(schedule, "TIDY_S", 0.02)
+    before = set(site.list())
+    async with site.run(ledger=production):
+        await until(lambda: set(site.list()) - before)
+        await site.wait_for_passes()
+    [alive] = set(site.list()) - before
+    with pytest.raises(click.UsageError, match=f"{alive.name}.* 1 keys.*{rehearsed.name}.* 2 keys"):
+        choose_backup(site.folder, None)
+    assert "a restore will ask which" in check(site.folder).stderr
+
+
+async def test_the_backup_that_reaches_furthest_is_chosen(site):
+    async with site.run() as kms:
+        first = await site.start()
+        await create(site, "a")
+        with (site.folder / "saved.backup").open("wb") as file:
+            await kms.save_backup(file.write, passphrase=b"a long passphrase", argon2_memory_kib=8192)
+        await create(site, "b")
+        assert choose_backup(site.folder, None) == first
+        newest = await site.wait_for_backup(site.pass_interval)
+        await create(site, "c")
+    assert choose_backup(site.folder, None) == newest
+    whole = newest.read_bytes()
+    for size in (len(whole) - 100, 20):
+        newest.write_bytes(whole[:size])
+        assert choose_backup(site.folder, None) == first
+        assert f"restore from: {first}" in check(site.folder).stdout
+    newest.write_bytes(whole[:-100])
+    signature = locate_signature(newest).rename(site.home / "not yet copied")
+    assert choose_backup(site.folder, None) == first
+    signature.rename(locate_signature(newest))
+    shutil.rmtree(site.folder / "segments")
+    with pytest.raises(click.UsageError, match=f"{newest.name} cannot be read.*best other one: .*saved.backup"):
+        choose_backup(site.folder, None)
+
+
+async def test_check_fails_whenever_a_restore_would_lack_changes_or_is_old(site):
+    site.clock.ahead_ms = -7_200_000
+    async with site.run():
+        first = await site.start()
+        await create(site, "a", "b", "c")
+    assert [check(site.folder, "--max-age", age).exit_code for age in ("1h", "0.001s")] == [0, UNTRUSTED]
+    assert [check(first, "--max-age", age).exit_code for age in ("3h", "1h")] == [0, UNTRUSTED]
+    paths = [path for path in sorted(site.list_segments()) if read_segment(path).last.key_count]
+    for path in (paths[0], paths[-1]):
+        whole = path.read_bytes()
+        offsets = 0, 200, len(read_segment(path).preamble) + 9, len(whole) - 20, len(whole) - 1
+        for damaged in (whole[:-1], *(whole[:at] + bytes([whole[at] ^ 1]) + whole[at + 1 :] for at in offsets)):
+            path.write_bytes(damaged)
+            checked = check(site.folder)
+            assert (checked.exit_code, path.name in checked.stderr) == (UNTRUSTED, True)
+        path.write_bytes(whole)
+    whole = paths[0].read_bytes()
+    paths[0].unlink()
+    assert check(site.folder).exit_code == UNTRUSTED
+    paths[0].with_name(paths[0].name.replace("@node-1@", "@node-2@")).write_bytes(whole)
+    paths[0].write_bytes(whole[:-20] + bytes(20 - 8) + whole[-8:])
+    checked = check(site.folder)
+    assert (checked.exit_code, "is damaged" in checked.stderr) == (0, True), "another node has the frame"
+    assert take_inventory(site.folder).histories[0].reaches[0].key_count == 3
+
+
+async def test_a_recovery_that_exceeds_a_quota_changes_no_key(site):
+    names = ["shop.a", "shop.b"]
+    async with site.run() as kms:
+        await kms.create_tenant("shop", max_keys=2)
+        for name in names:
+            await kms.create_key(name)
+        file = io.BytesIO((await site.start()).read_bytes())
+        for name in names:
+            await kms.disable_version(name, 1)
+            await kms.destroy_version(name, 1, grace=timedelta(0))
+            await kms.delete_key(name)
+        await kms.create_key("shop.c")
+        with pytest.raises(errors.QuotaExceeded, match="the recovery adds 2"):
+            await kms.recover_versions(file, "node-1", names, shares=site.shares.texts, replace_destroyed=True)
+        assert [key.name async for key in kms.list_keys()] == ["keys/shop.c"]
+        await kms.recover_versions(file, "node-1", names[:1], shares=site.shares.texts, replace_destroyed=True)

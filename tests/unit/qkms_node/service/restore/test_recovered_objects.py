@@ -1,0 +1,59 @@
+"""A KMIP object that comes back from a backup serves its client again, unless that had withdrawn it."""
+
+import io
+from datetime import timedelta
+
+import pytest
+
+from frontend_node import frontend_node
+from kmip_objects import ACTIVE, because, read_values
+from qkms_client import AuditChain
+from qkms_dev.cluster.waits import patient
+from qkms_node.frontends.kmip.enumerations import RevocationReason
+from qkms_node.frontends.kmip.names import Operation, State, Tag
+from qkms_node.frontends.kmip.ttlv import Item, Type
+from qkms_node.ledger.members.cluster_version import RELEASE_0_5, cluster_version
+
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
+SECRET = b"a long passphrase for backups"
+DATA = Item(Tag.DATA, Type.BYTES, bytes(16))
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+@pytest.mark.parametrize(
+    ("reason", "state"),
+    [
+        (None, State.ACTIVE),
+        (RevocationReason.SUPERSEDED, State.DEACTIVATED),
+        (RevocationReason.KEY_COMPROMISE, State.COMPROMISED),
+    ],
+)
+async def test_enable_returns_an_object_to_its_state(tmp_path, reason, state, is_deleted):
+    async with frontend_node(tmp_path) as node:
+        kms, kmip, store = node.admin, node.kmip, node.node.node.base.store
+        assert await store.wait_for(lambda ledger: cluster_version(ledger) >= RELEASE_0_5, patient(5))
+        uid, file = await kmip.create(ACTIVE), io.BytesIO()
+        encrypted = await kmip.call(Operation.ENCRYPT, uid, DATA)
+        await kms.save_backup(file.write, passphrase=SECRET, argon2_memory_kib=8192)
+        if reason is None:
+            await kms.disable_version(uid.value, 1)
+        else:
+            await kmip.call(Operation.REVOKE, uid, because(reason))
+        await kms.destroy_version(uid.value, 1, grace=timedelta(0))
+        if is_deleted:
+            await kms.delete_key(uid.value)
+        lines = [record.line + b"\n" async for record in kms.query_audit(AuditChain.MUTATIONS)]
+        (log := tmp_path / "mutations.jsonl").write_bytes(b"".join(lines))
+
+        options = {"passphrase": SECRET, "replace_destroyed": True, "audit": [log] if is_deleted else []}
+        [version] = (await kms.recover_versions(file, "node-1", [uid.value], **options)).versions
+        assert ("as it was in the backup" in version.note) == (state is State.ACTIVE)
+        assert await read_values(kmip, uid, "State") != [State.ACTIVE]
+        await kms.enable_key(uid.value)
+        if state is not State.COMPROMISED:
+            await kms.enable_version(uid.value, 1)
+            assert (await kmip.call(Operation.DECRYPT, *encrypted.value)).get(Tag.DATA) == DATA
+        assert await read_values(kmip, uid, "State") == [state]
+        if state is State.ACTIVE:
+            await kmip.call(Operation.ENCRYPT, uid, DATA)
