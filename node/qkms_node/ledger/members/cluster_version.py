@@ -21,7 +21,8 @@ first log entry or snapshot that it cannot read.
 | 11 | 0.3.0 | revocations of a serial number under one CA; ValidateVersion succeeds after the activation |
 | 12 | 0.4.0 | the recovery secret; RecoverVersions; doubtful versions; witnesses in Raft's configuration |
 | | | 50,000 policies and roles; the time can go back; revocations of lineages that are dated in the future |
-| 13 | 0.5.0 | everything that this release adds to commands and records |
+| 13 | 0.5.0 | salted versions; no rewrap to a weaker root; baselines in link alarms, alarms of former members |
+| | | new voters confirm staged versions; histories start close to the clock; nodes hear that they are superseded |
 """
 
 from msgspec import UNSET
