@@ -17,7 +17,7 @@ from qkms_chaos.faults.nemesis import Happened, Nemesis
 from qkms_chaos.faults.schedule import Step
 from qkms_chaos.workload.clients import create_keys, read_final_state, run_clients, watchers_of
 from qkms_chaos.workload.load import Load
-from qkms_chaos.workload.records import RootStep, read_records, root_steps
+from qkms_chaos.workload.records import RootStep, find_unsettled_epochs, read_records, root_steps
 from qkms_chaos.workload.watching import Watcher, begin_all, finish_all
 from qkms_client import load_profile
 from qkms_client.types import Grade, NodeStatus
@@ -138,7 +138,15 @@ def _follow_the_root(world: World, run: FaultedRun) -> None:
         world.observer.wait_root(1, Grade.QKD_PQC, timeout_s=HEAL_TIMEOUT_S)
     except WaitExpired as error:
         run.without_qkd = str(error)
-    run.root_steps = root_steps(world)
+
+    def settled() -> None:
+        run.root_steps = root_steps(world)
+        if epochs := find_unsettled_epochs(run.root_steps):
+            raise NotYet(f"root epoch {min(epochs)} is staged")
+
+    # The root above may be an older one, while the last that was asked for still has time to come.
+    with suppress(WaitExpired):  # the scenario's check names what is missing
+        wait_for("the last root epoch to be activated", settled, HEAL_TIMEOUT_S, POLL_S)
 
 
 def _read_the_records(

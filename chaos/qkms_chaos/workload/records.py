@@ -62,7 +62,7 @@ def _members(operator: Client, node: str) -> dict[str, str]:
 
 
 ACTIVATED, ABORTED, REJECTED, REPLACED = "activate_root", "abort_root", "reject_share", "replace_share"
-FELL_BACK, RESUMED = "qkd_fell_back", "qkd_resumed"
+STAGED, FELL_BACK, RESUMED = "stage_root", "qkd_fell_back", "qkd_resumed"
 
 
 @dataclass(frozen=True)
@@ -72,6 +72,12 @@ class RootStep:
     at: float
     what: str
     epoch: int
+
+
+def find_unsettled_epochs(steps: Sequence[RootStep]) -> set[int]:
+    """The epochs that are staged, and neither activated nor aborted."""
+    ended = {step.epoch for step in steps if step.what in (ACTIVATED, ABORTED)}
+    return {step.epoch for step in steps if step.what == STAGED} - ended
 
 
 def root_steps(world: World) -> list[RootStep]:
