@@ -66,4 +66,7 @@ def test_backups_are_scheduled_saved_and_checked(tmp_path):
         cluster.start("node-1")
         wait_for_signatures(len(others) + 2)
         shell.run(f"qkms backup check {max(folder.glob('*.backup'))}")
-        assert any(b"rotate_key" in path.read_bytes() for path in (folder / "audit").iterdir())
+        shell.wait_until(f"cat {folder}/audit/* | grep -m1 rotate_key; true", "rotate_key")
+        shell.run(f"rm {' '.join(map(str, (damaged, *others)))}")
+        command = read_blocks(PAGE, "Check a folder")[0].replace("/mnt/backups", str(folder))
+        assert "history 0 of cluster example: current" in shell.run(command)

@@ -123,7 +123,8 @@ class BackupSchedule:
                 own, history = list_own_series(state), state.history_id
             failure = ""
             try:
-                if (newest := await run_detached(self._segments.find_newest_history)) > max(history, self._rival):
+                newest = await run_detached(self._segments.find_newest_history)
+                if own and newest > max(history, self._rival):
                     log.warning("backup.folder_shared", history=newest, folder=str(self._section.dir))
                     self._rival = newest
                     self._store.wake()
