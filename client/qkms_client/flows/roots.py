@@ -60,6 +60,9 @@ ROOT_WAIT_S = 60.0
 """How long a new recovery key waits for a root, unless the caller gives a time limit."""
 POLL_S = 0.2
 
+UNSEAL_S = 45.0
+"""A node waits 20 s for a token's login, and as long for its key."""
+
 
 def seal(rules: Rules, node: str, even_if_last: bool, timeout: float | None) -> Flow[SealStatus]:
     """Seal at one node."""
@@ -69,9 +72,10 @@ def seal(rules: Rules, node: str, even_if_last: bool, timeout: float | None) -> 
 
 
 def unseal(rules: Rules, node: str, secret: bytes, timeout: float | None) -> Flow[SealStatus]:
-    """Unseal at one node."""
+    """Unseal at one node. A secret is sent once, because a token locks its user after a few wrong PINs."""
+    once = (timeout or max(rules.timeout, UNSEAL_S)) if secret else 0.0
     response = yield from call(
-        rules, pb.UnsealRequest(secret=secret), pb.UnsealResponse, timeout=timeout, only=node
+        rules, pb.UnsealRequest(secret=secret), pb.UnsealResponse, timeout=timeout, only=node, once=once
     )
     return decode.seal_status(response.seal)
 

@@ -23,7 +23,11 @@ class RootCalls(Runner):
         return self._run(flows.seal(self._rules, self._require_node(node), even_if_last, timeout))
 
     def unseal(self, node: str, secret: bytes = b"", *, timeout: float | None = None) -> SealStatus:
-        """Unseals a node's root store with its passphrase or PIN. Raises UnsealRejected, SealUnusable."""
+        """Unseals a node's root store with its passphrase or PIN. Raises UnsealRejected, SealUnusable.
+
+        The secret is sent only once, because a token locks after a few wrong PINs. Without a response within
+        `timeout` or 45 seconds, this raises OutcomeUnknown.
+        """
         return self._run(flows.unseal(self._rules, self._require_node(node), secret, timeout))
 
     def get_recovery(self, node: str | None = None, *, timeout: float | None = None) -> RecoveryInfo:

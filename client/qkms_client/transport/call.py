@@ -52,7 +52,7 @@ from qkms_client.transport.login import LoginCredentials
 from qkms_client.transport.login_attempt import Identity
 from qkms_client.transport.methods import Method, Request, Response, RevisionToken, method_of
 from qkms_client.transport.outdated import OtherHistory, explain_earlier_history, unless_emptied, unless_outdated
-from qkms_client.transport.retry import Verdict, build_outcome_unknown, settles, verdict
+from qkms_client.transport.retry import Verdict, build_outcome_unknown, build_unanswered, settles, verdict
 from qkms_client.transport.routing import MAX_SLOWNESS, Router
 from qkms_client.transport.status import (
     QUEUED,
@@ -232,10 +232,13 @@ def call(
     consistency: Consistency | None = None,
     only: str | None = None,
     hurried: bool = False,
+    once: float = 0.0,
 ) -> Flow[Response]:
     """Makes one logical call, which returns a `response`; `only` pins it to a node. Raises QkmsError.
 
     `hurried`: raises NotSent early if that node accepts no connection.
+    `once`: the request must not run twice. Its attempt gets this many seconds, and without a response the call
+    raises OutcomeUnknown.
 
     A mutation without a definite response raises OutcomeUnknown if any of its attempts
     may have taken effect, whatever the last attempt returned.
@@ -294,7 +297,7 @@ def call(
         is_hasty = fail_fast and len(among) > 1
         failover_timeout = rules.pace.failover_timeout(method) if rules.pace and is_hasty else limit
         connect = max(CONNECT_S, limit * CONNECT_SHARE) if nodes > 1 or hurried else limit
-        send = Send(choice.endpoint, method, request, min(limit, failover_timeout), connect)
+        send = Send(choice.endpoint, method, request, once or min(limit, failover_timeout), connect)
         # Nodes of the old history may run on, and would apply a mutation.
         current = rules.token.current if method.mutation and only is None else None
         history = current is not None and choice.endpoint not in current
@@ -346,6 +349,10 @@ def call(
         if identity is not None and refused is None and UNAUTHENTICATED in last.metadata:
             refused, reported = identity, None
             continue
+        if once and verdict(last) is Verdict.UNKNOWN:
+            raise build_unanswered(method.name, last) from last
+        if once and not isinstance(last, (NotSent, *_BUSY)):
+            raise unless_too_old(last, method.name, request)
         match verdict(last):
             case Verdict.REFUSED:
                 if unknown and not settles(last):

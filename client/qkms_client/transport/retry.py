@@ -84,3 +84,11 @@ def build_outcome_unknown(request_id: str, method: str, last: e.QkmsError) -> e.
     error.request_id = request_id
     error.endpoint = last.endpoint
     return error
+
+
+def build_unanswered(method: str, last: e.QkmsError) -> e.OutcomeUnknown:
+    """Creates the error for a call without a request_id, which must not be sent again."""
+    error = e.OutcomeUnknown(f"{method} may or may not have taken effect, and was not sent again: {last}")
+    error.advice = "see the result in qkms status before you try again"
+    error.endpoint = last.endpoint
+    return error

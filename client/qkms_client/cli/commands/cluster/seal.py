@@ -14,7 +14,7 @@ from qkms_client.cli.failure import exit_code
 from qkms_client.cli.holders import drop_unreachable, is_out_of_reach, list_holders, warn_out_of_reach
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import plain, print_json, table
-from qkms_client.errors import QkmsError, UnsealRejected
+from qkms_client.errors import OutcomeUnknown, QkmsError, SealUnusable, UnsealRejected
 from qkms_client.sync.client import Client
 from qkms_client.types import SealStatus
 
@@ -71,6 +71,8 @@ def unseal(settings: Settings, node: str | None, everywhere: bool, secret_file: 
 
     Asks for the passphrase or PIN if the node needs one. If the node has no root store yet, the passphrase
     becomes the one that protects it.
+
+    With --all, a PIN that fails at one node goes to no other, because tokens lock after a few wrong attempts.
     """
     with settings.client() as client:
         nodes = _nodes(settings, client, node, everywhere)
@@ -80,9 +82,11 @@ def unseal(settings: Settings, node: str | None, everywhere: bool, secret_file: 
         content = _read_secret(seals.values(), secret_file)
         attempts = {each: _list_attempts(content, seals.get(each)) for each in nodes}
         responses: dict[str, Response] = {}
+        failed_pins: dict[bytes, str] = {}
         for each in nodes:
+            failed = failed_pins if _may_ask_token(seals.get(each)) else {}
             try:
-                responses[each] = _unseal(client, each, attempts[each], settings.timeout)
+                responses[each] = _unseal(client, each, attempts[each], failed, settings.timeout)
             except QkmsError as error:
                 responses[each] = error
     _show(settings, responses)
@@ -125,11 +129,29 @@ def _list_attempts(content: bytes, status: SealStatus | None) -> list[bytes]:
         raise click.UsageError(str(error)) from None
 
 
-def _unseal(client: Client, node: str, attempts: list[bytes], timeout: float | None) -> SealStatus:
-    for secret in attempts[:-1]:
-        with suppress(UnsealRejected):
+def _may_ask_token(status: SealStatus | None) -> bool:
+    return status is None or (status.mode == "pkcs11" and (status.sealed or bool(status.reason)))
+
+
+def _unseal(
+    client: Client, node: str, attempts: list[bytes], failed: dict[bytes, str], timeout: float | None
+) -> SealStatus:
+    """Tries the forms of a secret. `failed`: those that must not be sent again, with the node that got them."""
+    refusal = UnsealRejected(
+        f"the PIN was not sent to {node}, because it failed at {failed.get(attempts[0])} and tokens lock after a "
+        f"few wrong attempts; if it is right for this node, run qkms unseal --node {node}"
+    )
+    for secret in attempts:
+        if secret and secret in failed:
+            continue
+        try:
             return client.unseal(node, secret, timeout=timeout)
-    return client.unseal(node, attempts[-1], timeout=timeout)
+        except UnsealRejected as error:
+            failed[secret], refusal = node, error
+        except (OutcomeUnknown, SealUnusable):  # the token may have counted a wrong attempt
+            failed.update(dict.fromkeys(attempts, node))
+            raise
+    raise refusal
 
 
 def _show(settings: Settings, responses: dict[str, Response]) -> None:

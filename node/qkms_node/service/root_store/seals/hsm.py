@@ -83,7 +83,7 @@ class TokenSeal:
         unused: Worker | None = worker
         try:
             worker.send(token_session.log_in, (*self._names, pin, aad, self._sample, self._key_id))
-            self._wait(worker, TIMEOUT_S)
+            self._wait(worker)
             value, failure = worker.receive()
             if failure is not None:
                 raise failure
@@ -128,13 +128,16 @@ class TokenSeal:
             worker = self._worker
             assert worker is not None
             try:
-                # After a timeout the session is kept, because the PIN is not, and the token may recover.
+                # After a timeout the session is kept until a login replaces it: the node may lack the PIN, and
+                # the token may recover.
                 if self._overdue:
-                    self._wait(worker, 0.0)
+                    self._require_open()
+                    if not worker.responded(0.0):
+                        raise SessionLost(self._describe_silence())
                     worker.receive()
                 worker.send(function, args)
                 self._overdue = True
-                self._wait(worker, TIMEOUT_S)
+                self._wait(worker)
                 value, error = worker.receive()
                 self._overdue = False
             except (OSError, EOFError):
@@ -146,16 +149,17 @@ class TokenSeal:
             raise error
         return value
 
-    def _wait(self, worker: Worker, timeout_s: float) -> None:
-        deadline = time.monotonic() + timeout_s
+    def _wait(self, worker: Worker) -> None:
+        deadline = time.monotonic() + TIMEOUT_S
         while True:
             self._require_open()
-            if worker.responded(min(POLL_S, timeout_s)):
+            if worker.responded(POLL_S):
                 return
             if time.monotonic() >= deadline:
-                raise SealError(
-                    f"{self._where} has not responded for {TIMEOUT_S:g} s; check the token and its connection"
-                )
+                raise SealError(self._describe_silence())
+
+    def _describe_silence(self) -> str:
+        return f"{self._where} has not responded for {TIMEOUT_S:g} s; check the token and its connection"
 
     def _require_open(self) -> None:
         if self._wiped or self._abandoned.is_set():

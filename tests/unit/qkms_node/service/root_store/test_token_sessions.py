@@ -1,9 +1,13 @@
 """Keys that share a label, sessions that a token closes, and PINs that it rejects."""
 
 import asyncio
+import dataclasses
+import signal
 import subprocess
 import sys
+from contextlib import suppress
 
+import click
 import pytest
 from msgspec.structs import replace
 from tests.unit.qkms_client.conftest import write_profile
@@ -16,10 +20,12 @@ from local_node import local_node
 from qkms_client import AsyncClient
 from qkms_client import errors as e
 from qkms_client.cli import secrets
+from qkms_client.cli.commands.cluster import seal as seal_commands
 from qkms_client.cli.main import main
 from qkms_node.keys.secret import RootSecret
 from qkms_node.service.root_store import token_watch
-from qkms_node.service.root_store.roots import RootStore
+from qkms_node.service.root_store.roots import RootStore, RootStoreError
+from qkms_node.service.root_store.seals import hsm as token_seal
 from qkms_node.service.root_store.seals.factory import SealFactory
 
 pytestmark = pytest.mark.slow
@@ -151,3 +157,46 @@ async def test_wrong_pin_file_is_sent_once_across_restarts(tmp_path, hsm, monkey
         await restarted.check_token()
         assert restarted.sealed, "only an operator undoes an operator's seal"
         assert not (node.config.node.data_dir / "pin.rejected").exists()
+
+
+async def test_store_logs_in_again_after_a_call_that_never_returns(tmp_path, hsm, monkeypatch):
+    roots = open_store(tmp_path, hsm.section)
+    stuck = roots._seal._worker.process
+    stuck.send_signal(signal.SIGSTOP)
+    try:
+        with monkeypatch.context() as patch:
+            patch.setattr(token_seal, "TIMEOUT_S", 0.1)
+            with pytest.raises(RootStoreError, match="has not responded"):
+                await roots.store(1, b"one", RootSecret(bytes(32)))
+        await roots.check_token()
+        assert (roots.can_store, count_logins(hsm)) == (True, 2)
+        await roots.store(1, b"one", RootSecret(bytes(32)))
+    finally:
+        stuck.kill()
+        roots.wipe()
+
+
+@pytest.mark.node
+async def test_mistyped_pin_reaches_the_token_once(tmp_path, hsm, monkeypatch, capsys):
+    monkeypatch.setattr(secrets, "read_secret", lambda *_: b"mistyped")
+    monkeypatch.setattr(seal_commands, "list_holders", lambda *_: ["node-1"] * 3)  # three nodes on one token
+    async with local_node(tmp_path, seal=replace(hsm.section, secret_file=None)) as node:
+        command = ["unseal", "--all", "--profile", str(write_profile(node.profile(), tmp_path / "profile.toml"))]
+        with suppress(click.exceptions.Exit):
+            await asyncio.to_thread(main, command, standalone_mode=False)
+        assert "the PIN was not sent" in capsys.readouterr().out
+        assert count_logins(hsm) == 1
+
+
+@pytest.mark.node
+async def test_pin_is_not_sent_again_to_a_slow_token(tmp_path, hsm, monkeypatch):
+    async with local_node(tmp_path, seal=replace(hsm.section, secret_file=None)) as node:
+        pins, unseal = [], node.roots().unseal
+        monkeypatch.setattr(node.roots(), "unseal", lambda pin, then: pins.append(pin) or unseal(pin, then))
+        async with AsyncClient(dataclasses.replace(node.profile(), attempt_timeout_s=0.2)) as kms:
+            await kms.status("node-1")
+            hsm.hang()
+            with pytest.raises(e.OutcomeUnknown, match="not sent again"):
+                await kms.unseal("node-1", b"mistyped", timeout=2)
+            hsm.recover()
+        assert pins == [b"mistyped"]
