@@ -185,7 +185,21 @@ def test_the_command_line_manages_issuers(server, tmp_path, name):
     assert qkms("issuer", "update", name, "--claim", "sub").exit_code == 2
     assert qkms("issuer", "update", name, "--revoke-logins").exit_code == 0
     assert name in qkms("issuer", "list").output
-    assert qkms("issuer", "delete", name).output == f"issuers/{name} deleted\n"
+    assert qkms("issuer", "delete", name).stdout == f"issuers/{name} deleted\n"
+
+
+def test_deleting_an_issuer_names_the_grants_and_tokens_of_its_principals(server, tmp_path, name):
+    qkms, held = Line(server, tmp_path), f"{SERVICES}{name}/job"
+    with server.client("operator") as client:
+        client.create_issuer(name, **SETTINGS | {"principal": f"{SERVICES}{name}/{{repository}}"})
+        client.create_key(name)
+        grants = [
+            client.create_grant(each, actions=["crypto.encrypt"], keys=[name], ttl=timedelta(hours=1)).name
+            for each in (held, f"{SERVICES}other")
+        ]
+        client.create_token(held, ttl=timedelta(hours=1))
+    warnings = qkms("issuer", "delete", name).stderr
+    assert [each in warnings for each in (*grants, "qkms token revoke")] == [True, False, True]
 
 
 def test_the_command_line_warns_of_shared_names_and_of_a_cluster_that_cannot_sign(server, tmp_path, name):

@@ -1,7 +1,7 @@
 """Lists what the holder of a revoked certificate may have left behind to keep its access. Changes nothing.
 
-`ACCESS` declares for each table of the ledger whether its records give access, and how they are attributed. A
-credential for somebody else must outlive its author, so a revocation only lists these records.
+`ACCESS` declares for each table of the ledger whether its records give access, and if so, how to find who made
+one and who holds it. A credential has a life of its own, so a revocation only lists these records.
 """
 
 import re
@@ -11,10 +11,13 @@ from dataclasses import dataclass
 from functools import cached_property, partial
 
 from qkms.audit import fields_of
+from qkms_node.ledger.access.patterns import matches
+from qkms_node.ledger.certificates.matching import read_node_id
 from qkms_node.ledger.certificates.records import CertificateId
 from qkms_node.ledger.state import State
 
 _RECOVERY = "recovery"
+_CLAIM = re.compile(r"\{[^{}]+\}")
 _CHANGE = re.compile(rb'"method":"(?:(?:create|update)_(?:issuer|policy|role)|set_recovery)"')
 
 
@@ -67,6 +70,28 @@ class _Search:
             ):
                 yield f"tokens/{token.token_id}"
 
+    def list_held_join_tokens(self) -> Iterable[str]:
+        nodes = set(map(read_node_id, self._suspects.principals))
+        return (f"joinTokens/{each.node_id}" for each in self._state.join_tokens.values() if each.node_id in nodes)
+
+    def list_held_grants(self) -> Iterable[str]:
+        grants = self._state.grants.values()
+        return (f"grants/{each.grant_id}" for each in grants if each.grantee in self._suspects.principals)
+
+    def list_held_tokens(self) -> Iterable[str]:
+        """Without logins: each ends with its certificate, which the impact lists if it stays valid."""
+        for token in self._state.tokens.values():
+            is_login = token.certificate and token.certificate.principal == token.principal
+            if token.principal in self._suspects.principals and not is_login:
+                yield f"tokens/{token.token_id}"
+
+    def list_held_issuers(self) -> Iterable[str]:
+        """Those at which a suspect may log in again."""
+        for issuer in self._state.issuers.values():
+            pattern = _CLAIM.sub("*", issuer.settings.principal)
+            if any(matches(pattern, principal) for principal in self._suspects.principals):
+                yield f"issuers/{issuer.issuer_id}"
+
     def list_changed(self, collection: str) -> Iterable[str]:
         """Issuers, policies and roles name no author, and an update can give as much access as a new record."""
         may_manage = self._may_do(f"{collection}.create", f"{collection}.update")
@@ -107,21 +132,36 @@ class _Search:
         return authors, created, fields_of(audit[0])["time_ms"] if audit else self._state.time_ms
 
 
+_Lister = Callable[[_Search], Iterable[str]]
+
+
+@dataclass(frozen=True)
+class _Access:
+    """What lists the records that the suspects have made, and those that they hold, or why none needs that."""
+
+    made: _Lister
+    held: _Lister | str
+
+    def list_names(self, search: _Search) -> list[str]:
+        return sorted({*self.made(search), *(self.held(search) if callable(self.held) else ())})
+
+
+_BY_NAME = "it is meant for the principal's next certificate too, and allows nothing without a credential"
 _BY_RULES = "only rules open them, and every call is authenticated and decided anew"
 _FOR_PARTIES = "only the parties that they name collect them, with a valid credential"
 _FOR_NODES = "they concern only members, which `members` lists"
 _BOOKKEEPING = "they authenticate nobody, and allow nothing"
 
-ACCESS: dict[str, Callable[[_Search], Iterable[str]] | str] = {
+ACCESS: dict[str, _Access | str] = {
     # The gravest first, because a response has room for only so many.
-    "join_tokens": _Search.list_join_tokens,
-    "members": _Search.list_members,
-    "recovery": _Search.list_recovery,
-    "issuers": partial(_Search.list_changed, collection="issuers"),
-    "grants": _Search.list_grants,
-    "tokens": _Search.list_tokens,
-    "roles": partial(_Search.list_changed, collection="roles"),
-    "policies": partial(_Search.list_changed, collection="policies"),
+    "join_tokens": _Access(_Search.list_join_tokens, _Search.list_held_join_tokens),
+    "members": _Access(_Search.list_members, "a member acts by its certificate, and losing that is a risk"),
+    "recovery": _Access(_Search.list_recovery, "people hold the shares, and the ledger does not know them"),
+    "issuers": _Access(partial(_Search.list_changed, collection="issuers"), _Search.list_held_issuers),
+    "grants": _Access(_Search.list_grants, _Search.list_held_grants),
+    "tokens": _Access(_Search.list_tokens, _Search.list_held_tokens),
+    "roles": _Access(partial(_Search.list_changed, collection="roles"), _BY_NAME),
+    "policies": _Access(partial(_Search.list_changed, collection="policies"), _BY_NAME),
     "certificates": "the impact lists those that remain by themselves",
     "revocations": "they only end access",
     "tenants": "they only hold quotas",
@@ -139,5 +179,5 @@ ACCESS: dict[str, Callable[[_Search], Iterable[str]] | str] = {
 def list_leftovers(state: State, suspects: Suspects) -> list[str]:
     """The names of the records that stay in effect."""
     search = _Search(state, suspects)
-    found = (name for lister in ACCESS.values() if callable(lister) for name in sorted(lister(search)))
+    found = (name for each in ACCESS.values() if isinstance(each, _Access) for name in each.list_names(search))
     return [name for name in found if name not in suspects.ended]

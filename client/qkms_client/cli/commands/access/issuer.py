@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import timedelta
 from typing import Any
 from uuid import UUID
@@ -16,6 +17,7 @@ from qkms_client.cli.commands.access.issuer_warnings import (
     warn_about_additions,
     warn_about_issuer,
     warn_about_issuers,
+    warn_about_leftovers,
     warn_about_nodes,
     warn_about_platform,
 )
@@ -24,6 +26,7 @@ from qkms_client.cli.options import Command, FileName, Settings
 from qkms_client.cli.output import deleted, print_json, print_record, table
 from qkms_client.cli.widening.issuers import COMPARED, compare_issuer
 from qkms_client.cli.widening.review import report_replay, review, yes_option
+from qkms_client.errors import IssuerNotFound, PermissionDenied
 from qkms_client.types.issuers import Issuer
 
 
@@ -185,6 +188,8 @@ def update_issuer(settings: Settings, issuer_id: str, yes: bool, **given: Any) -
             review(name, lambda: client.get_issuer(name), lambda old: compare_issuer(old, given), hint, yes=yes)
         _show(settings, updated := client.update_issuer(issuer_id, **given))
         report_replay(name, updated.replayed)
+        if given["revoke_logins"]:
+            warn_about_leftovers(client, updated.principal)
         warn_about_additions(updated, given["add_claims"] or {})
         if any(given[each] for each in ("url", "claims", "add_claims", "remove_claims", "principal")):
             warn_about_issuer(client, updated)
@@ -198,9 +203,17 @@ def update_issuer(settings: Settings, issuer_id: str, yes: bool, **given: Any) -
 @options.request_id
 @options.common
 def delete_issuer(settings: Settings, issuer_id: str, etag: str | None, request_id: UUID | None) -> None:
-    """Delete an issuer, and end all its logins."""
+    """Delete an issuer, and end all its logins.
+
+    Grants and tokens that its principals made, or hold, may stay in effect. It warns of those that you may list.
+    """
     with settings.client() as client:
-        client.delete_issuer(issuer_id, etag=etag, request_id=request_id)
+        template = None
+        with suppress(IssuerNotFound, PermissionDenied):
+            template = client.get_issuer(issuer_id).principal
+        replayed = client.delete_issuer(issuer_id, etag=etag, request_id=request_id)
+        if template is not None or not replayed:
+            warn_about_leftovers(client, template)
     deleted(settings.json, f"issuers/{issuer_id.removeprefix('issuers/')}")
 
 

@@ -1,6 +1,6 @@
 """Warns about issuers that admit or name more than was probably meant, and about logins that cannot work."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 
 from qkms.access_patterns import WORKLOAD_ACTIONS, covers
@@ -54,6 +54,30 @@ def warn_about_administration(client: Client, principal: str, action: str) -> No
                 f"{principal} may not {action} if it logs in through {join_names(issuers)}: a login never "
                 "administers. It needs a certificate from `qkms cert issue` for that"
             )
+
+
+def warn_about_leftovers(client: Client, template: str | None) -> None:
+    """After an issuer's logins have ended: names the grants and tokens that its principals made, or hold.
+
+    `template`: the issuer's `principal`; None if the caller could not read it.
+    """
+    if template is None:
+        warn("its principals may have grants and tokens that stay in effect; listing them needs issuers.get")
+        return
+    listings: dict[str, Callable[[], list[tuple[str, str, str]]]] = {
+        "grant": lambda: [(each.name, each.grantor, each.grantee) for each in client.list_grants()],
+        "token": lambda: [(each.name, each.issuer, each.principal) for each in client.list_tokens()],
+    }
+    for kind, listing in listings.items():
+        try:
+            found = listing()
+        except QkmsError as error:
+            warn(f"{kind}s of its principals may stay in effect, and could not be listed: {error}")
+            continue
+        for name, author, holder in found:
+            if may_overlap(template, author) or may_overlap(template, holder):
+                end = f"qkms {kind} revoke {name.partition('/')[2]}"
+                warn(f"{name}, made by {author} and held by {holder}, stays in effect; to end it: {end}")
 
 
 def warn_about_nodes(client: Client) -> None:

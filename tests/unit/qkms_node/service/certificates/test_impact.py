@@ -1,6 +1,7 @@
 """A revocation lists every record through which its subject may keep access, and none of others."""
 
 import pytest
+from msgspec.structs import replace
 
 from ledger_world import HOUR_MS, request, seeded
 from qkms_node.ledger import commands as c
@@ -79,3 +80,19 @@ def test_join_tokens_of_others_are_listed_only_for_a_stolen_ca(world):
         world.state.join_tokens[name] = JoinTokenRecord(name, b"", 2**50, b"used", **more)
     assert list_leftovers(world)[:3] == ["joinTokens/old", "joinTokens/own", "recovery/set-1"]
     assert "joinTokens/other" in list_leftovers(world, Selector(issuer="ca"))
+
+
+def test_what_others_have_given_to_the_principal_is_listed(world):
+    world.create()
+    before = set(list_leftovers(world))
+    own = CertificateId("g", "0B", "thief", world.time_ms, ("ca",))
+    for command in (
+        c.CreateToken(by("honest"), "held", "thief", HOUR_MS),
+        c.CreateToken(by("honest"), "foreign", "other", HOUR_MS),
+        c.CreateToken(by("thief"), "valid-login", "thief", HOUR_MS, certificate=own),
+        c.CreateGrant(by("honest"), "held", "thief", ("keys.get",), ("payments",), (), HOUR_MS),
+        c.CreateGrant(by("honest"), "foreign", "other", ("keys.get",), ("payments",), (), HOUR_MS),
+        c.CreateIssuer(by("honest"), "again", replace(SETTINGS, principal="th{sub}")),
+    ):
+        assert world.do(command).changed
+    assert set(list_leftovers(world)) - before == {"tokens/held", "grants/held", "issuers/again"}
