@@ -16,6 +16,7 @@ from typing import Any, TypeAlias
 import click
 
 from qkms.cli.tables import UNKNOWN, WIDTH, align, format_table, measure_columns, wrap_value
+from qkms.cli.times import format_for_stdout
 from qkms.printable import escape_controls
 
 Json: TypeAlias = "dict[str, Json] | list[Json] | str | int | float | bool | None"
@@ -122,7 +123,7 @@ def _cell(value: object) -> str:
         case None | "":
             return UNKNOWN
         case datetime():
-            return value.strftime("%Y-%m-%d %H:%M:%S")
+            return format_for_stdout(value)
         case timedelta():
             return f"{value.total_seconds():g} s"
         case float():

@@ -61,7 +61,7 @@ class _AuditPage:
             self._chain = ui.select(_CHAINS, value=AuditChain.CALLS, label="Log")
             self._node = ui.select([_ALL, *self._monitor.present], value=_ALL, label="Node")
             self._period = ui.select([_ANY_TIME, *_PERIODS, _CUSTOM], value=_ANY_TIME, label="Time")
-            self._start, self._end = ui.input("From"), ui.input("Until")
+            self._start, self._end = ui.input("From (UTC)"), ui.input("Until (UTC)")
             self._principal = ui.input("Principal", placeholder="*/service/payments")
             self._resource = ui.input("Resource", placeholder="payments")
             self._code = ui.input("Code", placeholder="PERMISSION_DENIED")
@@ -115,13 +115,13 @@ class _AuditPage:
         self._task, self._page = None, 0
 
     def _read_times(self) -> tuple[datetime | None, datetime | None]:
-        """In this machine's time zone, like all times on the pages. Raises ValueError."""
+        """In UTC, like all times on the pages. Raises ValueError."""
         if self._period.value in _PERIODS:
             return datetime.now(UTC) - _PERIODS[self._period.value], None
         if self._period.value != _CUSTOM:
             return None, None
         start, end = (
-            datetime.fromisoformat(field.value).astimezone() if field.value else None
+            datetime.fromisoformat(field.value).replace(tzinfo=UTC) if field.value else None
             for field in (self._start, self._end)
         )
         if start and end and start >= end:

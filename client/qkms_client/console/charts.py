@@ -78,12 +78,19 @@ def _build_options(panels: Sequence[Panel]) -> dict[str, Any]:
     rows = range(len(panels))
     return {
         "animation": False,
+        "useUTC": True,
         "textStyle": {"color": GREY},
         "legend": {"top": 0, "type": "scroll", "icon": "roundRect", "itemHeight": 4, "textStyle": {"color": GREY}},
-        "grid": [{"left": 60, "right": 20, "top": _TOP + _ROW * row, "height": 65} for row in rows],
+        "grid": [{"left": 60, "right": 36, "top": _TOP + _ROW * row, "height": 65} for row in rows],
         "tooltip": {"trigger": "axis"},
         "xAxis": [
-            {"type": "time", "gridIndex": row, "axisLabel": {"show": row == rows[-1], "hideOverlap": True}}
+            {
+                "type": "time",
+                "gridIndex": row,
+                "axisLabel": {"show": row == rows[-1], "hideOverlap": True},
+                "name": "UTC" if row == rows[-1] else "",
+                "nameGap": 4,
+            }
             for row in rows
         ],
         "yAxis": [

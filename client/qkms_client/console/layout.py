@@ -7,6 +7,7 @@ from typing import Any, TypeVar
 
 from nicegui import ui
 
+from qkms.cli.times import format_time
 from qkms_client.console.banner import add_banner
 from qkms_client.console.live import follow
 from qkms_client.console.monitor import Monitor
@@ -132,7 +133,7 @@ def listing(
 def shown(value: object) -> str:
     """A value as text; nothing for None and empty ones."""
     if isinstance(value, datetime):
-        return f"{value.astimezone():%Y-%m-%d %H:%M:%S}"
+        return format_time(value)
     if isinstance(value, tuple | list):
         return ", ".join(map(shown, value))
     return "" if value is None else str(value)

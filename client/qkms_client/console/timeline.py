@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from datetime import datetime
 
+from qkms.cli.times import format_time
 from qkms_client.console.drawing import BAD, GOOD, OFF, SOFT, WARN
 from qkms_client.types import KeyVersion, VersionState
 
@@ -60,7 +61,7 @@ def draw_versions(versions: Sequence[KeyVersion], now: datetime) -> str:
     bottom = ROW * len(versions)
     parts.append(f'<line x1="{LEFT}" x2="{WIDTH}" y1="{bottom}" y2="{bottom}" stroke="{OFF}"/>')
     for x, anchor, time in ((LEFT, "start", begun), (WIDTH, "end", now)):
-        label = f"{time.astimezone():%Y-%m-%d %H:%M:%S}"
+        label = format_time(time)
         parts.append(f'<text x="{x}" y="{bottom + 16}" text-anchor="{anchor}" opacity=".7">{label}</text>')
     frame = f'viewBox="0 0 {WIDTH} {bottom + 22}" role="img" aria-label="versions over time"'
     return f"<svg {frame}>{''.join(parts)}</svg>"

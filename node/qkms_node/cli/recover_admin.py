@@ -9,7 +9,7 @@ import secrets
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from datetime import UTC, datetime
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +17,7 @@ import click
 import grpc
 import tomli_w
 
+from qkms.cli.times import TimeType
 from qkms.fs.atomic import replace_durably, write_durably
 from qkms.fs.pem import read_pem
 from qkms.pki.authority import Authority, Subject
@@ -54,6 +55,7 @@ class AdministratorNotRecovered(Exception):
 @click.option(
     "--keep-known-before",
     "keep",
+    type=TimeType(),
     metavar="TIME",
     help="With --revoke-issuer, as for `qkms cert revoke`: such as 2026-01-31T12:00Z.",
 )
@@ -65,7 +67,7 @@ def command(
     principal: str | None,
     others: tuple[str, ...],
     issuer: Path | None,
-    keep: str | None,
+    keep: datetime | None,
     folder: Path | None,
 ) -> None:
     """Replace a lost, stolen or revoked administrator certificate.
@@ -116,7 +118,7 @@ def _find_only_admin(config: Config) -> str:
     return admins[0]
 
 
-def _select_ca(issuer: Path | None, keep: str | None) -> pb.CertificateSelector | None:
+def _select_ca(issuer: Path | None, keep: datetime | None) -> pb.CertificateSelector | None:
     if issuer is None:
         if keep is not None:
             raise click.UsageError("--keep-known-before needs --revoke-issuer")
@@ -129,12 +131,8 @@ def _select_ca(issuer: Path | None, keep: str | None) -> pb.CertificateSelector 
     for ca in named.spared:
         click.echo(f"only the first CA of {issuer} counts; {ca.name}, which is above it, stays valid", err=True)
     selector = pb.CertificateSelector(issuer=named.certificate.key_hash, certificates=named.pem)
-    try:
-        if keep is not None:
-            moment = datetime.fromisoformat(keep)
-            selector.keep_known_before.FromDatetime(moment if moment.tzinfo else moment.replace(tzinfo=UTC))
-    except (ValueError, OverflowError):
-        raise click.UsageError(f"--keep-known-before: {keep!r} is not a time like 2026-01-31T12:00Z") from None
+    if keep is not None:
+        selector.keep_known_before.FromDatetime(keep)
     return selector
 
 

@@ -5,7 +5,7 @@ With QKMS_PICTURES=FOLDER, as in `make pictures`, the tests save the pictures of
 
 import base64
 import re
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 
 import pytest
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
@@ -174,8 +174,8 @@ def test_audit_starts_with_the_newest_records_and_pages_through_them(page, healt
     page.get_by_text("any time").click()
     page.get_by_role("option", name="until").click()
     for hours, found in ((-1, "No records found."), (1, "Records 1 to 25")):
-        page.get_by_label("Until", exact=True).fill(
-            f"{datetime.now().astimezone() + timedelta(hours=hours):%Y-%m-%dT%H:%M}"
+        page.get_by_label("Until (UTC)", exact=True).fill(
+            f"{datetime.now(UTC) + timedelta(hours=hours):%Y-%m-%dT%H:%M}"
         )
         page.get_by_role("button", name="Search").click()
         expect(page.get_by_text(found)).to_be_visible()

@@ -1,7 +1,7 @@
 """`qkms audit`: queries, exports and verifies the audit log."""
 
 from dataclasses import asdict
-from datetime import UTC, datetime
+from datetime import datetime
 from functools import partial
 from pathlib import Path
 from uuid import UUID
@@ -9,6 +9,7 @@ from uuid import UUID
 import click
 
 from qkms.cli.parameters import DiskPath
+from qkms.cli.times import TimeType as TimeType
 from qkms_client.cli import options
 from qkms_client.cli.audit_following import follow
 from qkms_client.cli.audit_reading import export_chain
@@ -32,20 +33,6 @@ DETAILS = ("listener", "credential", "tls_group", "subject", "metadata", "addres
 TAMPERED = """\
   what to do: the records were altered, by someone or by a faulty disk. Keep the files unchanged, export the
   chain from the other nodes too, and compare; SECURITY.md, Audit, explains how a node begins a new chain."""
-
-
-class TimeType(click.ParamType):  # type: ignore[type-arg]  # not generic before click 8.4
-    """A time in RFC 3339; UTC if it has no offset."""
-
-    name = "time"
-
-    def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> datetime:
-        """Parses the time. Raises click.BadParameter."""
-        try:
-            time = value if isinstance(value, datetime) else datetime.fromisoformat(str(value))
-            return time.astimezone(UTC) if time.tzinfo else time.replace(tzinfo=UTC)
-        except (ValueError, OverflowError):
-            raise click.BadParameter(f"{value!r} is not a time like 2026-01-31T12:00:00Z", ctx, param) from None
 
 
 @click.group()
@@ -94,7 +81,7 @@ def audit() -> None:
     "or jti=4711 of a login.",
 )
 @click.option("--start", type=TimeType(), help="Only records from this time on.")
-@click.option("--end", type=TimeType(), help="Only records before this time.")
+@click.option("--end", type=TimeType(may_be_future=True), help="Only records before this time.")
 @click.option("--newest-first", is_flag=True, help="Start with the newest record.")
 @click.option(
     "--before", type=click.IntRange(1), metavar="NUMBER", help="With --newest-first: continue below this record."

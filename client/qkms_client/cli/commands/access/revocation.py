@@ -12,6 +12,7 @@ from uuid import UUID
 import click
 
 from qkms.cli.parameters import describe_input
+from qkms.cli.times import TimeType
 from qkms.fs.pem import normalize_pem
 from qkms.pki.hierarchy import parse_certificates
 from qkms.pki.identifiers import split_certificates
@@ -19,7 +20,6 @@ from qkms.pki.revocation_files import FileRefused, select_ca, select_leaf
 from qkms.serials import has_lineage, parse_decimal_serial, parse_serial
 from qkms.tls.node_identity import NotANode, node_certificate
 from qkms_client.cli import options
-from qkms_client.cli.commands.access.audit import TimeType
 from qkms_client.cli.confirmation import confirm, is_interactive
 from qkms_client.cli.data import read_data
 from qkms_client.cli.options import Settings

@@ -6,6 +6,7 @@ from datetime import UTC, datetime
 import click
 
 from qkms.cli.tables import is_terminal
+from qkms.cli.times import format_for_stdout
 from qkms.durations import describe_duration
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import field_lines, narrow_table, print_json, print_lines, table
@@ -129,7 +130,7 @@ def format_qber(qber: float) -> str | None:
 def _note_all(version: KeyVersion) -> str:
     """The note, with what has its own column in the wide table and must not be missed."""
     verb = "erased" if version.state is VersionState.DESTROYED else "to be erased"
-    erased = version.destroy_time and f"{verb} {version.destroy_time:%Y-%m-%d %H:%M:%S}"
+    erased = version.destroy_time and f"{verb} {format_for_stdout(version.destroy_time)}"
     return "; ".join(part for part in (erased, version.relayed and "relayed", _note(version)) if part)
 
 
@@ -148,7 +149,7 @@ def _describe_state(version: KeyVersion) -> str:
         if staging.validate_time is None:
             return confirmed
         after = staging.activate_after_time
-        waits = f", waits until {after:%Y-%m-%d %H:%M:%S}" if after and after > datetime.now(UTC) else ""
+        waits = f", waits until {format_for_stdout(after)}" if after and after > datetime.now(UTC) else ""
         return f"{confirmed}, validated{waits}"
     if staging is not None and staging.rejected:
         return "; ".join(f"{node}: {why}" for node, why in staging.rejected.items())
