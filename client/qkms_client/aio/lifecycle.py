@@ -295,8 +295,8 @@ class AsyncLifecycleCalls(AsyncRunner):
         Before the first call, rotate the key and rewrap all data under the version. The first call disables the
         version; `enable_version` reverts that. After `quiet`, if no member has refused a call that
         needed it, the next call schedules the destruction with the cluster's grace period; `restore_version`
-        reverts that. A member that the profile lacks and that does not respond is left out: check `unreached`.
-        Requires `audit.query`. Raises VersionIsPrimary, also for the first version of a KMIP object.
+        reverts that. Requires `audit.query`. Raises VersionIsPrimary, also for the first version of a KMIP object;
+        and AuditUnavailable, unless every member responds and has a complete log of its calls in that period.
 
         Only calls are checked, so backups and other data that nobody reads meanwhile are lost with the version.
         Find sealed files with `inspect_file`, and move them with `rewrap_file`.

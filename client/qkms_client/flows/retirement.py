@@ -16,6 +16,7 @@ from qkms_client.errors import (
     VersionNotFound,
 )
 from qkms_client.flows.audit import audit_filter, audit_page
+from qkms_client.flows.audit_coverage import find_gap, query_all
 from qkms_client.flows.cluster import list_nodes
 from qkms_client.flows.keys import change_version, get_key, list_versions
 from qkms_client.retirement import Retirement
@@ -26,7 +27,6 @@ from qkms_client.types.access import AuditChain, AuditRecord
 from qkms_client.types.algorithms import MACS
 from qkms_client.types.names import version_name
 
-_PAGE = 1000
 _DESTROYING = (VersionState.DESTROY_SCHEDULED, VersionState.DESTROYED)
 
 
@@ -68,7 +68,16 @@ def retire_version(
     wanted = yield from _list_refused_calls(rules, nodes, parent, since, timeout)
     if wanted or now < since + quiet:
         return Retirement(current, since, since + quiet, wanted, nodes, unreached)
-    yield from _require_all_calls(rules, nodes, name, since, timeout)
+    if unreached:
+        raise AuditUnavailable(
+            f"{name} stays disabled, because calls may have needed it at {', '.join(unreached)}, which you cannot "
+            "reach: retire it from where every member responds, or check their logs and destroy it yourself"
+        )
+    if gap := (yield from find_gap(rules, nodes, since, timeout)):
+        raise AuditUnavailable(
+            f"{name} stays disabled, because the audit cannot prove that it is unused: {gap}. Enable it, retire "
+            "it again, and finish that while the logs are complete"
+        )
     destroy = pb.DestroyVersionRequest(request_id=request_ids[1], name=current.name)
     scheduled = yield from change_version(rules, destroy, pb.DestroyVersionResponse, timeout)
     return Retirement(scheduled, since, since + quiet, (), nodes, unreached)
@@ -113,10 +122,10 @@ def _find_disable_time(rules: Rules, nodes: tuple[str, ...], name: str, timeout:
     """
     times = []
     for node in nodes:
-        records = yield from _query_records(
-            rules, node, AuditChain.MUTATIONS, name, "disable_version", "", None, timeout
+        records = yield from query_all(
+            rules, node, AuditChain.MUTATIONS, timeout, resource=name, method="disable_version"
         )
-        times += [record.time for record in records if record.time is not None]
+        times += [record.time for record in records if record.time is not None and not record.damage]
     if not times:
         raise AuditUnavailable(f"no node has a record of when {name} was disabled; enable it, and retire it again")
     return max(times)
@@ -128,43 +137,8 @@ def _list_refused_calls(
     """Requires a response from every node that serves keys: each records only the calls that it refused itself."""
     found: list[AuditRecord] = []
     for node in nodes:
-        records = yield from _query_records(
-            rules, node, AuditChain.CALLS, parent, "", "VERSION_DISABLED", since, timeout
+        records = yield from query_all(
+            rules, node, AuditChain.CALLS, timeout, resource=f"{parent}*", code="VERSION_DISABLED", since=since
         )
-        found += [record for record in records if not record.damage]
+        found += [each for each in records if not each.damage and each.resource.split("/versions/")[0] == parent]
     return tuple(found)
-
-
-def _require_all_calls(
-    rules: Rules, nodes: tuple[str, ...], name: str, since: datetime, timeout: float | None
-) -> Flow[None]:
-    """Raises AuditUnavailable if a node has archived calls since then: it may have refused one of them."""
-    anything = audit_filter("", "", "", "", "", None, None)
-    for node in nodes:
-        oldest, _, _ = yield from audit_page(rules, AuditChain.CALLS, anything, node, "", 1, timeout)
-        for record in oldest:
-            if record.number > 1 and record.time is not None and record.time > since:
-                raise AuditUnavailable(
-                    f"{node} has archived or deleted its calls before {record.time:%Y-%m-%d %H:%M} UTC, and some "
-                    f"may have needed {name}: enable it, retire it again, and finish that while its calls are kept"
-                )
-
-
-def _query_records(
-    rules: Rules,
-    node: str,
-    chain: AuditChain,
-    resource: str,
-    method: str,
-    code: str,
-    since: datetime | None,
-    timeout: float | None,
-) -> Flow[list[AuditRecord]]:
-    wanted = audit_filter("", method, resource, code, "", since, None)
-    found: list[AuditRecord] = []
-    token = ""
-    while True:
-        records, token, _ = yield from audit_page(rules, chain, wanted, node, token, _PAGE, timeout)
-        found += records
-        if not token:
-            return found

@@ -73,19 +73,14 @@ async def test_an_unreachable_member_fails_a_command_only_if_the_profile_has_it(
     await cluster.stop("node-3")
     words = ["--profile", str(path), *COMMANDS[method], "--json", "--timeout", str(patient(0.5))]
     done = await asyncio.to_thread(CliRunner().invoke, main, words)
+    if "retire" in words:  # its log may have calls for the version
+        assert (done.exit_code, "node-3" in done.stderr, cluster.total(method)) == (4, True, 0), done.output
+        return
     assert done.exit_code == (4 if in_profile else 0), done.output
     assert ("qkms: warning: node-3 " in done.stderr) is not in_profile
     if in_profile:
         return
-    result = json.loads(done.stdout)
-    if "retire" in words:
-        assert (result["asked"], result["unreached"], cluster.total(method)) == (
-            ["node-1", "node-2"],
-            ["node-3"],
-            1,
-        )
-    else:
-        assert (list(result), cluster.total(method)) == (["node-1", "node-2"], 2)
+    assert (list(json.loads(done.stdout)), cluster.total(method)) == (["node-1", "node-2"], 2)
 
 
 async def test_a_named_member_that_is_unreachable_fails_the_command(cluster, connected, tmp_path):

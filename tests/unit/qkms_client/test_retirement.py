@@ -11,7 +11,7 @@ import pytest
 import structlog
 from click.testing import CliRunner, Result
 from google.protobuf.message import Message
-from tests.unit.qkms_client.conftest import ScriptedCluster, Sdk, header, write_profile
+from tests.unit.qkms_client.conftest import Sdk, header, write_profile
 
 from qkms.v1 import audit_pb2, key_pb2
 from qkms_client import VersionState
@@ -93,24 +93,61 @@ async def test_a_version_still_in_use_is_not_retired(kms: Sdk) -> None:
     assert (await kms("retire_version", key, 1, quiet=NOW)).version.state is VersionState.DESTROY_SCHEDULED
 
 
-@pytest.mark.parametrize(("archived_days", "destroyed"), [(50, True), (30, False)])
-async def test_no_version_is_destroyed_if_calls_for_it_may_be_archived(
-    cluster: ScriptedCluster, sdk: Sdk, archived_days: int, destroyed: bool
-) -> None:
-    """The version was disabled 40 days ago. Each node lacks the calls that are older than `archived_days`."""
+GAPS = {
+    "none": "",
+    "earlier calls archived": "",
+    "earlier damage": "",
+    "archived": "archived, deleted or lost",
+    "damaged": "damaged log",
+    "unrecorded": "could not record 3 calls",
+    "end missing": "lost the end",
+    "failing": "failing audit log",
+    "new log": "begun a new log",
+    "member removed": "members/node-4 was removed",
+}
 
-    def record(number: int, days: int) -> audit_pb2.AuditRecord:
-        made = audit_pb2.AuditRecord(number=number)
-        made.time.FromDatetime(datetime.now(UTC) - timedelta(days=days))
-        return made
 
-    def audit(request: Message, _: int) -> Message:
-        assert isinstance(request, audit_pb2.QueryAuditRequest)
-        found = [record(7, 40)] if request.chain == audit_pb2.MUTATIONS else []
-        if request.chain == audit_pb2.CALLS and not request.filter.code:
-            found = [record(500, archived_days)]
-        return audit_pb2.QueryAuditResponse(header=header(), records=found)
+@pytest.mark.parametrize("gap", GAPS)
+async def test_no_version_is_destroyed_unless_the_logs_are_complete(cluster, sdk, gap):
+    """The version was disabled 40 days ago. Calls are ten days apart, and record 4 is the first since then."""
 
+    def ago(days):
+        return datetime.now(UTC) - timedelta(days=days)
+
+    calls = {n: audit_pb2.AuditRecord(number=n, time=ago(75 - 10 * n), line=b"{}") for n in range(1, 8)}
+    for number in {"earlier calls archived": [1, 2], "archived": [1, 2, 3], "end missing": [7]}.get(gap, []):
+        del calls[number]
+    if "damage" in gap:
+        calls[5 if gap == "damaged" else 2].damage = "does not follow"
+    if gap == "unrecorded":
+        calls[5].method, calls[5].line = "audit/resumed", b'{"lost":3}'
+    changes = [audit_pb2.AuditRecord(number=7, time=ago(40), method="disable_version")]
+    if gap == "member removed":
+        changes += [
+            audit_pb2.AuditRecord(number=8, time=ago(9), method="remove_member", resource="members/node-4")
+        ]
+
+    def audit(request, _):
+        wanted = request.filter
+        found = [
+            each
+            for each in (changes if request.chain == audit_pb2.MUTATIONS else calls.values())
+            if each.number > int(request.page_token or 0)
+            if each.damage
+            or (
+                wanted.method in ("", each.method)
+                and not wanted.code
+                and each.time.seconds >= wanted.start_time.seconds
+            )
+        ]
+        return audit_pb2.QueryAuditResponse(header=header(), records=found[: request.page_size])
+
+    ages = [80, 20] if gap == "new log" else [80]
+    keys = [audit_pb2.AuditKey(node_id="node-1", register_time=ago(days)) for days in ages]
+    heads = audit_pb2.GetAuditHeadResponse(calls=audit_pb2.Anchor(length=7), failure="full" * (gap == "failing"))
+    cluster.on_all("AuditService/GetAuditHead", audit_pb2.GetAuditHeadRequest, lambda *_: heads)
+    anchors = audit_pb2.ListAnchorsResponse(keys=keys)
+    cluster.on_all("AuditService/ListAnchors", audit_pb2.ListAnchorsRequest, lambda *_: anchors)
     key = key_pb2.Key(name="keys/a", primary_version=2)
     old = key_pb2.KeyVersion(name="keys/a/versions/1", version=1, state=key_pb2.SUSPENDED)
     answers: dict[str, tuple[type[Message], Message]] = {
@@ -124,10 +161,10 @@ async def test_no_version_is_destroyed_if_calls_for_it_may_be_archived(
     for method, (request, response) in answers.items():
         cluster.on_all(f"KeyService/{method}", request, lambda *_, response=response: response)
     cluster.on_all("AuditService/QueryAudit", audit_pb2.QueryAuditRequest, audit)
-    if destroyed:
+    if destroyed := not GAPS[gap]:
         await sdk("retire_version", "a", 1, quiet=timedelta(days=35))
     else:
-        with pytest.raises(e.AuditUnavailable, match="has archived or deleted its calls before"):
+        with pytest.raises(e.AuditUnavailable, match=GAPS[gap]):
             await sdk("retire_version", "a", 1, quiet=timedelta(days=35))
     assert bool(cluster.total("KeyService/DestroyVersion")) is destroyed
 

@@ -115,7 +115,19 @@ class Window:
 def call_page(folder: Path, start: Head, end: Head, after: int, wanted: Filter, limit: int) -> Page:
     """Returns up to `limit` of this node's calls after record `after`; the chain goes from `start` to `end`."""
     before = start if after <= start.length else None
-    return _page(call_lines(folder, max(after - 1, start.length), end), before, after, wanted, limit, gaps=False)
+    skipped = max(after - 1, start.length)
+    return _page(
+        _mark_missing_end(call_lines(folder, skipped, end), skipped, end), before, after, wanted, limit, gaps=False
+    )
+
+
+def _mark_missing_end(lines: Iterator[Line], number: int, end: Head) -> Iterator[Line]:
+    """No later record reveals that the last ones are missing, so an empty line stands for them."""
+    for line in lines:
+        number = line.number
+        yield line
+    if number < end.length:
+        yield Line(end.length, b"", None, 0)
 
 
 def mutation_page(folder: Path, window: Window, after: int, wanted: Filter, limit: int) -> Page:
@@ -189,6 +201,8 @@ def _page(
 
 
 def _record(before: Head | None, line: Line, *, gaps: bool) -> Record:
+    if line.path is None and not line.text:
+        return Record(b"", None, f"the last records, up to {line.number}, are missing from the files")
     damage = ""
     try:
         check_line(before, line, gaps=gaps)

@@ -41,6 +41,8 @@ def retire(settings: Settings, key: str, version: int, quiet: float) -> None:
       qkms keys retire invoices 1    # disables the version; calls that need it fail and are reported
       qkms keys retire invoices 1    # a day later: schedules its destruction, unless a call needed it
 
+    It schedules nothing unless every member has a complete log of its calls since the version was disabled.
+
     Only calls are checked. Backups and other data that nobody reads meanwhile are lost with the version: count
     sealed files with `qkms inspect-file`, and move them with `qkms rewrap-file`.
 
