@@ -18,7 +18,7 @@ from qkms_node.ledger.access import audit, ownership, quotas, tokens
 from qkms_node.ledger.access import rules as access_rules
 from qkms_node.ledger.backups import rules as backup_rules  # noqa: F401
 from qkms_node.ledger.certificates import inventory, revocations  # noqa: F401
-from qkms_node.ledger.clock import redating
+from qkms_node.ledger.clock import redating, stamping
 from qkms_node.ledger.clock import rules as clock
 from qkms_node.ledger.history import rules as history_rules  # noqa: F401
 from qkms_node.ledger.issuers import rules as issuer_rules  # noqa: F401
@@ -54,6 +54,7 @@ def apply(state: State, command: c.AnyCommand, time_ms: int) -> c.Outcome:
     """Applies `command` at the leader's `time_ms`; a refusal is returned as an outcome, not raised."""
     advance(state, time_ms)
     state.just_scheduled.clear()
+    command = stamping.stamp(command, state.time_ms)
     try:
         if isinstance(command, c.Mutation):
             remembered = replay(state, command.request)

@@ -13,7 +13,17 @@ from qkms_node.ledger.kmip.labels import (
     encode_labels,
     is_object,
 )
-from qkms_node.ledger.kmip.records import KmipRecord, Name, Restrictions, Revocation, Shape, Usage, UsageLimits
+from qkms_node.ledger.kmip.records import (
+    KmipRecord,
+    Name,
+    Restrictions,
+    Revocation,
+    Shape,
+    Usage,
+    UsageLimits,
+    count_from_now,
+    set_date,
+)
 from qkms_node.service.kmip.objects import Candidates, ManagedObject
 from qkms_node.service.kmip.states import State, compute_own_state, compute_state
 
@@ -38,7 +48,9 @@ __all__ = [
     "UsageLimits",
     "compute_own_state",
     "compute_state",
+    "count_from_now",
     "encode_labels",
     "is_object",
     "list_terms",
+    "set_date",
 ]

@@ -7,9 +7,10 @@ from qkms_node.api.convert.header import Headers, mutation_request
 from qkms_node.api.handlers.keys import convert_key, convert_version
 from qkms_node.api.operations import Handlers, write
 from qkms_node.api.repeats import Repeats, list_primaries
-from qkms_node.errors import InvalidField
+from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.service.keys.lifecycle import Keys
 from qkms_node.service.keys.staging import Staging
+from qkms_node.service.kmip.states import State
 
 
 class StagingHandlers(Handlers):
@@ -61,9 +62,13 @@ class StagingHandlers(Handlers):
                 immediately=request.immediately,
             )
         assert outcome.key is not None
+        key = convert_key(self._keys, outcome)
+        if not outcome.changed and key.kmip.state == State.PRE_ACTIVE.value:
+            message = f"keys/{key_id} is a Pre-Active KMIP object, and stays so; activate it over KMIP"
+            raise QkmsError("ILLEGAL_TRANSITION", message, state="PRE_ACTIVATION")
         return pb.ActivateVersionResponse(
             header=self._headers.make(),
-            key=convert_key(self._keys, outcome),
+            key=key,
             version=convert_version(self._keys, key_id, outcome),
             replayed=outcome.replayed,
             already_active=not outcome.changed,

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from qkms.key_ids import join_object_id, tenant_of
 from qkms_node.api.call import new_id
-from qkms_node.api.convert.kmip_objects import KmipRecord, Restrictions, Shape, is_object
+from qkms_node.api.convert.kmip_objects import KmipRecord, Restrictions, Shape, count_from_now, is_object
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.kmip import attributes
 from qkms_node.frontends.kmip.description import list_labelled
@@ -64,13 +64,13 @@ async def rekey(request: Request) -> Payload:
     inherited = KmipRecord(
         replace(old.record.shape, key_format=_choose_format(items)),
         old.record.names,
-        _inherit(old.record.restrictions, offset_s),
+        _inherit(old.record.restrictions),
         (*old.record.attributes, *map(encode, list_labelled(old))),
         complete=old.record.complete,
         fresh=True,
         replaces=old.uid if is_object(old.key) else "",
     )
-    record = fill_record(inherited, items)
+    record = fill_record(inherited if offset_s is None else _move_dates(inherited, offset_s), items)
     uid = join_object_id(tenant, new_id()) if (tenant := tenant_of(old.uid)) and record.replaces else ""
     return [build_uid(await request.objects.create(request.caller, _choose_algorithm(record.shape), record, uid))]
 
@@ -95,17 +95,19 @@ def _choose_algorithm(shape: Shape) -> str:
     return algorithm
 
 
-def _inherit(old: Restrictions, offset_s: int | None) -> Restrictions:
-    """Copies the dates; with an offset, moves them all so that the successor becomes active that much from now."""
-    new = replace(old, revoke_s=None, limits=old.limits and replace(old.limits, count=old.limits.total))
-    if offset_s is None:
-        return new
-    activate_s = int(time.time()) + offset_s
-    shift_s = 0 if old.activate_s is None else activate_s - old.activate_s
-    dates = {name: each + shift_s for name in DATES.values() if (each := getattr(old, name)) is not None}
-    if any(abs(each) >= 2**63 for each in dates.values()):
+def _inherit(old: Restrictions) -> Restrictions:
+    return replace(old, revoke_s=None, limits=old.limits and replace(old.limits, count=old.limits.total))
+
+
+def _move_dates(record: KmipRecord, offset_s: int) -> KmipRecord:
+    """Moves all dates so that the successor becomes active `offset_s` from now."""
+    old, now_s, distances_s = record.restrictions, int(time.time()), {"activate_s": offset_s}
+    for name in DATES.values():
+        if old.activate_s is not None and (date_s := getattr(old, name)) is not None:
+            distances_s[name] = date_s - old.activate_s + offset_s
+    if any(abs(each) >= 2**63 - 2**40 for each in distances_s.values()):  # with room for any "now"
         raise InvalidField("Offset", "moves a date of the object out of range")
-    return replace(new, **dates | {"activate_s": activate_s})
+    return count_from_now(record, now_s, **distances_s)
 
 
 OPERATIONS = (create, rekey)

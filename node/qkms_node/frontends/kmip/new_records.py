@@ -6,7 +6,7 @@ from difflib import get_close_matches
 
 from msgspec.structs import replace
 
-from qkms_node.api.convert.kmip_objects import KmipRecord, Shape
+from qkms_node.api.convert.kmip_objects import KmipRecord, Shape, count_from_now
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.kmip.attribute_table import CLAIMS, DEFINITIONS, PROTECTIONS, Setter
 from qkms_node.frontends.kmip.attributes import Id, build_name, group, is_custom, list_stored
@@ -84,7 +84,7 @@ def _apply_state(record: KmipRecord, state: int | None) -> KmipRecord:
         raise InvalidField("State", "of a new object is Pre-Active or Active; revoke the object afterwards")
     if state != State.ACTIVE or record.restrictions.activate_s is not None:
         return record
-    record = set_instances(record, Tag.ACTIVATION_DATE, [Item(Tag.ACTIVATION_DATE, Type.TIME, int(time.time()))])
+    record = count_from_now(record, int(time.time()), activate_s=0)
     return set_instances(record, Tag.STATE, [_CREATED_ACTIVE])
 
 

@@ -24,6 +24,7 @@ from qkms_node.api.convert.kmip_objects import (
     Revocation,
     compute_own_state,
     compute_state,
+    count_from_now,
     encode_labels,
     is_object,
 )
@@ -82,7 +83,7 @@ class Objects:
     async def mark_served(self, caller: Caller, uid: str) -> None:
         """Notes that an object is no longer Fresh."""
         if self.peek(uid).fresh:
-            await self._note(caller, uid, "keys.export", fresh=False)
+            await self._note(caller, uid, "keys.export", partial(replace, fresh=False))
 
     async def count_usage(self, caller: Caller, uid: str, action: str, size: int) -> None:
         """Counts one message of `size` bytes against the Usage Limits, if there are any."""
@@ -113,7 +114,7 @@ class Objects:
                 return one.record  # most servers ignore that State, so its client may activate the object anyway
             if state is not State.PRE_ACTIVE:
                 raise QkmsError("ILLEGAL_TRANSITION", f"{uid} is not in the state Pre-Active")
-            return _restrict(one, activate_s=int(time.time()))
+            return _set_now(one.record, activate_s=0)
 
         if self._has_record(one := await self.find(caller, uid)):
             await self.change(caller, uid, activate)
@@ -132,7 +133,7 @@ class Objects:
                 return one.record if is_known else replace(one.record, revocation=revocation)
             if earlier is not None or compute_own_state(one, time.time()) > State.DEACTIVATED:
                 return one.record
-            return replace(_restrict(one, revoke_s=int(time.time())), revocation=revocation)
+            return replace(_set_now(one.record, revoke_s=0), revocation=revocation)
 
         if revocation.code in COMPROMISES:
             request = pb.CompromiseVersionRequest(request_id=new_id(), name=version, reason="revoked over KMIP")
@@ -158,7 +159,7 @@ class Objects:
             raise Failure(Reason.PERMISSION_DENIED, f"{uid} is protected from deletion; ask an operator")
         await self.erase(caller, uid)
         if self._has_record(one):
-            await self._note(caller, uid, "keys.destroy", destroy_s=int(time.time()))
+            await self._note(caller, uid, "keys.destroy", partial(_set_now, destroy_s=0))
 
     async def erase(self, caller: Caller, uid: str) -> None:
         """Like `destroy`, in any state."""
@@ -183,10 +184,10 @@ class Objects:
     async def _mark(self, caller: Caller, uid: str, label: str) -> None:
         await self._labelled.relabel(caller, uid, lambda labels: labels | {label: str(int(time.time()))})
 
-    async def _note(self, caller: Caller, uid: str, action: str, **changes: object) -> None:
+    async def _note(self, caller: Caller, uid: str, action: str, note: Callable[[KmipRecord], KmipRecord]) -> None:
         """Records what an operation has done. That has succeeded even if this fails."""
         with suppress(QkmsError):
-            change = Change(f"keys/{uid}", lambda one: replace(one.record, **changes), action)
+            change = Change(f"keys/{uid}", lambda one: note(one.record), action)
             await self.call(caller, self._objects.change, change)
 
 
@@ -201,6 +202,10 @@ def require_protecting(one: ManagedObject) -> None:
     now_s, stop_s = time.time(), one.record.restrictions.protect_stop_s
     if compute_state(one, now_s) is not State.ACTIVE or (stop_s is not None and stop_s <= now_s):
         raise Failure(Reason.WRONG_KEY_LIFECYCLE_STATE, f"{one.uid} is not Active, or past its Protect Stop Date")
+
+
+def _set_now(record: KmipRecord, **distances_s: int) -> KmipRecord:
+    return count_from_now(record, int(time.time()), **distances_s)
 
 
 def _restrict(one: ManagedObject, **changes: object) -> KmipRecord:

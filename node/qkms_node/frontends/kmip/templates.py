@@ -5,7 +5,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from qkms_node.api.convert.kmip_objects import MAX_NAME, KmipRecord, Name, UsageLimits
+from qkms_node.api.convert.kmip_objects import MAX_NAME, KmipRecord, Name, UsageLimits, set_date
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.kmip.attribute_table import DEFINITIONS, SETTABLE, USAGE_LIMITS, Definition
 from qkms_node.frontends.kmip.attributes import Id, format_id, identify
@@ -22,7 +22,7 @@ DATES: dict[int, str] = {
     Tag.PROTECT_STOP_DATE: "protect_stop_s",
     Tag.DEACTIVATION_DATE: "deactivate_s",
 }
-_RESTRICTIONS: dict[int, str] = {**DATES, Tag.SENSITIVE: "sensitive", Tag.EXTRACTABLE: "extractable"}
+_RESTRICTIONS: dict[int, str] = {Tag.SENSITIVE: "sensitive", Tag.EXTRACTABLE: "extractable"}
 _SHAPE: dict[int, str] = {
     Tag.OBJECT_TYPE: "object_type",
     Tag.CRYPTOGRAPHIC_ALGORITHM: "algorithm",
@@ -55,6 +55,8 @@ def set_instances(record: KmipRecord, key: Id, items: Sequence[Item]) -> KmipRec
         return _restrict(record, limits=_parse_limits(items[0]))
     if key == Tag.CRYPTOGRAPHIC_USAGE_MASK:
         return _restrict(record, usage=items[0].value, lenient=False)
+    if isinstance(key, int) and key in DATES:
+        return set_date(record, DATES[key], items[0].value)
     if isinstance(key, int) and key in _RESTRICTIONS:
         return _restrict(record, **{_RESTRICTIONS[key]: items[0].value})
     if isinstance(key, int) and key in _SHAPE:

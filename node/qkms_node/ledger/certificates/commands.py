@@ -5,12 +5,20 @@ import msgspec
 from qkms_node.ledger.certificates.records import CertificateId, Selector, Source
 from qkms_node.ledger.command import Command, Mutation
 
+NOW = 2**48 - 1
+"""The latest time that a selector can have."""
+
 
 class RevokeCertificates(Mutation, frozen=True, tag="revoke_certificates"):
-    """Revokes the certificates that `selector` covers, and their login tokens."""
+    """Revokes the certificates that `selector` covers, and their login tokens.
+
+    `at_most_now`: the ledger replaces later times of the selector, such as NOW, by its own. Needs cluster version
+    13.
+    """
 
     selector: Selector
     reason: str = ""
+    at_most_now: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class ReportedCertificate(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

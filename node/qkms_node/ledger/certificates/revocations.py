@@ -19,7 +19,7 @@ from qkms_node.ledger.certificates.records import RevocationRecord, Selector
 from qkms_node.ledger.clock.records import TOLERANCE_MS
 from qkms_node.ledger.commands import Outcome, Request, RevokeCertificates
 from qkms_node.ledger.history.records import HistoryCause
-from qkms_node.ledger.members.cluster_version import RECOVERY, RELEASE_0_4, cluster_version
+from qkms_node.ledger.members.cluster_version import RECOVERY, RELEASE_0_4, RELEASE_0_5, cluster_version
 from qkms_node.ledger.members.joining import drop_token
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.state import State
@@ -135,7 +135,9 @@ def find_replaced(state: State, selector: Selector) -> RevocationRecord | None:
     It would refuse every new certificate until then.
     """
     earlier = state.revocations.get(key_of(selector))
-    if earlier is None or not state.rewinds or selector.issued_before_ms < state.time_ms - TOLERANCE_MS:
+    if earlier is None or selector.issued_before_ms < state.time_ms - TOLERANCE_MS:
+        return None
+    if not state.rewinds and cluster_version(state) < RELEASE_0_5:
         return None
     return (
         earlier
@@ -148,7 +150,9 @@ def _list_misdated(state: State, selector: Selector) -> list[Selector]:
     if not selector.issued_before_ms or cluster_version(state) < RELEASE_0_4:
         return []
     since_ms = selector.issued_before_ms
-    if not find_replaced(state, selector):
+    # Up to now means all that the ledger knows, even if the clock of their CA was a little ahead.
+    is_up_to_now = since_ms > state.time_ms and cluster_version(state) >= RELEASE_0_5
+    if not (is_up_to_now or find_replaced(state, selector)):
         since_ms = max(since_ms, state.time_ms + TOLERANCE_MS)
     known = (
         state.certificates[key].id

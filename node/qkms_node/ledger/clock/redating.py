@@ -2,6 +2,7 @@
 
 What was made at a wrong time keeps the rest of its lifetime, and a period that began then begins now. Older
 deadlines were right, and stay. Large tables are corrected in parts, each a scheduled action.
+`stored_times` declares what happens to each field.
 """
 
 from collections.abc import Callable
@@ -15,7 +16,9 @@ from qkms_node.ledger.access.rules import EXPIRE_GRANT
 from qkms_node.ledger.clock.records import LATEST, RewindRecord
 from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.ledger.keys.rules import EXPIRE_IMPORT, with_next_rotation
+from qkms_node.ledger.kmip.records import KmipRecord
 from qkms_node.ledger.members import joining
+from qkms_node.ledger.members.cluster_version import RELEASE_0_5, cluster_version
 from qkms_node.ledger.records import Record
 from qkms_node.ledger.schedule import cancel
 from qkms_node.ledger.sessions import rules as sessions
@@ -132,10 +135,19 @@ def _redate_key(state: State, key_id: str, move: Move) -> None:
             if (version := _redate_version(state.versions[place], now_ms, move)) != state.versions[place]:
                 state.versions[place] = version
     key = _limit(old, now_ms, "create_ms", "requested_ms", "republished_ms")
+    if key.kmip and cluster_version(state) >= RELEASE_0_5:
+        key = replace(key, kmip=_redate_object(key.kmip, now_ms // 1000))
     if key.stale_until_ms > now_ms and key.revision < state.rewinds[LATEST].revision:
         key = replace(key, stale_until_ms=move(key.stale_until_ms))
     if key != old or state.versions.changes != changes:
         state.keys[key_id] = replace(with_next_rotation(state, key), revision=state.revision + 1)
+
+
+def _redate_object(record: KmipRecord, now_s: int) -> KmipRecord:
+    """The dates that its client has chosen stay."""
+    given = record.restrictions
+    given = _limit(given, now_s, "revoke_s", *(["activate_s"] if given.activated else []))
+    return _limit(replace(record, restrictions=given), now_s, "change_s", "destroy_s")
 
 
 def _redate_version(version: VersionRecord, now_ms: int, move: Move) -> VersionRecord:
@@ -153,7 +165,7 @@ def _limit_in_order(table: Table[str, R], keys: list[str], now_ms: int, field: s
         table[key] = _limit(table[key], now_ms - age, field)
 
 
-def _limit(record: R, now_ms: int, *fields: str) -> R:
-    """Returns the record with these times at `now_ms` at the latest."""
-    future = [field for field in fields if (getattr(record, field) or 0) > now_ms]
-    return replace(record, **dict.fromkeys(future, now_ms)) if future else record
+def _limit(record: R, now: int, *fields: str) -> R:
+    """Returns the record with these times at `now` at the latest."""
+    future = [field for field in fields if (getattr(record, field) or 0) > now]
+    return replace(record, **dict.fromkeys(future, now)) if future else record

@@ -94,7 +94,9 @@ def encode_labels(record: KmipRecord) -> dict[str, str] | None:
     """Returns the labels of a new object; None if labels cannot hold it."""
     given, content = record.restrictions, b"".join(record.attributes)
     dates = {field: date for field in _DATES if (date := getattr(given, field)) is not None}
-    holdable = replace(Restrictions(given.usage, given.lenient, given.activate_s), **dates)
+    holdable = replace(
+        Restrictions(given.usage, given.lenient, given.activate_s), from_now=given.from_now, **dates
+    )
     too_large = len(record.names) > 1 or HEADER_BYTES + len(content) > MAX_METADATA_BYTES
     if too_large or given != holdable or record.shape != AES_256:
         return None

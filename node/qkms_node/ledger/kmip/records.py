@@ -2,6 +2,8 @@
 
 from enum import IntFlag
 
+from msgspec.structs import replace
+
 from qkms_node.ledger.records import Record
 
 
@@ -51,6 +53,9 @@ class Restrictions(Record, frozen=True, omit_defaults=True):
     `usage`: the mask; 0 if its client gave none. `lenient`: the object is from before cluster version 9, when
     masks had no effect and Pre-Active objects decrypted; its clients may rely on both.
     `activate_s` is None until an activation is set. `revoke_s`: when Revoke deactivated the object.
+    `activated`: the ledger stamped `activate_s`, so no clock can put it in the future. Needs cluster version 13.
+    `from_now`: only in commands, from that version on. The object's dates that the proposer has counted from its
+    own clock, each with its distance in seconds. The ledger sets them again (`clock.stamping`).
     """
 
     usage: int = 0
@@ -63,6 +68,8 @@ class Restrictions(Record, frozen=True, omit_defaults=True):
     sensitive: bool = False
     extractable: bool = True
     limits: UsageLimits | None = None
+    activated: bool = False
+    from_now: tuple[tuple[str, int], ...] = ()
 
     def allows(self, mask: int) -> bool:
         """Whether the usage mask permits all these uses."""
@@ -72,7 +79,7 @@ class Restrictions(Record, frozen=True, omit_defaults=True):
 
     def is_pre_active(self, now_s: float) -> bool:
         """Whether the Activation Date is still to come."""
-        return self.activate_s is None or now_s < self.activate_s
+        return not self.activated and (self.activate_s is None or now_s < self.activate_s)
 
     def is_deactivated(self, now_s: float) -> bool:
         """Whether the object was revoked, or has reached its Deactivation Date."""
@@ -95,6 +102,8 @@ class KmipRecord(Record, frozen=True, omit_defaults=True):
     `of_new_pair`: a public key that is stored by an import, although the cluster has generated it.
     `replaces`, `replaced_by`: the objects before and after a ReKey.
     `has_value`: false if it was registered without a Key Value; the material of its key is then a placeholder.
+
+    A sixteenth field would change the encoding of every record, and so the digest: msgpack's header grows.
     """
 
     shape: Shape
@@ -112,3 +121,22 @@ class KmipRecord(Record, frozen=True, omit_defaults=True):
     change_s: int = 0
     destroy_s: int | None = None
     has_value: bool = True
+
+
+def count_from_now(record: KmipRecord, now_s: int, **distances_s: int) -> KmipRecord:
+    """Sets dates at these distances from the present, which is `now_s` unless the ledger knows better."""
+    dates = {name: now_s + distance_s for name, distance_s in distances_s.items()}
+    from_now = tuple(sorted((dict(record.restrictions.from_now) | distances_s).items()))
+    destroy_s = dates.pop("destroy_s", record.destroy_s)
+    restrictions = replace(record.restrictions, from_now=from_now, **dates)
+    if "activate_s" in dates:
+        restrictions = replace(restrictions, activated=False)
+    return replace(record, restrictions=restrictions, destroy_s=destroy_s)
+
+
+def set_date(record: KmipRecord, name: str, date_s: int) -> KmipRecord:
+    """Sets a date that a client has chosen."""
+    given = record.restrictions
+    from_now = tuple(each for each in given.from_now if each[0] != name)
+    activated = given.activated and name != "activate_s"
+    return replace(record, restrictions=replace(given, from_now=from_now, activated=activated, **{name: date_s}))

@@ -88,6 +88,7 @@ from qkms_node.ledger.commands import (
     UpdateKey,
     UpdatePolicy,
 )
+from qkms_node.ledger.keys.records import KeyRecord
 from qkms_node.ledger.kmip.records import KmipRecord
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.roots import exposure
@@ -116,6 +117,8 @@ def cluster_version(state: State) -> int:
 def required_version(command: AnyCommand) -> int:
     """The lowest cluster version at which every member can apply `command`."""
     if _protects_imports(command) or (isinstance(command, ReportLinkAlarm) and command.baseline is not UNSET):
+        return RELEASE_0_5
+    if _needs_stamps(command):
         return RELEASE_0_5
     if _needs_recovery_secret(command) or isinstance(command, RecoverVersions):
         return RELEASE_0_4
@@ -156,6 +159,22 @@ def required_version(command: AnyCommand) -> int:
             return 6
         case _:
             return 1
+
+
+def _needs_stamps(command: AnyCommand) -> bool:
+    match command:
+        case RevokeCertificates():
+            return command.at_most_now is not UNSET
+        case ImportKey():
+            return _needs_stamps(command.key)
+        case (
+            ChangeObject(record=record)
+            | CreateKey(kmip=KmipRecord() as record)
+            | RecoverVersions(key=KeyRecord(kmip=KmipRecord() as record))
+        ):
+            return bool(record.restrictions.from_now) or record.restrictions.activated
+        case _:
+            return False
 
 
 def _protects_imports(command: AnyCommand) -> bool:

@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import structlog
+from msgspec.structs import replace
 
 from qkms.access_patterns import EXTERNAL
 from qkms_node.audit.trail import trail
@@ -22,7 +23,6 @@ from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.ledger.access.patterns import any_matches
 from qkms_node.ledger.certificates.matching import find_revoked_issuer, read_node_id
 from qkms_node.ledger.certificates.records import RevocationRecord, Selector
-from qkms_node.ledger.commands import RevokeCertificates
 from qkms_node.pki.csr import node_uri
 from qkms_node.service.certificates.impact import assess
 from qkms_node.service.certificates.inventory import Inventory
@@ -94,7 +94,8 @@ class AdministratorRecovery:
             selectors = []
             if stolen_ca is not None:
                 resolution = self._revocations.resolve(state, stolen_ca)
-                selectors += resolution.selectors
+                kept_ms = stolen_ca.selector.keep_known_before_ms  # as asked, not by this node's clock
+                selectors += [replace(each, keep_known_before_ms=kept_ms) for each in resolution.selectors]
                 if obstacle := assess(state, resolution, None, (), lambda *_: False).obstacle:
                     raise QkmsError("REVOCATION_UNSAFE", f"nothing was revoked: {obstacle}")
                 if resolution.risks:
@@ -116,8 +117,9 @@ class AdministratorRecovery:
 
     async def _revoke(self, caller: str, selector: Selector) -> RevocationRecord:
         with self._store.view() as state:
-            selector = self._revocations.fix_times(state, selector)
-        outcome = await self._proposer.execute(RevokeCertificates(make_single_request(caller), selector, REASON))
+            fixed = self._revocations.fix_times(state, selector)
+        command = self._revocations.build_command(make_single_request(caller), selector, fixed, REASON)
+        outcome = await self._proposer.execute(command)
         assert outcome.revocation is not None
         return outcome.revocation
 

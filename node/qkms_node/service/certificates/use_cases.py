@@ -14,6 +14,7 @@ from qkms_node.access.guard import Guard
 from qkms_node.audit.trail import trail
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.ledger.apply import replay
+from qkms_node.ledger.certificates.commands import NOW
 from qkms_node.ledger.certificates.matching import find_revocation, format_name, key_of
 from qkms_node.ledger.certificates.records import (
     CertificateId,
@@ -23,6 +24,7 @@ from qkms_node.ledger.certificates.records import (
     Source,
 )
 from qkms_node.ledger.commands import Outcome, Request, RevokeCertificates
+from qkms_node.ledger.members.cluster_version import RELEASE_0_5, cluster_version
 from qkms_node.ledger.state import State
 from qkms_node.service.access.authorization import admit
 from qkms_node.service.certificates.impact import Impact, assess
@@ -119,11 +121,29 @@ class Revocations:
         # A retry proposes the others again, because only the first may have been committed. A reused id does not.
         is_safe = not impact.obstacle and (force or not resolution.risks)
         others = selectors[1:] if earlier is None or (is_retry and is_safe) else []
-        commands = [RevokeCertificates(request, selectors[0], reason)]
-        commands += [RevokeCertificates(make_single_request(request.principal), each, reason) for each in others]
+        requests = [request, *(make_single_request(request.principal) for _ in others)]
+        commands = [
+            self.build_command(identity, target.selector, each, reason)
+            for identity, each in zip(requests, [selectors[0], *others], strict=True)
+        ]
         # All at once: one of them may cover the caller, who can then propose no more.
         outcomes = await asyncio.gather(*map(self._proposer.execute, commands), return_exceptions=True)
-        return _require_all(outcomes), impact
+        done = _require_all(outcomes)
+        if call is not None and done[0].changed and done[0].revocation:
+            call.resource = format_name(done[0].revocation.selector)
+        return done, impact
+
+    def build_command(self, request: Request, asked: Selector, fixed: Selector, reason: str) -> RevokeCertificates:
+        """Leaves "now" to the ledger, if every member can do that. `fixed` has this node's time for it."""
+        with self._store.view() as state:
+            if cluster_version(state) < RELEASE_0_5:
+                return RevokeCertificates(request, fixed, reason)
+        selector = replace(
+            fixed,
+            issued_before_ms=fixed.issued_before_ms and (asked.issued_before_ms or NOW),
+            keep_known_before_ms=fixed.keep_known_before_ms and asked.keep_known_before_ms,
+        )
+        return RevokeCertificates(request, selector, reason, at_most_now=True)
 
     def resolve(self, state: State, target: Target) -> Resolution:
         """Returns the revocations that a target needs. Raises InvalidField."""
@@ -133,7 +153,7 @@ class Revocations:
         return dataclasses.replace(resolution, is_recognised=resolution.is_recognised or is_repeated)
 
     def fix_times(self, state: State, selector: Selector) -> Selector:
-        """Replaces "now" by a time, which the audit record then has. Raises InvalidField."""
+        """Replaces "now" by this node's time. Raises InvalidField."""
         now_ms = max(self._now_ms(), state.time_ms) + 1
         if selector.issued_before_ms > now_ms:
             raise InvalidField("selector.issued_before", "is in the future; leave it out to revoke up to now")

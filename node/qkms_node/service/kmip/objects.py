@@ -17,7 +17,7 @@ from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
 from qkms_node.ledger.kmip.labels import AES_256, REPLACES, DamagedLabels, is_object, read_record
 from qkms_node.ledger.kmip.objects import NAME_UNCHECKED, list_names, select_holders
 from qkms_node.ledger.kmip.records import KmipRecord
-from qkms_node.ledger.members.cluster_version import INTEGRATIONS, cluster_version
+from qkms_node.ledger.members.cluster_version import INTEGRATIONS, RELEASE_0_5, cluster_version
 from qkms_node.ledger.state import State
 from qkms_node.service.access.authorization import admit
 from qkms_node.service.keys.key_imports import ForeignVersion, KeyImports
@@ -163,7 +163,7 @@ class ManagedObjects:
             if record.names:
                 await self._freshness.ensure(LINEARIZABLE)
             checked = self.names.require_free(principal, [name.value for name in record.names], record.replaces)
-            creation = replace(command, kmip=record, names_checked=checked)
+            creation = replace(command, kmip=self._adapt_to_version(record), names_checked=checked)
             try:
                 if material is None:
                     await self._keys.create(creation)
@@ -199,12 +199,19 @@ class ManagedObjects:
                 added = {name.value for name in record.names} - {*list_names(one.key)}
                 checked = self.names.require_free(principal, added)
                 outcome = await self._proposer.submit(
-                    ChangeObject(request, uid, record, one.key.revision, checked)
+                    ChangeObject(request, uid, self._adapt_to_version(record), one.key.revision, checked)
                 )
                 if outcome.code != "ETAG_MISMATCH" and NAME_UNCHECKED not in outcome.metadata:
                     require_accepted(outcome)
                     return
         raise _give_up(uid)
+
+    def _adapt_to_version(self, record: KmipRecord) -> KmipRecord:
+        """Until the ledger can stamp dates, they stay as this node's clock has given them."""
+        with self._store.view() as state:
+            if cluster_version(state) >= RELEASE_0_5:
+                return record
+        return replace(record, restrictions=replace(record.restrictions, from_now=()))
 
 
 def _inherit_settings(command: CreateKey, old: KeyRecord) -> CreateKey:

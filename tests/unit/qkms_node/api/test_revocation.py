@@ -26,8 +26,9 @@ from qkms_node.config.sections import CaSection, LimitsSection
 from qkms_node.ledger import commands
 from qkms_node.ledger.certificates import inventory
 from qkms_node.ledger.certificates.records import Selector
-from qkms_node.ledger.members.cluster_version import RECOVERY, cluster_version
+from qkms_node.ledger.members.cluster_version import RECOVERY, RELEASE_0_5, cluster_version
 from qkms_node.service.certificates.administrator import proof_file
+from qkms_node.service.certificates.use_cases import Revocations
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -334,3 +335,21 @@ async def test_node_that_is_no_voter_cannot_recover(node):
         state.members["node-2"] = state.members.pop("node-1")
     prove(node)
     assert await reason(recover(node)) == "NOT_A_MEMBER"
+
+
+@pytest.mark.parametrize("error_ms", [86_400_000, -86_400_000])
+async def test_the_clock_of_the_node_that_revokes_does_not_matter(node, tmp_path, monkeypatch, error_ms):
+    assert await node.node.base.store.wait_for(lambda s: cluster_version(s) >= RELEASE_0_5, patient(5))
+    fix_times = Revocations.fix_times
+
+    def fix_by_wrong_clock(self, state, selector):
+        self._now_ms = lambda: int(datetime.now(UTC).timestamp() * 1000) + error_ms
+        return fix_times(self, state, selector)
+
+    monkeypatch.setattr(Revocations, "fix_times", fix_by_wrong_clock)
+    old = issue(node, BOB, tmp_path / "old")
+    done = await node.admin.revoke_certificates(CertificateSelector(principal=BOB.uri))
+    assert done.revocation.selector.issued_before == done.revocation.revoke_time + timedelta(milliseconds=1)
+    await asyncio.sleep(0.002)
+    assert not await is_served(old)
+    assert await is_served(issue(node, BOB, tmp_path / "new"))

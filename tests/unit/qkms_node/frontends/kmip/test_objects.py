@@ -9,12 +9,13 @@ from kmip_node import SYMMETRIC, attribute, creation, kmip_node, named
 from kmip_objects import flag, read_values, reference, registration
 from local_node import BOB
 from qkms.pki.development import Identity
+from qkms_client import errors
 from qkms_dev.cluster.waits import patient
 from qkms_node.frontends.kmip.locate import Criteria
 from qkms_node.frontends.kmip.names import CONTINUE, KEY_COMPROMISE, Operation, Reason, State, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type, structure
 from qkms_node.ledger.commands import RaiseVersion, encode_command
-from qkms_node.ledger.members.cluster_version import INTEGRATIONS, cluster_version
+from qkms_node.ledger.members.cluster_version import INTEGRATIONS, RELEASE_0_5, cluster_version
 from qkms_node.service.ledger.proposer import Proposer
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
@@ -322,3 +323,19 @@ async def test_request_names_a_limited_number_of_attributes(kmip):
         search = Operation.LOCATE, *(attribute(f"x-{number}", "") for number in range(count))
         reading = Operation.GET_ATTRIBUTES, uid, *(reference(f"x-{number}") for number in range(count))
         assert await kmip.attempt(search, reading, option=CONTINUE) == [reason] * 2
+
+
+@pytest.mark.parametrize("kmip", [RELEASE_0_5], indirect=True)
+async def test_objects_that_a_node_with_a_wrong_clock_activates_stay_active(kmip, monkeypatch):
+    active, right = attribute("State", State.ACTIVE, Type.ENUMERATION), time.time
+    first = await kmip.create()
+    with pytest.raises(errors.IllegalTransition, match="activate it over KMIP"):
+        await kmip.sdk.activate_version(first.value, 1)
+    with monkeypatch.context() as wrong:
+        wrong.setattr(time, "time", lambda: right() + 3_600)  # the replica reads time_ns
+        await kmip.call(Operation.ACTIVATE, first)
+        await kmip.create(active)
+        await kmip.call(Operation.REKEY, first, Item(Tag.OFFSET, Type.INTERVAL, 0))
+        row = await kmip.sdk.encrypt(first.value, b"data")
+    assert len(await kmip.locate(active)) == 3
+    assert (await kmip.sdk.decrypt(first.value, row.ciphertext)).plaintext == b"data"
