@@ -231,7 +231,7 @@ class RevocationImpact(_message.Message):
 
     @_builtins.property
     def leftovers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """What those certificates or their principals may have created or changed, and stays in effect:
+        """What those certificates or their principals hold, or may have created or changed, and stays in effect:
         joinTokens/{node id}, members/{id}, recovery/{set id}, issuers/{id}, grants/{id}, tokens/{id}, roles/{id} and
         policies/{id}, in this order.
         """
