@@ -17,7 +17,7 @@ from qkms_chaos.simulation.system_calls import path_on
 from qkms_node.consensus.journal.journal import DurableJournal
 from qkms_node.consensus.model.change_rules import Change
 from qkms_node.consensus.model.files import DiskFault
-from qkms_node.consensus.model.messages import Hello, KeyOffer, KeyResponse, Message
+from qkms_node.consensus.model.messages import Greeting, Hello, KeyOffer, KeyResponse, Message
 from qkms_node.consensus.model.replica import Role
 from qkms_node.consensus.model.settings import Timing
 from qkms_node.consensus.net.frames import FrameReader, frame
@@ -155,7 +155,7 @@ class QkmsNode(Node):
 
     def peer_sent(self, peer: str, connection: int, data: bytes) -> None:
         for message in self._readers[connection].feed(data):
-            assert not isinstance(message, Hello | KeyOffer | KeyResponse)
+            assert not isinstance(message, Greeting | KeyOffer | KeyResponse)
             self._raft.receive(peer, message)
 
     # The background thread.

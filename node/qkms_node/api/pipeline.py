@@ -30,6 +30,7 @@ from qkms_node.api.turns import Account, choose_account
 from qkms_node.audit.call_log import CallLog
 from qkms_node.audit.trail import NotedDecision, trail
 from qkms_node.errors import QkmsError, Unidentified, detach, discard_outcome, fault
+from qkms_node.service.cluster.supersession import Supersession
 from qkms_node.service.ledger.refusals import RefusalCheck, is_revisable
 from qkms_node.service.restore.gate import RestoreGate
 from qkms_node.service.work.waiting import MustWait
@@ -65,7 +66,9 @@ class Pipeline:
         revocations: RevocationCheck,
         restore: RestoreGate,
         is_witness: Callable[[str], bool],
+        supersession: Supersession,
     ) -> None:
+        self._supersession = supersession
         self.limiter = limiter
         self._witness_id = ""
         self._is_witness = is_witness
@@ -265,6 +268,8 @@ class Pipeline:
             self._confine_witness(call)
         elif not call.operation.at_witness:
             raise _refuse_as_witness(self._witness_id)
+        if self._supersession.claim is not None and not _outlasts_supersession(call.operation):
+            self._supersession.require_current()
         if self._restore.is_closed and not _is_about_the_cluster(call.operation):
             self._restore.require_open()
         if call.operation.audited is Audited.BEFORE_RESPONSE:
@@ -446,6 +451,11 @@ def _is_about_the_cluster(operation: Operation[Any, Any]) -> bool:
     """Whether an operation involves nothing that a restore replaces."""
     service = operation.name.partition("/")[0]
     return service == "ClusterService" or (operation.administers and service != "PolicyService")
+
+
+def _outlasts_supersession(operation: Operation[Any, Any]) -> bool:
+    """Whether an operation is needed to save the keys and the audit log of a cluster that was given up."""
+    return operation.at_witness or operation.name in ("ClusterService/Backup", "ClusterService/ListEndpoints")
 
 
 def _refuse_as_witness(node_id: str) -> QkmsError:

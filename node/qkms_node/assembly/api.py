@@ -114,6 +114,7 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
         base.revocations,
         base.gate,
         base.witnesses.is_principal,
+        base.supersession,
     )
 
     uses = guard, background.versions, base.work

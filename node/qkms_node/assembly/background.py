@@ -113,7 +113,7 @@ class Background:
         self._rotator = Rotator(replica, store, self.materials, proposer, voters, monotonic_ms, now_ms)
         base.metrics.collect_from(RotationState(self.count_overdue_rotations))
         self.anchorer = Anchorer(config, store, roots, proposer, freshness, base.calls, base.spool)
-        self.backup = Backup(config, base.guard, store, roots, proposer, freshness, now_ms)
+        self.backup = Backup(config, base.guard, store, roots, proposer, freshness, base.supersession, now_ms)
         self._schedule: BackupSchedule | None = None
         if config.backup is not None:
             self._schedule = BackupSchedule(
@@ -138,7 +138,7 @@ class Background:
             members.reset,
             epochs.reset,
             partial(search_exposed_keys, self.exposure),
-            partial(record_loss, AcceptedLoss(config, store, freshness, proposer)),
+            partial(record_loss, AcceptedLoss(config, store, freshness, proposer, base.supersession)),
             linking.step,
             RootMaintenance(roots, self.voter, self.recovery, redistribution, survey, base.reports).step,
             keys.validate,

@@ -26,6 +26,7 @@ from qkms_node.service.cluster.member_file import load_members
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.cluster.rejoining import Rejoining
 from qkms_node.service.cluster.site_file import load_sites
+from qkms_node.service.cluster.supersession import Supersession
 from qkms_node.service.cluster.versions import ClusterVersions
 from qkms_node.service.cluster.witnesses import Witnesses
 from qkms_node.service.ledger.capacity import Capacity
@@ -68,6 +69,8 @@ class Foundation:
         self.metrics.collect_from(WorkState(self.work.use))
         self.spans = make_spans(config)
         self.replica = MeasuredReplica(make_replica(self.store), self.metrics, self.spans)
+        self.supersession = Supersession(config, self.store)
+        self.replica.set_fence(self.supersession)
         self.metrics.collect_from(AuditState(self.calls, self.spool, self.store.view))
         factory = SealFactory(
             config.seal, config.cluster.id, config.node.id, audit_folder / AUDIT_KEY_FILE, config.node.data_dir
@@ -109,6 +112,7 @@ class Foundation:
             self.freshness,
             self.calls,
             self.gate,
+            self.supersession,
         )
         self.rejoining = Rejoining(config, self.members, self.store, self.freshness, self.replica)
         self.inventory = Inventory(config, self.members, self.store, self.proposer, self.revocations)

@@ -75,10 +75,14 @@ class Node:
             pass
 
     async def _watch_role(self) -> None:
-        """The ledger may know this node as a witness although its configuration does not say so."""
+        """The ledger may know this node as a witness although its configuration does not say so.
+
+        An operator may also let a superseded node go on.
+        """
         while True:
             await asyncio.sleep(ROLE_PERIOD_S)
             self._follow_role()
+            self.base.supersession.follow_mark()
 
     def _follow_role(self) -> None:
         with self.base.store.view() as state:

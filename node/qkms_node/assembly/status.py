@@ -31,6 +31,7 @@ def build_status(
     conditions = Conditions(config, base.store, background.rule_warnings, background.certificates)
 
     def list_warnings() -> Iterator[Report]:
+        yield from base.supersession.list_warnings()
         yield from report_all("awaiting-restore", *base.gate.list_warnings())
         yield from report_all("token-failed", *base.roots.list_warnings())
         yield from report_all("ledger-filling", *base.capacity.warnings)

@@ -11,6 +11,7 @@ from qkms_node.config.node import Config
 from qkms_node.consensus.journal.listing import list_journal
 from qkms_node.ledger.history.doubtful import Doubtful
 from qkms_node.service.cluster import losses
+from qkms_node.service.cluster.supersession_files import locate_rehearsal_mark
 from qkms_node.setup.enrol_section import add_enrol_section
 
 _LOSS_WARNING = """\
@@ -23,18 +24,22 @@ _ALONE_WARNING = """\
 nothing was changed. This node's log ends with entry {index} of term {term}; the members are {members}.
 
 Continue alone only if a majority of the voters is lost for good. Otherwise start the others again.
-1. Make sure that the other nodes are stopped, and will not start again with their old data. If a majority of
-   them still runs, there will be two clusters with different keys.
+1. Keep the other nodes from starting with their old data, if you can. They stop serving when they reach this
+   one. Until then, a majority of them is a second cluster with different keys.
 2. Run this on every survivor, and choose the one with the highest term, and among those the highest entry.
    A witness cannot be chosen. What only it and the lost nodes held is gone.
-3. Copy its data folder, then run this there again with --yes, and start the node. It is then a cluster of one,
-   with all keys; its audit log shows the removal of the others.
+3. Keep a copy of its data folder. Run this again on the original with --yes, and start the node. It is
+   then a cluster of one, with all keys; its audit log shows the removal of the others.
 4. Bring back each other node in a new folder: qkms cluster replace OLD NEW. For that, --yes adds a section
    [enrol] to this node's configuration if it has none."""
 
 _NO_RETURN = """\
-Erase the other nodes' data before their machines rejoin your network. If a majority of them starts again, it
-forms a second cluster with other keys, and this one cannot stop that. See docs/operate/recovery.md."""
+Keep this node at its address: the old nodes stop serving when they reach it there. Where they cannot, or run a
+release before 0.5.0, a majority of them forms a second cluster. See docs/operate/recovery.md."""
+
+_REHEARSAL = """\
+This data folder is a copy, so this counts as a rehearsal, and the other nodes are not told to stop. If this node
+is to replace them, delete {mark}"""
 
 _DOUBTFUL = """
 This node does not know whether these versions were committed. The lost nodes may have given their numbers to
@@ -125,7 +130,8 @@ def continue_alone(config: Config, *, confirmed: bool) -> str:
     if config.ca is None or config.ca.key_file is None:
         lines.append(f"  qkms cert intermediate {me} --ca FOLDER    # unless it signs certificates already")
     lines += [f"  qkms cluster replace {other} {other}" for other in sorted(log.members) if other != me]
-    return "\n".join([*lines, _NO_RETURN, *doubtful])
+    mark = locate_rehearsal_mark(config.node.data_dir)
+    return "\n".join([*lines, _REHEARSAL.format(mark=mark) if mark.exists() else _NO_RETURN, *doubtful])
 
 
 def _describe_doubtful(found: list[Doubtful]) -> list[str]:

@@ -26,6 +26,7 @@ COMMANDS = {
     ),
     "trust-witness": LazyCommand("trust_witness", "command", "Let a witness lead once, after a double failure."),
     "continue-alone": LazyCommand("journal", "continue_alone_command", "Make this node the only member."),
+    "keep-history": LazyCommand("keep_history", "command", "Go on with a cluster that was given up by mistake."),
 }
 EXIT_CODES = "Exit status: 0 done or stopped on request, 1 failed, 2 bad configuration or usage, 130 interrupted."
 
@@ -69,6 +70,7 @@ def main(config_file: Path | None) -> None:
       qkms-node accept-loss --config node-1.toml
       qkms-node trust-witness --config node-1.toml
       qkms-node continue-alone --config node-1.toml
+      qkms-node keep-history --config node-1.toml
       qkms-node join --token - --server HOST:PORT --ca-fingerprint F --dir node-4
       qkms-node serve --config node-1.toml
     """

@@ -32,6 +32,7 @@ from qkms_node.frontends.descriptors import raise_limit
 from qkms_node.memory_protection import protect_memory
 from qkms_node.pki.tls_files import recover_replacement
 from qkms_node.service.cluster.bootstrap_mark import require_data
+from qkms_node.service.cluster.supersession_files import record_origin
 from qkms_node.setup.secrets_folder import SecretsFolder
 
 log = structlog.get_logger(__name__)
@@ -77,6 +78,7 @@ def serve(config: Config, path: Path, supplied: SecretsFolder | None = None) -> 
     require_data(config)
     # Lock the folder before opening anything in it: a second process would overwrite the files of the first.
     with locked_folder(config.node.data_dir):
+        record_origin(config.node.data_dir)
         _run(_serve(config, path, supplied))
 
 

@@ -7,6 +7,7 @@ no caller waits longer than its timeout.
 
 import asyncio
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,7 @@ from qkms_node.consensus.loop_watch import LoopWatch
 from qkms_node.consensus.model.change_rules import Change
 from qkms_node.consensus.model.configuration import Configuration
 from qkms_node.consensus.model.entries import decode_configuration
+from qkms_node.consensus.model.fence import Fence
 from qkms_node.consensus.model.messages import Note
 from qkms_node.consensus.model.replica import (
     NoQuorum,
@@ -257,6 +259,10 @@ class SyncObjReplica:
     def listen_for_notes(self, listener: NoteListener) -> None:
         """See Replica.listen_for_notes."""
         self._note_listener = listener
+
+    def set_fence(self, fence: Fence) -> None:
+        """See Replica.set_fence."""
+        self._member = replace(self._member, fence=fence)
 
     def status(self) -> ReplicaStatus:
         """The state of consensus on this node after its last tick; never blocks."""

@@ -9,6 +9,7 @@ import time
 
 from qkms_node.consensus.model.change_rules import Change
 from qkms_node.consensus.model.configuration import Configuration
+from qkms_node.consensus.model.fence import Fence
 from qkms_node.consensus.model.replica import (
     ChangeRefused,
     NoQuorum,
@@ -81,6 +82,9 @@ class LocalReplica:
         """Does nothing: there is no other member."""
 
     def listen_for_notes(self, listener: NoteListener) -> None:
+        """Does nothing: there is no other member."""
+
+    def set_fence(self, fence: Fence) -> None:
         """Does nothing: there is no other member."""
 
     def status(self) -> ReplicaStatus:

@@ -4,8 +4,7 @@ It appends two entries to the member's log, in a new term: a configuration with 
 for the state machine. At the next start the member elects itself and commits everything in its log. Entries that
 only the lost members held are gone, and those that only this member held take effect.
 
-A lost member that returns is refused, because it is no longer in the configuration. If a majority of the old
-voters still runs, though, there are now two clusters.
+A lost member that returns is refused, because it is no longer in the configuration, and is told to halt (`fence`).
 """
 
 import os

@@ -13,9 +13,11 @@ from typing import NamedTuple, Protocol
 
 from qkms_node.consensus.journal.journal import DurableJournal
 from qkms_node.consensus.model.configuration import NOBODY, Configuration
+from qkms_node.consensus.model.entries import decode_batch
+from qkms_node.consensus.model.fence import Fence, LoggedCommand, Visit
 from qkms_node.consensus.model.files import DiskFault
-from qkms_node.consensus.model.messages import Message, Note
-from qkms_node.consensus.model.replica import NoteListener, Role, StateMachine
+from qkms_node.consensus.model.messages import Claim, Message, Note
+from qkms_node.consensus.model.replica import NoQuorum, NoteListener, Role, StateMachine
 from qkms_node.consensus.model.settings import Limits, LinkEncryption, Timing, Tls
 from qkms_node.consensus.net.peer_keys import PeerKeys
 from qkms_node.consensus.raft.core import Report
@@ -53,6 +55,12 @@ class Member:
     is_stalled: Callable[[], bool] = lambda: False  # whether the node's event loop hangs
     witnesses: frozenset[str] = frozenset()
     is_report: IsReport = lambda _witness, _command: False
+    fence: Fence = field(default_factory=Fence)
+
+
+HALTED_STEP_S = 0.2
+QUORUM_S = 5.0
+"""A member counts as having a quorum for this long after its last read barrier."""
 
 
 class View(NamedTuple):
@@ -98,6 +106,8 @@ class Routes(Network, Protocol):
     @property
     def groups(self) -> Mapping[str, str]: ...
 
+    def halt(self, survivor: str | None) -> None: ...
+
 
 class Ticker:
     """Loads journal and snapshot when it is created. Other threads may read `view` and append to `inbox`."""
@@ -108,6 +118,7 @@ class Ticker:
         self._on_ended = ended
         self.inbox: deque[Submitted] = deque()
         self.view = View()
+        self._is_halted = False
         journal = DurableJournal(
             member.data_dir / "journal", member.cluster_id, member.node_id, member.limits.segment_bytes
         )
@@ -132,10 +143,26 @@ class Ticker:
 
     def step(self) -> float:
         """Runs one tick, which flushes before anything is sent. Returns the seconds until the next is due."""
+        self._follow_fence()
         self._take_calls()
-        wait = self._raft.tick()
+        wait = HALTED_STEP_S if self._is_halted else self._raft.tick()
         self._answer(self._raft)
         return wait
+
+    def _follow_fence(self) -> None:
+        """A halted engine is not ticked, which is as safe for Raft as a paused process."""
+        fence, raft = self._member.fence, self._raft
+        claim = fence.claim
+        if self._is_halted == (claim is not None):
+            return
+        self._is_halted = claim is not None
+        self._routes.halt(claim.survivor if claim else None)
+        if self._is_halted:
+            raft.proposals.end_all()
+            raft.reads.end_all()
+            unapplied = (entry for entry in raft.core.journal[1:] if entry[1] > raft.core.applied_index)
+            batches = ((entry[1], batch) for entry in unapplied if (batch := decode_batch(entry)) is not None)
+            fence.keep_tail([LoggedCommand(index, ms, one) for index, (ms, batch) in batches for one in batch])
 
     def note_stall(self, is_stalled: bool) -> None:
         """Tells the engine whether the node's event loop hangs."""
@@ -175,6 +202,16 @@ class Ticker:
     def on_unknown(self, peer: str) -> None:
         self._raft.bootstrap.note_unknown(peer)
 
+    def on_visit(self, visit: Visit) -> Claim | None:
+        return self._member.fence.answer(visit)
+
+    def on_claim(self, peer: str, claim: Claim) -> None:
+        core, fresh_since = self._raft.core, self._raft.reads.fresh_since
+        # A member that is catching up passes through the states of earlier histories.
+        if not core.journal.newcomer.active and peer not in core.witnesses:
+            has_quorum = fresh_since is not None and core.now() - fresh_since < QUORUM_S
+            self._member.fence.hear(peer, claim, has_quorum=has_quorum)
+
     def on_message(self, peer: str, message: Message) -> None:
         if not isinstance(message, Note):
             self._raft.receive(peer, message)
@@ -184,7 +221,10 @@ class Ticker:
     def _take_calls(self) -> None:
         for _ in range(len(self.inbox)):
             item = self.inbox.popleft()
-            if isinstance(item, Proposal):
+            if self._is_halted and isinstance(item, Proposal | Waiter):
+                item.result = NoQuorum("a later history has superseded that of this node")
+                self._on_ended([item])
+            elif isinstance(item, Proposal):
                 self._raft.propose(item)
             elif isinstance(item, Waiter):
                 self._raft.reads.add(item)
@@ -204,6 +244,16 @@ class Ticker:
 
     def _publish(self, raft: Raft) -> None:
         core = raft.core
+        if self._is_halted:
+            self.view = View(
+                term=core.term,
+                commit_index=core.commit_index,
+                applied_index=core.applied_index,
+                configuration=core.members.configuration,
+                free_bytes=raft.disk_space.free,
+                witnesses=core.witnesses,
+            )
+            return
         self.view = View(
             core.role,
             core.term,

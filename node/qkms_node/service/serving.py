@@ -9,6 +9,7 @@ from qkms_node.audit.call_log import CallLog
 from qkms_node.consensus.model.replica import Replica
 from qkms_node.errors import QkmsError, detach
 from qkms_node.service.cluster.members import Members
+from qkms_node.service.cluster.supersession import Supersession
 from qkms_node.service.ledger.freshness import RETRY_AFTER_S, Freshness
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.restore.gate import RestoreGate
@@ -30,6 +31,7 @@ class Serving:
     freshness: Freshness
     calls: CallLog
     gate: RestoreGate
+    supersession: Supersession
     is_stopping: bool = False
 
     def require(self) -> None:
@@ -80,4 +82,5 @@ class Serving:
     def _require_running(self) -> None:
         if self.is_stopping:
             raise QkmsError("SHUTTING_DOWN", f"node {self.node_id} is stopping; ask another node", RETRY_AFTER_S)
+        self.supersession.require_current()
         self.calls.require()

@@ -6,6 +6,7 @@ from contextlib import contextmanager
 
 from qkms_node.consensus.model.change_rules import Change
 from qkms_node.consensus.model.configuration import Configuration
+from qkms_node.consensus.model.fence import Fence
 from qkms_node.consensus.model.replica import ConsensusError, NoteListener, Replica, ReplicaStatus
 from qkms_node.telemetry.metrics import Metrics
 from qkms_node.telemetry.traces import Spans
@@ -79,6 +80,10 @@ class MeasuredReplica:
     def listen_for_notes(self, listener: NoteListener) -> None:
         """See Replica.listen_for_notes."""
         self._inner.listen_for_notes(listener)
+
+    def set_fence(self, fence: Fence) -> None:
+        """See Replica.set_fence."""
+        self._inner.set_fence(fence)
 
     def status(self) -> ReplicaStatus:
         """See Replica.status."""

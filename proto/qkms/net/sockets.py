@@ -1,6 +1,7 @@
 """TCP sockets for hosts that have several addresses, such as one of IPv4 and one of IPv6."""
 
 import errno
+import ipaddress
 import os
 import selectors
 import socket
@@ -102,3 +103,16 @@ def open_connection(host: str, port: int, timeout_s: float) -> socket.socket:
         finally:
             for key in pending.get_map().values():
                 cast(socket.socket, key.fileobj).close()
+
+
+def is_own_address(host: str) -> bool:
+    """Whether an IP address is one of this machine's: the route to it then starts at that very address."""
+    try:
+        address = ipaddress.ip_address(host)
+        with socket.socket(
+            socket.AF_INET if address.version == 4 else socket.AF_INET6, socket.SOCK_DGRAM
+        ) as probe:
+            probe.connect((host, 9))  # sends nothing
+            return address.is_loopback or ipaddress.ip_address(probe.getsockname()[0]) == address
+    except (OSError, ValueError):
+        return False

@@ -9,8 +9,9 @@ from typing import TypeVar
 
 from qkms_chaos.simulation.cluster.runtime.runtime import Runtime
 from qkms_chaos.simulation.network import Network
+from qkms_node.consensus.model.fence import Visit
 from qkms_node.consensus.model.files import make_folder
-from qkms_node.consensus.model.messages import Hello, KeyOffer, KeyResponse, Message
+from qkms_node.consensus.model.messages import Greeting, Hello, KeyOffer, KeyResponse, Message
 from qkms_node.consensus.net.frames import FrameReader, frame
 from qkms_node.consensus.raft.snapshots import Pause
 from qkms_node.consensus.ticker import Ended, Member, Submitted, Ticker
@@ -60,6 +61,7 @@ class Engine:
         self._events: deque[Callable[[], None]] = deque()
         self._readers: dict[str, FrameReader] = {}
         self._admitted: frozenset[str] = frozenset()
+        self._survivor: str | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._due_s = 0.0
         self._worker_free_s = 0.0
@@ -152,6 +154,11 @@ class Engine:
         for peer in sorted(gone):
             self._network.drop(self._process.name, peer, silently=False)
 
+    def halt(self, survivor: str | None) -> None:
+        self._survivor = survivor
+        for peer in sorted(self._admitted) if survivor else ():
+            self._network.drop(self._process.name, peer, silently=False)
+
     def flush(self) -> None:
         """Does nothing: `send` has sent everything."""
 
@@ -162,10 +169,18 @@ class Engine:
         return self._alive and not (self._process.dead or self._process.paused)
 
     def admits(self, peer: str) -> bool:
-        return peer in self._admitted
+        return peer in self._admitted and self._survivor in (None, peer)
 
     def refused(self, peer: str) -> None:
-        self._post(self.ticker.on_unknown, peer)
+        self._post(self._answer, peer)
+
+    def _answer(self, peer: str) -> None:
+        me, is_admitted = self._process.name, peer in self._admitted
+        if not is_admitted:
+            self.ticker.on_unknown(peer)
+        claim = self.ticker.on_visit(Visit(peer, is_admitted, False, SUPPORTED))
+        if claim is not None and isinstance(caller := self._network.get_endpoint(peer), Engine):
+            caller._post(caller.ticker.on_claim, me, claim)
 
     def opened(self, peer: str, connection: int) -> None:
         self._post(self._connect, peer)
@@ -182,7 +197,7 @@ class Engine:
 
     def _connect(self, peer: str) -> None:
         member = self._member
-        if peer not in self._admitted:  # removed while the connection was opening
+        if peer not in self._admitted or self._survivor:  # removed while the connection was opening
             self._network.drop(member.node_id, peer, silently=False)
             return
         self._readers[peer] = FrameReader(member.limits.frame_bytes)
@@ -197,5 +212,5 @@ class Engine:
 
     def _receive(self, peer: str, data: bytes) -> None:
         for message in self._readers[peer].feed(data) if peer in self._readers else ():
-            assert not isinstance(message, Hello | KeyOffer | KeyResponse)
+            assert not isinstance(message, Greeting | KeyOffer | KeyResponse)
             self.ticker.on_message(peer, message)

@@ -68,12 +68,15 @@ class Truth:
         self.roots: dict[int, RootRecord] = {}
         self.active_epoch = self.time_ms = 0
         self.lost_logs = 0
+        self.given_up: set[str] = set()
+        """The machines that run with the log of a history that was given up."""
         self.listeners: list[Callable[[AnyCommand, Outcome, State], None]] = []
         apply = LedgerStore.apply
 
         def watch(store: LedgerStore, index: int, time_ms: int, command: bytes) -> bytes:
             outcome = apply(store, index, time_ms, command)
-            self._compare(store, index, command, outcome)
+            if runtime.current.name not in self.given_up:
+                self._compare(store, index, command, outcome)
             return outcome
 
         runtime.patch(LedgerStore, "apply", watch)

@@ -14,7 +14,6 @@ from qkms_node.api.handlers.roots import parse_set_id
 from qkms_node.api.operations import Handlers, read
 from qkms_node.errors import InvalidField
 from qkms_node.service.cluster.backup import MESSAGE_BYTES, Backup, PassphraseKey
-from qkms_node.service.ledger.freshness import LINEARIZABLE
 
 
 class BackupHandlers(Handlers):
@@ -34,9 +33,9 @@ class BackupHandlers(Handlers):
         elif not request.current_recovery_key:
             key = parse_set_id("recovery_set_id", request.recovery_set_id)
         header: ResponseHeader | None = None
-        async for data, signature in self._backup.save(caller.principal, key):
+        async for data, signature in self._backup.save(caller.principal, key, caller.address):
             first = header is None
-            header = header or self._headers.make(LINEARIZABLE)
+            header = header or self._headers.make(self._backup.consistency)
             yield pb.BackupResponse(
                 header=header if first else None, data=data, last=signature is not None, signature=signature or b""
             )

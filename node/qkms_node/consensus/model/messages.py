@@ -31,6 +31,24 @@ class Hello(_Message, tag=0, frozen=True):
     sealed_only: bool = False
 
 
+class Claim(msgspec.Struct, frozen=True):
+    """The history that began at `start_ms` has replaced all earlier ones. `survivor`: a node of it."""
+
+    history: Count
+    start_ms: Annotated[int, msgspec.Meta(ge=0, le=2**46)]
+    is_restore: bool
+    survivor: MemberId
+
+
+class Superseded(_Message, tag=29, frozen=True):
+    """The only frame of the accepting end, in place of its Hello (`fence`)."""
+
+    cluster_id: str
+    sender: str
+    receiver: str
+    claim: Claim
+
+
 class Append(_Message, tag=1, frozen=True):
     """Log entries after (`prev_index`, `prev_term`); without entries, a heartbeat and a probe."""
 
@@ -274,8 +292,18 @@ Message = (
     | TrustWitness
 )
 
-SINCE: dict[type, int] = {Clock: 2, Started: 2, DiskStatus: 2, Note: 7, Ping: 7, Pong: 7, TrustWitness: 12}
+SINCE: dict[type, int] = {
+    Clock: 2,
+    Started: 2,
+    DiskStatus: 2,
+    Note: 7,
+    Ping: 7,
+    Pong: 7,
+    TrustWitness: 12,
+    Superseded: 13,
+}
 """The version (`ledger.cluster_version`) that added a message, if not 1. Older nodes do not accept it."""
 
 LinkMessage = KeyOffer | KeyResponse
-Received = Hello | Message | LinkMessage
+Greeting = Hello | Superseded
+Received = Greeting | Message | LinkMessage

@@ -12,6 +12,7 @@ from typing import Protocol
 
 from qkms_node.consensus.model.change_rules import Change
 from qkms_node.consensus.model.configuration import Configuration
+from qkms_node.consensus.model.fence import Fence
 
 
 class Role(enum.Enum):
@@ -193,6 +194,10 @@ class Replica(Protocol):
 
     def listen_for_notes(self, listener: NoteListener) -> None:
         """Sets the listener, which runs on the event loop. Call it before `start`."""
+        ...
+
+    def set_fence(self, fence: Fence) -> None:
+        """Sets what decides whether a later history has superseded this member. Call it before `start`."""
         ...
 
     def status(self) -> ReplicaStatus:

@@ -61,9 +61,16 @@ class Round:
         self.current: SocketAddress | None = None
         self._reached: SocketAddress | None = None
         self._origin: SocketAddress | None = None
+        self._resolved: list[SocketAddress] = []
+
+    @property
+    def is_configured(self) -> bool:
+        """Whether `current` is an address of the member's name, and not only one that a connection came from."""
+        return self.current in self._resolved
 
     def begin(self, addresses: list[SocketAddress]) -> None:
         """Starts with the address at which the member responded last, and ends with its origin."""
+        self._resolved = addresses
         self.remaining = sorted(addresses, key=lambda address: address != self._reached)
         if self._origin is not None and self._origin not in addresses:
             self.remaining.append(self._origin)

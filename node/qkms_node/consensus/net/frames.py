@@ -5,14 +5,14 @@ A frame is a 4-byte big-endian length, one byte for the kind, and the body:
     VERSION    one message, a msgpack array whose first element is its tag
     ENCRYPTED  a record under a key of a QKD link, which contains frames of the first kind (`encrypted_frames`)
 
-The first frame of a stream is a Hello. This module does not decide which peer may send which message.
+The first frame of a stream is a Hello or Superseded. This module does not decide who may send which message.
 """
 
 from collections.abc import Callable
 
 import msgspec
 
-from qkms_node.consensus.model.messages import Hello, KnownMembers, LinkMessage, Message, Received
+from qkms_node.consensus.model.messages import Greeting, KnownMembers, LinkMessage, Message, Received
 from qkms_qkd.unreadable import UNREADABLE
 
 VERSION = 1
@@ -30,7 +30,7 @@ class FrameRejected(Exception):
 
 
 _encoder = msgspec.msgpack.Encoder()
-_hello = msgspec.msgpack.Decoder(Hello)
+_hello: msgspec.msgpack.Decoder[Greeting] = msgspec.msgpack.Decoder(Greeting)
 _message: msgspec.msgpack.Decoder[Message | LinkMessage] = msgspec.msgpack.Decoder(Message | LinkMessage)
 
 
@@ -102,7 +102,7 @@ class FrameReader:
 
     def _plain(self, body: bytes) -> Received:
         message = self._decode(body)
-        if self._encrypted or (self._encrypted_only and not isinstance(message, Hello | LinkMessage)):
+        if self._encrypted or (self._encrypted_only and not isinstance(message, Greeting | LinkMessage)):
             raise FrameRejected("a plain frame, but only frames encrypted under a QKD key are accepted")
         return message
 

@@ -19,14 +19,18 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from qkms.tls import HYBRID_GROUP
+from qkms_node.consensus.model.fence import Visit
 from qkms_node.consensus.model.messages import (
     SINCE,
+    Claim,
+    Greeting,
     Hello,
     KeyOffer,
     KeyResponse,
     LinkMessage,
     Message,
     Received,
+    Superseded,
 )
 from qkms_node.consensus.model.settings import Limits, LinkEncryption, Timing, Tls
 from qkms_node.consensus.net.connection import Connection, ConnectionLost
@@ -40,6 +44,7 @@ _MAX_UNIDENTIFIED = 32
 _MAX_EARLY_MESSAGES = 1024
 _TRUST_CHECK_S = 1.0
 _UNTRUSTED = "the CA file no longer trusts the peer's certificate"
+_HALTED = "a later history has superseded that of this node"
 _DEMANDED = (
     "the peer requires QKD keys, but this node's topology has no link to it; if the two stay disconnected, "
     "restart the peer with raft.link_keys = prefer_qkd until both have caught up"
@@ -82,6 +87,8 @@ class Events(Protocol):
     def on_connected(self, peer: str) -> None: ...
     def on_disconnected(self, peer: str) -> None: ...
     def on_unknown(self, peer: str) -> None: ...
+    def on_visit(self, visit: Visit) -> Claim | None: ...
+    def on_claim(self, peer: str, claim: Claim) -> None: ...
     def on_message(self, peer: str, message: Message) -> None: ...
 
 
@@ -139,6 +146,7 @@ class Mesh:
         self._events: Events | None = None
         self._rng = random.Random()  # noqa: S311  # only spreads attempts in time
         self._routes: dict[str, _Route] = {}
+        self._survivor: str | None = None
         self._young: dict[Connection, float] = {}  # connections without a Hello -> deadline
         encryption = encryption or LinkEncryption()
         self._encrypted_only = encryption.required
@@ -181,6 +189,15 @@ class Mesh:
             # The Hellos no longer hold. An encrypted route stays, so that the peer learns of its exemption.
             if peer not in peers & self.encrypted_peers:
                 self._take_down(peer, self._routes[peer], "the topology has changed whether it needs QKD keys")
+
+    def halt(self, survivor: str | None) -> None:
+        """Closes all routes and opens none, until it is called with None.
+
+        It goes on dialing `survivor`, whose status then shows that this node still runs.
+        """
+        self._survivor = survivor
+        for peer, route in self._routes.items() if survivor else ():
+            self._take_down(peer, route, _HALTED)
 
     def wake(self) -> None:
         """Makes `poll` return immediately; callable from any thread."""
@@ -243,6 +260,8 @@ class Mesh:
     def _dial_due(self, now: float) -> float:
         """Dials members that are due; returns when the next one is."""
         waiting = [(peer, route) for peer, route in self._routes.items() if route.dialed is None]
+        if self._survivor:
+            waiting = [(peer, route) for peer, route in waiting if peer == self._survivor]
         if not waiting:
             return float("inf")
         for peer, route in waiting:
@@ -347,12 +366,20 @@ class Mesh:
     def _greet(self, connection: Connection, hello: Received) -> None:
         found = peer_id(connection.chain, self._trust_domain)
         expected = (self._cluster_id, found, self._id)
-        matches = isinstance(hello, Hello) and (hello.cluster_id, hello.sender, hello.receiver) == expected
-        if matches and found not in self._routes and self._events is not None:
-            self._events.on_unknown(found)
+        matches = isinstance(hello, Greeting) and (hello.cluster_id, hello.sender, hello.receiver) == expected
+        revocation = self._explain_refusal(found, connection.chain)
+        if matches and connection.accepted:
+            self._screen(connection, Visit(found, found in self._routes, bool(revocation), connection.version))
         require_member(found, frozenset(self._routes), self._id, connection.peer)
-        if why := self._explain_refusal(found, connection.chain):
-            raise PeerRefused(why)
+        if revocation:
+            raise PeerRefused(revocation)
+        if matches and isinstance(hello, Superseded) and not connection.accepted:
+            # A copy of a member can call from anywhere, but only one machine has its address.
+            if self._events is not None and self._routes[found].round.is_configured:
+                self._events.on_claim(found, hello.claim)
+            raise PeerRefused(f"{found} reports that history {hello.claim.history} has begun without this node")
+        if self._survivor:
+            raise PeerRefused(_HALTED)
         if not isinstance(hello, Hello) or not matches:
             raise PeerRefused(f"{found} sent a Hello for another member, cluster or receiver: {hello}")
         if hello.sealed_only and self._keys is None:
@@ -392,6 +419,20 @@ class Mesh:
             self._keys.greeted(connection, found)
         self._open(found, route)
 
+    def _screen(self, connection: Connection, visit: Visit) -> None:
+        """Reports a caller. If a later history has superseded it or this node, tells it so."""
+        if self._events is None:
+            return
+        if not visit.is_admitted:
+            self._events.on_unknown(visit.peer)
+        if (claim := self._events.on_visit(visit)) is None:
+            return
+        if visit.version >= SINCE[Superseded]:
+            self._sockets.queue(connection, [Superseded(self._cluster_id, self._id, visit.peer, claim)])
+            connection.on_writable()
+        if visit.is_admitted and not visit.is_revoked:  # other callers are refused with their own reason
+            raise PeerRefused(_HALTED)
+
     def _open(self, peer: str, route: _Route) -> None:
         if route.up or not route.greeted or route.accepted is None or route.dialed is None:
             return
@@ -412,7 +453,7 @@ class Mesh:
         if isinstance(message, KeyOffer | KeyResponse):
             self._agree(connection, message)
             return
-        if isinstance(message, Hello) or not connection.accepted or connection.peer is None:
+        if isinstance(message, Greeting) or not connection.accepted or connection.peer is None:
             raise PeerRefused("a message that does not belong on this connection")
         route = self._routes[connection.peer]
         if route.up and self._events is not None:

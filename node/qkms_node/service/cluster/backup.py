@@ -21,6 +21,7 @@ from qkms.crypto.kem import HybridPublicKey
 from qkms.crypto.segment import derive_branch
 from qkms.errors import CryptoError
 from qkms.fs.segment_files import encode_position
+from qkms.net.sockets import is_own_address
 from qkms.pki.backup_signature import Signer
 from qkms.positions import Position
 from qkms.v1 import cluster_pb2 as pb
@@ -39,7 +40,8 @@ from qkms_node.ledger.state import State
 from qkms_node.ledger.store.snapshot import snapshot
 from qkms_node.pki import tls_files
 from qkms_node.service.access.authorization import admit
-from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
+from qkms_node.service.cluster.supersession import Supersession
+from qkms_node.service.ledger.freshness import LINEARIZABLE, STALE_OK, Consistency, Freshness
 from qkms_node.service.ledger.proposer import Proposer, make_request
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.recovery_secret import unwrap_secret
@@ -102,8 +104,10 @@ class Backup:
         roots: RootStore,
         proposer: Proposer,
         freshness: Freshness,
+        supersession: Supersession,
         now_ms: Callable[[], int],
     ) -> None:
+        self._supersession = supersession
         self._config = config
         self._guard = guard
         self._store = store
@@ -114,17 +118,28 @@ class Backup:
         self._last = (0, 0)
         """History and time of the last backup of this process, which the ledger may lack."""
 
-    async def save(self, principal: str, key: PassphraseKey | str) -> AsyncIterator[tuple[bytes, bytes | None]]:
+    @property
+    def consistency(self) -> Consistency:
+        """That of a saved backup."""
+        return LINEARIZABLE if self._supersession.claim is None else STALE_OK
+
+    async def save(
+        self, principal: str, key: PassphraseKey | str, address: str = ""
+    ) -> AsyncIterator[tuple[bytes, bytes | None]]:
         """Yields the file in pieces, and then an empty piece with the signature. See `capture` for `key`.
 
-        Raises QkmsError only before the first piece: NO_QUORUM, and those of `capture`.
+        `address`: the caller's. Raises QkmsError only before the first piece: NO_QUORUM, and those of `capture`.
         """
-        if isinstance(key, PassphraseKey):
+        ledger = self._store
+        if self._supersession.claim is not None:
+            self._admit_at_superseded(principal, key, address)
+            ledger = await self._supersession.complete_ledger()
+        elif isinstance(key, PassphraseKey):
             await admit(self._guard, self._freshness, LINEARIZABLE, principal, "backup.save")
             await self._announce_exposure(principal, key)
         else:
             await admit(self._guard, self._freshness, LINEARIZABLE, principal, "backup.save_to_recovery_key")
-        capture = self.capture(principal, key)
+        capture = self.capture(principal, key, ledger=ledger)
         try:
             signer = await asyncio.to_thread(self.load_signer)
         except tls_files.TlsFilesInvalid as error:  # an unsigned backup is better than none
@@ -134,6 +149,19 @@ class Backup:
             yield piece, None
         await self.report(principal, capture)
         yield b"", capture.sign(signer) if signer else b""
+
+    def _admit_at_superseded(self, principal: str, key: PassphraseKey | str, address: str) -> None:
+        """This ledger lacks the revocations since, so a permission in it alone must not open every key."""
+        if not isinstance(key, PassphraseKey):
+            self._guard.require(principal, "backup.save_to_recovery_key")
+            return
+        self._guard.require(principal, "backup.save")
+        if not is_own_address(address):
+            raise InvalidField(
+                "passphrase",
+                f"node {self._config.node.id} is superseded, and takes one only from its own machine; "
+                "run the command there, or save to the recovery key",
+            )
 
     async def _announce_exposure(self, principal: str, key: PassphraseKey) -> None:
         with self._store.view() as state:
@@ -147,12 +175,19 @@ class Backup:
         await self._proposer.execute(ExposeRoots(make_request(request_id, principal, "ExposeRoots", b"")))
         log.warning("backup.exposes_roots", principal=principal)
 
-    def capture(self, principal: str, key: PassphraseKey | str, *, is_extra: bool = False) -> Capture:
+    def capture(
+        self,
+        principal: str,
+        key: PassphraseKey | str,
+        *,
+        is_extra: bool = False,
+        ledger: LedgerStore | None = None,
+    ) -> Capture:
         """Begins a backup of this node's ledger. A `key` that is text is the recovery set; empty: the current one.
 
         Raises QkmsError SEALED, ROOT_NOT_READY, RECOVERY_CONFLICT.
         """
-        with self._store.view() as state:
+        with (ledger or self._store).view() as state:
             header = self._describe(state, read_position(state))
             if isinstance(key, PassphraseKey):
                 if _would_expose(state, key):

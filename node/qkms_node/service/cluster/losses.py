@@ -26,6 +26,8 @@ from qkms_node.ledger.history.records import HistoryCause
 from qkms_node.ledger.members.cluster_version import RECOVERY, RELEASE_0_4, SUPPORTED, cluster_version
 from qkms_node.ledger.sites.topology import get_declaration
 from qkms_node.pki.csr import node_uri
+from qkms_node.service.cluster.supersession import Supersession
+from qkms_node.service.cluster.supersession_files import Mark, is_copy, load_mark, locate_rehearsal_mark, save_mark
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.ledger.store import LedgerStore
@@ -51,7 +53,10 @@ def find_doubtful(survivor: Survivor) -> list[Doubtful]:
 
 
 def continue_alone(config: Config, survivor: Survivor) -> None:
-    """Starts a history, promotes this node and removes the others. Raises NotASurvivor, DiskFault."""
+    """Starts a history, promotes this node and removes the others. Raises NotASurvivor, DiskFault.
+
+    In a copy of the data folder this is a rehearsal, which must not stop the other nodes.
+    """
     start = _start_history(config, HistoryCause.CONTINUED_ALONE, str(uuid4()))
     doubtful = tuple((each.key_id, each.number) for each in find_doubtful(survivor))
 
@@ -64,7 +69,13 @@ def continue_alone(config: Config, survivor: Survivor) -> None:
         )
         return [c.encode_command(command) for command in commands]
 
+    data_dir = config.node.data_dir
+    if is_copy(data_dir):
+        store(locate_rehearsal_mark(data_dir), b"")
     survivor.continue_alone(encode)
+    # This side may be one that was told to stop. Its new history is later than that claim.
+    if (mark := load_mark(data_dir)) is not None:
+        save_mark(data_dir, Mark(mark.claim, "kept"))
 
 
 def accept_loss(data_dir: Path) -> bool:
@@ -87,9 +98,12 @@ def accept_loss_of_witness(data_dir: Path) -> None:
 
 
 class AcceptedLoss:
-    """Starts a history if `accept_loss` has run here."""
+    """Starts a history if `accept-loss` or `keep-history` has run here."""
 
-    def __init__(self, config: Config, ledger: LedgerStore, freshness: Freshness, proposer: Proposer) -> None:
+    def __init__(
+        self, config: Config, ledger: LedgerStore, freshness: Freshness, proposer: Proposer, fence: Supersession
+    ) -> None:
+        self._fence = fence
         self._config = config
         self._ledger = ledger
         self._freshness = freshness
@@ -98,6 +112,8 @@ class AcceptedLoss:
 
     async def record(self) -> None:
         """Does nothing unless a loss is still to be recorded. Raises QkmsError."""
+        if (mark := self._fence.mark) is not None and mark.effect == "kept":
+            await self._overtake(mark.claim.history)
         if not self._mark.exists():
             return
         await self._freshness.ensure(LINEARIZABLE)
@@ -111,6 +127,20 @@ class AcceptedLoss:
         else:
             log.warning("history.not_started", cluster_version=version, advice="restart the services")
         remove(self._mark)
+
+    async def _overtake(self, history: int) -> None:
+        """Clients have seen the revisions and version numbers of the other side, so this one must skip them."""
+
+        def is_due() -> bool:
+            with self._ledger.view() as state:
+                is_witness = self._config.node.id in get_declaration(state).witnesses
+                return state.history_id <= history and cluster_version(state) >= RECOVERY and not is_witness
+
+        if is_due():
+            await self._freshness.ensure(LINEARIZABLE)
+        if is_due():
+            start = _start_history(self._config, HistoryCause.LOSS_ACCEPTED, str(uuid4()))
+            await self._proposer.execute(replace(start, now_ms=max(start.now_ms, history // 1000 + 1)))
 
 
 def _start_history(config: Config, cause: HistoryCause, request_id: str) -> c.StartHistory:

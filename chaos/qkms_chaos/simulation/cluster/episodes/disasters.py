@@ -11,6 +11,7 @@ from qkms_chaos.simulation.cluster.episodes.clients import SETTLE_S, seal_node_i
 from qkms_chaos.simulation.cluster.episodes.context import EpisodeContext
 from qkms_chaos.simulation.cluster.episodes.keys import change_keys
 from qkms_chaos.simulation.cluster.episodes.members import add_member
+from qkms_chaos.simulation.cluster.episodes.old_majority import return_as_old_majority
 from qkms_chaos.simulation.cluster.episodes.sites import CALL_S
 from qkms_chaos.simulation.cluster.host import Host
 from qkms_chaos.simulation.cluster.workload.service import Service
@@ -90,19 +91,43 @@ async def restore_twice(episode: EpisodeContext) -> None:
 
 
 async def continue_alone(episode: EpisodeContext) -> None:
-    """Lets one member fall behind, loses all others, continues with that one, and adds machines again."""
+    """Lets one member fall behind, loses all others, continues with that one, and adds machines again.
+
+    In half of the cases, the others first return with their data.
+    """
     cluster = episode.cluster
     survivor = episode.host if episode.host in cluster.holders else cluster.holders[0]
     if not await cluster.wait_until(lambda: _can_survive(cluster, survivor), 10.0):
         return
+    lost = [host for host in cluster.hosts.values() if host is not survivor]
+    returning = [host for host in lost if host in cluster.members] if episode.rng.random() < 0.5 else []
+    with ExitStack() as down:
+        await _continue_alone(episode, survivor, lost, returning, down)
+        if returning:
+            await return_as_old_majority(episode, survivor, returning, down.close)
+    for host in returning:
+        _lose(host)
+    cluster.truth.given_up.clear()
+    for _ in lost[: episode.rng.randint(0, 3)]:
+        await add_member(episode)
+
+
+async def _continue_alone(
+    episode: EpisodeContext, survivor: Host, lost: list[Host], returning: list[Host], down: ExitStack
+) -> None:
+    """The `returning` machines only lose their power, and stay off until `down` is closed."""
+    cluster = episode.cluster
     with ExitStack() as stack:
         stack.enter_context(cluster.isolate(survivor.name))
         await _make_changes(episode)
         stack.enter_context(survivor.keep_down())
         survivor.lose_power()
-        lost = [host for host in cluster.hosts.values() if host is not survivor]
         for host in lost:
-            _lose(host)
+            if host in returning:
+                down.enter_context(host.keep_down())
+                host.lose_power()
+            else:
+                _lose(host)
         history = cluster.truth.latest.history
         cluster.truth.lose_entries()
         await asyncio.sleep(episode.rng.uniform(0, episode.seconds))
@@ -110,8 +135,6 @@ async def continue_alone(episode: EpisodeContext) -> None:
     if not await cluster.wait_until(lambda: cluster.truth.latest.history > history):
         cluster.runtime.breach("recovers", f"{survivor.name} does not continue alone")
     cluster.runtime.reach("a survivor continues alone")
-    for _ in lost[: episode.rng.randint(0, 3)]:
-        await add_member(episode)
 
 
 def _can_survive(cluster: Cluster, host: Host) -> bool:

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from qkms_dev.cluster.waits import patient
-from qkms_node.consensus.model.messages import Forward, Hello, Message, Probe
+from qkms_node.consensus.model.messages import Claim, Forward, Hello, Message, Probe
 from qkms_node.consensus.model.settings import Limits, Timing, Tls
 from qkms_node.consensus.net.frames import frame
 from qkms_node.consensus.net.identity import PeerRefused, node_id
@@ -31,6 +31,7 @@ class Recorder:
         self.up: set[str] = set()
         self.unknown: set[str] = set()
         self.losses = 0
+        self.claim, self.visits, self.heard = None, [], []
         self.messages: list[tuple[str, Message]] = []
         mesh.attach(self)
 
@@ -39,6 +40,13 @@ class Recorder:
 
     def on_unknown(self, peer: str) -> None:
         self.unknown.add(peer)
+
+    def on_visit(self, visit):
+        self.visits.append(visit)
+        return self.claim
+
+    def on_claim(self, peer, claim):
+        self.heard.append((peer, claim))
 
     def on_disconnected(self, peer: str) -> None:
         self.up.discard(peer)
@@ -384,3 +392,17 @@ def test_failed_connections_are_logged_up_to_a_limit():
     limit.report("other", 2.0)
     limit.report("refused", 1.0 + WINDOW_S)
     assert reports == [("refused", {})] * LINES + [("other", {}), ("refused", {"suppressed": 7})]
+
+
+@pytest.mark.parametrize("is_revoked", [False, True])
+def test_a_claim_is_heard_only_from_an_unrevoked_member_that_was_dialed(authority, three_members, is_revoked):
+    tls = replace(authority.node("node-1"), explain_refusal=lambda *_: "was revoked" * is_revoked)
+    old, reports = start(three_members, "node-1", tls)
+    survivor, _ = start(three_members, "node-2", authority.node("node-2"))
+    survivor.mesh.admit({})
+    survivor.claim = old.claim = Claim(7, 1, False, "node-2")
+    with closing(old, survivor):
+        reason = "was revoked" if is_revoked else "history 7 has begun"
+        run([old, survivor], lambda: any(reason in fields.get("problem", "") for _, fields in reports))
+        assert (old.heard[:1], survivor.heard) == ([] if is_revoked else [("node-2", survivor.claim)], [])
+        assert not old.up

@@ -1,0 +1,174 @@
+"""Stops the nodes of a cluster that was given up, as soon as they reach its successor.
+
+After `continue-alone` or a restore, the old nodes still have each other, and nothing in their ledger says that
+they were replaced. A majority of them would serve callers that have been revoked since. But they keep dialing the
+survivor. It answers with a claim, and a node that believes it halts, and gives the same answer to its own peers.
+
+Whoever is believed can stop the cluster. So that is only a member that has held a root, and could do worse anyway.
+"""
+
+import asyncio
+import time
+from collections.abc import Sequence
+from datetime import UTC, datetime
+
+import structlog
+
+from qkms.findings import Report
+from qkms_node.config.node import Config
+from qkms_node.consensus.model.fence import Fence, LoggedCommand, Visit
+from qkms_node.consensus.model.files import DiskFault
+from qkms_node.consensus.model.messages import SINCE, Claim, Superseded
+from qkms_node.errors import QkmsError
+from qkms_node.ledger.history.records import HistoryCause
+from qkms_node.ledger.sites.topology import get_declaration
+from qkms_node.ledger.state import State
+from qkms_node.service.cluster.supersession_files import Mark, load_mark, locate_rehearsal_mark, save_mark
+from qkms_node.service.ledger.store import LedgerStore
+
+log = structlog.get_logger(__name__)
+
+RECENT_S = 30.0
+"""How long the status names a node of another history after its last call or answer."""
+RETRY_AFTER_S = 2.0
+_MAX_CALLERS = 64
+_REPLACING = (HistoryCause.CONTINUED_ALONE, HistoryCause.BACKUP_RESTORED)
+
+
+class Supersession(Fence):
+    """The engine's thread calls the methods of `Fence`, and the event loop the others. Raises ConfigError."""
+
+    def __init__(self, config: Config, store: LedgerStore) -> None:
+        self._node_id = config.node.id
+        self._data_dir = config.node.data_dir
+        self._store = store
+        self._start_ms = time.time_ns() // 1_000_000
+        self._tail: Sequence[LoggedCommand] = ()
+        self._callers: dict[str, tuple[float, int]] = {}  # the time of the last call, and the caller's version
+        self._heard_s = float("-inf")
+        self._adopt(load_mark(self._data_dir))
+
+    def _adopt(self, mark: Mark | None) -> None:
+        self.mark = mark
+        self.claim = mark.claim if mark and mark.effect == "stopped" else None
+        if self.claim is not None:
+            log.error("history.superseded", history=self.claim.history, advice=self._explain_stop(self.claim))
+
+    def answer(self, visit: Visit) -> Claim | None:
+        """Tells the nodes that this cluster does not want, if it has replaced another."""
+        if self.claim is not None or (visit.is_admitted and not visit.is_revoked):
+            return self.claim
+        with self._store.view() as state:
+            claim = _make_claim(state, self._node_id)
+            if claim is None or (visit.peer in state.members and not visit.is_revoked):
+                return None
+        recent = self._list_callers()
+        if len(recent) < _MAX_CALLERS:
+            self._callers = {**recent, visit.peer: (time.monotonic(), visit.version)}
+        return None if locate_rehearsal_mark(self._data_dir).exists() else claim
+
+    def hear(self, peer: str, claim: Claim, *, has_quorum: bool) -> None:
+        """Believes a claim that is newer than this node's history, and than one that it has overruled."""
+        with self._store.view() as state:
+            if not _has_held_a_root(state, peer):
+                return
+            is_news = claim.history > max(state.history_id, self.mark.claim.history if self.mark else 0)
+        if peer == claim.survivor:
+            self._heard_s = time.monotonic()
+        if not is_news or self.claim is not None:
+            return
+        # A restore is for the loss of every node. If these have run throughout, it was a rehearsal or a mistake.
+        has_outlived = claim.is_restore and has_quorum and self._start_ms < claim.start_ms
+        mark = Mark(claim, "outlived" if has_outlived else "stopped")
+        try:
+            save_mark(self._data_dir, mark)
+        except DiskFault as error:  # after a restart, it has to hear the claim again
+            log.error("history.mark_not_saved", problem=str(error))
+        self._adopt(mark)
+
+    def keep_tail(self, commands: Sequence[LoggedCommand]) -> None:
+        """Keeps them for `complete_ledger`."""
+        self._tail = commands
+
+    def follow_mark(self) -> None:
+        """Lets a stopped node go on once the operator has run `keep-history`. Raises ConfigError."""
+        if self.claim is not None and load_mark(self._data_dir) == (mark := Mark(self.claim, "kept")):
+            log.warning("history.kept", instead_of=mark.claim.history)
+            self._adopt(mark)
+
+    def require_current(self) -> None:
+        """Raises QkmsError with a code for which clients of every release ask another node."""
+        if (claim := self.claim) is not None:
+            problem = f"node {self._node_id} serves no more: {describe_claim(claim)}; ask a node of that history"
+            raise QkmsError("ROOT_NOT_READY", problem, RETRY_AFTER_S, superseded_by=str(claim.history))
+
+    async def complete_ledger(self) -> LedgerStore:
+        """Returns a copy of the ledger with all of the log applied, for a backup of a stopped node.
+
+        The last entries before a loss of power were acknowledged, but no leader will now say so.
+        """
+        copy, rows, tail = LedgerStore(asyncio.get_running_loop()), self._store.snapshot(), self._tail
+
+        def build() -> None:
+            copy.restore(rows)()
+            for each in tail:
+                copy.apply(*each)
+
+        await asyncio.to_thread(build)
+        return copy
+
+    def list_warnings(self) -> list[Report]:
+        """For the node's status."""
+        if self.claim is not None:
+            return [Report("superseded", self._explain_stop(self.claim), f"history {self.claim.history}")]
+        found = [
+            Report("second-cluster", f"{peer} {self._explain_caller(version)}", peer)
+            for peer, (_, version) in sorted(self._list_callers().items())
+        ]
+        if self.mark is not None and time.monotonic() - self._heard_s < RECENT_S:
+            claim = self.mark.claim
+            problem = f"runs a second cluster at a member's address, since {describe_claim(claim)}"
+            found.append(Report("second-cluster", f"{claim.survivor} {problem}", claim.survivor))
+        return found
+
+    def _list_callers(self) -> dict[str, tuple[float, int]]:
+        return {peer: call for peer, call in self._callers.items() if time.monotonic() - call[0] < RECENT_S}
+
+    def _explain_caller(self, version: int) -> str:
+        problem = "was given up or removed, but still runs"
+        if (rehearsal := locate_rehearsal_mark(self._data_dir)).exists():
+            return (
+                f"{problem}. This node continued alone in a copy of its data folder, so it does not tell the old "
+                f"nodes to stop; if it is to replace them, delete {rehearsal}"
+            )
+        if version < SINCE[Superseded]:
+            return f"{problem}, with a release before 0.5.0, which does not stop serving by itself"
+        return f"{problem}, and was told to stop serving"
+
+    def _explain_stop(self, claim: Claim) -> str:
+        return (
+            f"this node neither votes nor serves keys, because {describe_claim(claim)}. Its data is intact. Save "
+            "the keys that only this side has (qkms backup save), then erase it. To go on with this side instead, "
+            "run qkms-node keep-history"
+        )
+
+
+def describe_claim(claim: Claim) -> str:
+    """Says how and when the other history began."""
+    cause = "a backup was restored" if claim.is_restore else f"{claim.survivor} continued alone"
+    start = datetime.fromtimestamp(claim.start_ms // 1000, UTC)
+    return f"{cause} at {start:%Y-%m-%d %H:%M:%S} UTC, as history {claim.history}"
+
+
+def _make_claim(state: State, node_id: str) -> Claim | None:
+    replacing = [each for each in state.histories.values() if each.cause in _REPLACING]
+    if (newest := max(replacing, key=lambda each: each.history_id, default=None)) is None:
+        return None
+    return Claim(newest.history_id, newest.start_ms, newest.cause is HistoryCause.BACKUP_RESTORED, node_id)
+
+
+def _has_held_a_root(state: State, peer: str) -> bool:
+    """Any epoch counts: this side may have rotated its root while the survivor was cut off."""
+    if peer not in state.members or peer in get_declaration(state).witnesses:
+        return False
+    return any(peer in root.confirmed for root in state.roots.values())
