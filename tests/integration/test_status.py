@@ -72,7 +72,10 @@ def test_status_from_health_to_two_histories(site):
 
     site.kill("node-1")
     site.shell.run("qkms-node continue-alone --config example/node-1/node.toml --yes")
+    (rehearsal := site.folder / "example/node-1/data/raft/rehearsal").touch()
     for node in ("node-1", "node-2"):
         site.start(node)
-    shown = expect(1, "CRITICAL: the nodes have two histories", "two-histories", "no-backup")
+    expect(1, "CRITICAL: the nodes have two histories", "two-histories", "second-cluster", "no-backup")
+    rehearsal.unlink()
+    shown = expect(10, f"WARNING: {works} 0 node failures", "superseded", "second-cluster", "no-backup")
     assert "history: a node continued alone at " in shown

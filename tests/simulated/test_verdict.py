@@ -241,3 +241,27 @@ def test_a_lasting_ok_implies_that_every_key_is_served(monkeypatch, seed):
     monkeypatch.setattr(run, "_play_phases", watch_and_play)
     assert run.run(run.Task(seed)).breach is None
     assert set(checked) == {True}
+
+
+@simulated(sites=Sites.parse("west:1 east:2 cloud:3!", "west-east"), max_staleness_ms=30_000)
+async def test_a_cut_between_two_sites_that_both_reach_the_witness_is_named(sim):
+    await sim.operator.create_key("data")
+    [behind] = [host.name for host in sim.holders if host is not sim.leader]
+    site = sim.plan.topology.site_of[behind]
+    with sim.block([("node-1", "node-2"), ("node-2", "node-1")]):
+        await asyncio.sleep(10)
+        assert (
+            f"site {site} has lost the quorum and stops serving keys in " in (await ask(sim)).findings[0].message
+        )
+        await asyncio.sleep(25)
+        assert not await succeeds(sim, lambda: sim.connect(OPERATOR, [behind]).encrypt("data", b"", timeout=2))
+        verdict = await ask(sim)
+        assert f"keys are served and writes work, except in site {site};" in verdict.headline
+        messages = {each.name: each.message for each in verdict.findings}
+        assert "serves no keys" in messages["site-not-served"]
+        assert (
+            messages["connection-broken"]
+            == "node-1 (west) and node-2 (east) both run, but have no Raft connection"
+        )
+    await asyncio.sleep(5)
+    assert not {"site-not-served", "connection-broken"} & set(names(await ask(sim)))

@@ -6,7 +6,7 @@ from datetime import timedelta
 
 from qkms_client.types import History, HistoryCause, NodeStatus
 from qkms_client.verdict.findings import Finding, build_finding
-from qkms_client.verdict.members import Responses, Survey, get_history, has_other_history
+from qkms_client.verdict.members import Responses, Survey, get_history, has_other_history, is_superseded
 
 RECHECK = timedelta(seconds=1)
 """The least time between two rounds of responses that prove rival leaders."""
@@ -50,10 +50,18 @@ def describe_history(history: History) -> str:
     return f"{cause} at {start}; changes between {base} (revision {history.base_revision}) and then may be lost"
 
 
+def check_superseded(found: Survey) -> Iterator[Finding]:
+    """Yields a finding for the nodes of an earlier history that have stopped. Clients get no keys from them."""
+    if stopped := sorted(node for node, each in found.others.items() if is_superseded(each)):
+        message = f"{', '.join(stopped)}: of an earlier history, and stopped; the data there is intact"
+        yield build_finding("superseded", message, subjects=tuple(stopped))
+
+
 def check_histories(found: Survey) -> Iterator[Finding]:
     """Yields a finding for nodes with another history, and for those whose states differ at one revision."""
     reference = found.reference
-    if apart := sorted(node for node, each in found.others.items() if has_other_history(each, reference)):
+    running = {node: each for node, each in found.others.items() if not is_superseded(each)}
+    if apart := sorted(node for node, each in running.items() if has_other_history(each, reference)):
         foreign = sorted({found.others[node].cluster_id for node in apart} - {reference.cluster_id})
         if foreign:
             message = f"{', '.join(apart)}: of cluster {', '.join(foreign)}, not {reference.cluster_id}"

@@ -15,6 +15,7 @@ from qkms_client.verdict.credentials import Caller
 from qkms_client.verdict.findings import UNNAMED, Finding, build_finding
 from qkms_client.verdict.histories import (
     check_histories,
+    check_superseded,
     describe_rivals,
     find_rival_leaders,
 )
@@ -28,9 +29,11 @@ from qkms_client.verdict.members import (
     get_staleness_bound,
     has_quorum,
     holds_root,
+    is_superseded,
     list_holders,
     survey,
 )
+from qkms_client.verdict.sites import check_connections, check_sites, list_unserved_sites
 
 
 class Level(Enum):
@@ -103,6 +106,9 @@ def judge(
     rivals = find_rival_leaders(earlier or {}, responses)
     split = list(check_histories(found)) or ([describe_rivals(rivals)] if rivals else [])
     warnings = [
+        *check_sites(found),
+        *check_connections(found),
+        *check_superseded(found),
         *checks.check_members(found, responses, caller),
         *checks.collect_node_warnings(found),
         *checks.check_signers(found, caller),
@@ -172,9 +178,13 @@ def _assess_service(found: Survey) -> Verdict:
         tolerated = _count(nodes, "node failure") + (
             "" if by_site is None else f" or {_count(by_site, 'site failure')}"
         )
-        summary = f"keys are served and writes work; the cluster can take {tolerated}"
+        unserved = list_unserved_sites(found)
+        gaps = f", except in {'site' if len(unserved) == 1 else 'sites'} {', '.join(unserved)}" if unserved else ""
+        summary = f"keys are served and writes work{gaps}; the cluster can take {tolerated}"
     elif writes:
         summary = "no node serves keys, although the cluster has a quorum"
+    elif not serving and _list_superseded(found):
+        summary = "these nodes have stopped, because their cluster was given up"
     else:
         summary = f"writes have stopped: there is no quorum; {_describe_keys_left(serving, left)}"
     findings = tuple(_list_outages(found, voters, voting))
@@ -196,8 +206,16 @@ def _describe_keys_left(serving: set[str], left: timedelta | None) -> str:
     return f"keys are served for another {checks.describe_duration(left)}, or until their own max_staleness"
 
 
+def _list_superseded(found: Survey) -> list[str]:
+    return sorted(node for node, status in found.statuses.items() if is_superseded(status))
+
+
 def _list_outages(found: Survey, voters: set[str], voting: set[str]) -> Iterator[Finding]:
-    if not has_quorum(found.reference):
+    if not has_quorum(found.reference) and (stopped := _list_superseded(found)):
+        message = f"{', '.join(stopped)}: superseded by a later history, so without a vote"
+        advice = "Use a profile with the nodes of that history, or see docs/operate/recovery.md"
+        yield build_finding("no-quorum", message, advice, tuple(stopped))
+    elif not has_quorum(found.reference):
         needed = len(voters) // 2 + 1
         if len(voting) < needed:
             message = f"{len(voting)} of {len(voters)} voters can vote, but a quorum needs {needed}"

@@ -107,6 +107,11 @@ def awaits_restore(status: NodeStatus) -> bool:
     return any(AWAITS_RESTORE in warning for warning in status.warnings)
 
 
+def is_superseded(status: NodeStatus) -> bool:
+    """Whether a node has stopped voting and serving, because a later history has replaced its own."""
+    return any(each.code == "superseded" for each in status.findings)
+
+
 def get_history(status: NodeStatus) -> int:
     """The id of a node's history; 0 if the ledger was never restored and no node continued alone."""
     return status.header.history if status.header else 0
@@ -180,7 +185,7 @@ def _assess(
     if (own := statuses.get(member.id)) is not None:
         lags = has_quorum(reference) and not has_quorum(own)
         condition = Condition.LAGGING if lags else Condition.UP
-        votes = not lags and not any(MAY_NOT_VOTE in warning for warning in own.warnings)
+        votes = not (lags or is_superseded(own)) and not any(MAY_NOT_VOTE in warning for warning in own.warnings)
         serves = not lags and _is_fresh(own) and holds_root(own) and not own.audit_refuses
     elif member.id in others:
         condition = Condition.SEPARATE

@@ -50,7 +50,7 @@ def test_a_code_of_a_later_release_keeps_its_severity_but_declares_no_outage():
 def test_the_headline_names_a_revoked_certificate_rather_than_the_lag_that_it_causes():
     revoked = NodeFinding("certificate-revoked", 2, "certificate 01 was revoked")
     verdict = judge(at("n3", three("up", "up", "lagging"), findings=(revoked,)), NOW, CALLER)
-    assert [each.name for each in verdict.findings] == ["certificate-revoked", "node-lagging"]
+    assert [each.name for each in verdict.findings] == ["certificate-revoked", "site-not-served", "node-lagging"]
     assert verdict.headline.endswith("a node's certificate is revoked")
 
 

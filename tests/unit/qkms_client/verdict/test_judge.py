@@ -96,7 +96,8 @@ def test_a_healthy_cluster():
     ],
 )
 def test_a_node_in_trouble_is_named(state, name):
-    [finding] = judge(three("up", "up", state), NOW, CALLER).findings
+    *of_site, finding = judge(three("up", "up", state), NOW, CALLER).findings
+    assert [each.name for each in of_site] == ["site-not-served"] * (state == "lagging")
     assert (finding.name, finding.subjects) == (name, ("n3",))
 
 

@@ -1,0 +1,52 @@
+"""Judges each site by itself, and names the connections whose loss holds a node back. Pure.
+
+Clients may be bound to their site, so keys that are served somewhere are not served everywhere.
+"""
+
+from collections.abc import Iterator
+from datetime import timedelta
+
+from qkms_client.verdict.checks import describe_duration
+from qkms_client.verdict.findings import Finding, build_finding
+from qkms_client.verdict.members import Condition, Survey, compute_time_left, has_quorum, is_superseded
+
+
+def list_unserved_sites(found: Survey) -> list[str]:
+    """The sites whose nodes have served keys, but of which none does now, although another site's do."""
+    holders = [member for member in found.members if not member.witness]
+    if not all(member.site for member in holders) or not any(member.serves for member in holders):
+        return []
+    joined = {member.site for member in holders if member.condition is not Condition.NOT_JOINED}
+    return sorted(joined - {member.site for member in holders if member.serves})
+
+
+def check_sites(found: Survey) -> Iterator[Finding]:
+    """Yields a finding for each site that serves no keys because its running nodes are cut off from the quorum.
+
+    Nodes that are down, sealed or without the root have findings of their own.
+    """
+    for site in list_unserved_sites(found):
+        lagging = [each.id for each in found.members if each.site == site and each.condition is Condition.LAGGING]
+        if statuses := [found.statuses[node] for node in lagging if node in found.statuses]:
+            left = max(map(compute_time_left, statuses))
+            effect = f"stops serving keys in {describe_duration(left)}" if left > timedelta() else "serves no keys"
+            message = f"site {site} has lost the quorum and {effect}, except those with a longer max_staleness"
+            yield build_finding("site-not-served", message, subjects=(site,))
+
+
+def check_connections(found: Survey) -> Iterator[Finding]:
+    """Yields a finding for each running member that has lost the quorum because it cannot reach another."""
+    views = {node: status for node, status in found.statuses.items() if not is_superseded(status)}
+    reached = {
+        node: {member.id for member in status.members if member.connected and not member.silent} | {node}
+        for node, status in views.items()
+    }
+    running = set[str]().union(*reached.values()) & {member.id for member in found.members}
+    behind = {node for node, status in views.items() if not has_quorum(status)}
+    behind |= {member.id for member in found.members if member.condition is Condition.DOWN} & running
+    broken = {tuple(sorted((node, peer))) for node in views for peer in running - reached[node]}
+    places = {member.id: f"{member.id} ({member.site})" if member.site else member.id for member in found.members}
+    for one, other in sorted(pair for pair in broken if not behind.isdisjoint(pair)):
+        if one in places and other in places:
+            message = f"{places[one]} and {places[other]} both run, but have no Raft connection"
+            yield build_finding("connection-broken", message, subjects=(one, other))
