@@ -7,7 +7,6 @@ import json
 import re
 import shutil
 import tomllib
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import tomli_w
@@ -16,8 +15,8 @@ import softhsm
 from attached_service import KEY
 from qkms_client import MemberRole
 from qkms_client.cli.failure import DONE_UNSEEN
-from qkms_dev.cluster.waits import NotYet, wait_for
 from runbook_cluster import open_runbook_cluster
+from typed_joins import join, replace_while_joining
 from walkthrough import read_blocks, split_commands
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
@@ -42,32 +41,6 @@ def insert_token(cluster, host):
     """Gives the nodes that start from now on the HSM of this host."""
     [configuration] = softhsm.make_token(cluster.folder / f"hsm-{host}", "qkms").values()
     cluster.shell.run(f"export SOFTHSM2_CONF={configuration}")
-
-
-def join(cluster, printed, host):
-    """Types the printed command on a new host; returns its output."""
-    shown = re.search(r"^ +(qkms-node join .*?)\nThe token: (\S+)", printed, re.DOTALL | re.MULTILINE)
-    if shown is None:
-        raise NotYet(printed)
-    (cluster.folder / host).mkdir()
-    return cluster.shell.run(shown[1], host, f"{shown[2]}\n")
-
-
-def replace_while_joining(cluster, line, host, node, supply=lambda output: None):
-    """Types `line` in one terminal, and on the new host what that prints; returns the first terminal's output."""
-    [_, serve] = read_blocks("operate/members.md", "Replace a node")
-    screen = cluster.folder / f"{host}.out"
-    screen.touch()
-    with ThreadPoolExecutor() as terminal:
-        typed = terminal.submit(cluster.shell.run, f"{line} 2>&1 | tee -a {screen}")
-
-        def join_once_printed():
-            assert not typed.done(), typed.result()
-            return join(cluster, screen.read_text(), host)
-
-        supply(wait_for("the join command", join_once_printed, 60))
-        cluster.shell.run(serve.replace("node-4", node), host)
-        return typed.result()
 
 
 def describe_members(cluster):
