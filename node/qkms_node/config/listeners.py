@@ -8,7 +8,7 @@ from pathlib import Path
 
 from qkms.fs.pem import PemSource, read_pem
 from qkms.tls import ClientCertificates, Context, server_context
-from qkms.tls.psk import accept_psks, read_psks
+from qkms.tls.psk import build_psk_context, read_psks
 from qkms_node.access.identity import ExternalNames
 from qkms_node.access.trust_domains import DomainContext
 from qkms_node.config.node import Config
@@ -66,7 +66,8 @@ class TlsSettings:
         return self._build([] if self.trusts_nobody else [self.ca], partial_chain=self.external is not None)
 
     def _build(self, cas: Sequence[PemSource], *, partial_chain: bool) -> Context:
-        context = server_context(
+        build = partial(
+            server_context,
             cas,
             self.certificate,
             self.private_key,
@@ -76,9 +77,9 @@ class TlsSettings:
             require_hybrid=self.require_hybrid,
             partial_chain=partial_chain,
         )
-        if self.psk_file is not None:
-            accept_psks(context, read_psks(self.psk_file), legacy_ciphers=self.legacy_ciphers)
-        return context
+        if self.psk_file is None:
+            return build()
+        return build_psk_context(build, read_psks(self.psk_file), legacy_ciphers=self.legacy_ciphers)
 
 
 @dataclass(frozen=True)

@@ -11,7 +11,7 @@ For these, this package alone calls OpenSSL on pyOpenSSL's handles (docs/interna
 import _ssl
 import re
 import ssl
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
@@ -118,6 +118,8 @@ class Context:
         self.openssl = openssl
         self.server_side = server_side
         self.require_hybrid = require_hybrid
+        self.choose_variant: Callable[[bytes], SSL.Context | None] | None = None
+        """Given a client's first record, returns other settings for its session (`qkms.tls.psk`)."""
 
     @property
     def psks(self) -> Mapping[str, bytes]:
@@ -238,6 +240,7 @@ class Session:
         self._ssl, self._incoming, self._outgoing = connection._ssl, connection._into_ssl, connection._from_ssl
         self._buffer = _allocate("char[]", _BUFFER_BYTES)
         self._view = _ffi.buffer(self._buffer)
+        self._first_record = bytearray() if context.choose_variant else None
         if context.server_side:
             connection.set_accept_state()
         else:
@@ -253,7 +256,7 @@ class Session:
             )
         if data and _lib.BIO_write(self._incoming, data, len(data)) != len(data):
             raise self._build_error()
-        if not self.established and not self._continue_handshake():
+        if not self.established and not self._continue_handshake(data):
             return b""
         parts = []
         while (size := _lib.SSL_read(self._ssl, self._buffer, _BUFFER_BYTES)) > 0:
@@ -352,7 +355,13 @@ class Session:
             _lib.ERR_clear_error()
             raise TlsError(f"{host!r} is not a valid host name")
 
-    def _continue_handshake(self) -> bool:
+    def _continue_handshake(self, data: bytes) -> bool:
+        if (record := self._first_record) is not None and self.context.choose_variant:
+            record += data
+            if len(record) >= (size := 5 + int.from_bytes(record[3:5])):
+                self._first_record = None
+                if variant := self.context.choose_variant(bytes(record[:size])):
+                    self._connection.set_context(variant)
         result = _lib.SSL_do_handshake(self._ssl)
         if result == 1:
             self.established = True

@@ -16,12 +16,12 @@ _closures: list[object] = []
 def create_callback(signature: str, function: Callable[..., int], error: int) -> Any:
     """Returns a cffi pointer to `function`, which is never freed. It returns `error` if `function` raises.
 
-    `signature`: a C function pointer, whose result and arguments are pointers, `int` or `unsigned int`.
+    `signature`: a C function pointer, whose result and arguments are pointers, `int`, `unsigned int` or `size_t`.
     """
     import ctypes  # only servers need it, and some builds of Python lack it
 
     pointer = _ffi.typeof(signature)
-    integers = {"int": ctypes.c_int, "unsigned int": ctypes.c_uint}
+    integers = {"int": ctypes.c_int, "unsigned int": ctypes.c_uint, "size_t": ctypes.c_size_t}
 
     def call(*values: int | None) -> int:
         try:

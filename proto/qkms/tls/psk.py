@@ -1,11 +1,15 @@
 """Lets a server authenticate clients by pre-shared keys (RFC 4279, RFC 8446), besides certificates.
 
 Every suite has an ephemeral key exchange, so a key that leaks later does not decrypt recorded sessions.
+
+In TLS 1.3, the client uses its key with one hash, and only suites with that hash fit. OpenSSL chooses the suite
+before it looks at the key. So the server reads the hash from the ClientHello, and switches to a variant of its
+context that prefers those suites.
 """
 
 import base64
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import cache
 from math import factorial
 from pathlib import Path
@@ -33,7 +37,14 @@ _SUITES = (
     "DHE-PSK-AES256-CBC-SHA",
 )
 _NOT_EPHEMERAL = "!kPSK:!kRSAPSK"  # the legacy suites include these
-# In TLS 1.3, a key without a hash of its own works only with SHA-256, and the suite is chosen before the key.
+_SHA256, _SHA384 = 32, 48
+_SUITES_BY_HASH = {
+    _SHA256: b"TLS_CHACHA20_POLY1305_SHA256:TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384",
+    _SHA384: b"TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256:TLS_AES_128_GCM_SHA256",
+}
+_AES_256_GCM_SHA384 = b"\x13\x02"
+_PRE_SHARED_KEY = b"\x00\x29"
+# For a ClientHello that does not show its hash in the first record. SHA-256 is the default (RFC 8446, 4.2.11).
 _SUITES_13 = b"TLS_CHACHA20_POLY1305_SHA256:TLS_AES_256_GCM_SHA384:TLS_AES_128_GCM_SHA256"
 _LINE = re.compile(r"(?P<identity>[!-~]{1,128}):(?P<key>(?:[0-9a-fA-F]{2}){16,256})")
 
@@ -73,22 +84,78 @@ def parse_psks(content: bytes) -> dict[str, bytes]:
     return keys
 
 
-def accept_psks(context: Context, keys: Mapping[str, bytes], *, legacy_ciphers: bool) -> None:
-    """Makes a new server context accept these keys, by identity. `Session.psk_identity` then names the client."""
-    openssl = context.openssl
+def build_psk_context(build: Callable[[], Context], keys: Mapping[str, bytes], *, legacy_ciphers: bool) -> Context:
+    """Returns a server context of `build` that accepts these keys. `Session.psk_identity` names the client."""
+    context = build()
+    _accept(context.openssl, keys, _SUITES_13, legacy_ciphers)
+    variants = {size: build().openssl for size in _SUITES_BY_HASH}
+    for size, variant in variants.items():
+        _accept(variant, keys, _SUITES_BY_HASH[size], legacy_ciphers)
+    context.choose_variant = lambda record: variants.get(read_hash_size(record))
+    return context
+
+
+def read_hash_size(record: bytes) -> int:
+    """The size of the first PSK binder in a record with a ClientHello (RFC 8446, 4.2.11); 0 if there is none."""
+    rest = record[5 + 4 + 2 + 32 :]  # after the headers of record and message, the version and the random
+    for length_bytes in (1, 2, 1):  # session id, suites, compression methods
+        _, rest = _split_vector(rest, length_bytes)
+    extensions, _ = _split_vector(rest, 2)
+    while extensions:
+        kind, (content, extensions) = extensions[:2], _split_vector(extensions[2:], 2)
+        if kind == _PRE_SHARED_KEY:
+            _identities, binders = _split_vector(content, 2)
+            return int.from_bytes(binders[2:3])
+    return 0
+
+
+def _split_vector(data: bytes, length_bytes: int) -> tuple[bytes, bytes]:
+    end = length_bytes + int.from_bytes(data[:length_bytes])
+    return data[length_bytes:end], data[end:]
+
+
+def _accept(openssl: SSL.Context, keys: Mapping[str, bytes], suites_13: bytes, legacy_ciphers: bool) -> None:
     openssl.set_cipher_list(":".join((*_SUITES, *list_ciphers(legacy_ciphers), _NOT_EPHEMERAL)).encode())
-    openssl.set_tls13_ciphersuites(_SUITES_13)
+    openssl.set_tls13_ciphersuites(suites_13)
     with as_file(_encode_group()) as file:
         openssl.load_tmp_dh(file)
     openssl.set_session_id(b"psk")  # TLS 1.3 treats a key as a session to resume, which needs this
     openssl.set_app_data(keys)
     _lib.SSL_CTX_set_psk_server_callback(openssl._context, _create_key_callback())
+    _lib.SSL_CTX_set_psk_find_session_callback(openssl._context, _create_session_callback())
 
 
 @cache
 def _create_key_callback() -> Any:
     signature = "unsigned int (*)(SSL *, const char *, unsigned char *, unsigned int)"
     return create_callback(signature, _find_key, error=0)
+
+
+@cache
+def _create_session_callback() -> Any:
+    return create_callback("int (*)(SSL *, const unsigned char *, size_t, SSL_SESSION **)", _find_session, error=0)
+
+
+def _find_session(ssl: Any, identity: Any, size: int, found: Any) -> int:
+    """Provides a key for SHA-384. Otherwise OpenSSL goes on to `_find_key`, whose keys are for SHA-256."""
+    connection = SSL.Connection._reverse_mapping[ssl]
+    name, found[0] = _ffi.buffer(identity, size)[:].decode("latin-1"), _ffi.NULL
+    key = connection.get_context().get_app_data().get(name)
+    if key is None or connection.get_cipher_list()[0] != "TLS_AES_256_GCM_SHA384":
+        return 1
+    session = _lib.Cryptography_SSL_SESSION_new()
+    if not session:
+        return 0
+    if not (
+        _lib.SSL_SESSION_set1_master_key(session, key, len(key))
+        and _lib.SSL_SESSION_set_cipher(session, _lib.SSL_CIPHER_find(ssl, _AES_256_GCM_SHA384))
+        and _lib.SSL_SESSION_set_protocol_version(session, SSL.TLS1_3_VERSION)
+    ):
+        _lib.SSL_SESSION_free(session)
+        return 0
+    connection.set_app_data(name)
+    found[0] = session  # OpenSSL frees it
+    return 1
 
 
 def _find_key(ssl: Any, identity: Any, buffer: Any, room: int) -> int:

@@ -24,7 +24,7 @@ from qkms.errors import (
 )
 from qkms.pki import identifiers, revocation_files
 from qkms.pki.authority import Authority, Subject
-from qkms.tls.psk import parse_psks
+from qkms.tls.psk import parse_psks, read_hash_size
 
 KEY = bytes(range(32))
 PRIVATE = HybridPrivateKey.from_bytes(bytes(range(96)))
@@ -321,4 +321,11 @@ DECODERS = (
         regressions=(b"n" * 70_000,),
     ),
     Decoder("pre-shared keys", ("qkms.tls.psk",), parse_psks, b"# routers\nr1:" + b"5a" * 32, (ValueError,)),
+    Decoder(
+        "hash of a pre-shared key in a ClientHello",
+        ("qkms.tls.psk",),
+        read_hash_size,
+        bytes(43) + bytes.fromhex("00 0002 1302 0100 0009 0029 0005 0000 0031 30"),
+        (),
+    ),
 )

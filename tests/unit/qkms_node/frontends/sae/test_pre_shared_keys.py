@@ -1,16 +1,19 @@
 """Encryptors with a pre-shared key instead of a certificate, played by `openssl s_client`."""
 
 import asyncio
+import base64
 import json
+from functools import partial
 from subprocess import PIPE
 
 import pytest
 from OpenSSL import SSL
 from tests.unit.qkms_node.frontends.sae.test_api import PAIRS, A, B, http, serving
 
+from qkms.crypto import der
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms.tls import Context, Session, TlsFilesError, server_context
-from qkms.tls.psk import accept_psks, read_psks
+from qkms.tls.psk import build_psk_context, read_psks
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule
 
@@ -57,6 +60,28 @@ async def test_a_router_with_a_pre_shared_key_shares_keys_with_one_that_has_a_ce
         assert f"psks/{A}".encode() in audit
 
 
+def use_sha384(path, key):
+    """Options with a key for SHA-384, which `s_client` takes only as a session: version, suite, id and key."""
+    numbers = der.tlv(der.INTEGER, b"\x01") + der.tlv(der.INTEGER, b"\x03\x04")
+    octets = b"".join(der.tlv(der.OCTET_STRING, one) for one in (b"\x13\x02", b"", bytes.fromhex(key)))
+    text = base64.encodebytes(der.tlv(der.SEQUENCE, numbers + octets)).decode()
+    write(path, f"-----BEGIN SSL SESSION PARAMETERS-----\n{text}-----END SSL SESSION PARAMETERS-----\n")
+    return "-tls1_3", "-psk_session", path
+
+
+async def test_tls_1_3_follows_the_hash_of_the_key(tmp_path):
+    file = write(tmp_path / "psks.txt", f"{A}:{KEY}\n")
+    right, wrong = use_sha384(tmp_path / "right", KEY), use_sha384(tmp_path / "wrong", "00" * 32)
+    required = "-ciphersuites", "TLS_AES_256_GCM_SHA384"
+    without_chacha = "-tls1_3", "-ciphersuites", "TLS_AES_256_GCM_SHA384:TLS_AES_128_GCM_SHA256"
+    async with serving(tmp_path, (ROUTERS,), psk_file=file) as served:
+        for options in ((*right, *required), right, without_chacha):
+            status, capabilities = await get(served, "/capabilities", *options)
+            assert (status, capabilities["localSystemID"]) == (200, A)
+        assert await get(served, DRAW, *wrong, *required, key="00" * 32) is None
+        assert await get(served, DRAW, *right, *required, identity=B) is None
+
+
 @pytest.mark.parametrize("suite", ["DHE-PSK-AES256-CBC-SHA384", "DHE-PSK-AES256-CBC-SHA"])
 def test_the_suites_that_skip_names_work(tmp_path, suite):
     """With the OpenSSL of `cryptography`, because that of the system may lack them."""
@@ -72,8 +97,8 @@ def test_the_suites_that_skip_names_work(tmp_path, suite):
     own.set_cipher_list(suite.encode())
     SSL._lib.SSL_CTX_set_psk_client_callback(own._context, give_key)
     files = DevelopmentPki(tmp_path).issue(Identity("node", "node-1"))
-    context = server_context([files.ca], files.certificate, files.private_key)
-    accept_psks(context, {"router": bytes.fromhex(KEY)}, legacy_ciphers=False)
+    build = partial(server_context, [files.ca], files.certificate, files.private_key)
+    context = build_psk_context(build, {"router": bytes.fromhex(KEY)}, legacy_ciphers=False)
     client, server = Session(Context(own, server_side=False)), Session(context)
     for _ in range(3):
         client.receive(server.drain())
@@ -84,8 +109,8 @@ def test_the_suites_that_skip_names_work(tmp_path, suite):
 
 def test_legacy_ciphers_add_no_suite_that_a_leaked_key_decrypts(tmp_path):
     files = DevelopmentPki(tmp_path).issue(Identity("node", "node-1"))
-    context = server_context([files.ca], files.certificate, files.private_key, legacy_ciphers=True)
-    accept_psks(context, {}, legacy_ciphers=True)
+    build = partial(server_context, [files.ca], files.certificate, files.private_key, legacy_ciphers=True)
+    context = build_psk_context(build, {}, legacy_ciphers=True)
     suites = Session(context).offered_ciphers
     assert {"AES128-SHA", "DHE-PSK-AES128-CBC-SHA"} <= set(suites)
     assert [name for name in suites if "PSK" in name and "DHE-PSK" not in name] == []
@@ -107,7 +132,7 @@ async def test_a_certificate_cannot_borrow_the_identity_of_a_pre_shared_key(tmp_
     file = write(tmp_path / "psks.txt", f"{A}:{KEY}\n")
     async with serving(tmp_path, (ROUTERS,), psk_file=file) as served:
         # The server looks the identity up, and then passes it over because the suite has another hash.
-        files, suites = served.b.files, "TLS_AES_256_GCM_SHA384:TLS_AES_128_GCM_SHA256"
+        files, suites = served.b.files, "TLS_AES_256_GCM_SHA384:TLS_AES_128_CCM_SHA256"
         options = "-tls1_3", "-ciphersuites", suites, "-cert", files.certificate, "-key", files.private_key
         _, capabilities = await get(served, "/capabilities", *options, key="00" * 32)
         assert (capabilities["localSystemID"], capabilities["remoteSystemID"]) == (B, [B])  # it has no peer
