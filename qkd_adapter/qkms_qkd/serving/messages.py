@@ -81,10 +81,10 @@ class Api:
     not_named: Response
     unavailable: int
 
-    def refuse_unknown_sae(self, principal: str | None, path: str) -> Response:
-        """The response to a caller that is no SAE of the supply."""
-        log.warning(f"{self.name}.stranger", caller=principal, path=path)
-        return Response(401, code=UnauthorizedError.code)
+    def refuse_unknown_sae(self, principal: str | None, path: str, reason: str) -> Response:
+        """The response to a caller that is no SAE of the supply. ETSI GS QKD 014 gives a 401 no body."""
+        log.warning(f"{self.name}.stranger", caller=principal, path=path, reason=reason)
+        return Response(401, headers={"Qkms-Reason": reason}, code=UnauthorizedError.code)
 
     async def handle(self, route: Route, supply: Supply, caller: Caller, request: Request) -> Response:
         """The response to an SAE, with its code for each error."""

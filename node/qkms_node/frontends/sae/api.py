@@ -4,7 +4,7 @@ import re
 import time
 from contextlib import suppress
 from dataclasses import replace
-from urllib.parse import parse_qsl, unquote, urlsplit
+from urllib.parse import parse_qsl, quote, unquote, urlsplit
 
 import structlog
 
@@ -54,8 +54,8 @@ class SaeFrontend:
                     messages.refusal(405, "Method Not Allowed") if route else messages.refusal(404, "Not Found")
                 )
                 route = None
-            elif (sae := self._identify(caller, request)) is None:
-                answer = self._api.refuse_unknown_sae(caller.principal, request.path[:200])
+            elif not self._handlers.accepts(caller, (sae := self._identify(caller, request)).sae):
+                answer = self._api.refuse_unknown_sae(caller.principal, request.path[:200], _explain(sae.sae))
             else:
                 query = parse_qsl(urlsplit(request.target).query, keep_blank_values=True)
                 asked = messages.Request(request.method, request.path[:200], name, query, request.body)
@@ -84,12 +84,12 @@ class SaeFrontend:
                 return route, unquote("".join(found.groups()))
         return None, ""
 
-    def _identify(self, caller: Caller, request: Request) -> Sae | None:
+    def _identify(self, caller: Caller, request: Request) -> Sae:
         sae = caller.credential.removeprefix(PSK) if caller.credential.startswith(PSK) else ""
         if request.chain is not None and time.time() < caller.expires_s:
             with suppress(Unidentified):
                 sae = certificate_name(request.chain, self._handlers.identity)
-        return Sae(sae, caller.principal) if self._handlers.accepts(caller, sae) else None
+        return Sae(sae, caller.principal)
 
     def _name(self, route: Route | None) -> str:
         return f"northbound/{self._protocol}.{route.operation if route else 'none'}"
@@ -106,3 +106,10 @@ class SaeFrontend:
             ms=round(seconds * 1000, 2),
         )
         return Response(answer.status, answer.body, answer.headers)
+
+
+def _explain(sae: str) -> str:
+    """Why a caller is no SAE of this cluster, in characters that a header may have."""
+    if not sae:
+        return "the certificate has expired, or has no SAE id in the field that northbound.sae_identity names"
+    return f"the SAE id {quote(sae, safe=':@/')} is invalid, reserved, or does not match northbound.saes"

@@ -109,6 +109,7 @@ def issue(
 
     The certificate's principal is spiffe://DOMAIN/KIND/NAME, in the trust domain of your own certificate.
     The profile has the same nodes and site as yours. Permissions come from policies: see `qkms role create`.
+    An encryptor's SAE id is its common name, sae:NAME.
 
     \b
     Examples:
@@ -146,6 +147,8 @@ def issue(
         warn(f"the SDK, the commands and other gRPC clients cannot use this certificate: {unfit}")
     if known.site or not known.leave_site:
         warn(f"like yours, the profile is for the site {known.site or 'of its nodes'}; it needs a client of 0.4.0")
+    if kind == "sae" and not settings.json:
+        print_lines(f"Its SAE id is {common_name}, which northbound.saes must match", err=True)
     if settings.json:
         print_json({"principal": principal, "folder": str(target), "profile": str(target / "profile.toml")})
     elif request is None:
