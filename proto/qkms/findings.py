@@ -230,7 +230,7 @@ _KINDS = (
     Kind("audit-growing", _WARNING, "the audit log will fill a disk", "Set audit.max_bytes", "operate/audit.md"),
     Kind("audit-shortened", _WARNING, "a disk is too small for the audit's budget",
          "Free space, or lower audit.max_bytes to what fits", "operate/audit.md"),
-    Kind("audit-file-deleted", _WARNING, "somebody deleted an open audit file", "Find out who",
+    Kind("audit-file-deleted", _WARNING, "an open audit file was tampered with", "Find out who",
          "operate/audit.md"),
     Kind("disk-space", _WARNING, "a node's disk is nearly full", "Free space", _TROUBLE, "QkmsDiskFull"),
     Kind("ledger-filling", _WARNING, "the ledger nears a limit", "Raise the limit on every node",

@@ -61,8 +61,12 @@ class Retention:
 
     def list_warnings(self) -> list[Report]:
         """For the node's status."""
-        restored = filter(None, (self._calls.files.restored, self._spool.files.restored))
-        deleted = report_all("audit-file-deleted", *map(describe_deleted_file, restored))
+        chains = (self._calls.files, self._spool.files)
+        deleted = report_all(
+            "audit-file-deleted",
+            *(describe_deleted_file(each.restored) for each in chains if each.restored),
+            *(describe_truncated_file(each.truncated) for each in chains if each.truncated),
+        )
         return report_all("audit-growing", self._growth) + report_all("audit-shortened", self._shortage) + deleted
 
     def get_stats(self) -> Retained:
@@ -189,8 +193,16 @@ def describe_shortage(room: int) -> str:
 def describe_deleted_file(name: str) -> str:
     """The warning after an open file was restored."""
     return (
-        f"somebody deleted the open audit file {name}, and the node wrote it again; find out who, and run "
-        "qkms audit verify. A restart clears this warning"
+        f"somebody deleted, renamed or replaced the open audit file {name}, and the node wrote it again; find out "
+        "who, such as logrotate, and run qkms audit verify. A restart clears this warning"
+    )
+
+
+def describe_truncated_file(name: str) -> str:
+    """The warning after an open file has lost records."""
+    return (
+        f"somebody truncated the open audit file {name}, so records are lost; find out who, such as logrotate, "
+        "and keep any copy. qkms audit verify names the first missing record. A restart clears this warning"
     )
 
 

@@ -9,7 +9,7 @@ from uuid import UUID
 import click
 
 from qkms.cli.parameters import DiskPath
-from qkms.cli.times import TimeType as TimeType
+from qkms.cli.times import TimeType
 from qkms_client.cli import options
 from qkms_client.cli.audit_following import follow
 from qkms_client.cli.audit_reading import export_chain

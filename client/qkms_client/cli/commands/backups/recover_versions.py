@@ -7,11 +7,11 @@ from pathlib import Path
 import click
 
 from qkms.cli.parameters import STREAM, DiskPath
+from qkms.cli.times import TimeType
 from qkms_client.cli import options, secrets
 from qkms_client.cli.backup_choice import choose_each_history, find_audit_copy, find_segments
 from qkms_client.cli.backup_input import open_seekable, read_backup_secret, read_secrets_of
 from qkms_client.cli.backup_search import search_backups
-from qkms_client.cli.commands.access.audit import TimeType
 from qkms_client.cli.commands.backups.restore import STEP_S, build_progress, check_signature
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, warn

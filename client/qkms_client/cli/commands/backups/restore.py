@@ -8,11 +8,11 @@ from pathlib import Path
 import click
 
 from qkms.cli.parameters import STREAM, DiskPath
+from qkms.cli.times import TimeType
 from qkms.pki.backup_signature import locate_signature
 from qkms_client.cli import options, secrets
 from qkms_client.cli.backup_choice import choose_backup, find_audit_copy, find_segments
 from qkms_client.cli.backup_input import open_seekable, read_backup_secret
-from qkms_client.cli.commands.access.audit import TimeType
 from qkms_client.cli.commands.backups.backup_check import check_file, load_cas
 from qkms_client.cli.commands.backups.restore_report import describe_report
 from qkms_client.cli.failure import REFUSED

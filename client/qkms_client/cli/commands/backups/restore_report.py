@@ -1,8 +1,9 @@
 """Formats the report of a restore."""
 
 from collections.abc import Iterator, Mapping, Sequence
-from datetime import datetime
+from datetime import UTC, datetime
 
+from qkms.cli.times import format_for_stdout
 from qkms.durations import describe_duration
 from qkms_client.types.restore import LaterRecord, RestoreFinding, RestoreReport
 
@@ -51,15 +52,17 @@ def _describe_records(heading: str, records: Sequence[LaterRecord]) -> Iterator[
         yield from ("", f"{heading}:")
     for each in records:
         what = " ".join(filter(None, (each.method, each.resource, "by", each.principal)))
-        yield f"  {each.time:%Y-%m-%d %H:%M:%S}  record {each.number}: {what}{each.note and '; '}{each.note}"
+        when = format_for_stdout(each.time) if each.time else "-"
+        yield f"  {when}  record {each.number}: {what}{each.note and '; '}{each.note}"
 
 
 def _describe_findings(heading: str, findings: Sequence[RestoreFinding]) -> Iterator[str]:
     if findings:
         yield from ("", f"{heading}:")
+    width = len(format_for_stdout(datetime.now(UTC)))
     for each in findings:
-        when = f"{each.time:%Y-%m-%d %H:%M:%S}" if each.time else "now"
-        yield f"  {when:19}  {each.name}: {each.text}"
+        when = format_for_stdout(each.time) if each.time else "now"
+        yield f"  {when:{width}}  {each.name}: {each.text}"
 
 
 def _format_counts(counts: Mapping[str, int], order: Sequence[str]) -> str:
