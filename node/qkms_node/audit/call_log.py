@@ -33,6 +33,7 @@ QUICK_S = 0.0005
 MAX_QUICK, RECORDS_PER_QUICK = 4, 8
 
 Record = Mapping[str, Any]
+_DISTURBED = {"method": "audit/disturbed", "code": "OK"}
 
 
 class CallLog:
@@ -102,6 +103,13 @@ class CallLog:
                 return False
         return True
 
+    def repair(self) -> None:
+        """Makes sure that a reader finds the open file. Blocks."""
+        with self._disk:
+            is_disturbed = self.files.is_disturbed()
+        if is_disturbed:
+            self.write_now([_DISTURBED])
+
     def write(self, records: Sequence[Record], *, wait: bool = True) -> "asyncio.Future[None] | None":
         """Queues records. Returns a future that is done once they are durable, or None if nobody has to wait.
 
@@ -159,17 +167,22 @@ class CallLog:
             batch, self._waiting = self._waiting, []
             waiters, self._waiters = self._waiters, []
         try:
-            if batch or (self.failure and not self._closing):
+            if self.files.is_disturbed():  # an idle node must notice it too
+                batch.append({"time_ms": self._now_ms(), **_DISTURBED})
+            if batch or (self.failure and not self._closing) or self._has_overflowed():
                 self._write(batch, waiters)
         finally:
             self._disk.release()
 
+    def _has_overflowed(self) -> bool:
+        """Whether a full queue has lost records, which the chain does not tell yet."""
+        return not self.failure and self.lost > self._told_lost
+
     def _write(self, batch: list[Record], waiters: "list[asyncio.Future[None]]") -> None:
-        recovering = bool(self.failure)
+        recovering, lost = bool(self.failure) or self._has_overflowed(), self.lost - self._told_lost
         if not recovering or self._try_open():
             records = list(batch)
             if recovering:
-                lost = self.lost - self._told_lost
                 records.insert(0, {"time_ms": self._now_ms(), "method": "audit/resumed", "lost": lost})
             try:
                 self._append(records)
@@ -180,8 +193,8 @@ class CallLog:
                 self._fail(f"a record cannot be encoded: {type(error).__name__}")
             else:
                 if recovering:
-                    log.warning("audit.resumed", lost=self.lost - self._told_lost)
-                    self._told_lost = self.lost
+                    log.warning("audit.resumed", lost=lost)
+                    self._told_lost += lost
                 self.failure = ""
         self.lost += len(batch) if self.failure else 0
         if waiters and not self._loop.is_closed():

@@ -5,7 +5,8 @@ is started. `open` reads the last file and continues after its last complete rec
 was interrupted by a crash are truncated, because nobody was told that it succeeded. A power loss may also store
 the later sectors of that write without an earlier one, which reads as zeros; such an end is moved to a file
 `.torn-*`. Any other damaged record that is followed by others is left as it is, and the chain cannot be opened.
-If somebody deletes the open file, the next write restores it. Not thread-safe.
+If somebody deletes, renames or replaces the open file, the next write restores it. After a truncation, it begins
+another file, so that readers see the gap. Not thread-safe.
 """
 
 import os
@@ -39,7 +40,9 @@ class ChainFiles:
         self.rotated: Callable[[], object] = lambda: None
         """Called by `write` once it has begun another file."""
         self.restored = ""
-        """The name of the file that was last deleted while it was open."""
+        """The name of the file that was last deleted, renamed or replaced while it was open."""
+        self.truncated = ""
+        """The name of the file that last lost records while it was open."""
         self.head = start
         """Head of the chain on disk."""
 
@@ -47,6 +50,16 @@ class ChainFiles:
     def is_open(self) -> bool:
         """Whether the chain can be written to."""
         return self._descriptor is not None
+
+    def is_disturbed(self) -> bool:
+        """Whether the next write must repair the open file."""
+        if self._descriptor is None:
+            return False
+        try:
+            status = os.fstat(self._descriptor)
+            return status.st_size < self._size or not self._is_in_place(status)
+        except OSError:
+            return True
 
     def open(self) -> None:
         """Finds the end of the chain. Raises OSError or AuditBroken."""
@@ -79,10 +92,14 @@ class ChainFiles:
         if self._descriptor is None:
             raise OSError("the audit file is closed")
         try:
-            if not os.fstat(self._descriptor).st_nlink:
+            status = os.fstat(self._descriptor)
+            if is_truncated := status.st_size < self._size:
+                log.error("audit.file_truncated", file=str(self._path))
+                self.truncated, self._size = self._path.name, status.st_size
+            if not self._is_in_place(status):
                 self._restore(self._descriptor)
             first = number_of(lines[0])
-            if rotates := self._size >= self._rotate_bytes or first != self.head.length + 1:
+            if rotates := is_truncated or self._size >= self._rotate_bytes or first != self.head.length + 1:
                 self._begin(first)
             data = b"\n".join(lines) + b"\n"
             _write_all(self._descriptor, data)
@@ -104,6 +121,13 @@ class ChainFiles:
             os.close(self._descriptor)
             self._descriptor = None
 
+    def _is_in_place(self, status: os.stat_result) -> bool:
+        """Whether readers find the open file under its name."""
+        try:
+            return os.path.samestat(status, self._path.stat())
+        except FileNotFoundError:
+            return False
+
     def _begin(self, first: int) -> None:
         self._switch(self._folder / f"{self._stem}-{first:0{DIGITS}d}.jsonl", 0)
 
@@ -114,7 +138,7 @@ class ChainFiles:
         sync_folder(self._folder)
 
     def _restore(self, descriptor: int) -> None:
-        """Writes the deleted file again. Keeps a file that has taken its place, as evidence."""
+        """Writes the open file again. Keeps a file that has taken its place, as evidence."""
         path = self._path
         log.error("audit.file_deleted", file=str(path))
         self.restored = path.name

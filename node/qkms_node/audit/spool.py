@@ -26,6 +26,7 @@ class Spool:
     def __init__(self, folder: Path, rotate_bytes: int, batch: int = BATCH) -> None:
         self.files = ChainFiles(folder, STEM, Head(0, MUTATIONS_GENESIS), rotate_bytes)
         self._batch = batch
+        self._checked_s = 0
         self.folder = folder
         """The folder with the files of both chains."""
         self.failure = ""
@@ -44,9 +45,10 @@ class Spool:
 
     def follow(self, state: State) -> None:
         """Writes the missing records if they fill a batch. Never raises; after a failure, call `start`."""
-        if not self.files.is_open or state.audit_length - self.files.head.length < self._batch:
+        waiting = state.audit_length - self.files.head.length
+        if not self.files.is_open or waiting <= 0 or (waiting < self._batch and not self._must_repair(state)):
             return
-        missing = min(state.audit_length - self.files.head.length, len(state.audit))
+        missing = min(waiting, len(state.audit))
         lines = list(islice(state.audit, len(state.audit) - missing, None))
         if number_of(lines[0]) != self.files.head.length + 1:
             log.warning("audit.gap", first=self.files.head.length + 1, last=number_of(lines[0]) - 1)
@@ -58,6 +60,11 @@ class Spool:
     def close(self) -> None:
         """Closes the file."""
         self.files.close()
+
+    def _must_repair(self, state: State) -> bool:
+        """Looks at the file at most once a second, because the ledger waits meanwhile."""
+        second, self._checked_s = self._checked_s, state.time_ms // 1000
+        return second != self._checked_s and bool(state.audit) and self.files.is_disturbed()
 
     def _fail(self, why: str) -> None:
         if why != self.failure:

@@ -217,3 +217,28 @@ def test_the_warning_fits_the_algorithm_and_its_steps_save_the_version(server, t
     assert ("rewrap-file" in warning) is (algorithm == "CHACHA20_POLY1305")
     *_, last = map(run, re.findall(r"qkms (keys \w+ \S+ 1)", warning))
     assert "DEACTIVATED" in last.stdout
+
+
+@pytest.mark.parametrize("how", ["rename", "create", "copytruncate"])
+def test_logrotate_hides_no_call_for_a_version(server, how):
+    with server.client("payments") as kms:
+        key = kms.create_key(f"rotated-by-{how}").key_id
+        row = kms.encrypt(key, b"written with the old version")
+        kms.rotate_key(key)
+        kms.retire_version(key, 1)
+        with pytest.raises(e.VersionDisabled):
+            kms.decrypt(key, row.ciphertext)
+        path = max(Path(server._folder.name).glob("data/audit/calls-*.jsonl"))
+        if how != "copytruncate":
+            path.rename(f"{path}.1")
+        if how != "rename":
+            path.write_bytes(b"")
+        if how == "copytruncate":
+            with pytest.raises(e.AuditUnavailable, match="cannot prove"):
+                kms.retire_version(key, 1, quiet=NOW)
+        else:
+            assert kms.retire_version(key, 1, quiet=NOW).wanted
+        assert any("the open audit file" in each for each in kms.status().warnings)
+        kms.enable_version(key, 1)
+        kms.retire_version(key, 1)
+        assert kms.retire_version(key, 1, quiet=NOW).version.state is VersionState.DESTROY_SCHEDULED

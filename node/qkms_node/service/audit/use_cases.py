@@ -104,6 +104,7 @@ class Audit:
 
     def _page(self, chain: str, wanted: Filter, after: int, limit: int) -> Page:
         """Reads again if a file left meanwhile."""
+        self._calls.repair()
         while True:
             oldest = find_oldest(self._folder, chain)
             try:

@@ -141,3 +141,27 @@ def test_an_end_with_an_unwritten_sector_is_moved_aside(tmp_path: Path, zeros_en
     assert again.head.length == data[:700].count(b"\n")
     write(again, 1)
     assert check_chain(START, texts(tmp_path)) == again.head
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_a_renamed_open_file_is_written_again(tmp_path, is_replaced):
+    write(files := opened(tmp_path), 3)
+    [path] = segments(tmp_path, "calls")
+    path.rename(f"{path}.1")
+    if is_replaced:
+        path.touch()
+    assert files.is_disturbed()
+    write(files, 1)
+    assert (check_chain(START, texts(tmp_path)).length, files.restored) == (4, path.name)
+    assert not files.is_disturbed()
+
+
+@pytest.mark.parametrize("size", [0, 10])
+def test_after_a_truncation_the_chain_goes_on_in_another_file(tmp_path, size):
+    write(files := opened(tmp_path), 3)
+    [path] = segments(tmp_path, "calls")
+    os.truncate(path, size)
+    assert files.is_disturbed()
+    write(files, 2)
+    assert ([line.number for line in lines_after(tmp_path, "calls", 0)], files.truncated) == ([4, 5], path.name)
+    assert opened(tmp_path).head == files.head

@@ -83,6 +83,7 @@ def _describe(inode: Inode) -> Any:
         st_mode=stat.S_IFREG | 0o600,
         st_uid=os.geteuid(),
         st_size=len(inode.data),
+        st_dev=0,
         st_ino=inode,
         st_nlink=1,
         st_mtime=0.0,

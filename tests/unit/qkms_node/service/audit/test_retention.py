@@ -136,6 +136,28 @@ def test_a_deleted_open_file_is_restored_and_reported(tmp_path, replacement):
     assert [text.kind.code for text in retention.list_warnings()] == ["audit-file-deleted"]
 
 
+def test_an_idle_node_notices_a_truncation_and_queries_show_it(tmp_path):
+    calls, retention = start(tmp_path)
+    calls.write_now([{"method": "before"}])
+    segments(tmp_path, "calls")[0].write_bytes(b"")
+
+    def query():
+        return call_page(tmp_path, GENESIS, calls.head, 0, Filter(method="before"), 10).records
+
+    assert ["missing" in each.damage for each in query()] == [True]
+    calls._write_waiting()
+    assert [(each.fields.method, bool(each.damage)) for each in query()] == [("audit/disturbed", True)]
+    assert ["truncated" in each for each in retention.list_warnings()] == [True]
+
+
+def test_records_that_a_full_queue_drops_are_counted_in_the_chain(tmp_path, monkeypatch):
+    calls, _ = start(tmp_path)
+    monkeypatch.setattr("qkms_node.audit.call_log.MAX_WAITING", 0)
+    calls.write([{"method": "dropped", "code": "OK"}], wait=False)
+    calls._write_waiting()
+    assert b'"method":"audit/resumed","lost":1' in segments(tmp_path, "calls")[0].read_bytes()
+
+
 def test_the_chain_continues_when_only_an_empty_file_remains(tmp_path):
     calls, _ = start(tmp_path)
     fill(calls, 1)
