@@ -4,9 +4,10 @@ They are two files, and a crash may occur between their renames. Both are theref
 names and made durable, and the key is renamed first. Symbolic links stay: the files they name are replaced.
 
 `recover_replacement` completes an interrupted replacement: a temporary certificate that matches the
-installed key belongs to it.
+installed key belongs to it. If the certificate cannot be renamed, the old key is put back.
 """
 
+import errno
 import os
 import stat
 from contextlib import suppress
@@ -20,6 +21,7 @@ from qkms.fs.targets import resolve_target
 from qkms.pki import pem_pair
 
 TEMPORARY_SUFFIX = ".renewed"
+_MOUNTED = "the file is a mount of its own; make its folder the mount instead"
 
 
 class NotReplaced(Exception):
@@ -58,10 +60,13 @@ def replace_pair(paths: PairPaths, certificate: bytes, private_key: bytes) -> No
     if key_file == certificate_file:
         raise NotReplaced(f"{certificate_file} holds certificate and key; only separate files can be replaced")
     temporaries = _temporary_path(key_file), _temporary_path(certificate_file)
+    _refuse_mounted(certificate_file)
     try:
+        old_key = key_file.read_bytes() if key_file.exists() else None
         _write_like(key_file, private_key, 0o600)
         _write_like(certificate_file, certificate, 0o644)
         check_handshake(paths.ca, temporaries[1], temporaries[0])
+        _rename(temporaries[0], key_file)
     except (OSError, tls.TlsFilesError) as error:  # TlsError is an OSError
         for temporary in temporaries:
             with suppress(OSError):
@@ -72,8 +77,15 @@ def replace_pair(paths: PairPaths, certificate: bytes, private_key: bytes) -> No
             f"{paths.certificate}: other nodes would refuse the new certificate ({error}); the old one stays; "
             f"check {paths.ca}"
         ) from None
-    temporaries[0].rename(key_file)
-    temporaries[1].rename(certificate_file)
+    try:
+        _rename(temporaries[1], certificate_file)
+    except OSError:
+        if old_key is not None:
+            _write_like(key_file, old_key, 0o600)
+            temporaries[0].rename(key_file)
+            sync_folder(key_file.parent)
+            temporaries[1].unlink()
+        raise
     for folder in {key_file.parent, certificate_file.parent}:
         sync_folder(folder)
 
@@ -100,6 +112,33 @@ def check_handshake(ca: PemSource, certificate: PemSource, private_key: PemSourc
     while not server.established:
         client.receive(server.drain())
         server.receive(client.drain())
+
+
+def _refuse_mounted(path: Path) -> None:
+    """Raises OSError for a file that is a mount of its own, which nothing can replace."""
+    try:
+        is_mounted = _identify_mount(path) != _identify_mount(path.parent)
+    except OSError:  # the file is new, or there is no /proc
+        return
+    if is_mounted:
+        raise OSError(errno.EBUSY, _MOUNTED, str(path))
+
+
+def _identify_mount(path: Path) -> list[str]:
+    """The device would not do: a bind mount keeps it."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        lines = Path(f"/proc/self/fdinfo/{descriptor}").read_text().splitlines()
+    finally:
+        os.close(descriptor)
+    return [line for line in lines if line.startswith("mnt_id:")]
+
+
+def _rename(temporary: Path, path: Path) -> None:
+    try:
+        temporary.rename(path)
+    except OSError as error:
+        raise OSError(error.errno, _MOUNTED if error.errno == errno.EBUSY else error.strerror, str(path)) from None
 
 
 def _write_like(path: Path, content: bytes, mode: int) -> None:

@@ -1,5 +1,6 @@
 """A node's certificate: replacement of its files, renewal, and warnings."""
 
+import errno
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -78,6 +79,23 @@ def test_a_crash_during_a_replacement_leaves_a_matching_pair(
     assert found.certificate == (old.certificate if crash_before < 3 else other.certificate.read_bytes())
     assert not [p for p in paths.certificate.parent.iterdir() if p.name.endswith(pair_files.TEMPORARY_SUFFIX)]
     assert paths.private_key.stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.parametrize("stuck", ["certificate", "private_key"])
+def test_a_file_that_cannot_be_replaced_leaves_the_old_pair(authority, monkeypatch, stuck):
+    paths, other = pair(authority), authority.issue(Identity("node", "node-2"))
+    old, rename = (paths.certificate.read_bytes(), paths.private_key.read_bytes()), Path.rename
+
+    def refuse(source, target):
+        if target == getattr(paths, stuck):
+            raise OSError(errno.EBUSY, "busy")
+        return rename(source, target)
+
+    monkeypatch.setattr(Path, "rename", refuse)
+    with pytest.raises(OSError, match="is a mount of its own"):
+        tls_files.replace_pair(paths, other.certificate.read_bytes(), other.private_key.read_bytes())
+    assert (paths.certificate.read_bytes(), paths.private_key.read_bytes()) == old
+    assert not list(paths.certificate.parent.glob(f"*{pair_files.TEMPORARY_SUFFIX}"))
 
 
 def made_elsewhere(authority: DevelopmentPki, subject_key_id: x509.SubjectKeyIdentifier | None) -> None:
