@@ -7,6 +7,7 @@ from pathlib import Path
 
 from qkms.fs.permissions import describe_exposure
 from qkms.fs.redaction import describe_secret_file
+from qkms_node.cli.foreign_files import find_foreign_files
 from qkms_node.config.fields import ConfigError
 from qkms_node.config.node import Config
 from qkms_node.service.cluster.bootstrap_mark import DataMissing, require_data
@@ -26,6 +27,7 @@ def find_start_errors(config: Config) -> Iterator[str]:
             yield f"tracing: {error}"
     if problem := _explain_unwritable(config.node.data_dir):
         yield f"node.data_dir: {problem}"
+    yield from find_foreign_files(config)
     try:
         load_members(config)
         require_data(config)

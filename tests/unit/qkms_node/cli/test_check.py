@@ -228,3 +228,16 @@ def test_only_node_that_has_run_before_needs_its_data(tmp_path):
     assert f"delete {home}/example.node-1.bootstrapped" in error
     assert not list(errors(changed(home, "[cluster]\n", "[cluster]\nawait_restore = true\n")))
     assert not list(errors(changed(home, "await_restore", "joining")))
+
+
+def test_a_file_that_the_nodes_user_cannot_open_is_named(home: Path) -> None:
+    config = load(home / "node.toml")
+    journal = config.node.data_dir / "raft/journal"
+    journal.parent.mkdir(parents=True)
+    (config.node.data_dir / "notes").touch(0)  # not the node's
+    journal.touch(0)
+    if not os.geteuid():
+        for path in (config.node.data_dir, journal.parent):
+            os.chown(path, 1000, 1000)
+    [problem] = [each for each in errors(config) if "cannot open" in each]
+    assert f"cannot open {journal}, as after a start as root" in problem
