@@ -1,7 +1,7 @@
 """Converts issuers to and from protocol messages."""
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Set
 
 from qkms.required_claims import ClaimEdit
 from qkms.v1 import policy_pb2 as pb
@@ -24,7 +24,8 @@ def encode_settings(claims: Claims | None, **values: object) -> pb.IssuerSetting
         raise ValueError("claims is empty; require a claim, or {'sub': '*'} to accept every token of the issuer")
     message = pb.IssuerSettings()
     fill(message, values)
-    for name, patterns in (claims or {}).items():
+    # A repeated request must have the same bytes, whatever the order of the mapping.
+    for name, patterns in sorted((claims or {}).items()):
         message.claims.add(name=name, patterns=_to_tuple(patterns))
     return message
 
@@ -56,6 +57,8 @@ def encode_edits(message: pb.IssuerSettings, edits: Iterable[ClaimEdit]) -> None
 
 
 def _to_tuple(patterns: str | Iterable[str]) -> tuple[str, ...]:
+    if isinstance(patterns, Set):  # its order differs between processes
+        return tuple(sorted(patterns))
     return (patterns,) if isinstance(patterns, str) else tuple(patterns)
 
 
