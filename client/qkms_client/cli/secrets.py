@@ -4,6 +4,7 @@ Arguments are visible in the process list and in the shell's history, and
 environment variables in /proc.
 """
 
+import re
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -12,7 +13,7 @@ from typing import Any, TypeVar
 import click
 
 from qkms.cli.parameters import STREAM, describe_input
-from qkms.crypto.recovery import PREFIX, read_share
+from qkms.crypto.recovery import PREFIX, is_cut_short, read_share
 from qkms.errors import SharesRejected
 from qkms.fs.passphrases import (
     describe_pitfall,
@@ -25,6 +26,8 @@ from qkms_client.cli.output import warn
 from qkms_client.errors import RecoveryFailed
 
 Command = TypeVar("Command", bound=Callable[..., Any])
+
+_SHARE_PART = re.compile(r"[a-zA-Z2-7\s-]+")
 
 
 class SecretCommand(click.Command):
@@ -104,13 +107,18 @@ def read_shares(sources: tuple[str, ...]) -> list[str]:
     elif sys.stdin.isatty():
         found = []
         while text := click.prompt(
-            f"Share {len(found) + 1} (leave empty to finish)",
+            f"Rest of share {len(found)}"
+            if found and is_cut_short(found[-1])
+            else f"Share {len(found) + 1} (leave empty to finish)",
             hide_input=True,
             default="",
             show_default=False,
             err=True,
         ):
-            found.append(text)
+            if _continues(found, text):
+                found[-1] += text
+            else:
+                found.append(text)
     else:
         found = shares_of(read_data(STREAM, encoded=False))
     if not found:
@@ -119,10 +127,21 @@ def read_shares(sources: tuple[str, ...]) -> list[str]:
 
 
 def shares_of(text: bytes) -> list[str]:
-    """Finds the lines that are recovery shares, by their prefix."""
+    """Finds recovery shares by their prefix, also those that a mail program has wrapped or quoted."""
     # Shares are ASCII. Files that were concatenated may each have their own encoding and byte order mark.
-    lines = (line.strip() for line in keep_ascii(text).decode().splitlines())
-    return [line for line in lines if line.lower().startswith(PREFIX)]
+    found: list[str] = []
+    for line in keep_ascii(text).decode().splitlines():
+        part = line.lstrip("> \t").rstrip().removesuffix("=")  # quoted-printable ends a wrapped line with =
+        if part.lower().startswith(PREFIX):
+            found.append(part)
+        elif _continues(found, part):
+            found[-1] += part
+    return found
+
+
+def _continues(shares: list[str], line: str) -> bool:
+    """The prefix has a 1, so the start of another share is no continuation."""
+    return bool(shares and is_cut_short(shares[-1]) and _SHARE_PART.fullmatch(line))
 
 
 def _read_share_file(source: str) -> list[str]:

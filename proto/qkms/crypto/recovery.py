@@ -117,6 +117,11 @@ def share_text(share: RecoveryShare) -> str:
     return PREFIX + "-".join(encoded[i : i + _GROUP] for i in range(0, len(encoded), _GROUP))
 
 
+def is_cut_short(text: str) -> bool:
+    """Whether a text has fewer characters than a share, as the first line of one that was wrapped."""
+    return len("".join(text.split())[len(PREFIX) :].replace("-", "")) * 5 < _BINARY * 8
+
+
 def read_share(text: str) -> RecoveryShare:
     """The inverse of `share_text`; ignores case, spaces and hyphens. Raises SharesRejected."""
     plain = "".join(text.split()).lower()
