@@ -6,8 +6,9 @@ from typing import TypeVar
 import click
 
 from qkms.cli.parameters import Duration
+from qkms.cli.tables import is_terminal
 from qkms_client.cli import options
-from qkms_client.cli.commands.qkd.links_watch import watch_links
+from qkms_client.cli.commands.qkd.links_watch import format_rate, watch_links
 from qkms_client.cli.failure import UNAVAILABLE
 from qkms_client.cli.holders import drop_unreachable
 from qkms_client.cli.options import Settings
@@ -30,7 +31,8 @@ node_option = options.shared_option("--node", help="Only the links of this node.
 def links(settings: Settings, node: str | None) -> None:
     """Show the state of the quantum links.
 
-    Rates are in bit/s. "bit/s" is the secret key rate of the KME, "eskr" the rate at which keys reach the
+    In a pipe, rates are in bit/s, and "skr" has the heading "bit/s".
+    "skr" is the secret key rate of the KME, "eskr" the rate at which keys reach the
     store, and "drawn" the consumption by the node; none of them counts what other nodes and encryptors take
     from the same store. USABLE means that the KME offers keys, but reports no state. Nodes that do not respond
     are listed on stderr; the exit code is 4 if none responds.
@@ -42,7 +44,8 @@ def links(settings: Settings, node: str | None) -> None:
     if settings.json:
         print_json(found)
     else:
-        click.echo(table(COLUMNS, map(_row, found)))
+        columns = ["skr" if each == "bit/s" and is_terminal() else each for each in COLUMNS]
+        click.echo(table(columns, map(_row, found)))
         for link in found:
             if link.error:
                 print_lines(f"{link.node_id} to {link.peer_node_id}: {link.error}")
@@ -165,6 +168,7 @@ def _end(responded: bool) -> None:
 
 
 def _row(link: Link) -> tuple[object, ...]:
+    rates = link.skr, link.eskr, link.expected_consumption
     return (
         link.node_id,
         link.peer_node_id,
@@ -172,9 +176,7 @@ def _row(link: Link) -> tuple[object, ...]:
         link.state_name,
         percent(link.qber) or "unknown",
         percent(link.qber_baseline),
-        link.skr,
-        link.eskr,
-        link.expected_consumption,
+        *(map(format_rate, rates) if is_terminal() else rates),
         link.stored_key_count,
         f"{link.fill:.0%}" if link.fill is not None else None,
         link.expected_exhaustion_time,

@@ -20,7 +20,7 @@ from qkms_client.types import Link
 CURVE = 12
 """Samples in a sparkline: three of them fit into a row."""
 BARS = "▁▂▃▄▅▆▇█"
-COLUMNS = ("node", "peer", "state", "qber", "", "bit/s", "", "fill", "", "alarms")
+COLUMNS = ("node", "peer", "state", "qber", "", "skr", "", "fill", "", "alarms")
 HOME_AND_CLEAR = "\x1b[H\x1b[J"
 
 _Point = tuple[float | None, float | None, float | None]
@@ -85,12 +85,22 @@ def _row(link: Link, curve: deque[_Point]) -> tuple[object, ...]:
         link.state_name,
         f"{link.qber:.2%}" if link.qber is not None else None,
         sparkline(qbers, 0.0, max(0.11, max_qber)),
-        link.skr,
+        format_rate(link.skr),
         sparkline(rates, 0.0, max_rate),
         f"{link.fill:.0%}" if link.fill is not None else None,
         sparkline(fills, 0.0, 1.0),
         _alarms(link),
     )
+
+
+def format_rate(bps: float | None) -> str | None:
+    """Formats a rate for people, with three digits: `71.1 kbit/s`."""
+    if bps is None:
+        return None
+    for factor, unit in ((1e9, "Gbit/s"), (1e6, "Mbit/s"), (1e3, "kbit/s")):
+        if bps >= 0.9995 * factor:
+            return f"{bps / factor:.3g} {unit}"
+    return f"{round(bps, 3):.3g} bit/s"
 
 
 def _line(link: Link) -> str:
