@@ -57,7 +57,9 @@ class EncryptedFile:
             self.recipients = find_recipients(self._header.stanzas)
             if not self.recipients:
                 kinds = ", ".join(stanza.args[0][:32] for stanza in self._header.stanzas[:8])
-                raise FileRejected(f"no key of a cluster decrypts this file; it is for: {kinds or 'nobody'}")
+                raise FileRejected(
+                    f"no key of a cluster decrypts this file; it is for: {kinds or 'nobody'}; use age"
+                )
             self._stack = stack.pop_all()
 
     @property

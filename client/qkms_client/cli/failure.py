@@ -89,6 +89,7 @@ def explanation(error: e.QkmsError, retry_advice: str = "") -> str:
         lines.append(f"  incident: {incident}")
     if isinstance(error, e.OutcomeUnknown) and error.request_id:
         lines.append(f"  what to do: {retry_advice or describe_retry(error.request_id, error.metadata)}")
-    elif error.advice and "platform" not in error.metadata:  # no access rule helps a platform identity
+    # No access rule helps a platform identity.
+    elif error.advice and error.advice not in error.message and "platform" not in error.metadata:
         lines.append(f"  what to do: {error.advice}")
     return "\n".join(map(escape_controls, lines))

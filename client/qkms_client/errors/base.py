@@ -5,6 +5,8 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import ClassVar
 
+from qkms_client.errors.remedies import find_remedy
+
 
 class Category(Enum):
     """Meaning of an error for a web service; the value is the HTTP status to respond with."""
@@ -41,6 +43,7 @@ class QkmsError(Exception):
     `retry_after`: seconds after which a retry helps, if the server named a time.
     `request_id`: set for mutations. Retry the call with the same one, never with a new one,
     so that it takes effect only once. `endpoint`: the node that responded last.
+    `advice`: what to do; the remedy that the message names, or else the usual one for the code.
     `category`: what the error means for a web service.
     """
 
@@ -65,6 +68,8 @@ class QkmsError(Exception):
         self.fields = fields
         self.request_id: str | None = None
         self.endpoint: str | None = None
+        if not isinstance(self, Retryable) and (remedy := find_remedy(message)):
+            self.advice = remedy
 
     @property
     def http_status(self) -> int:

@@ -7,7 +7,7 @@ class ProfileInvalid(QkmsError):
     """The profile is invalid; the message names the field or file."""
 
     default_reason = "PROFILE_INVALID"
-    advice = "fix the profile"
+    advice = "correct the file, field or variable that the message names"
 
 
 class SessionNotEstablished(QkmsError):
@@ -67,7 +67,7 @@ class ExportInvalid(QkmsError):
 
     default_reason = "EXPORT_INVALID"
     category = Category.INVALID
-    advice = "give the folder that `qkms audit export` wrote"
+    advice = "give a complete audit log, such as the folder that `qkms audit export` wrote"
 
 
 class PrivateKeyInvalid(QkmsError):

@@ -239,7 +239,8 @@ def _unwrap_roots(known: pb.GetRecoveryResponse, key: RecoveryKey) -> dict[int, 
         return {root.epoch: _unwrap_root(root, known.cluster_id, key) for root in known.roots}
     except SealedRejected as error:
         raise RecoveryFailed(
-            f"the shares are valid, but do not unwrap a root: the ledger of this node was altered ({error})"
+            f"the shares are valid, but do not unwrap a root: the ledger of this node was altered ({error}); "
+            "use another node, or restore a backup"
         ) from error
 
 

@@ -166,7 +166,9 @@ def _backup_key(
 ) -> tuple[HybridPrivateKey, bytes]:
     if header.HasField("passphrase"):
         if passphrase is None:
-            raise BackupInvalid("this backup needs a passphrase, and none was given")
+            raise BackupInvalid(
+                "this backup needs a passphrase, and none was given; give it with --passphrase-file"
+            )
         derivation = header.passphrase
         try:
             parameters = Argon2Parameters(
@@ -176,11 +178,14 @@ def _backup_key(
         except CryptoError as error:
             raise BackupInvalid(f"the passphrase or its parameters cannot be used: {error}") from error
     if not shares:
-        raise RecoveryFailed(f"this backup needs shares of recovery set {header.recovery_set_id}; none were given")
+        raise RecoveryFailed(
+            f"this backup needs shares of recovery set {header.recovery_set_id}; none were given; give them"
+        )
     key = join_share_texts(shares)
     if key.set_id != header.recovery_set_id:
         raise RecoveryFailed(
-            f"the shares belong to set {key.set_id}, but this backup needs set {header.recovery_set_id}"
+            f"the shares belong to set {key.set_id}, but this backup needs set {header.recovery_set_id}; "
+            "give shares of that set, even if it has been replaced"
         )
     return key.private, key.secret
 
