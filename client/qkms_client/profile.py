@@ -41,6 +41,7 @@ from cryptography.hazmat.primitives import hashes
 
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.atomic import Stamp, stamp
+from qkms.fs.bounded import read_file
 from qkms.fs.pem import PemSource, PemText, is_pem, read_pem
 from qkms.fs.text import to_utf8
 from qkms_client.errors import ProfileInvalid
@@ -238,9 +239,11 @@ def _load_file(path: str | Path | None) -> Profile:
         ) from None
     version = stamp(chosen)  # before reading, so that no change is missed
     try:
-        text = to_utf8(chosen.read_bytes()).decode()
+        text = to_utf8(read_file(chosen)).decode()
     except FileNotFoundError:
-        raise ProfileInvalid(f"{chosen}: no such file ({source})") from None
+        raise ProfileInvalid(
+            f"{chosen}: no such file ({source}); name your profile with --profile or ${VARIABLE}"
+        ) from None
     except (OSError, UnicodeDecodeError) as error:
         raise ProfileInvalid(f"{chosen}: cannot be read: {error}") from None
     try:

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from qkms_client.age import bech32
+from qkms_client.age.header import MAX_HEADER_BYTES
 from qkms_client.age.recipients import AAD, STANZA, Attempts, Recipient, build_stanza, find_recipients
 from qkms_client.age.stanzas import Stanza, read_stanza
 from qkms_client.errors import QkmsError
@@ -83,7 +84,9 @@ class Connection:
         return read_stanza(self._line(), self._line)
 
     def _line(self) -> bytes:
-        line = self._source.readline()
+        line = self._source.readline(MAX_HEADER_BYTES)
+        if len(line) == MAX_HEADER_BYTES:
+            raise EOFError("age sent a line that is longer than any header")
         if not line:
             raise EOFError("age closed the connection")
         return line.rstrip(b"\n")

@@ -12,12 +12,23 @@ from typing import BinaryIO
 import click
 
 from qkms.cli.parameters import STREAM, describe_input
+from qkms.crypto.limits import MAX_CIPHERTEXT_BYTES, MAX_DATA_BYTES, FieldRefused
+from qkms.fs.bounded import MAX_INPUT_BYTES, InputTooLarge, read_bounded
 from qkms.fs.text import to_utf8
 from qkms_client.cli.output import print_json, print_record, warn
 from qkms_client.cli.output_files import FileOutput, Output
+from qkms_client.codec.validation import convert_refusal
 
 _STDIN_USED = f"{__name__}.stdin_used"
 _ANOTHER_PAIR = re.compile(r"[,;&\s][\w./:-]+=")
+_FIELDS = {
+    "plaintext": (MAX_DATA_BYTES, "use qkms encrypt-file, which takes any size"),
+    "ciphertext": (MAX_CIPHERTEXT_BYTES, "use qkms decrypt-file or rewrap-file for the output of encrypt-file"),
+    "message": (MAX_DATA_BYTES, "give its digest with --digested"),
+    "data": (MAX_DATA_BYTES, "give its hash instead"),
+}
+_TEXT_GROWTH = 8
+"""Room for base64 with white space, in UTF-32."""
 
 
 def open_input(source: str) -> AbstractContextManager[BinaryIO]:
@@ -34,14 +45,22 @@ def open_input(source: str) -> AbstractContextManager[BinaryIO]:
     return nullcontext(sys.stdin.buffer)
 
 
-def read_data(source: str, *, encoded: bool) -> bytes:
+def read_data(source: str, *, encoded: bool, field: str = "") -> bytes:
     """Reads a file, or stdin for "-". `encoded`: the content is base64, with any white space.
 
-    Raises click.UsageError if the file cannot be read or is not base64.
+    `field`: the field of a request that gets the data. Beyond its limit, this raises the error of a node.
+    Raises click.UsageError if the file cannot be read, is too large or is not base64.
     """
+    limit, remedy = _FIELDS[field] if field else (MAX_INPUT_BYTES, "")
     with open_input(source) as file:
         try:
-            data = file.read()
+            data = read_bounded(file, limit * _TEXT_GROWTH if encoded and field else limit)
+        except InputTooLarge as error:
+            if not field:
+                raise _unreadable(source, error) from None
+            problem = f"{describe_input(source)} is larger than the limit of {limit} bytes; {remedy}"
+            code = "PLAINTEXT_TOO_LARGE" if field == "plaintext" else "INVALID_FIELD"
+            raise convert_refusal(FieldRefused(field, problem, code, limit=str(limit))) from None
         except OSError as error:
             raise _unreadable(source, error) from None
     if not encoded:

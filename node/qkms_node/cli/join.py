@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from qkms.cli.parameters import STREAM
+from qkms.fs.bounded import MAX_INPUT_BYTES
 from qkms_node.cli.options import PATH, NodeCommand
 from qkms_node.config.inheritance import DUTIES, list_duties, look_up
 from qkms_node.setup.join import join, review_config
@@ -128,4 +129,4 @@ def _summarize(value: Any) -> str:
 
 def _read_token() -> str:
     """Reads the token without an echo, or from a pipe; other users could see it on the command line."""
-    return getpass("Token: ") if sys.stdin.isatty() else sys.stdin.readline()
+    return getpass("Token: ") if sys.stdin.isatty() else sys.stdin.readline(MAX_INPUT_BYTES)

@@ -16,6 +16,7 @@ import grpc
 from qkms.cli.parameters import STREAM
 from qkms.errors import InvalidInput
 from qkms.fs.blocking import read_descriptor
+from qkms.fs.bounded import read_file
 from qkms.fs.passphrases import MAX_SEAL_INPUT_BYTES, describe_pitfall, list_unseal_attempts
 from qkms.fs.redaction import describe_secret_file
 from qkms.tls.node_identity import NotANode
@@ -90,7 +91,7 @@ def _list_attempts(config: Config, content: bytes) -> list[bytes]:
 def _read_secret(config: Config, secret_file: str | Path | None, secret_fd: int | None) -> bytes:
     if secret_file is not None and secret_file != STREAM:
         try:
-            return Path(secret_file).read_bytes()
+            return read_file(Path(secret_file))
         except OSError as error:
             raise UnsealFailed(f"--secret-file {describe_secret_file(secret_file)}: {error.strerror}") from None
     if secret_fd is not None:

@@ -11,6 +11,7 @@ from typing import Any
 import click
 
 from qkms.durations import UNIT_SECONDS, describe_duration, parse_duration
+from qkms.fs.bounded import read_bounded, read_file
 from qkms.fs.redaction import redact
 
 
@@ -87,7 +88,7 @@ NO_STREAM = "must be a path on disk, but - means stdin or stdout; write ./- for 
 
 def read_input(name: str | Path) -> bytes:
     """Reads a file, or stdin for the string "-". Raises OSError."""
-    return sys.stdin.buffer.read() if name == STREAM else Path(name).read_bytes()
+    return read_bounded(sys.stdin.buffer) if name == STREAM else read_file(Path(name))
 
 
 def describe_input(name: str | Path) -> str:

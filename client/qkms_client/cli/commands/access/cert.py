@@ -15,6 +15,7 @@ from cryptography import x509
 from qkms.cli.parameters import STREAM, DiskPath, Duration, describe_input
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.atomic import replace_durably, write_durably
+from qkms.fs.bounded import read_file
 from qkms.fs.pem import PemSource, normalize_pem, read_pem
 from qkms.pki.authority import BUNDLE, AuthorityUnusable, Subject, create_successor
 from qkms.pki.chains import to_pem
@@ -205,7 +206,7 @@ def renew(
         raise click.UsageError("with --ca, name the certificate file to renew, without --if-needed")
     authority = open_authority(folder, passphrase_file)
     try:
-        renewed = authority.renew(path.read_bytes(), timedelta(days=days or 90))
+        renewed = authority.renew(read_file(path), timedelta(days=days or 90))
         file, old = path.resolve(), path.stat()
         replace_durably(file, renewed, 0o644)
         with suppress(PermissionError):  # only root may; the owner could not renew root's file

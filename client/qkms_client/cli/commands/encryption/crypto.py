@@ -63,7 +63,7 @@ def encrypt(
         batch_runner.run(settings, source, target, operation, encoded=encoded)
         return
     refuse_binary_on_terminal(target, encoded=encoded, json=settings.json)
-    plaintext = read_data(source, encoded=False)
+    plaintext = read_data(source, encoded=False, field="plaintext")
     with Outputs() as outputs, settings.crypto_client() as client:
         out = outputs.open(target, encoded=encoded)
         result = client.encrypt(key, plaintext, context=context_pairs, aad=aad.encode(), consistency=consistency)
@@ -120,7 +120,7 @@ def decrypt(
         )
         batch_runner.run(settings, source, target, operation, encoded=encoded)
         return
-    ciphertext = read_data(source, encoded=encoded)
+    ciphertext = read_data(source, encoded=encoded, field="ciphertext")
     with Outputs() as outputs, settings.crypto_client() as client:
         out = outputs.open(target)
         result = client.decrypt(
@@ -162,7 +162,7 @@ def rewrap(
     """
     context_pairs = pairs(context, "--context")
     refuse_binary_on_terminal(target, encoded=encoded, json=settings.json)
-    ciphertext = read_data(source, encoded=encoded)
+    ciphertext = read_data(source, encoded=encoded, field="ciphertext")
     with Outputs() as outputs, settings.crypto_client() as client:
         out = outputs.open(target, encoded=encoded)
         result = client.rewrap(key, ciphertext, context=context_pairs, aad=aad.encode(), consistency=consistency)

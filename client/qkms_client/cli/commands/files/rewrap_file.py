@@ -196,11 +196,15 @@ def _count_finished_lines(target: Path) -> int:
     """Counts the complete lines of an unfinished output, and cuts off a partial line at its end."""
     if not target.exists():
         return 0
-    data = target.read_bytes()
-    whole = data.rfind(b"\n") + 1
-    if whole < len(data):
+    lines = whole = size = 0
+    with target.open("rb") as file:
+        while chunk := file.read(1024 * 1024):
+            if end := chunk.rfind(b"\n") + 1:
+                lines, whole = lines + chunk.count(b"\n"), size + end
+            size += len(chunk)
+    if whole < size:
         os.truncate(target, whole)
-    return data.count(b"\n")
+    return lines
 
 
 def _open_file(target: Path, resume: bool) -> RawIOBase:

@@ -99,7 +99,7 @@ def sign(
       openssl dgst -sha256 -binary big.iso | qkms sign images --digested --base64
     """
     refuse_binary_on_terminal(target, encoded=encoded, json=settings.json)
-    message, context = read_data(source, encoded=False), signature_context.encode()
+    message, context = read_data(source, encoded=False, field="message"), signature_context.encode()
     with Outputs() as outputs, settings.crypto_client() as client:
         out = outputs.open(target, encoded=encoded)
         result = client.sign(
@@ -154,7 +154,8 @@ def verify(
     Example:
       qkms verify releases --in app.tar --signature app.sig --version 1
     """
-    message, given = read_data(source, encoded=False), read_data(signature, encoded=encoded)
+    message = read_data(source, encoded=False, field="message")
+    given = read_data(signature, encoded=encoded)
     with settings.crypto_client() as client:
         result = client.verify(
             key,
@@ -199,7 +200,7 @@ def mac(
       qkms mac webhooks --in body.json --out body.mac
     """
     refuse_binary_on_terminal(target, encoded=encoded, json=settings.json)
-    data = read_data(source, encoded=False)
+    data = read_data(source, encoded=False, field="data")
     with Outputs() as outputs, settings.crypto_client() as client:
         out = outputs.open(target, encoded=encoded)
         result = client.mac(key, data, version=version, consistency=consistency)
@@ -236,7 +237,7 @@ def verify_mac(
     Example:
       qkms verify-mac webhooks --in body.json --mac body.mac --version 1
     """
-    data, given = read_data(source, encoded=False), read_data(mac_file, encoded=encoded)
+    data, given = read_data(source, encoded=False, field="data"), read_data(mac_file, encoded=encoded)
     with settings.crypto_client() as client:
         result = client.verify_mac(key, data, given, version=version, consistency=consistency)
     _show(settings, result, "MAC")
