@@ -85,6 +85,7 @@ from qkms_node.service.keys.watch import Watch
 from qkms_node.service.keys.wrapping_keys import WrappingKeys
 from qkms_node.service.kmip.material import ObjectMaterial
 from qkms_node.service.kmip.objects import ManagedObjects
+from qkms_node.service.kmip.reads import ObjectReads
 from qkms_node.service.qkd.status import LinkReporter
 from qkms_node.service.restore.commit import Restore
 from qkms_node.service.restore.preparation import Preparation
@@ -218,7 +219,15 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
         ),
         mounts=MountHandlers(Mounts(guard, store, proposer, freshness, deletion)),
         kmip_crypto=KmipCryptoHandlers(keys, DirectCrypto(*uses)),
-        objects=ObjectHandlers(objects, ObjectMaterial(*uses), keys, key_handlers, import_handlers, config.limits),
+        objects=ObjectHandlers(
+            objects,
+            ObjectReads(guard, store, freshness, objects),
+            ObjectMaterial(*uses),
+            keys,
+            key_handlers,
+            import_handlers,
+            config.limits,
+        ),
         logins=LoginHandlers(tokens, background.logins, access, base.gate),
         xks=XksHandlers(guard, key_handlers, MessageKeys(*uses), fleet),
         metrics=MetricsHandlers(guard),

@@ -22,6 +22,7 @@ from qkms_node.ledger.kmip.records import KmipRecord
 from qkms_node.service.keys.lifecycle import Keys
 from qkms_node.service.kmip.material import ObjectMaterial
 from qkms_node.service.kmip.objects import Candidates, ManagedObject, ManagedObjects
+from qkms_node.service.kmip.reads import ObjectReads
 from qkms_node.service.ledger.proposer import make_request
 
 _CHANGES = ("keys.update", "keys.compromise", "keys.destroy", "keys.export")
@@ -91,6 +92,7 @@ class ObjectHandlers(Handlers):
     def __init__(
         self,
         objects: ManagedObjects,
+        reads: ObjectReads,
         material: ObjectMaterial,
         keys: Keys,
         key_handlers: KeyHandlers,
@@ -100,6 +102,7 @@ class ObjectHandlers(Handlers):
         self.keeps_records, self.choose_uid = objects.keeps_records, objects.choose_uid
         self.is_object, self.peek = objects.is_object, objects.peek
         self._objects = objects
+        self._reads = reads
         self._material = material
         self._keys = keys
         self._key_handlers = key_handlers
@@ -114,9 +117,14 @@ class ObjectHandlers(Handlers):
     async def find(self, caller: Caller, request: Lookup) -> ManagedObject:
         return await self._objects.find(caller.principal, fields.key_name("name", request.name))
 
+    @read("keys.get", name="KeyService/GetKey")
+    async def look_up(self, caller: Caller, request: Lookup) -> ManagedObject:
+        """Like `find`, and for a while without a quorum."""
+        return await self._reads.read(caller.principal, fields.key_name("name", request.name))
+
     @read("keys.list", name="KeyService/ListKeys")
     async def locate(self, caller: Caller, request: Search) -> list[str]:
-        return await self._objects.locate(caller.principal, request.candidates, request.matches, request.limit)
+        return await self._reads.locate(caller.principal, request.candidates, request.matches, request.limit)
 
     @read("keys.export", name="KeyService/ExportVersion")
     def get(self, caller: Caller, request: Lookup) -> bytes:

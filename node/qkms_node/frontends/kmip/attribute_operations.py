@@ -48,7 +48,7 @@ _POSITIONS = {Tag.ATTRIBUTE: "counts instances by position, so deleting one renu
 async def get_attributes(request: Request) -> Payload:
     """Returns the attributes that the request names, or all."""
     asked, version = attributes.parse_references(request.payload), request.version
-    one = await request.objects.find(request.caller, request.uid)
+    one = await request.objects.read(request.caller, request.uid)
     found = await _describe(request, one, with_digest=not asked or Tag.DIGEST in asked)
     keys = [key for each in asked for key in found if _is_named(key, each)]
     if not asked:
@@ -60,7 +60,7 @@ async def get_attributes(request: Request) -> Payload:
 @serve(Operation.GET_ATTRIBUTE_LIST, Tag.UNIQUE_IDENTIFIER)
 async def get_attribute_list(request: Request) -> Payload:
     """Names the attributes of an object."""
-    one = await request.objects.find(request.caller, request.uid)
+    one = await request.objects.read(request.caller, request.uid)
     found = await _describe(request, one, with_digest=True)
     return [build_uid(one.uid), *(attributes.build_reference(key, request.version) for key in found)]
 

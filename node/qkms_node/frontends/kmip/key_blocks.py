@@ -179,7 +179,7 @@ async def _list_enclosed_attributes(request: Request, specification: Item | None
     """The attributes that are to be wrapped with the key."""
     if specification is None or not specification.get(Tag.ATTRIBUTE_NAME):
         return []
-    found = describe(await request.objects.find(request.caller, request.uid), time.time())
+    found = describe(await request.objects.read(request.caller, request.uid), time.time())
     asked = attributes.parse_references(specification)
     if missing := [key for key in asked if key not in found]:
         message = f"the object has no attribute {attributes.format_id(missing[0])} that could be wrapped with it"

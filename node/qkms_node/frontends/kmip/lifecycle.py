@@ -57,7 +57,7 @@ async def destroy(request: Request) -> Payload:
 )
 async def check(request: Request) -> Payload:
     """Fails unless the attributes of an object allow the use that the request describes."""
-    payload, one = request.payload, await request.objects.find(request.caller, request.uid)
+    payload, one = request.payload, await request.objects.read(request.caller, request.uid)
     given, mask = one.record.restrictions, payload.read(Tag.CRYPTOGRAPHIC_USAGE_MASK, Type.INTEGER, 0)
     require_undestroyed(one)
     if not given.allows(mask):
@@ -75,7 +75,7 @@ async def check(request: Request) -> Payload:
 @serve(Operation.OBTAIN_LEASE, Tag.UNIQUE_IDENTIFIER)
 async def obtain_lease(request: Request) -> Payload:
     """Lets a client go on using an object that is not out of use."""
-    one = await request.objects.find(request.caller, request.uid)
+    one = await request.objects.read(request.caller, request.uid)
     if (state := compute_state(one, time.time())) > State.ACTIVE:
         raise Failure(Reason.WRONG_KEY_LIFECYCLE_STATE, f"{one.uid} is {state.name.title()}")
     lease = Item(Tag.LEASE_TIME, Type.INTERVAL, LEASE_S)

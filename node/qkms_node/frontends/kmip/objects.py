@@ -72,6 +72,10 @@ class Objects:
         """Looks up an object by UID."""
         return await self.call(caller, self._objects.find, Lookup(f"keys/{uid}"))
 
+    async def read(self, caller: Caller, uid: str) -> ManagedObject:
+        """Like `find`, for an operation that changes nothing: it works for a while without a quorum."""
+        return await self.call(caller, self._objects.look_up, Lookup(f"keys/{uid}"))
+
     async def change(self, caller: Caller, uid: str, change: Callable[[ManagedObject], KmipRecord]) -> None:
         """Changes the attributes of an object in one step. `change` may run more than once."""
         await self.call(caller, self._objects.change, Change(f"keys/{uid}", change))

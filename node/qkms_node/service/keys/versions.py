@@ -140,6 +140,10 @@ class Versions:
             await self._freshness.ensure(LINEARIZABLE)
         return effective
 
+    async def catch_up(self) -> bool:
+        """See Freshness.catch_up."""
+        return await self._freshness.catch_up()
+
     def scheme(self, selection: Selection, family: Mapping[str, S], operation: str) -> S:
         """Returns the key's algorithm as one of `family`, the algorithms that support `operation`.
 

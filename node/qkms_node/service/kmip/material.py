@@ -1,5 +1,6 @@
 """Reads the material of KMIP objects."""
 
+import asyncio
 import hashlib
 from collections.abc import Callable
 
@@ -9,7 +10,7 @@ from qkms_node.keys.importing import encode_material
 from qkms_node.service.crypto.admission import KeyUseCases
 from qkms_node.service.crypto.direct import AES
 from qkms_node.service.keys.import_export import require_exportable
-from qkms_node.service.ledger.freshness import LINEARIZABLE
+from qkms_node.service.work.waiting import wait_for
 
 _WITHOUT_MATERIAL = frozenset(
     {"KEY_DISABLED", "VERSION_DISABLED", "VERSION_DESTROYED", "VERSION_STAGED", "VERSION_TOO_OLD"}
@@ -21,8 +22,12 @@ class ObjectMaterial(KeyUseCases):
     """Methods raise QkmsError."""
 
     def get(self, principal: str, uid: str, number: int, *, wrapped: bool) -> bytes:
-        """Returns the material, if any, in its external encoding. `wrapped`: it leaves the node only so."""
-        selection, _ = self._admit(principal, "keys.export", uid, number, LINEARIZABLE)
+        """Returns the material, if any, in its external encoding. `wrapped`: it leaves the node only so.
+
+        Linearizable while there is a quorum, and otherwise within the key's staleness bound: see `reads`.
+        """
+        wait_for("catch up", lambda: asyncio.create_task(self._versions.catch_up()))
+        selection, _ = self._admit(principal, "keys.export", uid, number, None)
         family = ALGORITHMS if selection.key and selection.key.kmip else AES  # without a record, it passes for AES
         used = self._versions.to_process(selection, family, "get wrapped" if wrapped else "get")
         if used.key.kmip and not used.key.kmip.has_value:

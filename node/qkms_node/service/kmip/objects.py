@@ -122,8 +122,8 @@ class ManagedObjects:
         """Returns the first matches that the principal may list, newest first, in the same order at every node.
 
         Owners can share a name, so a search by name puts the principal's own objects before those of others.
+        Searches this node's ledger as it is: `ObjectReads` admits the call.
         """
-        await admit(self._guard, self._freshness, LINEARIZABLE, principal, "keys.list")
         with self._store.view() as state:
             uids = _list_candidates(state, candidates)
         name, in_labels, ranks = candidates.name, [], {}

@@ -102,7 +102,7 @@ class Freshness:
         except NoQuorum as error:
             raise QkmsError(
                 "NO_QUORUM",
-                f"a linearizable read needs a quorum: {error}; retry, or ask for BOUNDED or STALE_OK",
+                f"a linearizable read needs a quorum: {error}; retry, or ask another node",
                 retry_after_s=RETRY_AFTER_S,
             ) from error
 
@@ -127,7 +127,7 @@ class Freshness:
             raise QkmsError(
                 "TOO_STALE",
                 f"this node's state is too old (age {age}, bound {bound_s:g} s) and no quorum "
-                "answers; ask another node, or use STALE_OK where the method allows it",
+                "answers; ask another node",
                 retry_after_s=RETRY_AFTER_S,
             ) from error
 

@@ -196,6 +196,8 @@ async def stale(node, subject):
     def expect(row):
         if row.frontend == "vault token":
             return "TOO_STALE"
+        if row.frontend == "kmip":
+            return row.use and "TOO_STALE"
         return row.use and ("NO_QUORUM" if row.action in ("keys.export", "crypto.rewrap") else "TOO_STALE")
 
     return expect
