@@ -19,6 +19,7 @@ from qkms_client.errors import QkmsError
 from qkms_client.sqlalchemy.columns import Stored, find_encrypted
 from qkms_client.sqlalchemy.places import check_statement
 from qkms_client.sqlalchemy.rendering import Node, render
+from qkms_client.sqlalchemy.self_test import require_working_guard
 
 TABLE_NAMES: set[str] = set()
 """Of all tables that have an encrypted column."""
@@ -30,9 +31,13 @@ def _check_statement(connection: Any, cursor: Any, sql: str, parameters: Any, co
     compiled = getattr(context, "compiled", None)
     if isinstance(compiled, DDLCompiler):
         if (query := getattr(compiled.statement, "selectable", None)) is not None:  # of a view, or CREATE TABLE AS
+            if _names_encrypted_table(compiled):
+                require_working_guard(_allows, compiled.dialect)
             check_statement(render(query, compiled.dialect))
     elif isinstance(compiled, SQLCompiler) and not getattr(compiled, "_qkms_checked", False):
-        if _may_be_affected(compiled) and not _is_always_allowed(compiled):
+        if is_affected := _may_be_affected(compiled):
+            require_working_guard(_allows, compiled.dialect)
+        if is_affected and not _is_always_allowed(compiled):
             # Its parameters may tell the branches of a UNION apart, but the next execution has others.
             check_statement(_render_again(compiled, None if many else context.compiled_parameters[0]))
         else:
@@ -63,7 +68,11 @@ def _has_encrypted_values(compiled: SQLCompiler) -> bool:
     if any(isinstance(kind, Stored) or find_encrypted(kind, compiled.dialect) for kind in kinds):
         return True
     # In a refused statement, the parameter that was meant for an encrypted column may have another type.
-    return _may_be_affected(compiled) and not _is_always_allowed(compiled)
+    return not _allows(compiled)
+
+
+def _allows(compiled: SQLCompiler) -> bool:
+    return not _may_be_affected(compiled) or _is_always_allowed(compiled)
 
 
 def _is_always_allowed(compiled: SQLCompiler) -> bool:
@@ -82,11 +91,15 @@ def _render_again(compiled: SQLCompiler, values: Mapping[str, Any] | None = None
 
 def _may_be_affected(compiled: SQLCompiler) -> bool:
     """Spares other statements the second compilation. The names find tables that only the ORM adds."""
-    if any(name in compiled.string for name in tuple(TABLE_NAMES)):
+    if _names_encrypted_table(compiled):
         return True
     elements = list_elements([compiled.statement, getattr(compiled.compile_state, "statement", None)])
     elements += [column for each in elements if isinstance(each, sa.TableClause) for column in each.columns]
     return any(find_encrypted(getattr(each, "type", None), compiled.dialect) for each in elements)
+
+
+def _names_encrypted_table(compiled: sa.Compiled) -> bool:
+    return any(name in compiled.string for name in tuple(TABLE_NAMES))
 
 
 def list_elements(roots: Iterable[Any]) -> list[Any]:

@@ -113,20 +113,35 @@ def cooperate() -> bool:
         return False
     hub = sys.modules["gevent"].get_hub()
     if hub.main_hub and hub is not _main_hub:
-        _main_hub = hub
         # gRPC registers its fork handlers with its first channel. They stop all futures, so ours must run
         # before them, and be registered after them. This channel never connects.
-        grpc.insecure_channel("localhost:1").close()
+        with grpc.insecure_channel("localhost:1") as channel:
+            _check_grpc(channel)
+        _main_hub = hub
         os.register_at_fork(before=_end_calls, after_in_parent=CALLS.release, after_in_child=_defer_closing)
         _route_waits()
     return bool(hub.main_hub)
 
 
-def _adopt(channel: Any) -> None:
-    """Has the channel's waits yield. Tracing libraries wrap every channel in one with interceptors."""
+def _check_grpc(channel: Any) -> None:
+    """Raises RuntimeError unless gRPC has the private names that this module uses: calls would block the hub."""
+    state, core = getattr(_unwrap(channel), "_call_state", None), import_module("grpc._cython.cygrpc")
+    if not (hasattr(state, "channel") and hasattr(state, "managed_calls") and hasattr(core, "g_gevent_activated")):
+        raise RuntimeError(
+            f"qkms cannot use grpcio {grpc.__version__} under gevent; upgrade qkms, or install an earlier grpcio"
+        )
+
+
+def _unwrap(channel: Any) -> Any:
+    """Tracing libraries wrap every channel in one with interceptors."""
     while channel is not None and not hasattr(channel, "_call_state"):
         channel = getattr(channel, "_channel", None)
-    if channel is not None:
+    return channel
+
+
+def _adopt(channel: Any) -> None:
+    """Has the channel's waits yield."""
+    if (channel := _unwrap(channel)) is not None:
         channel._call_state.channel = _OwnChannel(channel._call_state.channel)
         _channels.add(channel)
 

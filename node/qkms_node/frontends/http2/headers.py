@@ -116,3 +116,17 @@ def parse_head(found: list[tuple[bytes, bytes]]) -> Head:
         traceparent=plain.get(b"traceparent", b"")[:MAX_TRACEPARENT].decode("latin-1"),
         left_site=plain.get(LEFT_SITE.encode(), b"")[:MAX_SITE].decode("latin-1"),
     )
+
+
+def check_hpack() -> None:
+    """Raises ImportError unless hpack adds to its table through `_Table`, which is not among its promises.
+
+    Otherwise, the cache would give a call the headers of an earlier one.
+    """
+    headers = Headers()
+    headers.read(b"\x40\x01a\x01b")  # a literal that enters the table
+    if headers._table.changes != 1:
+        raise ImportError("this release of hpack does not work with qkms; install hpack 4.2")
+
+
+check_hpack()
