@@ -87,9 +87,6 @@ ELSEWHERE = {
     "certificates that OpenSSL has verified: test_tls": {"qkms.tls"},
     "certificates that a revocation names: test_cert_revoke_exactly": {"qkms.pki.hierarchy"},
     "certificates that grpcio has verified: test_weak_certificates": {"qkms_node.access.weak_certificates"},
-    "the operator's files: test_cert_revoke": {
-        "qkms_node.cli.recover_admin",
-    },
     "bundles and certificates of foreign trust domains: test_trust_domains": {
         *("qkms_node.access.ca_bundles", "qkms_node.access.trust_domains", "qkms_node.config.trust_domains"),
     },
@@ -115,7 +112,10 @@ ELSEWHERE = {
     "the member file: test_member_file": {"qkms_node.service.cluster.member_file"},
     "ledger rows, checked by the snapshot": {"qkms_node.ledger.roots.restore"},
     "its own constants": {"qkms_node.ledger.store.known_encodings"},
-    "files that the node has written itself": {"qkms_node.service.root_store.seals.hsm"},
+    "files that the node has written itself": {
+        *("qkms_node.service.root_store.seals.hsm", "qkms_node.service.cluster.supersession_files"),
+    },
+    "audit records that a node has returned: test_retirement": {"qkms_client.flows.audit_coverage"},
     "between a node and its own worker processes": {"qkms_node.service.work.messages"},
     "this KME's own database": {
         *("qkms_qkd.kme.delivery.faulty_supply", "qkms_qkd.kme.store.link_store", "qkms_qkd.kme.network.shares"),

@@ -551,7 +551,7 @@ DECODERS = (
     ),
     Decoder(
         "time on the command line",
-        ("qkms_client.cli.commands.access.audit",),
+        ("qkms.cli.times",),
         text(lambda time: audit_filter("", "", "", "", "", TimeType().convert(time, None, None), None)),
         b"2026-01-31T12:00:00Z",
         (click.UsageError,),

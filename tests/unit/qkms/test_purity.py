@@ -12,6 +12,7 @@ ALLOWED = {
     "abc",
     "base64",
     "collections",
+    "contextlib",
     "cryptography",
     "dataclasses",
     "difflib",
