@@ -4,16 +4,20 @@ Only the address in the file changes, to one of the loopback network that no oth
 """
 
 import json
+import re
 from contextlib import closing
+from functools import partial
 
 import pytest
+import requests
+from etsi_qkd_014_client import QKD014Client
 from tests.integration.test_qkd_cluster_from_the_docs import programs  # noqa: F401
 
 from qkms_dev.cluster.waits import NotYet, wait_for
 from qkms_qkd.topology import parse_topology
 from qkms_qkd.topology.examples import NAMES
 from topologies import RELAYS_ALLOWED, edit_example
-from walkthrough import Shell
+from walkthrough import Shell, read_blocks
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -139,3 +143,38 @@ def test_kmes_with_a_vendors_ca_and_sae_ids_carry_the_root(shell):
     start(shell, "qkms-kme serve --network network.toml")
     follow_init(shell, edit_example("one-link", edits).decode())
     rotate_under(shell, "east-1")
+
+
+def test_encryptors_of_others_get_fresh_keys_in_both_directions(shell, monkeypatch):
+    monkeypatch.setenv("no_proxy", "*")
+    entry, _, permit = read_blocks("integrations/fresh-keys.md", "Set it up")
+    follow_init(shell, f"{edit_example('one-link').decode()}\n{entry}")
+    assert re.search(r"encryptors +west - east +51(\.\d)? ", shell.run("qkms-kme plan topology.toml"))
+    shell.run(permit)
+
+    def locate(site, port):
+        files = [str(shell.folder / f"{site}-a" / name) for name in (f"{site}-a.pem", f"{site}-a.key", "ca.pem")]
+        return shell.localize(f"10.0.0.1:{port + (20 if site == 'east' else 0)}"), *files
+
+    def call_skip(site, path):
+        address, certificate, key, ca = locate(site, 9206)
+        response = requests.get(f"https://{address}/{path}", cert=(certificate, key), verify=ca, timeout=60)
+        if not response.ok:
+            raise NotYet(response.text)
+        assert response.headers["Qkms-Fresh"] == "true"
+        return response.json()
+
+    for near, far in (("west", "east"), ("east", "west")):
+        drawn = wait_for("a key", partial(call_skip, near, f"key?remoteSystemID=sae:{far}-a"), 60, poll_s=0.5)
+        assert call_skip(far, f"key/{drawn['keyId']}?remoteSystemID=sae:{near}-a") == drawn
+
+        master, slave = (QKD014Client(*locate(site, 9205)) for site in (near, far))
+        status = master.get_status(f"sae:{far}-a")[1]
+        assert status.max_key_per_request == 16
+        code, container = master.get_key(f"sae:{far}-a", number=2)
+        assert code == 200, container
+        keys = {each.key_id: each.key for each in container.keys}
+        code, container = slave.get_key_with_key_IDs(f"sae:{near}-a", list(keys))
+        assert (code, {each.key_id: each.key for each in container.keys}) == (200, keys)
+        assert slave.get_key_with_key_IDs(f"sae:{near}-a", list(keys))[0] == 400
+    assert "keys for encryptors: 6 fresh, 0 under the root alone" in shell.run("qkms status")

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from qkms_chaos.planted.bugs import NODE, Edit
 
 REDISTRIBUTION = f"{NODE}/service/root_epochs/redistribution.py"
+COLLECTOR = f"{NODE}/service/encryptors/collector.py"
 PATH = f"{NODE}/ledger/roots/path.py"
 
 
@@ -35,6 +36,26 @@ SITE_FAULTS: dict[str, SiteFault] = {
                 "self._notes.send(node.node_id, envelope)\n",
                 "self._notes.send(node.node_id, envelope)\n"
                 "        await self._proposer.submit(ReplaceEnvelope(root.epoch, made))\n",
+            ),
+        ),
+    ),
+    "collect-only-on-request": SiteFault(
+        "a node takes the QKD key of a fresh key from its KME only when the slave asks it",
+        (
+            Edit(
+                COLLECTOR,
+                "        pause_s = FIRST_RETRY_S\n",
+                "        pause_s = FIRST_RETRY_S\n        await holding.asked.wait()\n",
+            ),
+            Edit(
+                COLLECTOR,
+                "_Holding(record, asyncio.Event())\n",
+                "_Holding(record, asyncio.Event())\n            holding.asked = asyncio.Event()\n",
+            ),
+            Edit(
+                COLLECTOR,
+                "        with suppress(TimeoutError):\n",
+                "        holding.asked.set()\n        with suppress(TimeoutError):\n",
             ),
         ),
     ),

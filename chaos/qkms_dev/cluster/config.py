@@ -80,8 +80,10 @@ def node_table(layout: Layout, network: Network, node: str, tls: Material) -> Ta
     if crypto := crypto_address(layout, network, node):
         table["rpc"] = {"listen": f"{host}:{ports.rpc}", "crypto_listen": crypto}
     if ports.northbound:
+        sites = layout.topology.encryptor_sites
         table["northbound"] = {
-            "saes": [Identity("sae", "*").common_name],
+            "saes": [Identity("sae", "*").common_name, *(sae for patterns in sites.values() for sae in patterns)],
+            **({"sites": sites} if sites else {}),
             "etsi014": {"listen": f"{host}:{ports.northbound}"},
             "skip": {"listen": f"{host}:{ports.northbound_skip}"},
         }

@@ -12,7 +12,7 @@ from qkms_dev.cluster.layout import open_layout
 from qkms_dev.cluster.world import world_of
 from qkms_dev.demo.narrator import Narrator
 from qkms_dev.demo.page import page
-from qkms_dev.demo.steps import STEPS, Tour, expect
+from qkms_dev.demo.steps import SETTINGS, STEPS, Tour, expect
 from qkms_dev.demo.watching import Record, Step, watched
 
 START = "start three KMEs and three nodes"
@@ -28,7 +28,7 @@ def demo(console: Console, result: Path) -> None:
     folder = Path(tempfile.mkdtemp(prefix="qkms-demo-"))
     console.print(f"A fresh cluster in {folder}\n", highlight=False)
     try:
-        with Cluster(open_layout(folder)) as cluster:
+        with Cluster(open_layout(folder), overrides=SETTINGS) as cluster:
             _tour(console, cluster, record)
     except BaseException:
         console.print(

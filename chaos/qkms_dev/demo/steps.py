@@ -1,24 +1,32 @@
 """The steps of the tour, in order. Each carries out its title, checks the result and describes it.
 
-All calls go through the SDK, as those of any service. Faults go through the process driver and the KMEs' admin
+Services call through the SDK, and encryptors over HTTPS. Faults go through the process driver and the KMEs' admin
 API.
 """
 
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 from uuid import uuid4
 
+import httpx
+
+from qkms.pki.development import Identity
 from qkms_client.errors import CiphertextRejected
 from qkms_client.types import Encrypted, Grade, NodeStatus, Role, VersionState
+from qkms_dev.cluster.config import ENCRYPTORS, EVERY_NODE
 from qkms_dev.cluster.observe import LEADER_TIMEOUT_S, describe_root
 from qkms_dev.cluster.waits import NotYet, OnProgress, wait_for
 from qkms_dev.cluster.world import World
+from qkms_qkd.http.tls import TlsFiles, client_context
 
 KEY = "orders"
 CONTEXT = {"tenant": "acme", "table": "cards"}
 MESSAGE = b"attack at dawn"
 REFUSAL_TIMEOUT_S = 15.0
+SETTINGS = {EVERY_NODE: {"northbound": {"sites": {"kme-1": ["sae:a"], "kme-2": ["sae:b"]}}}}
+"""The sites of a development cluster are named after their KMEs."""
 
 
 class StepFailed(Exception):
@@ -129,6 +137,25 @@ class Tour:
             f"payments has fingerprint {opened.fingerprint()}\n"
             f"ledger has fingerprint   {joined.fingerprint()}, grade {joined.grade}"
         )
+
+    def fresh_key(self) -> str:
+        """Encryptors in two sites get the same key, which a QKD key has protected on its way."""
+        (near, master), (far, slave) = zip(self._cluster.layout.nodes[:2], ENCRYPTORS, strict=True)
+        drawn = wait_for("a fresh key", lambda: self._ask(master, near, f"{slave.common_name}/enc_keys"), 30)
+        collected = self._ask(slave, far, f"{master.common_name}/dec_keys?key_ID={drawn['key_ID']}")
+        expect(collected == drawn, "both encryptors have the same key")
+        expect(drawn["key_extension"]["fresh"], "a QKD key has protected it")
+        return f"{master.common_name} drew {drawn['key_ID']} at {near}; {slave.common_name} collected it at {far}"
+
+    def _ask(self, sae: Identity, node: str, path: str) -> Any:
+        """Returns the key in a response of ETSI GS QKD 014. Raises NotYet."""
+        cluster, issued = self._cluster, self._cluster.authority.issue(sae)
+        context = client_context(TlsFiles(issued.ca, issued.certificate, issued.private_key))
+        address = f"{cluster.network.host(node)}:{cluster.layout.node_ports[node].northbound}"
+        response = httpx.get(f"https://{address}/api/v1/keys/{path}", verify=context, trust_env=False, timeout=30)
+        if response.is_error:
+            raise NotYet(response.text)
+        return response.json()["keys"][0]
 
     def kill_leader(self) -> str:
         """Encryption does not wait for an election."""
@@ -248,6 +275,7 @@ STEPS: tuple[tuple[str, Callable[[Tour], str]], ...] = (
     ("derive a key from a context", Tour.derived_key),
     ("rotate, and send the identical rotation again", Tour.rotate_twice),
     ("open a post-quantum session between two services", Tour.session),
+    ("give encryptors in two sites a key under a fresh QKD key", Tour.fresh_key),
     ("kill -9 the leader: encryption continues", Tour.kill_leader),
     ("the next rotation succeeds on the new leader", Tour.rotate_on_new_leader),
     ("restart the killed node: it catches up", Tour.restart_killed),

@@ -15,6 +15,7 @@ from qkms_client.types import HistoryCause, Member, NodeStatus, Role
 from qkms_client.types.roots import RecoveryInfo
 from qkms_client.verdict.checks import describe_duration
 from qkms_client.verdict.members import Condition, has_quorum, survey
+from qkms_client.verdict.sites import describe_encryptor_keys
 
 _COLUMNS = ("member", "site", "role", "state", "behind", "release", "certificate until", "next step")
 _ERRORS = Curve("refused: the caller's fault", "refused", charts.AMBER), Curve("failed", "failed", charts.RED)
@@ -39,11 +40,18 @@ def add_page(monitor: Monitor) -> None:
             heading("Backups and history")
             follow(lambda: describe_past(monitor, datetime.now(UTC)), lambda texts: [*map(ui.label, texts)])
             Live(monitor, monitor.client.get_recovery, _show_recovery)
+            follow(lambda: describe_encryptor_keys(monitor.nodes), _show_encryptor_keys)
             charts.add_chart("Requests and errors", _PANELS, lambda: monitor.traffic)
             columns = ("node", "requests/s", "refused/s", "failed/s")
             follow(lambda: _list_rates(monitor), lambda rows: listing(columns, rows, "No node responds."))
             note = "Counted since the console started, on every listener, with the console's own polls."
             ui.label(note).classes("text-caption opacity-70")
+
+
+def _show_encryptor_keys(text: str) -> None:
+    if text:
+        heading("Keys for encryptors in two sites")
+        ui.label(f"{text}.")
 
 
 def list_members(view: View) -> list[tuple[object, ...]]:

@@ -206,6 +206,7 @@ class NodeStatus:
     has finished since `start_time`, by result (OK or an error code); empty before release 0.2.0.
     `exposure`: None before release 0.4.0. `findings`: from then on, the `warnings` with their codes, and more.
     `configured_access`: None before release 0.5.0, and unless the caller may `policies.list`.
+    `encryptor_keys`: the keys for encryptors in two sites since `start_time`, as fresh, fallback or refused.
     """
 
     node_id: str
@@ -242,6 +243,7 @@ class NodeStatus:
     exposure: Exposure | None = None
     findings: tuple[NodeFinding, ...] = ()
     configured_access: ConfiguredAccess | None = None
+    encryptor_keys: dict[str, int] = field(default_factory=dict, compare=False)
 
     @property
     def active_root(self) -> RootEpoch | None:

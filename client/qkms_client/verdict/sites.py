@@ -6,9 +6,10 @@ Clients may be bound to their site, so keys that are served somewhere are not se
 from collections.abc import Iterator
 from datetime import timedelta
 
+from qkms_client.types import NodeStatus
 from qkms_client.verdict.checks import describe_duration
 from qkms_client.verdict.findings import Finding, build_finding
-from qkms_client.verdict.members import Condition, Survey, compute_time_left, has_quorum, is_superseded
+from qkms_client.verdict.members import Condition, Responses, Survey, compute_time_left, has_quorum, is_superseded
 
 
 def list_unserved_sites(found: Survey) -> list[str]:
@@ -18,6 +19,16 @@ def list_unserved_sites(found: Survey) -> list[str]:
         return []
     joined = {member.site for member in holders if member.condition is not Condition.NOT_JOINED}
     return sorted(joined - {member.site for member in holders if member.serves})
+
+
+def describe_encryptor_keys(responses: Responses) -> str:
+    """Says how many keys for encryptors in two sites were fresh; empty if no node has such encryptors."""
+    counts = [each.encryptor_keys for each in responses.values() if isinstance(each, NodeStatus)]
+    fresh, fallback, refused = (
+        sum(each.get(name, 0) for each in counts) for name in ("fresh", "fallback", "refused")
+    )
+    text = f"{fresh:,} fresh, {fallback:,} under the root alone, {refused:,} refused, since the nodes started"
+    return text if any(counts) else ""
 
 
 def check_sites(found: Survey) -> Iterator[Finding]:

@@ -70,6 +70,7 @@ from qkms_node.service.crypto.macs import Macs
 from qkms_node.service.crypto.signing import Signing
 from qkms_node.service.crypto.transit_encryption import TransitEncryption
 from qkms_node.service.crypto.xks import MessageKeys
+from qkms_node.service.encryptors.sae_keys import SaeKeyLimits, SaeKeys
 from qkms_node.service.fleet import Fleet
 from qkms_node.service.keys.deletion import Deletion
 from qkms_node.service.keys.import_export import ImportExport
@@ -93,7 +94,6 @@ from qkms_node.service.restore.recovery import VersionRecovery
 from qkms_node.service.root_epochs.node_seal import NodeSeal
 from qkms_node.service.root_epochs.recovery_preparation import RecoveryPreparation
 from qkms_node.service.root_epochs.rotation import RootRotation
-from qkms_node.service.sae_keys import SaeKeyLimits, SaeKeys
 from qkms_node.service.sessions import Sessions
 from qkms_node.service.sites.use_cases import Sites
 
@@ -231,7 +231,7 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
         logins=LoginHandlers(tokens, background.logins, access, base.gate),
         xks=XksHandlers(guard, key_handlers, MessageKeys(*uses), fleet),
         metrics=MetricsHandlers(guard),
-        sae=_build_sae_handlers(base),
+        sae=_build_sae_handlers(base, background),
     )
 
 
@@ -244,7 +244,7 @@ def _follow_ca_files(config: Config) -> CaFiles:
     )
 
 
-def _build_sae_handlers(base: Foundation) -> SaeHandlers | None:
+def _build_sae_handlers(base: Foundation, background: Background) -> SaeHandlers | None:
     section = base.config.northbound
     if section is None:
         return None
@@ -254,5 +254,7 @@ def _build_sae_handlers(base: Foundation) -> SaeHandlers | None:
             return {name for member in base.members.of(state).values() for name in (member.node_id, member.sae_id)}
 
     limits = SaeKeyLimits(section.max_waiting, section.max_uncollected_ms)
-    keys = SaeKeys(base.guard, base.store, base.roots, base.proposer, base.freshness, limits)
+    keys = SaeKeys(
+        base.guard, base.store, base.roots, base.proposer, base.freshness, limits, background.fresh_keys
+    )
     return SaeHandlers(base.config, section, keys, list_node_names)

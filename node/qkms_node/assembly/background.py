@@ -20,6 +20,8 @@ from qkms_node.service.cluster.reconciler import Membership
 from qkms_node.service.cluster.settings_report import SettingsReporter
 from qkms_node.service.cluster.signing import Signing
 from qkms_node.service.cluster.successors import Successors
+from qkms_node.service.encryptors.collector import Collector
+from qkms_node.service.encryptors.fresh_keys import FreshKeys
 from qkms_node.service.keys.evidence import VersionValidator
 from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.keys.rotation import Rotator
@@ -58,6 +60,7 @@ from qkms_node.service.root_epochs.voter import Voter
 from qkms_node.service.root_store.token_watch import watch_token
 from qkms_node.service.sites.attachment import Attachment
 from qkms_node.telemetry.backups import BackupState, BackupView
+from qkms_node.telemetry.encryptors import EncryptorState
 from qkms_node.telemetry.issuers import IssuerState
 from qkms_node.telemetry.state import CacheState, RootPolicyState, RotationState
 
@@ -102,6 +105,13 @@ class Background:
             monotonic_ms,
         )
         base.metrics.collect_from(RootPolicyState(self._read_policy, seeder.is_below_policy))
+        self._collector = Collector(config.node.id, store, links, roots)
+        self.fresh_keys = FreshKeys(
+            *(config.node.id, config.northbound.sites if config.northbound else {}, base.members, store, links),
+            *(base.reports, self._collector, attachment.get_policy),
+        )
+        base.reports.serves_encryptors = config.northbound is not None
+        base.metrics.collect_from(EncryptorState(self.fresh_keys.counts))
         self.recovery = Recovery(config, base.guard, store, roots, proposer)
         self.exposure = ExposureReport(base.guard, store)
         self.rule_warnings = RuleWarnings(config.access.rules, config.access.admin, store.view)
@@ -171,6 +181,8 @@ class Background:
             "certificates": self.certificates.run,
             "rule warnings": self.rule_warnings.run,
         }
+        if base.config.qkd is not None:
+            loops["fresh keys"] = self._collector.run
         if base.roots.mode == "pkcs11":
             loops["token"] = partial(watch_token, base.roots, self.maintenance.wake)
         if self._unlocking is not None:
@@ -228,4 +240,5 @@ class Background:
         self.versions.wipe()
         self._factory.wipe()
         self._base.links.wipe_kept()
+        self._collector.wipe()
         self._base.work.wipe()

@@ -64,6 +64,7 @@ def build_status(
             clients = expiring.list_findings(state)
         yield from clients
         yield from issuers.list_findings()
+        yield from background.fresh_keys.list_findings()
         yield from conditions.list_findings()
         with base.store.view() as state:
             rewinds = list_rewinds(state, int(now.timestamp() * 1000))
@@ -81,6 +82,7 @@ def build_status(
         lambda: background.anchorer.refuses,
         background.exposure.report,
         base.members.is_witness,
+        background.fresh_keys.counts,
     )
     reporter = StatusReporter(
         config, base.guard, base.replica, base.store, base.roots, background.certificates, diagnostics

@@ -165,6 +165,8 @@ class NorthboundSection(Section, frozen=True):
 
     saes: Annotated[tuple[str, ...], msgspec.Meta(min_length=1, max_length=1_000)]
     """SAE ids that the cluster serves; patterns with `*`."""
+    sites: dict[str, Annotated[tuple[str, ...], msgspec.Meta(min_length=1, max_length=1_000)]] = {}
+    """Patterns of the SAE ids in each site. A pair in two sites gets keys that a fresh QKD key protects too."""
     sae_identity: SaeIdentity = "cn"
     """Part of the certificate that holds the SAE id."""
     etsi014: ListenerSection | None = None
@@ -294,6 +296,8 @@ def check_northbound(path: Path, northbound: NorthboundSection) -> None:
                 f"{path}: northbound.{name}.client_identity: must equal northbound.sae_identity, so that the "
                 "principal names the SAE; remove it"
             )
+    if len(northbound.sites) == 1:
+        raise ConfigError(f"{path}: northbound.sites: lists one site, but only pairs in two sites get fresh keys")
     # All keys of a request are in one log entry.
     if northbound.max_per_request * (northbound.max_size_bits // 8 + SAE_KEY_BYTES) > MAX_DRAW_BYTES:
         raise ConfigError(

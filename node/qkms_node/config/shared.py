@@ -59,6 +59,8 @@ def _flatten(prefix: str, section: Section) -> Iterator[tuple[str, tuple[object,
 
 
 def _describe(value: object) -> str:
+    if isinstance(value, dict):
+        value = tuple((name, entry) for name, entries in value.items() for entry in entries)
     if isinstance(value, tuple):
         entries = sorted({msgspec.json.encode(entry) for entry in value})  # their order has no effect
         return f"a list of {len(entries)} ({hashlib.sha256(b''.join(entries)).hexdigest()[:_DIGITS]})"

@@ -15,7 +15,7 @@ from qkms_node.config.telemetry import TelemetrySection, check_telemetry
 from qkms_node.setup.bootstrap import BootstrapFailed, ClusterSpec, InitialNode
 from qkms_qkd.http.tls import read_ca
 from qkms_qkd.topology import SettingsError, TopologyFile, read_topology
-from qkms_qkd.topology.addresses import parse_node_address
+from qkms_qkd.topology.addresses import ETSI014_OFFSET, SKIP_OFFSET, parse_node_address
 from qkms_qkd.topology.file import KmeSection, NodeSection
 from qkms_qkd.topology.layout import analyse_topology, explain_unused_links, find_shared_kmes
 
@@ -92,6 +92,14 @@ def _build_settings(topology: TopologyFile, node: NodeSection, copies: _Copies) 
     if kmes := [_build_source(topology, kme, copies) for kme in topology.list_kmes(node)]:
         shared = ("allow_relays", "allow_shared_kme", "max_stock_age_ms")
         settings["qkd"] = {name: getattr(cluster, name) for name in shared} | {"kmes": kmes}
+    if node.site in (sites := topology.encryptor_sites) and not node.witness:
+        own = InitialNode(node.id, *parse_node_address(node.address))
+        settings["northbound"] = {
+            "saes": [sae for patterns in sites.values() for sae in patterns],
+            "sites": sites,
+            "etsi014": {"listen": own.listen(ETSI014_OFFSET)},
+            "skip": {"listen": own.listen(SKIP_OFFSET)},
+        }
     return settings
 
 

@@ -33,6 +33,7 @@ MATERIAL_WRAP = b"qkms/material-wrap/v1"
 IMPORT_KEY_SEAL = b"qkms/import-key-seal/v1"
 # SAE keys (qkms_node.keys.sae_key)
 SAE_KEY_SEAL = b"qkms/sae-key-seal/v1"
+SAE_KEY_SHARE = b"qkms/sae-key-share/v1"
 # Hybrid key encapsulation (qkms.crypto.hybrid)
 HYBRID_KEM = b"qkms/hybrid-kem/v1"
 # Traffic between nodes under QKD keys (qkms_node.keys.node_link)

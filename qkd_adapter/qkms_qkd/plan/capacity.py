@@ -64,12 +64,14 @@ class Demand:
 class ClusterLayout:
     """`nodes`: by site, the number that hold roots. `links`: the route of each link that they use.
 
-    `relays_anywhere`: whether they accept keys over any other route too.
+    `relays_anywhere`: whether they accept keys over any other route too. `encryptors`: for two sites, the fresh
+    keys per minute that the cluster supplies.
     """
 
     nodes: Mapping[str, int]
     links: tuple[Route, ...]
     relays_anywhere: bool = False
+    encryptors: tuple[tuple[Pair, float], ...] = ()
 
 
 @dataclass(frozen=True)
@@ -136,6 +138,11 @@ def demands(plan: NetworkPlan, layout: ClusterLayout | None = None) -> list[Dema
             keys = cluster.root_epochs_per_day * max(here, there) + cluster.link_keys_per_day * here * there
             over = None if layout.relays_anywhere else layout.links
             found.append(Demand(pair, "cluster", keys * plan.key_bits / DAY_S, over, is_cluster=True))
+        for pair, per_minute in layout.encryptors:
+            # A key takes one QKD key for each node of the slave's site, and is never passed on by a third site.
+            keys = per_minute * max(layout.nodes.get(site, 0) for site in pair)
+            own = tuple(route for route in layout.links if {route[0], route[-1]} == set(pair))
+            found.append(Demand(pair, "encryptors", keys * plan.key_bits / 60, own))
     for consumer in plan.consumers:
         bps = consumer.number * consumer.keys_per_minute * plan.key_bits / 60
         found.append(Demand(consumer.sites, consumer.name, bps))

@@ -51,7 +51,7 @@ async def _status(supply: Supply, caller: Caller, request: Request) -> Response:
             key_size=terms.size_bits,
             stored_key_count=status.stored,
             max_key_count=terms.max_stored,
-            max_key_per_request=terms.max_per_request,
+            max_key_per_request=min(terms.max_per_request, status.max_per_request or terms.max_per_request),
             max_key_size=terms.max_size_bits,
             min_key_size=terms.min_size_bits,
             max_SAE_ID_count=terms.additional,

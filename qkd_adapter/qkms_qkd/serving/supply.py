@@ -102,12 +102,16 @@ class SupplyLimits:
 
 @dataclass(frozen=True, slots=True)
 class PairStatus:
-    """State of a pair of SAEs. `stored`: the number of keys of the default size that can be drawn."""
+    """State of a pair of SAEs. `stored`: the number of keys of the default size that can be drawn.
+
+    `max_per_request`: if this pair has a lower limit than the supply.
+    """
 
     source_kme: str
     target_kme: str
     stored: int
     extension: dict[str, Any] | None = None
+    max_per_request: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,6 +8,8 @@ from urllib.parse import urlsplit
 from qkms.fs.redaction import redact
 
 RAFT_PORT, RPC_OFFSET, ENROL_OFFSET, CRYPTO_OFFSET = 9101, 100, 102, 103
+ETSI014_OFFSET, SKIP_OFFSET = 104, 105
+"""Of the listeners for encryptors, if the topology has some."""
 NODE_OFFSETS = (0, RPC_OFFSET, ENROL_OFFSET, CRYPTO_OFFSET)
 """The ports of a node, relative to its Raft port."""
 _LABEL = r"[A-Za-z0-9]([A-Za-z0-9_-]{0,61}[A-Za-z0-9])?"

@@ -22,9 +22,11 @@ def evaluate_topology(topology: TopologyFile) -> Result:
     """Returns the planner's result, with the analysis of the links that yield keys."""
     nodes = {site.id: count for site in topology.sites if (count := len(topology.list_holders(site.id)))}
     links = tuple(build_link(topology, link).route for link in list_usable_links(topology))
-    uses_qkd = topology.cluster.root_policy != "pqc_only"
+    encryptors = tuple((each.sites, each.pairs * each.keys_per_minute) for each in topology.encryptors)
+    uses_qkd = topology.cluster.root_policy != "pqc_only" or bool(encryptors)
     result = evaluate_plan(
-        build_plan(topology), ClusterLayout(nodes, links) if uses_qkd else ClusterLayout({}, ())
+        build_plan(topology),
+        ClusterLayout(nodes, links, encryptors=encryptors) if uses_qkd else ClusterLayout({}, ()),
     )
     return replace(result, analysis=analyse_topology(topology, find_keyless_fibres(topology)))
 

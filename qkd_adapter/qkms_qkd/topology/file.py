@@ -113,6 +113,19 @@ class LinkSection(LinkDevices, frozen=True, kw_only=True):
         return [frozenset(hop) for hop in pairwise(route)]
 
 
+class EncryptorSection(_Section, frozen=True, kw_only=True):
+    """[[encryptors]]: pairs of encryptors in two linked sites that get fresh keys from the cluster."""
+
+    sites: tuple[str, str]
+    """The two ends."""
+    saes: tuple[SaeId, SaeId]
+    """Pattern of the SAE ids at each end, with `*`."""
+    pairs: Annotated[int, msgspec.Meta(ge=1, le=100_000)] = 1
+    """For the planner: the number of pairs."""
+    keys_per_minute: Annotated[float, msgspec.Meta(ge=0, le=1e6)] = 1.0
+    """For the planner: the demand of each pair."""
+
+
 class TopologyFile(_Section, frozen=True, kw_only=True):
     """A cluster and its QKD network, for `qkms-kme plan`, `map` and `serve`, `qkms dev` and `qkms-node init`."""
 
@@ -126,10 +139,12 @@ class TopologyFile(_Section, frozen=True, kw_only=True):
     """The KMEs."""
     links: list[LinkSection] = []
     """The QKD links."""
+    encryptors: list[EncryptorSection] = []
+    """The encryptors that the cluster supplies with fresh keys."""
     devices: dict[str, Device] = {}
     """For the planner: custom devices by name."""
     consumers: list[ConsumerSection] = []
-    """For the planner: the key demand of encryptors and tunnels."""
+    """For the planner: the demand of others that draw from the KMEs themselves."""
 
     @property
     def trust_domain(self) -> str:
@@ -145,6 +160,12 @@ class TopologyFile(_Section, frozen=True, kw_only=True):
     def cluster_links(self) -> list[LinkSection]:
         """The links that nodes are told about: both of their sites have nodes that are no witnesses."""
         return [link for link in self.links if all(map(self.list_holders, self.find_sites(link)))]
+
+    @property
+    def encryptor_sites(self) -> dict[str, list[str]]:
+        """The value of `northbound.sites`."""
+        ends = dict.fromkeys(end for each in self.encryptors for end in zip(each.sites, each.saes, strict=True))
+        return {site: [sae for other, sae in ends if other == site] for site, _ in ends}
 
     def get_kme(self, name: str) -> KmeSection:
         """The KME of this name. Raises KeyError."""

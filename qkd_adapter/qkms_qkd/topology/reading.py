@@ -88,6 +88,7 @@ def _find_problems(topology: TopologyFile) -> _Problems:
     for i, kme in enumerate(topology.kmes):
         yield from _check_telemetry_peers(f"kmes[{i}].telemetry", kme, topology)
     yield from _check_addresses(topology)
+    yield from _check_encryptors(topology)
     for field, problem in find_problems(build_plan(topology)):
         yield renumber_link(topology, field), problem
 
@@ -220,3 +221,14 @@ def _check_route(at: str, link: LinkSection, topology: TopologyFile) -> _Problem
     for field in link.__struct_fields__:
         if getattr(link, field) != getattr(plain, field):
             yield f"{at}.{field}", "has no effect without km; set it for the links between the relays"
+
+
+def _check_encryptors(topology: TopologyFile) -> _Problems:
+    linked = [set(topology.find_sites(link)) for link in topology.cluster_links]
+    site_of: dict[str, str] = {}
+    for i, each in enumerate(topology.encryptors):
+        if set(each.sites) not in linked:
+            yield f"encryptors[{i}].sites", "must be two sites with nodes that one of the links joins"
+        for site, sae in zip(each.sites, each.saes, strict=True):
+            if site_of.setdefault(sae, site) != site:
+                yield f"encryptors[{i}].saes", f"{sae!r} is in two sites; give each site its own pattern"

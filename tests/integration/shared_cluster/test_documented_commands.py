@@ -54,6 +54,8 @@ ONLY_PARSED = {
     "make": "installs, measures or tests; checked against the Makefile",
     "pip install": "changes the environment that runs the tests",
     "qkms cert intermediate": "changes the CAs of the shared cluster: test_cert_intermediate.py",
+    "qkms cert issue sae east-a": "needs the CA of another cluster: test_example_topologies.py",
+    "qkms cert issue sae west-a": "needs the CA of another cluster: test_example_topologies.py",
     "qkms cert register": "names a certificate of another cluster: test_revocation_runbooks.py",
     "qkms cert revoke": "is permanent: test_revocation_runbooks.py",
     "qkms backup recover": "needs a backup folder with a destroyed version: restore/test_segments.py",

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 import qkms_node
 from qkms import access_patterns as patterns
-from qkms_node.service.sae_keys import pair_name
+from qkms_node.service.encryptors.sae_keys import pair_name
 
 SERVICE = "spiffe://qkms.dev/service/a"
 CHECKS = {"require", "still", "allows", "unlimited", "admit", "change", "_change", "_switch", "Call"}

@@ -45,6 +45,7 @@ RARE_STATES = (
     "a certificate is refused after a revocation",
     "a certificate is served beside a revocation",
     "a session is established",
+    "a fresh key is delivered",
     "a version signs after its lead time",
     "a root passes within a site",
     "a root takes three hops",

@@ -30,6 +30,7 @@ from qkms_chaos.simulation.cluster.episodes.schedule import (
     LEADER,
     Episode,
     add_disasters,
+    add_encryptors,
     add_failover,
     add_lead_times,
     add_lost_minority,
@@ -44,8 +45,10 @@ from qkms_chaos.simulation.cluster.episodes.witnesses import keep_a_leader
 from qkms_chaos.simulation.cluster.plan import Plan, draw_plan
 from qkms_chaos.simulation.cluster.runtime.runtime import Breach, Event, Runtime, describe_exception
 from qkms_chaos.simulation.cluster.vendors import trust_vendors
+from qkms_chaos.simulation.cluster.workload.encryptors import Encryptors, serve_encryptors
 from qkms_chaos.simulation.cluster.workload.workload import Workload
 from qkms_client import QkmsError
+from qkms_node.config.node import Config
 
 AFTERMATH_S = 2.5
 """How long the services go on after the last episode."""
@@ -112,7 +115,8 @@ def draw(runtime: Runtime) -> tuple[Plan, list[Episode]]:
     episodes = add_failover(runtime.make_rng("failover"), episodes)
     episodes = add_recovery_keys(runtime.make_rng("recovery keys"), plan, episodes)
     episodes = add_witness_faults(runtime.make_rng("witnesses"), plan, episodes)
-    return plan, add_lost_minority(runtime.make_rng("minority"), episodes)
+    episodes = add_lost_minority(runtime.make_rng("minority"), episodes)
+    return plan, add_encryptors(runtime.make_rng("encryptors"), plan, episodes)
 
 
 def run(task: Task, *, trace: bool = False) -> Outcome:
@@ -121,8 +125,12 @@ def run(task: Task, *, trace: bool = False) -> Outcome:
     plan, drawn = draw(runtime)
     episodes = [episode for episode in drawn if task.only is None or episode.number in task.only]
     has_vendors = any(episode.kind in revocations.KINDS for episode in drawn)
-    configure = trust_vendors if has_vendors else lambda config: config
+    has_encryptors = any(episode.kind == "rekey" for episode in drawn)
     recovered_in_s = 0.0
+
+    def configure(config: Config) -> Config:
+        config = trust_vendors(config) if has_vendors else config
+        return serve_encryptors(plan, config) if has_encryptors else config
 
     async def main() -> None:
         nonlocal recovered_in_s
@@ -147,7 +155,7 @@ def run(task: Task, *, trace: bool = False) -> Outcome:
 
 async def _simulate(cluster: Cluster, episodes: list[Episode], stack: ExitStack) -> float:
     runtime, checks, workload = cluster.runtime, Checks(cluster), Workload(cluster, stack)
-    shared = RunContext(cluster, workload, FaultBudget(cluster))
+    shared = RunContext(cluster, workload, FaultBudget(cluster), encryptors := Encryptors(cluster))
     await cluster.start()
     operators = [
         asyncio.create_task(keep(shared)) for keep in (keep_unsealed, keep_roots_reachable, keep_a_leader)
@@ -163,6 +171,7 @@ async def _simulate(cluster: Cluster, episodes: list[Episode], stack: ExitStack)
     await checks.recovery.rotate()
     await workload.check()
     await checks.recovery.verify()
+    await encryptors.steal()
     checks.finish()
     for task in operators:
         task.cancel()

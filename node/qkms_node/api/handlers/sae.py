@@ -3,7 +3,7 @@
 Every node serves every SAE. The certificate, the patterns in [northbound] `saes` and the policy decide who is
 served. Vendor extensions: a request may make `qkms_grade` mandatory. Grade and root epoch are returned in each
 `key_extension`, and in `key_container_extension` if all keys agree. `status_extension` has the grade that a key
-drawn now would have. Over SKIP, the frontend sends the grade in a header.
+drawn now would have. For a pair in two sites, all three say `fresh` too. Over SKIP, the frontend sends headers.
 """
 
 import re
@@ -20,7 +20,8 @@ from qkms_node.config.qkd import NorthboundSection
 from qkms_node.errors import QkmsError
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger.access.patterns import any_matches
-from qkms_node.service.sae_keys import COLLECT, DRAW, ENTROPY, SaeKey, SaeKeys, pair_name
+from qkms_node.service.encryptors.fresh_keys import MAX_PER_REQUEST
+from qkms_node.service.encryptors.sae_keys import COLLECT, DRAW, ENTROPY, SaeKey, SaeKeys, pair_name
 from qkms_qkd.grades import SKIP_ALGORITHM
 from qkms_qkd.link import QkdKey
 from qkms_qkd.serving.supply import (
@@ -35,6 +36,7 @@ from qkms_qkd.serving.supply import (
 )
 
 GRADE = "qkms_grade"
+FRESH = "fresh"
 GRADE_NAMES = {Grade.PQC: "PQC", Grade.QKD: "QKD", Grade.QKD_PQC: "QKD+PQC"}
 _GRADES = {name: grade for grade, name in GRADE_NAMES.items()}
 _SAE_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:@/-]{0,127}")
@@ -106,8 +108,12 @@ class SaeHandlers(Handlers):
         self._require_others(request.master, request.slave)
         _note_pair(request.master, request.slave)
         room, grade = self._keys.room(caller.principal, request.master, request.slave)
-        extension = {"grade": GRADE_NAMES.get(grade) if grade else None}
-        return PairStatus(self._config.node.id, self._config.cluster.id, room, extension)
+        extension: dict[str, object] = {"grade": GRADE_NAMES.get(grade) if grade else None}
+        fresh, limit = self._keys.fresh, None
+        if far_site := fresh.find_far_site(request.master, [request.slave]):
+            extension[FRESH], limit = fresh.expects_keys(far_site), MAX_PER_REQUEST
+            room = room if extension[FRESH] or not fresh.is_required else 0
+        return PairStatus(self._config.node.id, self._config.cluster.id, room, extension, limit)
 
     @write(DRAW, name="northbound/etsi014.draw")
     async def etsi014_draw(self, caller: Caller, request: Draw) -> DeliveredKeys:
@@ -206,7 +212,11 @@ def _read_grade(name: object) -> Grade:
 
 
 def _build_delivery(keys: list[SaeKey]) -> DeliveredKeys:
-    about = [{"grade": GRADE_NAMES[key.grade], "root_epoch": key.epoch} for key in keys]
+    about = [
+        {"grade": GRADE_NAMES[key.grade], "root_epoch": key.epoch}
+        | ({} if key.is_fresh is None else {FRESH: key.is_fresh})
+        for key in keys
+    ]
     agree = all(each == about[0] for each in about)
     return DeliveredKeys(
         [

@@ -80,6 +80,7 @@ class StatusHandlers(Handlers):
             crypto_address=config.rpc.crypto_listen or "",
             signs=view.signs,
             call_counts=self._call_counts,
+            encryptor_keys=view.encryptor_keys,
             backup=_convert_backups(self._read_backups()),
             exposure=pb.Exposure(
                 epoch=view.exposure.epoch, key_count=view.exposure.key_count, key_ids=view.exposure.key_ids

@@ -7,7 +7,7 @@ import structlog
 
 from qkms_node.api.call import Call
 from qkms_node.api.caller import Caller
-from qkms_node.api.handlers.sae import Collect, Draw, Pair, SaeHandlers
+from qkms_node.api.handlers.sae import FRESH, Collect, Draw, Pair, SaeHandlers
 from qkms_node.api.operations import Operation
 from qkms_node.api.pipeline import Pipeline
 from qkms_node.errors import QkmsError
@@ -71,6 +71,8 @@ class PipelineSupply:
     def _report_grade(self, delivered: DeliveredKeys) -> DeliveredKeys:
         if self._is_skip:
             self.headers[SKIP_HEADER] = delivered.keys[0].key.grade
+            if (is_fresh := (delivered.keys[0].extension or {}).get(FRESH)) is not None:
+                self.headers["Qkms-Fresh"] = str(is_fresh).lower()
         return delivered
 
     async def _call(self, operation: Operation[Any, T], request: object) -> T:

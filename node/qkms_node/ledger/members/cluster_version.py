@@ -23,6 +23,7 @@ first log entry or snapshot that it cannot read.
 | | | 50,000 policies and roles; the time can go back; revocations of lineages that are dated in the future |
 | 13 | 0.5.0 | salted versions; no rewrap to a weaker root; baselines in link alarms, alarms of former members |
 | | | new voters confirm staged versions; histories start close to the clock; nodes hear that they are superseded |
+| | | fresh keys for encryptors |
 """
 
 from msgspec import UNSET
@@ -49,6 +50,7 @@ from qkms_node.ledger.commands import (
     DeleteIssuer,
     DisableMount,
     DiscardKey,
+    DrawSaeKeys,
     EnableMount,
     ExposeRoots,
     FinishRestore,
@@ -116,6 +118,8 @@ def cluster_version(state: State) -> int:
 
 def required_version(command: AnyCommand) -> int:
     """The lowest cluster version at which every member can apply `command`."""
+    if isinstance(command, DrawSaeKeys) and any(new.fresh for new in command.new_keys):
+        return RELEASE_0_5
     if _protects_imports(command) or (isinstance(command, ReportLinkAlarm) and command.baseline is not UNSET):
         return RELEASE_0_5
     if _needs_stamps(command):

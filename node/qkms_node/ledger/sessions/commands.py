@@ -8,7 +8,7 @@ requests, which many encryptors would otherwise fill.
 import msgspec
 
 from qkms_node.ledger.command import ClientCommand, Mutation
-from qkms_node.ledger.sessions.records import AnswerRecord, OfferRecord
+from qkms_node.ledger.sessions.records import AnswerRecord, FreshRecord, OfferRecord
 
 
 class OpenSession(Mutation, frozen=True, tag="open_session"):
@@ -47,6 +47,7 @@ class NewSaeKey(msgspec.Struct, frozen=True):
 
     key_id: str
     sealed: bytes
+    fresh: FreshRecord | msgspec.UnsetType = msgspec.UNSET
 
 
 class DrawSaeKeys(ClientCommand, frozen=True, tag="draw_sae_keys"):

@@ -2,6 +2,8 @@
 
 from enum import IntEnum
 
+from msgspec import UNSET, UnsetType
+
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger.records import Record
 
@@ -51,12 +53,27 @@ class SessionRecord(Record, frozen=True):
     responder_tag: bytes = b""
 
 
+class ShareRecord(Record, frozen=True):
+    """A fresh key's secret for one node, under a QKD key (keys.sae_key). `wrapped` is empty in a tombstone."""
+
+    node_id: str
+    qkd_key_id: str
+    wrapped: bytes
+
+
+class FreshRecord(Record, frozen=True):
+    """The node that drew the QKD keys of a fresh key, and a share for each node that can deliver it."""
+
+    drawer: str
+    shares: tuple[ShareRecord, ...]
+
+
 class SaeKeyRecord(Record, frozen=True):
     """A key that `master` drew for `slaves`; ids are SAE ids, `key_id` is a UUID.
 
     `collected`: the slaves that have collected it, each with the id of the request. `sealed`: the key wrapped
     under the root of `epoch` (keys.sae_key). Once every slave has collected the key or it has expired, `sealed` is
-    empty and the record is a tombstone.
+    empty and the record is a tombstone. `fresh`: from cluster version 13.
     """
 
     key_id: str
@@ -69,3 +86,4 @@ class SaeKeyRecord(Record, frozen=True):
     sealed: bytes
     create_ms: int
     expire_ms: int
+    fresh: FreshRecord | UnsetType = UNSET

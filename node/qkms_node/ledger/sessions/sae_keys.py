@@ -37,14 +37,7 @@ def draw_sae_keys(state: State, command: DrawSaeKeys) -> Outcome:
             expected=command.epoch,
             actual=root.epoch,
         )
-    waiting = waiting_keys(state, command.master, command.slaves[0])
-    if waiting + len(command.new_keys) > command.max_waiting:
-        raise Refusal(
-            "SAE_KEYS_WAITING",
-            f"{waiting} keys of SAE {command.master} wait for SAE {command.slaves[0]}, of at most "
-            f"{command.max_waiting}; collect them, or wait until they expire",
-            waiting=waiting,
-        )
+    require_room(state, command.master, command.slaves[0], len(command.new_keys), command.max_waiting)
     expire_ms = state.time_ms + command.ttl_ms
     for new in command.new_keys:
         state.sae_keys[new.key_id] = SaeKeyRecord(
@@ -58,6 +51,7 @@ def draw_sae_keys(state: State, command: DrawSaeKeys) -> Outcome:
             sealed=new.sealed,
             create_ms=state.time_ms,
             expire_ms=expire_ms,
+            fresh=new.fresh,
         )
         state.schedule(expire_ms, EXPIRE, new.key_id)
     return Outcome(state.revision + 1, changed=True)
@@ -97,6 +91,18 @@ def collectable(state: State, master: str, slave: str, key_ids: Sequence[str]) -
     return records
 
 
+def require_room(state: State, master: str, slave: str, number: int, max_waiting: int) -> None:
+    """Refuses with SAE_KEYS_WAITING if this many more keys would exceed the pair's limit."""
+    waiting = waiting_keys(state, master, slave)
+    if waiting + number > max_waiting:
+        raise Refusal(
+            "SAE_KEYS_WAITING",
+            f"{waiting} keys of SAE {master} wait for SAE {slave}, of at most "
+            f"{max_waiting}; collect them, or wait until they expire",
+            waiting=waiting,
+        )
+
+
 def waiting_keys(state: State, master: str, slave: str) -> int:
     """The number of uncollected keys that the master drew with this slave as the first."""
     return state.sae_keys.counts["pair"][master, slave]
@@ -120,7 +126,9 @@ def forget_due(state: State, key_id: str) -> bool:
 def _erased(state: State, record: SaeKeyRecord) -> SaeKeyRecord:
     """Returns the tombstone of a key and schedules its deletion."""
     state.schedule(state.time_ms + TOMBSTONE_MS, FORGET, record.key_id)
-    return replace(record, sealed=b"")
+    if fresh := record.fresh:  # a node that was down still has to take its QKD key from its KME
+        fresh = replace(fresh, shares=tuple(replace(share, wrapped=b"") for share in fresh.shares))
+    return replace(record, sealed=b"", fresh=fresh)
 
 
 def _drawn_before(state: State, command: DrawSaeKeys, known: Sequence[SaeKeyRecord | None]) -> Outcome:

@@ -238,8 +238,12 @@ def session_tally() -> CountedTable[str, SessionRecord]:
 
 
 def sae_key_tally() -> CountedTable[str, SaeKeyRecord]:
-    """Counts SAE keys that are held, by master and first slave, and by the epoch that they are wrapped under."""
+    """Counts SAE keys that are held, by master and first slave, and by the epoch that they are wrapped under.
+
+    The counts of `fresh` list the ids of fresh keys and their tombstones, the one that changed last at the end.
+    """
     return CountedTable(
+        fresh=lambda key_id, key: key_id if key.fresh else None,
         pair=lambda _, key: (key.master, key.slaves[0]) if key.sealed else None,
         epoch=lambda _, key: key.epoch if key.sealed else None,
     )

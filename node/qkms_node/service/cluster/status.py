@@ -1,7 +1,7 @@
 """Reports the status of this node, with warnings for its operator."""
 
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from importlib.metadata import version
@@ -61,6 +61,7 @@ class NodeView:
     signs: bool
     history: HistoryRecord | None
     exposure: ExposureView
+    encryptor_keys: Mapping[str, int]
     audit: str = ""
     audit_refuses: bool = False
     shows_access: bool = False
@@ -81,6 +82,7 @@ class Diagnostics:
     audit_refuses: Callable[[], bool]
     exposure: Callable[[str], ExposureView]
     is_witness: Callable[[State], bool]
+    encryptor_keys: Mapping[str, int]
 
 
 class StatusReporter:
@@ -132,6 +134,7 @@ class StatusReporter:
             recovery_set=recovery_set,
             history=history,
             exposure=exposure,
+            encryptor_keys=self._diagnostics.encryptor_keys,
             warnings=self._list_warnings(exposure),
             notices=tuple(self._diagnostics.notices()),
             certificate_expire_ms=self._certificates.expire_ms,

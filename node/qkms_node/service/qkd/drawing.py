@@ -53,3 +53,29 @@ async def draw_admitted(
         f"discarded {discarded} keys for {policy.peer} that {DISCARDED[unfit.code]}; more may be in store, "
         "and the next attempt continues with them",
     )
+
+
+async def draw_many(
+    link: Link, policy: LinkPolicy, status: LinkStatus, is_used: Callable[[str], bool], number: int
+) -> list[AdmittedKey]:
+    """Draws QKD keys in as few requests as the KME allows, and replaces unfit ones. Raises LinkError."""
+    keys: dict[str, AdmittedKey] = {}
+    size = max(1, status.max_key_per_request)
+
+    def is_taken(key_id: str) -> bool:
+        return key_id in keys or is_used(key_id)
+
+    for drawn in range(0, number, size):
+        asked_s = time.time()
+        for key in await link.draw(min(size, number - drawn), KEY_BITS):
+            if not key.prefetched:
+                policy.record_use(key, drawn=True)
+            try:
+                keys[key.key_id] = policy.admitted(key, asked_s, is_taken, for_root=True)
+            except LinkError as error:
+                if error.code not in DISCARDED:
+                    raise
+    while len(keys) < number:
+        admitted = await draw_admitted(link, policy, status, is_taken, for_root=True)
+        keys[admitted.key_id] = admitted
+    return list(keys.values())

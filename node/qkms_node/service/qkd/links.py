@@ -16,7 +16,7 @@ from typing import Any
 import structlog
 
 from qkms_node.ledger.roots.records import LinkEnds
-from qkms_node.service.qkd.drawing import KEY_BITS, draw_admitted
+from qkms_node.service.qkd.drawing import KEY_BITS, draw_admitted, draw_many
 from qkms_node.service.qkd.link_policy import AdmittedKey, EndQber, LinkPolicy, LinkTerms, combine_qbers
 from qkms_node.service.qkd.monitoring.link_view import LinkView, blame_down_link
 from qkms_node.service.qkd.monitoring.monitor import LinkMonitor
@@ -302,6 +302,54 @@ class Links:
         ends = LinkEnds(told.source_kme, told.target_kme, key.ends.declared_relays)
         far = self._find_far_qber(peer, told.target_kme)
         return key._replace(ends=ends, qber=combine_qbers(key.qber, told, far))
+
+    async def draw_spare(self, peer: str, number: int, used: Callable[[str], bool]) -> list[AdmittedKey]:
+        """QKD keys for encryptors, as master: only those that the cluster itself can spare. Raises LinkError."""
+        link, policy = self._link(peer)
+        status = self._get_prefetched_status(peer)
+        if status is None or status.prefetched < number:
+            status = await self._fetch(peer, link)
+        if why := self._refuse_spare(peer, status, number):
+            raise why
+        policy.reserve.promised += number
+        try:
+            keys = await draw_many(link, policy, status, lambda one: one in self._drawn_ids or used(one), number)
+        except LinkError as error:
+            if error.code == "STORE_EXHAUSTED":
+                policy.reserve.note_empty()
+            raise blame_down_link(error, status) from error.__cause__
+        finally:
+            policy.reserve.promised -= number
+        self._drawn_ids.extend(key.key_id for key in keys)
+        if (seen := self.last_statuses.get(peer)) and seen.status and seen.status.prefetched:
+            left = replace(seen.status, prefetched=max(0, seen.status.prefetched - number))
+            self.last_statuses[peer] = replace(seen, status=left)
+        for kme in status.kmes:  # another KME may have taken over since the status
+            if (
+                kme.status
+                and any(key.kme == kme.kme_id for key in keys)
+                and (why := policy.check_quantum(kme.status))
+            ):
+                raise why
+        return keys
+
+    def explain_no_spare(self, peer: str) -> str:
+        """Why `draw_spare` would fail by the last status; empty if it would not."""
+        seen = self.last_statuses.get(peer)
+        if seen is None or seen.status is None:
+            return self.problem(peer)
+        return str(self._refuse_spare(peer, seen.status, 1) or "")
+
+    def _refuse_spare(self, peer: str, status: LinkStatus, number: int) -> LinkError | None:
+        if why := self._refusal(peer, status, for_root=False) or self._policies[peer].check_quantum(status):
+            return why
+        if status.up is False:
+            why_not = f"the link to {peer} is down, and its stored keys are left for the root"
+            return LinkError(status.source_kme, "LINK_DOWN", why_not)
+        if (spare := self._policies[peer].reserve.count_spare(status)) is not None and spare < number:
+            why_not = f"can spare {spare} keys for {peer}, not {number}; its last ones are left for the cluster"
+            return LinkError(status.source_kme, "STORE_EXHAUSTED", why_not)
+        return None
 
     def keep(self, peer: str, key: AdmittedKey) -> None:
         """Takes back a key that was drawn for a root and has protected nothing. The next such draw returns it."""

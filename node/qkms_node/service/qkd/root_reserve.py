@@ -1,7 +1,8 @@
 """Gives the root the first claim on the keys of one link.
 
-While keys are scarce, other draws wait if a root is due, or if the link is down and makes no new keys. A key that
-was drawn for a root and not used is kept for the next attempt: a slow link needs long to replace it.
+While keys are scarce, other draws wait if a root is due, or if the link is down and makes no new keys.
+Encryptors wait whenever keys are scarce, or they would starve Raft too. A key that was drawn for a root and not
+used is kept for the next attempt: a slow link needs long to replace it.
 """
 
 import time
@@ -14,6 +15,8 @@ RESERVED = 4
 """Keys are scarce from this number down. A root takes one key for each node at the far site."""
 SCARCE_S = 300.0
 """They also are for this long after a draw found none, because some KMEs report no true count."""
+YIELD_S = 10.0
+"""Without a count, encryptors leave the link to Raft for this long after a draw found no key."""
 KEPT_S = 120.0
 """Far less than the time for which KMEs keep a key for the peer to collect."""
 
@@ -27,6 +30,8 @@ class RootReserve(Generic[Key]):
         self._is_root_due = is_root_due
         self._scarce_until_s = self._kept_until_s = -1.0
         self._kept: Key | None = None
+        self.promised = 0
+        """The keys that encryptors are drawing now, which no status has subtracted yet."""
 
     def note_empty(self) -> None:
         """Records that a draw found no key."""
@@ -37,6 +42,13 @@ class RootReserve(Generic[Key]):
         counted = (status.stored_key_count or 0) + status.prefetched
         is_scarce = counted <= RESERVED if counted else time.monotonic() < self._scarce_until_s
         return is_scarce and (status.up is False or self._is_root_due())
+
+    def count_spare(self, status: LinkStatus) -> int | None:
+        """How many keys encryptors may take, who never get the last ones. None: the KME reports no count."""
+        if status.stored_key_count is not None or status.failure is not None:
+            return max(0, (status.stored_key_count or 0) + status.prefetched - RESERVED - self.promised)
+        ran_dry = time.monotonic() < self._scarce_until_s - SCARCE_S + YIELD_S
+        return 0 if ran_dry or self.is_claimed(status) else None
 
     def keep(self, key: Key | None) -> None:
         """Keeps an unused key, in place of the one before."""

@@ -43,6 +43,7 @@ class Report(msgspec.Struct, frozen=True, tag="report"):
     trouble: str = ""
     addresses: tuple[str, ...] = ()
     token_failed: bool = False
+    serves_encryptors: bool = False
 
 
 class DirectEnvelope(msgspec.Struct, frozen=True, tag="envelope"):

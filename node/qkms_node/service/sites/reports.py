@@ -17,7 +17,8 @@ MAX_EPOCHS = 1_000
 class Reports:
     """The reports of this node and its connected peers. Other parts set these fields of its own:
 
-    `addresses`, `trouble`: see Report. `empty_stores`: by peer, the error of a draw that found no key.
+    `addresses`, `trouble`, `serves_encryptors`: see Report.
+    `empty_stores`: by peer, the error of a draw that found no key.
     """
 
     def __init__(
@@ -31,6 +32,7 @@ class Reports:
         self._sent: dict[str, tuple[Report, Report | None, int]] = {}
         self.addresses: tuple[str, ...] = ()
         self.trouble = ""
+        self.serves_encryptors = False
         self.empty_stores: Mapping[str, str] = {}
         links.get_far_qbers = self._get_far_qbers
 
@@ -61,6 +63,7 @@ class Reports:
             trouble=self.trouble[:MAX_TEXT],
             addresses=self.addresses,
             token_failed=bool(self._roots.token_problem),
+            serves_encryptors=self.serves_encryptors,
         )
 
     def _describe_link(self, peer: str) -> LinkCondition:

@@ -3,10 +3,22 @@
 from dataclasses import replace
 
 import pytest
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
+from qkms.crypto.labels import lp
 from qkms_node.keys.errors import WrapRejected
-from qkms_node.keys.sae_key import OVERHEAD, SaeKeyBinding, unwrap_sae_key, wrap_sae_key
-from qkms_node.keys.secret import KeyEncryptionKey
+from qkms_node.keys.sae_key import (
+    OVERHEAD,
+    SaeKeyBinding,
+    ShareBinding,
+    unwrap_sae_key,
+    unwrap_share,
+    wrap_sae_key,
+    wrap_share,
+)
+from qkms_node.keys.secret import KeyEncryptionKey, QkdSecret
 
 KEK = KeyEncryptionKey(bytes(range(32)))
 BOUND = SaeKeyBinding("0d782086-1a5f-4d1b-8d5a-0c3a4d1c5b11", "enc-a", ("enc-b", "enc-c"), 3)
@@ -44,3 +56,19 @@ def test_another_root_or_altered_bytes_are_rejected() -> None:
     for place in (0, len(sealed) - 1):
         with pytest.raises(WrapRejected):
             unwrap_sae_key(KEK, sealed[:place] + bytes([sealed[place] ^ 1]) + sealed[place + 1 :], BOUND)
+
+
+def test_a_fresh_key_follows_its_format_and_needs_the_root_and_the_qkd_key():
+    kek, qkd, secret, key = bytes(range(32)), bytes(range(32, 64)), b"s" * 32, b"k" * 32
+    bound, to = SaeKeyBinding("id", "a", ("b",), 3), ShareBinding("id", "q", "node-1", "node-2")
+    sealed, share = wrap_sae_key(KeyEncryptionKey(kek), key, bound, secret), wrap_share(QkdSecret(qkd), secret, to)
+
+    def decrypt(salt, material, info, data):
+        return AESGCM(HKDF(SHA256(), 32, salt, info).derive(material)).decrypt(bytes(12), data, None)
+
+    assert decrypt(None, qkd, lp(b"qkms/sae-key-share/v1", "id", "q", "node-1", "node-2"), share) == secret
+    assert decrypt(secret, kek, lp(b"qkms/sae-key-seal/v1", "id", "a", lp("b"), 3), sealed) == key
+    with pytest.raises(WrapRejected):
+        unwrap_sae_key(KeyEncryptionKey(kek), sealed, bound)
+    with pytest.raises(WrapRejected, match="differs between node-1 and node-2"):
+        unwrap_share(QkdSecret(bytes(32)), share, to)

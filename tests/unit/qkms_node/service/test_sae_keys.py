@@ -19,13 +19,14 @@ from qkms_node.keys.root import commitment
 from qkms_node.keys.secret import RootSecret
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.access.records import RuleRecord
-from qkms_node.service import sae_keys
+from qkms_node.service.encryptors import sae_keys
+from qkms_node.service.encryptors.fresh_keys import FreshKeys
+from qkms_node.service.encryptors.sae_keys import SaeKeyLimits, SaeKeys, pair_name
 from qkms_node.service.ledger.freshness import Freshness
 from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.root_store.seals.factory import SealFactory
-from qkms_node.service.sae_keys import SaeKeyLimits, SaeKeys, pair_name
 
 CHECK = commitment(RootSecret(bytes(32)), "test", 1)
 ALICE, BOB = "alice", "bob"
@@ -75,6 +76,7 @@ class Node:
             Proposer(self.replica, 1.0),
             Freshness(self.replica, self.store, 1.0),
             SaeKeyLimits(10, 60_000),
+            FreshKeys("node-1", {}, *[None] * 6),
         )
 
     def apply(self, command: c.AnyCommand) -> c.Outcome:

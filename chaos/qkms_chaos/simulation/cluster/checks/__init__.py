@@ -17,6 +17,9 @@ INVARIANTS = {
     "logins-continue": "no failed login ends a pod's watch, and a pod that has heard of a present member logs in",
     "histories-differ": "a new history reuses no revision, and no version number for other material, unless "
     "`continue-alone` has named that version and has it replaced",
+    "one-cluster": "nodes that a survivor has given up stop once they have heard of it",
+    "fresh-keys-agree": "the slave gets the master's key, at most once",
+    "fresh-keys-erased": "nothing that is left opens a fresh key that was delivered",
     "sessions-agree": "both ends of a session get the same keys",
     "ledgers-agree": "all nodes get the same outcomes and the same state",
     "frames-merge": "a backup plus the changed rows of any nodes equals the committed state",

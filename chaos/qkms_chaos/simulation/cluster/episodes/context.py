@@ -9,6 +9,7 @@ from qkms_chaos.simulation.cluster.cluster import Cluster
 from qkms_chaos.simulation.cluster.episodes.budget import FaultBudget
 from qkms_chaos.simulation.cluster.host import Host
 from qkms_chaos.simulation.cluster.sites import Link
+from qkms_chaos.simulation.cluster.workload.encryptors import Encryptors
 from qkms_chaos.simulation.cluster.workload.workload import Workload
 
 
@@ -24,6 +25,7 @@ class RunContext:
     cluster: Cluster
     workload: Workload
     budget: FaultBudget
+    encryptors: Encryptors | None = None
     kept_sealed: Counter[Host] = field(default_factory=Counter)
     busy: set[Host] = field(default_factory=set)
     removed_links: Counter[Link] = field(default_factory=Counter)

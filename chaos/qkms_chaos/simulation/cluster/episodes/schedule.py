@@ -8,6 +8,7 @@ from functools import partial
 from qkms_chaos.simulation.cluster.episodes import (
     clients,
     disasters,
+    encryptors,
     keys,
     machines,
     members,
@@ -84,6 +85,7 @@ KINDS["seal-node-in-use"] = 0, clients.seal_node_in_use
 KINDS["lose-minority"] = 0, minority.lose_minority
 KINDS["withhold-tokens"] = 0, clients.withhold_tokens
 KINDS["cut-then-lose-site"] = 0, witnesses.cut_then_lose_site
+KINDS["rekey"] = 0, encryptors.rekey
 KINDS["forge-frames"] = 0, witnesses.forge_frames
 KINDS |= {kind: (0, partial(revocations.revoke_certificates, n)) for n, kind in enumerate(revocations.KINDS)}
 _COUNT_VERSIONS = ("contend", "stage-version")
@@ -179,6 +181,16 @@ def add_witness_faults(rng: random.Random, plan: Plan, episodes: list[Episode]) 
         start, seconds = rng.uniform(5, LAST_START_S), rng.choice((3, 8, 8, 30))
         drawn += [(start, "cut-then-lose-site", seconds, LEADER), (start, "change-keys", 3.0, LEADER)]
     return [*episodes, *(Episode(number, *episode) for number, episode in enumerate(drawn, len(episodes)))]
+
+
+def add_encryptors(rng: random.Random, plan: Plan, episodes: list[Episode]) -> list[Episode]:
+    """Lets encryptors rekey in half of the runs with QKD, once close to another episode."""
+    first = [each.start for each in episodes if not each.phase]
+    if not plan.has_kmes or rng.random() >= 0.5:
+        return episodes
+    starts = rng.uniform(0, LAST_START_S), max(0.0, rng.choice(first) - rng.uniform(0, 1))
+    drawn = enumerate(starts, len(episodes))
+    return [*episodes, *(Episode(number, start, "rekey", rng.uniform(1, 4), LEADER) for number, start in drawn)]
 
 
 def add_token_faults(rng: random.Random, plan: Plan, episodes: list[Episode]) -> list[Episode]:

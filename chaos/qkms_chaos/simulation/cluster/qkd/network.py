@@ -70,6 +70,7 @@ class QkdNetwork:
         self._wire = Wire(runtime, runtime.make_rng("kme wire"))
         self._faults = QkdFaults(runtime, self._wire, self._topology, self._sites)
         self.faults = self._faults.by_name
+        self.was_collected = self._key_log.was_collected
         self.deliveries: Mapping[str, Delivery] = self._key_log.deliveries
         """Every key that a KME has handed out, by the key id that nodes see."""
         frontend = Frontend(runtime, plan, self._wire, self._key_log)

@@ -26,6 +26,7 @@ from qkms_client.verdict.histories import (
 )
 from qkms_client.verdict.judge import Level, Verdict, is_unsettled, judge
 from qkms_client.verdict.members import Condition, MemberState, Responses
+from qkms_client.verdict.sites import describe_encryptor_keys
 
 if TYPE_CHECKING:
     from qkms_client.sync.client import Client
@@ -147,6 +148,8 @@ def _print_text(verdict: Verdict, responses: Responses | None) -> None:
     print_lines(verdict.headline)
     if verdict.history is not None:
         print_lines(f"history: {describe_history(verdict.history)}")
+    if keys := describe_encryptor_keys(responses or {}):
+        print_lines(f"keys for encryptors: {keys}")
     if rows is not None:
         click.echo(f"\n{rows}")
     if verdict.findings or verdict.ignored:

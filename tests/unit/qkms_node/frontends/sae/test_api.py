@@ -32,7 +32,7 @@ from qkms_node.config.sections import MetricsSection, Rule
 from qkms_node.config.tls import ListenerSection
 from qkms_node.ledger.commands import AdvanceTime, encode_command
 from qkms_node.pki.tls_files import replace_pair
-from qkms_node.service.sae_keys import pair_name
+from qkms_node.service.encryptors.sae_keys import pair_name
 from qkms_qkd.http.tls import TlsFiles, client_context
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]

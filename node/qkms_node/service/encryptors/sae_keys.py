@@ -5,6 +5,7 @@ records which SAE has received it. A node unwraps a key before it proposes the c
 unwrap it consumes nothing. It returns the key only after the collection is committed, so that of two nodes
 asked at once, only one does. If the outcome of a proposal is unknown, it is retried with its request id; if it
 stays unknown, no key is returned. `frontends.sae` handles HTTP, and maps certificates to SAEs.
+`fresh_keys` adds the protection of a QKD key for pairs in two sites.
 """
 
 import asyncio
@@ -14,8 +15,10 @@ import uuid
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from itertools import product
+from itertools import product, zip_longest
 from urllib.parse import quote
+
+from msgspec import UNSET
 
 from qkms_node.access.guard import Guard
 from qkms_node.errors import QkmsError, detach
@@ -24,12 +27,13 @@ from qkms_node.keys.sae_key import SaeKeyBinding, unwrap_sae_key, wrap_sae_key
 from qkms_node.ledger.commands import CollectSaeKeys, DrawSaeKeys, NewSaeKey
 from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.ledger.sessions.records import SaeKeyRecord
-from qkms_node.ledger.sessions.sae_keys import collectable, waiting_keys
+from qkms_node.ledger.sessions.sae_keys import collectable, require_room, waiting_keys
+from qkms_node.service.encryptors.fresh_keys import MAX_PER_REQUEST, Freshener, FreshKeys
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger.proposer import Proposer, make_request
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
-from qkms_qkd.serving.supply import WrongSizeError
+from qkms_qkd.serving.supply import RefusedError, WrongSizeError
 
 DRAW, COLLECT, ENTROPY = "northbound.draw", "northbound.collect", "northbound.entropy"
 PROPOSALS = 3
@@ -38,6 +42,8 @@ RETRY_WINDOW_S = 4.0
 """No attempt starts later than this after the first."""
 UNDECIDED = frozenset({"OUTCOME_UNKNOWN", "NOT_COMMITTED"})
 GRADE_RETRY_S = 5.0
+RECENT_S = 2.0
+"""A node that has heard from a quorum within this time is likely to commit a draw."""
 UNKNOWN = 0
 """Stands for the grade when there is no key."""
 
@@ -52,13 +58,13 @@ class SaeKeyLimits:
 
 @dataclass(frozen=True, repr=False)
 class SaeKey:
-    """One SAE key in clear, to be returned to an encryptor."""
+    """One SAE key in clear, to be returned to an encryptor. `is_fresh`: None unless it is meant to be."""
 
     key_id: str
     key: bytes
     grade: Grade
     epoch: int
-    expire_ms: int = 0
+    is_fresh: bool | None = None
 
     def __repr__(self) -> str:
         return f"SaeKey({self.key_id}, <{len(self.key) * 8} bits redacted>)"
@@ -80,7 +86,9 @@ class SaeKeys:
         proposer: Proposer,
         freshness: Freshness,
         limits: SaeKeyLimits,
+        fresh: FreshKeys,
     ) -> None:
+        self.fresh = fresh
         self._guard = guard
         self._store = store
         self._roots = roots
@@ -122,17 +130,24 @@ class SaeKeys:
         required: Sequence[Grade] = (),
     ) -> list[SaeKey]:
         """Draws `number` new keys, held for every slave. Raises QkmsError; the keys are then never returned."""
-        for _ in range(PROPOSALS):
+        pairs, key_ids = [pair_name(master, slave) for slave in slaves], [str(uuid.uuid4()) for _ in range(number)]
+        fresheners: list[Freshener] = []
+        far_site = ""
+        for attempt in range(PROPOSALS):
             with self._store.view() as state:
                 root = state.active_root()
-            pairs = [pair_name(master, slave) for slave in slaves]
             for pair in pairs:
                 self._require(principal, DRAW, pair, root.grade)
             for grade in required:
                 self._require_grade(root.grade, grade)
+            if not attempt and (far_site := self.fresh.find_far_site(master, slaves)):
+                await self._require_room(master, slaves[0], number, root)
+                fresheners = await self.fresh.draw(far_site, key_ids)
+                self._still(principal, DRAW, pairs, [root.grade])
+            is_fresh = bool(fresheners) if far_site else None
             drawn = [
-                SaeKey(str(uuid.uuid4()), secrets.token_bytes(size_bits // 8), root.grade, root.epoch)
-                for _ in range(number)
+                SaeKey(each, secrets.token_bytes(size_bits // 8), root.grade, root.epoch, is_fresh)
+                for each in key_ids
             ]
             command = DrawSaeKeys(
                 request=make_request(str(uuid.uuid4()), principal, DRAW, b""),
@@ -140,7 +155,7 @@ class SaeKeys:
                 slaves=slaves,
                 size_bits=size_bits,
                 epoch=root.epoch,
-                new_keys=self._wrap_keys(drawn, master, slaves, root),
+                new_keys=self._wrap_keys(drawn, master, slaves, root, fresheners),
                 max_waiting=self._limits.waiting,
                 ttl_ms=self._limits.ttl_ms,
             )
@@ -151,10 +166,22 @@ class SaeKeys:
                     raise
                 await self._freshness.ensure(LINEARIZABLE)
             else:
+                if far_site:
+                    self.fresh.counts["fresh" if fresheners else "fallback"] += number
                 return drawn
         raise QkmsError(
             "ROOT_NOT_READY", "the root epoch changes too often to draw keys; retry", retry_after_s=1.0
         )
+
+    async def _require_room(self, master: str, slave: str, number: int, root: RootRecord) -> None:
+        """Refuses a draw that would fail anyway, before it spends QKD keys."""
+        if number > MAX_PER_REQUEST:
+            raise QkmsError(RefusedError.code, f"number shall be from 1 to {MAX_PER_REQUEST} for fresh keys")
+        self._roots.kek(root)
+        if not self._freshness.within(RECENT_S):
+            await self._freshness.ensure(LINEARIZABLE)
+        with self._store.view() as state:
+            require_room(state, master, slave, number, self._limits.waiting)
 
     async def collect(
         self, principal: str, master: str, slave: str, key_ids: Sequence[str], size_bits: int | None = None
@@ -177,7 +204,14 @@ class SaeKeys:
             roots = {record.epoch: state.roots[record.epoch] for record in records}
         decide = partial(self._still, principal, COLLECT, [pair], {record.grade for record in records})
         decide()
-        unwrapped = [self._unwrap_key(record, roots[record.epoch]) for record in records]
+        try:
+            opened = [await self.fresh.open_secret(record) for record in records]
+        except QkmsError:
+            with self._store.view() as state:  # another node may have delivered it meanwhile
+                collectable(state, master, slave, key_ids)
+            raise
+        decide()
+        unwrapped = [self._unwrap_key(each, roots[each.epoch], s) for each, s in zip(records, opened, strict=True)]
         for key in unwrapped:
             if size_bits not in (None, drawn := 8 * len(key.key)):
                 raise QkmsError(WrongSizeError.code, str(WrongSizeError(drawn)))
@@ -191,18 +225,25 @@ class SaeKeys:
         return secrets.token_bytes(size_bytes)
 
     def _wrap_keys(
-        self, drawn: Sequence[SaeKey], master: str, slaves: tuple[str, ...], root: RootRecord
+        self,
+        drawn: Sequence[SaeKey],
+        master: str,
+        slaves: tuple[str, ...],
+        root: RootRecord,
+        fresheners: Sequence[Freshener],
     ) -> tuple[NewSaeKey, ...]:
-        kek = self._roots.kek(root)
-        bound = [SaeKeyBinding(each.key_id, master, slaves, root.epoch) for each in drawn]
-        return tuple(
-            NewSaeKey(b.key_id, wrap_sae_key(kek, each.key, b)) for each, b in zip(drawn, bound, strict=True)
-        )
+        kek, wrapped = self._roots.kek(root), []
+        for each, fresh in zip_longest(drawn, fresheners):
+            bound = SaeKeyBinding(each.key_id, master, slaves, root.epoch)
+            sealed = wrap_sae_key(kek, each.key, bound, fresh.secret if fresh else b"")
+            wrapped.append(NewSaeKey(each.key_id, sealed, fresh.record if fresh else UNSET))
+        return tuple(wrapped)
 
-    def _unwrap_key(self, record: SaeKeyRecord, root: RootRecord) -> SaeKey:
+    def _unwrap_key(self, record: SaeKeyRecord, root: RootRecord, secret: bytes) -> SaeKey:
         bound = SaeKeyBinding(record.key_id, record.master, record.slaves, record.epoch)
-        key = unwrap_sae_key(self._roots.kek(root), record.sealed, bound)
-        return SaeKey(record.key_id, key, record.grade, record.epoch, record.expire_ms)
+        key = unwrap_sae_key(self._roots.kek(root), record.sealed, bound, secret)
+        is_meant = bool(secret) or self.fresh.spans_sites(record.master, record.slaves[0])
+        return SaeKey(record.key_id, key, record.grade, record.epoch, bool(secret) if is_meant else None)
 
     def _require(self, principal: str, action: str, pair: str, grade: int) -> None:
         """Like the guard, but raises GRADE_TOO_LOW, which may be temporary, if rules allow another grade."""

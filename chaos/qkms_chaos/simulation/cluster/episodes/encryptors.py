@@ -1,0 +1,30 @@
+"""Encryptors rekey while other episodes go on."""
+
+import asyncio
+from contextlib import suppress
+
+from qkms_chaos.simulation.cluster.episodes.context import EpisodeContext
+from qkms_chaos.simulation.cluster.host import Host
+from qkms_node.errors import QkmsError
+
+
+async def rekey(episode: EpisodeContext) -> None:
+    """Draws keys at any node, and has two nodes at once asked for each. Refusals are accepted."""
+    cluster, rng, encryptors = episode.cluster, episode.rng, episode.run.encryptors
+    assert encryptors is not None
+    await episode.run.workload.is_ready.wait()
+
+    async def collect(host: Host, master: str, slave: str, key_id: str) -> None:
+        with suppress(QkmsError, TimeoutError):
+            await encryptors.collect(host, master, slave, key_id)
+
+    for _ in range(4):
+        if len(running := [host for host in cluster.holders if host.node]) > 1:
+            near, far = rng.sample(running, 2)
+            master, slave = encryptors.name(near), encryptors.name(far, 1)
+            beside = [host for host in running if encryptors.name(host, 1) == slave]
+            with suppress(QkmsError, TimeoutError):
+                for each in (await encryptors.draw(near, master, slave, number=rng.randint(1, 2))).keys:
+                    asked = far, rng.choice(beside)
+                    await asyncio.gather(*(collect(host, master, slave, each.key.key_id) for host in asked))
+        await asyncio.sleep(rng.uniform(0, episode.seconds / 2))

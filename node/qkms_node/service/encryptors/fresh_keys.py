@@ -1,0 +1,217 @@
+"""Decides which pairs get fresh keys, and makes and opens their shares.
+
+The root policy decides what happens without a QKD key: `require_qkd` refuses, and the others serve a key that is
+under the root alone, and report that.
+"""
+
+import asyncio
+import secrets
+import time
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from itertools import combinations
+
+import structlog
+
+from qkms.findings import Report
+from qkms_node.errors import QkmsError
+from qkms_node.keys.errors import WrapRejected
+from qkms_node.keys.sae_key import ShareBinding, unwrap_share, wrap_share
+from qkms_node.ledger.access.patterns import any_matches
+from qkms_node.ledger.members.cluster_version import RELEASE_0_5, cluster_version
+from qkms_node.ledger.sessions.records import FreshRecord, SaeKeyRecord, ShareRecord
+from qkms_node.ledger.sites.records import RootPolicy
+from qkms_node.ledger.sites.topology import Topology
+from qkms_node.ledger.state import State
+from qkms_node.service.cluster.members import Members
+from qkms_node.service.encryptors.collector import Collector, find_share
+from qkms_node.service.ledger.store import LedgerStore
+from qkms_node.service.qkd.links import Links
+from qkms_node.service.sites.reports import Reports
+from qkms_qkd.errors import LinkError
+from qkms_qkd.serving.supply import RefusedError
+
+log = structlog.get_logger(__name__)
+
+MAX_PER_REQUEST = 16
+MAX_SHARES = 8
+"""With MAX_PER_REQUEST, this keeps a draw within one log entry."""
+LATE_S = 5.0
+"""How long a collection waits for a QKD key. Taking turns at a KME alone may cost three seconds."""
+REPORTED_S = 300.0
+RETRY_AFTER_S = 1.0
+
+
+@dataclass(frozen=True)
+class Freshener:
+    """What makes one key fresh: the secret to wrap it with, and that secret's shares."""
+
+    secret: bytes = field(repr=False)
+    record: FreshRecord
+
+
+class FreshKeys:
+    """`sites`: `northbound.sites`. `counts`: the keys that this node has drawn for pairs in two sites, as
+    fresh, fallback or refused."""
+
+    def __init__(
+        self,
+        node_id: str,
+        sites: Mapping[str, tuple[str, ...]],
+        members: Members,
+        store: LedgerStore,
+        links: Links,
+        reports: Reports,
+        collector: Collector,
+        get_policy: Callable[[State], RootPolicy],
+    ) -> None:
+        self._node_id = node_id
+        self._sites = sites
+        self._members = members
+        self._store = store
+        self._links = links
+        self._reports = reports
+        self._collector = collector
+        self._get_policy = get_policy
+        self._last_failure = float("-inf"), ""
+        self.counts = Counter(dict.fromkeys(("fresh", "fallback", "refused") if sites else (), 0))
+
+    def find_far_site(self, master: str, slaves: Sequence[str]) -> str:
+        """The slaves' site, if the keys are to be fresh; otherwise empty. Raises QkmsError for a bad request."""
+        near, far = self._find_site(master), {self._find_site(slave) for slave in slaves}
+        if not near or far <= {near, ""}:
+            return ""
+        if len(far) > 1:
+            raise _refuse("all slave SAEs of a fresh key shall be in one site; draw for each site separately")
+        if (own := self._read_topology().site_of.get(self._node_id)) != near:
+            problem = f"SAE {master} is in site {near}, but {self._node_id} is in site {own}"
+            raise _refuse(f"{problem}; draw at a node of {near}, so that the key does not cross under TLS alone")
+        return far.pop()
+
+    def spans_sites(self, master: str, slave: str) -> bool:
+        """Whether the two are listed in different sites. Raises QkmsError."""
+        return len({self._find_site(master), self._find_site(slave)} - {""}) == 2
+
+    @property
+    def is_required(self) -> bool:
+        """Whether a pair in two sites gets no key rather than one that is not fresh."""
+        with self._store.view() as state:
+            return self._get_policy(state) is RootPolicy.REQUIRE_QKD
+
+    def expects_keys(self, site: str) -> bool:
+        """Whether the last statuses of the links allow a fresh key for this site."""
+        return any(not self._links.explain_no_spare(peer) for peer in self._choose_receivers(site)[0])
+
+    async def draw(self, site: str, key_ids: Sequence[str]) -> list[Freshener]:
+        """Returns one for each key, or none at all if the policy allows that. Raises QkmsError QKD_UNAVAILABLE."""
+        receivers, problems = self._choose_receivers(site)
+        values = [secrets.token_bytes(32) for _ in key_ids]
+
+        async def make_shares(peer: str) -> list[ShareRecord]:
+            try:
+                keys = await self._links.draw_spare(peer, len(key_ids), self._is_used)
+            except LinkError as error:
+                problems.append(f"{peer}: {error}")
+                return []
+            shares = []
+            for key_id, secret, key in zip(key_ids, values, keys, strict=True):
+                with key.secret:
+                    bound = ShareBinding(key_id, key.key_id, self._node_id, peer)
+                    shares.append(ShareRecord(peer, key.key_id, wrap_share(key.secret, secret, bound)))
+            return shares
+
+        if by_node := [shares for shares in await asyncio.gather(*map(make_shares, receivers)) if shares]:
+            return [
+                Freshener(secret, FreshRecord(self._node_id, tuple(shares)))
+                for secret, *shares in zip(values, *by_node, strict=True)
+            ]
+        problem = f"there is no QKD key for site {site}: {'; '.join(sorted(problems))}"
+        if problem != self._last_failure[1]:
+            log.warning("northbound.no_qkd_key", reason=problem)
+        self._last_failure = time.monotonic(), problem
+        if self.is_required:
+            self.counts["refused"] += len(key_ids)
+            raise QkmsError("QKD_UNAVAILABLE", f"{problem}; retry, or see qkms links", RETRY_AFTER_S)
+        return []
+
+    async def open_secret(self, record: SaeKeyRecord) -> bytes:
+        """The secret of a fresh key; empty for any other. Raises QkmsError SAE_KEY_ELSEWHERE."""
+        if not (fresh := record.fresh):
+            return b""
+        if (share := find_share(record, self._node_id)) is None:
+            problem = "it was not among the nodes that the key was drawn for"
+        elif isinstance(key := await self._collector.wait_for_key(record, LATE_S), str):
+            problem = key
+        else:
+            try:
+                bound = ShareBinding(record.key_id, share.qkd_key_id, fresh.drawer, self._node_id)
+                return unwrap_share(key, share.wrapped, bound)
+            except WrapRejected as error:
+                problem = str(error)
+        others = ", ".join(each.node_id for each in fresh.shares if each.node_id != self._node_id)
+        advice = f"collect it at {others}" if others else "retry, or let the master draw another key"
+        message = f"{self._node_id} lacks the QKD key for saeKeys/{record.key_id}: {problem}; {advice}"
+        raise QkmsError("SAE_KEY_ELSEWHERE", message, RETRY_AFTER_S)
+
+    def list_findings(self) -> list[Report]:
+        """Reports recent draws without a QKD key, and listed sites that can never get one."""
+        failed_s, problem = self._last_failure
+        found = []
+        if time.monotonic() - failed_s < REPORTED_S:
+            effect = "were refused keys" if self.is_required else "got keys under the root alone"
+            found.append(Report("encryptors-without-qkd", f"encryptors {effect}, because {problem}"))
+        topology = self._read_topology()
+        if not topology.attachments:
+            return found
+        for site in sorted(self._sites.keys() - topology.sites.keys()):
+            text = f"northbound.sites lists {site}, but the cluster has only {', '.join(topology.sites)}"
+            found.append(Report("encryptor-sites", text))
+        for pair in combinations(sorted(self._sites.keys() & topology.sites.keys()), 2):
+            if not any(set(link.sites) == set(pair) for link in topology.links):
+                text = f"no QKD link joins {' and '.join(pair)} directly, so their encryptors get no fresh keys"
+                found.append(Report("encryptor-sites", text))
+        return found
+
+    def _choose_receivers(self, site: str) -> tuple[list[str], list[str]]:
+        """The nodes of a site that would collect a QKD key now, and why the others would not."""
+        with self._store.view() as state:
+            if cluster_version(state) < RELEASE_0_5:
+                return [], ["fresh keys need release 0.5.0 on every node"]
+            topology, epoch = self._members.topology(state), state.active_epoch
+        nodes = [node for node in topology.sites.get(site, ()) if node not in topology.witnesses]
+        problems = {node: self._explain_unready(node, epoch) for node in nodes}
+        ready = [node for node in nodes if not problems[node]][:MAX_SHARES]
+        reasons = [f"{node}: {why}" for node, why in problems.items() if why]
+        return ready, reasons if nodes else ["the cluster has no node there (qkms sites)"]
+
+    def _explain_unready(self, node: str, epoch: int) -> str:
+        if (report := self._reports.of(node)) is None:
+            return "it is not connected"
+        if not report.serves_encryptors:
+            return "it has no [northbound]"
+        if report.sealed or epoch not in report.epochs:
+            return "it is sealed, or lacks the root"
+        if (link := report.links.get(self._node_id)) is None:
+            return f"it has no QKD link to {self._node_id}"
+        if link.responds and not link.refuses:
+            return ""
+        return link.problem or "its KME does not respond"
+
+    def _is_used(self, qkd_key_id: str) -> bool:
+        with self._store.view() as state:
+            return qkd_key_id in state.qkd_key_epochs
+
+    def _find_site(self, sae: str) -> str:
+        found = [site for site, patterns in self._sites.items() if any_matches(patterns, sae)]
+        if len(found) > 1:
+            raise _refuse(f"northbound.sites lists SAE {sae} in {' and '.join(found)}; correct its patterns")
+        return found[0] if found else ""
+
+    def _read_topology(self) -> Topology:
+        with self._store.view() as state:
+            return self._members.topology(state)
+
+
+def _refuse(message: str) -> QkmsError:
+    return QkmsError(RefusedError.code, message)

@@ -1,0 +1,21 @@
+"""Metrics of the keys for pairs of encryptors in two sites."""
+
+from collections.abc import Iterator, Mapping
+
+from prometheus_client.core import CounterMetricFamily, Metric
+from prometheus_client.registry import Collector
+
+
+class EncryptorState(Collector):
+    """`counts`: keys by result; it is read at each scrape."""
+
+    def __init__(self, counts: Mapping[str, int]) -> None:
+        self._counts = counts
+
+    def collect(self) -> Iterator[Metric]:
+        """Yields the metrics of one scrape."""
+        what = "Keys that encryptors in two sites asked this node for, by result: fresh, fallback, refused."
+        keys = CounterMetricFamily("qkms_sae_keys_between_sites", what, labels=("result",))
+        for result, count in sorted(self._counts.items()):
+            keys.add_metric((result,), count)
+        yield keys

@@ -1,0 +1,207 @@
+"""Encryptors in two sites get keys that a QKD key protects, which is used once and then erased."""
+
+import asyncio
+from functools import partial
+
+import pytest
+
+from directed import simulated, wait_for_root
+from qkms_chaos.simulation.cluster.plan import Plan
+from qkms_chaos.simulation.cluster.qkd.network import QkdPlan
+from qkms_chaos.simulation.cluster.qkd.site import DEAD, EXHAUSTED, REDELIVER
+from qkms_chaos.simulation.cluster.sites import Sites
+from qkms_chaos.simulation.cluster.workload.encryptors import Encryptors, serve_encryptors
+from qkms_node.errors import QkmsError
+from qkms_node.ledger.members.cluster_version import RELEASE_0_4
+from qkms_node.service.encryptors.collector import Collector
+from qkms_node.service.qkd.root_reserve import RESERVED
+
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
+SITES = Sites.parse("west:1,2 east:3", "west-east")
+EAST, WEST = "enc-east/a", "enc-west/a"
+with_encryptors = partial(simulated, sites=SITES, configure=partial(serve_encryptors, Plan(sites=SITES)))
+
+
+async def begin(sim):
+    """Returns the encryptors and the nodes, once their reports have arrived."""
+    await asyncio.sleep(5)
+    return Encryptors(sim), *sim.members
+
+
+async def draw(pairs, east, master=EAST, slave=WEST):
+    [key] = (await pairs.draw(east, master, slave)).keys
+    return key.key.key_id, key.extension.get("fresh")
+
+
+async def refusal(call):
+    with pytest.raises(QkmsError) as caught:
+        await call
+    return caught.value
+
+
+def count_held(host):
+    return sum(each.key is not None for each in host.node._background._collector._holdings.values())
+
+
+async def list_findings(sim, host, code):
+    return [each.message for each in (await sim.operator.status(host.name)).findings if each.code == code]
+
+
+@pytest.mark.parametrize(
+    "plan",
+    [{}, {"qkd": QkdPlan(protocol="skip", prefetch=True)}, {"qkd": QkdPlan(take_turns=True, key_count="absent")}],
+)
+@with_encryptors()
+async def test_one_of_two_nodes_delivers_and_every_qkd_key_is_erased(sim, plan):
+    pairs, one, two, east = await begin(sim)
+    key_id, is_fresh = await draw(pairs, east)
+    await asyncio.sleep(4)
+    assert (is_fresh, count_held(one), count_held(two)) == (True, 1, 1)
+    asked = (pairs.collect(host, EAST, WEST, key_id) for host in (one, two))
+    results = await asyncio.gather(*asked, return_exceptions=True)
+    assert sorted(getattr(each, "code", "OK") for each in results) == ["OK", "SAE_KEY_NOT_FOUND"]
+    await asyncio.sleep(1)
+    assert count_held(one) == count_held(two) == 0
+    await pairs.collect(east, WEST, EAST, (await draw(pairs, one, WEST, EAST))[0])
+    assert (await sim.operator.status(east.name)).encryptor_keys == {"fresh": 1, "fallback": 0, "refused": 0}
+    await pairs.steal()
+
+
+@with_encryptors()
+async def test_the_thief_opens_a_key_if_a_node_collects_only_on_request(sim, monkeypatch):
+    pairs, one, two, east = await begin(sim)
+    collect, breaches = Collector._collect, []
+
+    async def collect_unless_second(self, *arguments):
+        if self._node_id != two.name:
+            await collect(self, *arguments)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Collector, "_collect", collect_unless_second)
+        patch.setattr(sim.runtime, "breach", lambda invariant, _: breaches.append(invariant))
+        await pairs.collect(one, EAST, WEST, (await draw(pairs, east))[0])
+        await pairs.steal()
+    assert breaches == ["fresh-keys-erased"]
+
+
+@pytest.mark.parametrize("fault", ["the leader dies", "a node restarts", "a node is sealed", "the KME dies"])
+@with_encryptors()
+async def test_another_node_delivers_after_a_fault_in_between(sim, fault):
+    pairs, one, two, east = await begin(sim)
+    if sim.leader is not one:
+        await sim.operator.transfer_leadership(one.name)
+    key_id, _ = await draw(pairs, east)
+    if fault == "the leader dies":
+        with one.keep_down():
+            one.lose_power()  # before it has collected its QKD key
+            await asyncio.sleep(3)
+            await pairs.collect(two, EAST, WEST, key_id)
+    elif fault == "the KME dies":
+        await asyncio.sleep(1)
+        async with sim.qkd.hold(DEAD, "west"):
+            await pairs.collect(two, EAST, WEST, key_id)
+    else:
+        await asyncio.sleep(1)
+        if fault == "a node restarts":
+            one.kill()
+        else:
+            await sim.operator.seal(one.name)
+            await asyncio.sleep(2)
+            await sim.unseal(one.name)
+        await asyncio.sleep(4)
+        error = await refusal(pairs.collect(one, EAST, WEST, key_id))
+        assert (error.code, error.message.endswith("collect it at node-2")) == ("SAE_KEY_ELSEWHERE", True)
+        await pairs.collect(two, EAST, WEST, key_id)
+    await pairs.steal()
+
+
+@pytest.mark.parametrize("plan", [{"policy": "require_qkd"}, {"policy": "prefer_qkd"}])
+@pytest.mark.parametrize("fault", ["is down", "left for the cluster|exhausted|stores? "])
+@with_encryptors()
+async def test_without_qkd_the_policy_refuses_or_falls_back_visibly(sim, plan, fault):
+    pairs, one, _, east = await begin(sim)
+    async with sim.qkd.cut("west", "east") if fault == "is down" else sim.qkd.hold(EXHAUSTED, "east"):
+        await asyncio.sleep(15)
+        if plan["policy"] == "require_qkd":
+            with pytest.raises(QkmsError, match=fault) as caught:
+                await draw(pairs, east)
+            assert caught.value.code == "QKD_UNAVAILABLE"
+        else:
+            key_id, is_fresh = await draw(pairs, east)
+            assert is_fresh is (await pairs.collect(one, EAST, WEST, key_id)).extension["fresh"] is False
+        assert len(await list_findings(sim, east, "encryptors-without-qkd")) == 1
+        assert (await draw(pairs, east, EAST, "enc-east/b"))[1] is None, "a pair in one site needs no link"
+    await asyncio.sleep(20)
+    assert (await draw(pairs, east))[1] is True
+
+
+@with_encryptors()
+async def test_a_key_that_a_kme_delivers_again_protects_nothing(sim):
+    pairs, _, _, east = await begin(sim)
+    async with sim.qkd.hold(REDELIVER, "east"):
+        await draw(pairs, east)
+        assert "delivered before" in (await refusal(draw(pairs, east))).message
+
+
+@with_encryptors(policy="prefer_qkd")
+async def test_bad_requests_spend_no_qkd_key(sim):
+    pairs, one, _, east = await begin(sim)
+    before = len(sim.qkd.deliveries)
+    assert "draw at a node of east" in (await refusal(pairs.draw(one, EAST, WEST))).message
+    assert "from 1 to 16" in (await refusal(pairs.draw(east, EAST, WEST, number=17))).message
+    assert "in one site" in (await refusal(pairs.draw(east, EAST, "enc-east/b", WEST))).message
+    assert len(sim.qkd.deliveries) == before
+    assert (
+        "lists kme-east, but the cluster has only east, west"
+        in (await list_findings(sim, one, "encryptor-sites"))[0]
+    )
+
+
+@with_encryptors(policy="prefer_qkd", ready=False)
+async def test_keys_are_not_fresh_until_every_node_is_upgraded(sim, monkeypatch):
+    monkeypatch.setattr("qkms_node.service.cluster.versions.SUPPORTED", RELEASE_0_4)
+    await wait_for_root(sim)
+    pairs, _, _, east = await begin(sim)
+    assert (await draw(pairs, east))[1] is False
+    assert "0.5.0 on every node" in (await list_findings(sim, east, "encryptors-without-qkd"))[0]
+
+
+@with_encryptors(qkd=QkdPlan(secret_bps=200.0))
+async def test_greedy_encryptors_leave_keys_for_the_root(sim):
+    pairs, *nodes = await begin(sim)
+    await asyncio.sleep(30)
+    results = []
+
+    async def draw_greedily(host):
+        ends = (EAST, WEST) if host is nodes[-1] else (WEST, EAST)
+        while True:
+            results.extend(await asyncio.gather(draw(pairs, host, *ends), return_exceptions=True))
+            await asyncio.sleep(0.5)
+
+    greedy = [asyncio.create_task(draw_greedily(host)) for host in nodes]
+    await asyncio.sleep(30)
+    assert sim.qkd.get_site("east").count_keys("kme-west") >= RESERVED // 2, "nodes may draw at the same moment"
+    await sim.operator.rotate_root()
+    assert await sim.wait_until(lambda: sim.truth.active_epoch == 2, 5)
+    for task in greedy:
+        task.cancel()
+    assert {getattr(each, "code", "OK") for each in results} == {"OK", "QKD_UNAVAILABLE"}
+
+
+@pytest.mark.soak
+@with_encryptors(qkd=QkdPlan(secret_bps=7_400.0), default_timers=True)
+async def test_twelve_pairs_rekey_every_two_minutes_for_an_hour_without_a_refusal(sim):
+    pairs, one, two, east = await begin(sim)
+
+    async def rekey(number):
+        master, slave = f"enc-east/{number}", f"enc-west/{number}"
+        await asyncio.sleep(10 * number)
+        for _ in range(30):
+            key_id, is_fresh = await draw(pairs, east, master, slave)
+            assert is_fresh
+            await pairs.collect((one, two)[number % 2], master, slave, key_id)
+            await asyncio.sleep(120)
+
+    await asyncio.gather(*map(rekey, range(12)))
+    await pairs.steal()
