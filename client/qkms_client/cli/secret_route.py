@@ -25,19 +25,19 @@ def choose_recipient(client: CommandClient, node: str | None, secret: str, timeo
 
 @contextmanager
 def pin_with_qkd(
-    client: CommandClient, node: str | None, secret: str, timeout: float | None
+    client: CommandClient, node: str | None, secret: str, timeout: float | None, *, quiet: bool = False
 ) -> Iterator[str | None]:
     """Like `choose_recipient`, but yields None if any node will do: none is named, and no root has QKD."""
     local = None if node else client.find_local_node(timeout)
     if chosen := node or local:
-        announce(client, chosen, secret, timeout)
+        announce(client, chosen, secret, timeout, quiet=quiet)
     with explain_no_failover(local):
         yield chosen
 
 
-def announce(client: CommandClient, node: str, secret: str, timeout: float | None) -> None:
-    """Names the node and its site on stderr. If `secret` may leave a site with QKD, asks on a terminal, and warns
-    in a script. Raises click.UsageError if the user declines.
+def announce(client: CommandClient, node: str, secret: str, timeout: float | None, *, quiet: bool = False) -> None:
+    """Names the node and its site on stderr, unless `quiet`. If `secret` may leave a site with QKD, asks on a
+    terminal, and warns in a script. Raises click.UsageError if the user declines.
     """
     route = client.describe_route(node, timeout)
     if route.is_refused:
@@ -45,7 +45,8 @@ def announce(client: CommandClient, node: str, secret: str, timeout: float | Non
     place = f"{node} in site {route.node_site}" if route.node_site else node
     stays = bool(route.own_site) and route.node_site == route.own_site
     if stays or not (uses_qkd(client, timeout) if route.uses_qkd is None else route.uses_qkd):
-        print_lines(f"sending {secret} to {place}", err=True)
+        if not quiet:
+            print_lines(f"sending {secret} to {place}", err=True)
         return
     own = f"your profile is for site {route.own_site}" if route.own_site else "your profile names no site"
     confirm(

@@ -26,7 +26,7 @@ class ObjectMaterial(KeyUseCases):
 
         Linearizable while there is a quorum, and otherwise within the key's staleness bound: see `reads`.
         """
-        wait_for("catch up", lambda: asyncio.create_task(self._versions.catch_up()))
+        _caught_up: bool = wait_for("catch up", lambda: asyncio.create_task(self._versions.catch_up()))
         selection, _ = self._admit(principal, "keys.export", uid, number, None)
         family = ALGORITHMS if selection.key and selection.key.kmip else AES  # without a record, it passes for AES
         used = self._versions.to_process(selection, family, "get wrapped" if wrapped else "get")

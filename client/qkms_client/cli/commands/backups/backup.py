@@ -16,7 +16,7 @@ from qkms_client.cli.commands.backups.backup_check import check as check_command
 from qkms_client.cli.commands.backups.recover_versions import recover
 from qkms_client.cli.commands.backups.restore import restore
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, print_lines, warn
+from qkms_client.cli.output import print_json, warn
 from qkms_client.cli.output_files import Outputs, replace_file
 from qkms_client.cli.secret_route import pin_with_qkd
 from qkms_client.formats.backup_file import START_BYTES, open_backup, read_info
@@ -79,16 +79,15 @@ def save(
             start.write(data[: START_BYTES - start.tell()])
             out.write(data)
 
-        carried = "the passphrase's secret"
-        with pin_with_qkd(client, node, carried, settings.timeout) if wanted else nullcontext(node) as node:
+        json_on_stderr = to_stdout and settings.json
+        pinned = pin_with_qkd(client, node, "the passphrase's secret", settings.timeout, quiet=json_on_stderr)
+        with pinned if wanted else nullcontext(node) as node:
             size = client.save_backup(
                 write, passphrase=passphrase, node=node, timeout=settings.timeout, write_signature=signature.write
             )
         if named is not None:
             named.write(signature.getvalue())
     info = read_info(start)
-    if wanted and node is None:
-        print_lines(f"sent {carried} to {info.node_id}", err=True)
     if signature_file is not None or not to_stdout:
         path = signature_file or locate_signature(Path(file))
         _finish_signature(path, signature.getvalue(), info, is_written=signature_file is not None)
