@@ -26,7 +26,7 @@ class ObjectMaterial(KeyUseCases):
 
         Linearizable while there is a quorum, and otherwise within the key's staleness bound: see `reads`.
         """
-        _caught_up: bool = wait_for("catch up", lambda: asyncio.create_task(self._versions.catch_up()))
+        wait_for("catch up", self._start_catching_up)
         selection, _ = self._admit(principal, "keys.export", uid, number, None)
         family = ALGORITHMS if selection.key and selection.key.kmip else AES  # without a record, it passes for AES
         used = self._versions.to_process(selection, family, "get wrapped" if wrapped else "get")
@@ -34,6 +34,9 @@ class ObjectMaterial(KeyUseCases):
             return b""
         require_exportable(used.key)
         return bytes(encode_material(used.key.algorithm, used.material))
+
+    def _start_catching_up(self) -> bool | asyncio.Future[bool]:
+        return asyncio.create_task(self._versions.catch_up())
 
     def digest(self, principal: str, uid: str, number: int, encode: Callable[[bytes], bytes]) -> bytes | None:
         """Returns SHA-256 of the material as `encode` converts it; None if the caller may not know that.
