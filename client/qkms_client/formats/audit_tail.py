@@ -8,7 +8,7 @@ copies beside scheduled backups. Such files overlap, may end in a torn line, and
 import gzip
 import re
 import zlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from itertools import takewhile
@@ -18,7 +18,7 @@ from qkms.audit import AuditBroken, Head, append, fields_of, follow, head_of, nu
 from qkms.fs.parts import parse_part
 from qkms_client.errors import ExportInvalid
 from qkms_client.formats.audit_export import ANCHORS_FILE, CALLS, MUTATIONS, read_anchors
-from qkms_client.formats.given_up import describe_given_up, find_given_up
+from qkms_client.formats.given_up import describe_given_up, find_given_up, is_version_mark
 from qkms_client.types.frozen import frozen
 
 MAX_LINE_BYTES = 64 * 1024
@@ -52,23 +52,34 @@ def read_tail(
     merged: datetime | None = None,
     cluster_id: str = "",
     history: int = 0,
+    *,
+    with_marks: bool = False,
 ) -> AuditTail:
     """Returns the verified records after `start`. Damage after `until` only gives a warning.
 
     `merged`: the time of `start`, if segments have led there. The log may then end before it. With `until`, the
     later records of the cluster's other histories follow, because they may hold a defence too.
     `history`: that of `start`. A warning names what it gave up when it began.
+    `with_marks`: adds the compromises and revocations of versions that it gave up, and those of later histories.
     Raises ExportInvalid if a source cannot be read, or a record of the chain is missing or altered.
     """
     files = [file for source in sources for file in _list_files(source)]
-    tail = _read_chain(files, sources, start, until, merged, cluster_id)
     copies: dict[int, list[Path]] = {}
     for file in files:
         if named := re.match(f"{re.escape(cluster_id)}@([0-9]+)@", file.path.name):
             copies.setdefault(int(named[1]), []).append(file.path)
+    later = {path for each, paths in copies.items() if with_marks and each > history for path in paths}
+    tail = _read_chain(files, sources, start, until, merged, cluster_id, later)
     given_up = find_given_up(copies, history, _read_lines)
     earlier = [line for line in given_up if until is None or _read_time(line) < convert_to_ms(until)]
-    return AuditTail(tail.lines, [*tail.warnings, *describe_given_up(earlier)])
+    lines = tail.lines
+    if with_marks:  # its own records too: the chain may have followed a later history's branch
+        own = (line for path in copies.get(history, ()) for line in _read_lines(path))
+        others = (line for path in later for line in _read_lines(path))
+        unseen = filter(lambda line: number_of(line) > start.length, own)
+        marks = {line for part in (given_up, unseen, others) for line in part if is_version_mark(line)}
+        lines = [*lines, *_link_anew(head_of(lines[-1]) if lines else start, _sort(marks.difference(lines)))]
+    return AuditTail(lines, [*tail.warnings, *describe_given_up(earlier)])
 
 
 def _read_chain(
@@ -78,6 +89,7 @@ def _read_chain(
     until: datetime | None,
     merged: datetime | None,
     cluster_id: str,
+    read_elsewhere: set[Path],
 ) -> AuditTail:
     distinct: dict[bytes, bytes] = {}
     for file in files:
@@ -103,7 +115,8 @@ def _read_chain(
         )
     copies = [file for file in files if until is not None and file.path.name.startswith(f"{cluster_id}@")]
     if until is None or not (others := _list_other_records(copies, until, set(chain))):
-        return AuditTail(chain, list(_list_warnings(files, start, chain, linked, merged)))
+        rest = [file for file in files if file.path not in read_elsewhere]
+        return AuditTail(chain, list(_list_warnings(rest, start, chain, linked, merged)))
     head = head_of(chain[-1]) if chain else start
     note = f"records {head.length + 1} to {head.length + len(others)} of this report are from another history"
     rest = [file for file in files if file not in copies]
@@ -114,10 +127,12 @@ def _read_chain(
 
 def _list_other_records(files: list[_File], until: datetime, known: set[bytes]) -> list[bytes]:
     lines = {line for file in files for line in _read_lines(file.path) if line not in known}
-    return sorted(
-        (line for line in lines if _read_time(line) >= convert_to_ms(until) and _read_head(line)),
-        key=lambda line: (_read_time(line), number_of(line), line),
-    )
+    return _sort(line for line in lines if _read_time(line) >= convert_to_ms(until))
+
+
+def _sort(lines: Iterable[bytes]) -> list[bytes]:
+    """Returns the records of several chains by time, without the lines that are not records."""
+    return sorted(filter(_read_head, lines), key=lambda line: (_read_time(line), number_of(line), line))
 
 
 def _link_anew(head: Head, lines: list[bytes]) -> Iterator[bytes]:

@@ -31,6 +31,13 @@ def find_given_up(
     return sorted(found, key=lambda line: (number_of(line), line))
 
 
+def is_version_mark(line: bytes) -> bool:
+    """Whether the record may have compromised or revoked a key version."""
+    with suppress(ValueError):
+        return fields_of(line).get("method") in ("compromise_version", "deactivate_version", "change_object")
+    return False
+
+
 def describe_given_up(lines: Sequence[bytes]) -> Iterator[str]:
     """Yields a warning that names the records that may have withdrawn something, if there are any."""
     names = []

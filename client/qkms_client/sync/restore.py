@@ -4,6 +4,7 @@
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
@@ -112,7 +113,8 @@ class RestoreCalls(Runner):
         """Brings key versions from a backup into the running cluster, suspended or compromised.
 
         `names`: versions such as `payments/versions/2`, or keys for all their versions. `segments` continue the
-        backup up to `at`; later compromises come from `audit`. A missing key comes back disabled.
+        backup up to `at`; later compromises come from `audit`, also those of later histories. A missing key comes
+        back disabled.
         `replace_destroyed`: also undoes destructions and deletions in this cluster. Repeating the call is safe.
         `skip_missing`: leaves out the names that the backup lacks, which nodes before 0.5.0 refuse.
         Raises VersionDestroyed, KeyDeleted, KeyExists, BackupInvalid, BackupNotAccepted, UpgradeRequired.
@@ -125,7 +127,7 @@ class RestoreCalls(Runner):
             head = self._run(restoring.upload(backup, source))
         if restoring.position is None:
             raise UpgradeRequired(f"{node} cannot recover versions; upgrade every node to 0.4.0")
-        warnings = self._continue(restoring, backup.info, head, shares, segments, audit, at)
+        warnings = self._continue(restoring, backup.info, head, shares, segments, audit, at, with_marks=True)
         if not audit:
             warnings.append("no audit log was given: repeat later compromises that this cluster does not know")
         wanted = [key_name(name) for name in names]
@@ -158,6 +160,8 @@ class RestoreCalls(Runner):
         segments: str | Path | None,
         audit: Sequence[str | Path],
         until: datetime | None,
+        *,
+        with_marks: bool = False,
     ) -> list[str]:
         """Sends the frames and audit records after the backup, and returns warnings about them."""
         if head is None:
@@ -174,7 +178,8 @@ class RestoreCalls(Runner):
         if audit:
             sources = list(map(Path, audit))
             origin = backup.cluster_id, backup.history
-            tail = self._compute(read_tail, sources, merged or head, until, merged_time, *origin)
+            read = partial(read_tail, with_marks=with_marks)
+            tail = self._compute(read, sources, merged or head, until, merged_time, *origin)
             if until is not None and restoring.position is None:
                 tail = cut_tail(tail, until)
             self._run(restoring.send_audit(tail.lines))

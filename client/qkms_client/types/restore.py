@@ -82,12 +82,16 @@ class RestoreReport:
 
 @frozen
 class RecoveredVersion:
-    """A version from a backup, and its state afterwards. `added`: the cluster lacked it. `note`: what to do."""
+    """A version from a backup, and its state afterwards. `added`: the cluster lacked it. `note`: what to do.
+
+    `deactivated`: it was added to a KMIP object that will not be Active again.
+    """
 
     name: str
     state: str
     added: bool
     note: str
+    deactivated: bool = False
 
 
 @frozen

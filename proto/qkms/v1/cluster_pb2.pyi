@@ -2523,6 +2523,7 @@ class RecoveredVersion(_message.Message):
     STATE_FIELD_NUMBER: _builtins.int
     ADDED_FIELD_NUMBER: _builtins.int
     NOTE_FIELD_NUMBER: _builtins.int
+    DEACTIVATED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     state: _builtins.str
     """Its state afterwards, such as SUSPENDED."""
@@ -2530,6 +2531,8 @@ class RecoveredVersion(_message.Message):
     """False if the cluster had it already."""
     note: _builtins.str
     """What is left to do."""
+    deactivated: _builtins.bool
+    """Whether it was added to a KMIP object that will not be Active again. False before 0.5.0."""
     def __init__(
         self,
         *,
@@ -2537,10 +2540,11 @@ class RecoveredVersion(_message.Message):
         state: _builtins.str = ...,
         added: _builtins.bool = ...,
         note: _builtins.str = ...,
+        deactivated: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["added", b"added", "name", b"name", "note", b"note", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["added", b"added", "deactivated", b"deactivated", "name", b"name", "note", b"note", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -95,6 +95,8 @@ class VersionRecovery:
             wanted = _keep_held(source.state, wanted) if skip_missing else wanted
             try:
                 drafts = [_select(source, request, *each, replace_destroyed) for each in sorted(wanted.items())]
+                with self._store.view() as state:
+                    drafts = [_keep_revocations(state, draft) for draft in drafts]
                 results = [each for draft in drafts for each in await self._check(source, draft)]
                 with self._store.view() as state:
                     check_recoveries(state, drafts)
@@ -192,12 +194,23 @@ def _select(
     return RecoverVersions(request, key, 0, tuple(versions), chains, replace_destroyed)
 
 
+def _keep_revocations(state: State, draft: RecoverVersions) -> RecoverVersions:
+    """Adds what this cluster had revoked of a key before it deleted that."""
+    deleted, key = state.tombstones.get(draft.key_id), draft.key
+    if deleted is None or deleted.create_ms != key.create_ms or not is_object(deleted):
+        return draft
+    revoked = {*(key.revoked or ()), *(deleted.revoked or ())}
+    if deleted.deactivate_ms:
+        revoked.add(deleted.primary)
+    return replace(draft, key=replace(key, revoked=tuple(sorted(revoked)) or UNSET))
+
+
 class _ObjectChange(Struct):
     restrictions: Restrictions = Restrictions()
 
 
 def _list_revoked(source: OpenedLedger, key_id: str) -> Iterator[int]:
-    """Yields the versions that were revoked after the backup. Only the log tells, once their key is deleted."""
+    """Yields the versions that were revoked after the backup."""
     for record in (each for each in source.records if each.resource_id == key_id):
         if record.method == "deactivate_version":
             yield record.version
@@ -206,7 +219,7 @@ def _list_revoked(source: OpenedLedger, key_id: str) -> Iterator[int]:
                 change = record.read_detail(_ObjectChange) or _ObjectChange()
             except AuditBroken as broken:
                 raise QkmsError("AUDIT_BROKEN", f"in the audit log, {broken}; nothing has changed") from None
-            if change.restrictions.is_deactivated(source.records[-1].time_ms / 1000):
+            if change.restrictions.is_deactivated(max(each.time_ms for each in source.records) / 1000):
                 yield first_number(source.state, key_id)
 
 
@@ -237,10 +250,12 @@ def _describe(
         notes.append(f"`qkms keys restore {key_id} {number}` cancels its destruction")
     if added and key is None:
         notes.append("its key comes back disabled")
+    is_deactivated = False
     if added and not added.compromise_ms and is_object(key or command.key):
         record = (key or command.key).kmip
         is_ended = record and record.restrictions.is_deactivated(state.time_ms / 1000)
-        if resumes_service(state, command, number) and not is_ended:
+        is_deactivated = bool(is_ended) or not resumes_service(state, command, number)
+        if not is_deactivated:
             notes.append("once enabled, KMIP clients get it as it was in the backup")
         else:
             notes.append(
@@ -254,4 +269,6 @@ def _describe(
     if added and number < (key or command.key).min_decrypt:
         notes.append("it is below the key's min_decrypt_version")
     name = f"keys/{key_id}/versions/{number}"
-    return pb.RecoveredVersion(name=name, state=version.state.name, added=bool(added), note="; ".join(notes))
+    return pb.RecoveredVersion(
+        name=name, state=version.state.name, added=bool(added), note="; ".join(notes), deactivated=is_deactivated
+    )

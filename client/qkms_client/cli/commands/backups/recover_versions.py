@@ -1,5 +1,6 @@
 """`qkms backup recover`: brings key versions from a backup into the running cluster."""
 
+from collections.abc import Sequence
 from datetime import datetime
 from functools import partial
 from pathlib import Path
@@ -83,7 +84,6 @@ def recover(
         recover_from = partial(
             client.recover_versions,
             node=choose_recipient(client, node, "the backup's roots", settings.timeout),
-            names=names,
             passphrase=passphrase,
             shares=shares,
             segments=None if file == STREAM else find_segments(Path(file)),
@@ -94,12 +94,12 @@ def recover(
             timeout=settings.timeout or STEP_S,
         )
 
-        def search(path: Path, is_dry_run: bool) -> VersionRecovery:
+        def search(path: Path, wanted: Sequence[str], is_dry_run: bool) -> VersionRecovery:
             with open_seekable(str(path)) as each:
-                return recover_from(each, skip_missing=True, dry_run=is_dry_run)
+                return recover_from(each, names=wanted, skip_missing=True, dry_run=is_dry_run)
 
         if len(backups) == 1:
-            outcome = recover_from(source, dry_run=dry_run)
+            outcome = recover_from(source, names=names, dry_run=dry_run)
         else:
             outcome = search_backups(backups, names, search, dry_run=dry_run)
     if settings.json:

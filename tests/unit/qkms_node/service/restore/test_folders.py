@@ -89,6 +89,57 @@ async def test_what_continue_alone_gave_up_is_shown_warned_of_and_recovered(site
     assert "by continue-alone; forked from history 0 at revision" in check(site.folder).stdout
 
 
+async def erase(kms, name, *, is_active=True):
+    if is_active:
+        await kms.disable_version(name, 1)
+    await kms.destroy_version(name, 1, grace=timedelta(0))
+
+
+async def recover(site, source, *words):
+    done = await site.run_command(site.node, "recover", source, *words, "--replace-destroyed", "--json")
+    assert done.returncode == 0, done.stderr
+    return {each["name"]: (each["state"], each["added"]) for each in json.loads(done.stdout)["versions"]}
+
+
+async def test_a_compromise_that_was_given_up_survives_a_recovery(site):
+    async with site.run() as kms:
+        await site.start()
+        await create(site, "a", "b", "sound")
+        survivor = site.node.ledger()
+        for name in "ab":
+            await kms.compromise_version(name, 1)
+        await create(site, "last")
+        await site.wait_until_copied(b"keys/last")
+    async with site.run(ledger=continue_alone(survivor)) as kms:
+        await create(site, "only-new")
+        await site.wait_until_copied(b"only-new")
+        shutil.copytree(site.folder, copy := site.home / "copy")
+        for name in ("a", "b", "sound"):
+            await erase(kms, name)
+        expected = {"keys/a/versions/1": ("COMPROMISED", True), "keys/sound/versions/1": ("SUSPENDED", True)}
+        for options in (["--dry-run"], []):
+            assert await recover(site, copy, "a", "sound", "--no-audit", *options) == expected
+        assert [each.state.name for each in await kms.list_versions("a")] == ["COMPROMISED"]
+        assert await recover(site, choose_backup(copy, None), "b") == {"keys/b/versions/1": ("COMPROMISED", True)}
+
+
+async def test_a_compromise_in_a_later_history_survives_a_recovery(site):
+    async with site.run() as kms:
+        await kms.create_key("leaked")
+        first = await site.start()
+        await create(site, "other")
+        await site.wait_until_copied(b"keys/other")
+    async with site.run("restored") as kms:
+        await kms.restore_backup(io.BytesIO(first.read_bytes()), "node-1", shares=site.shares.texts)
+        await create(site, "new")
+        await kms.compromise_version("leaked", 1)
+        await erase(kms, "leaked", is_active=False)
+        await kms.delete_key("leaked")
+        await site.wait_until_written()
+        await site.wait_until_copied(b"delete_key")
+        assert await recover(site, site.folder, "leaked") == {"keys/leaked/versions/1": ("COMPROMISED", True)}
+
+
 async def test_a_rehearsal_is_told_from_a_restore_even_if_production_is_idle(site, monkeypatch):
     async with site.run() as kms:
         await kms.create_key("payments")

@@ -46,9 +46,14 @@ async def test_enable_returns_an_object_to_its_state(tmp_path, reason, state, is
         lines = [record.line + b"\n" async for record in kms.query_audit(AuditChain.MUTATIONS)]
         (log := tmp_path / "mutations.jsonl").write_bytes(b"".join(lines))
 
-        options = {"passphrase": SECRET, "replace_destroyed": True, "audit": [log] if is_deleted else []}
+        options = {
+            "passphrase": SECRET,
+            "replace_destroyed": True,
+            "audit": [log] if is_deleted and state is State.COMPROMISED else [],
+        }
         [version] = (await kms.recover_versions(file, "node-1", [uid.value], **options)).versions
         assert ("as it was in the backup" in version.note) == (state is State.ACTIVE)
+        assert version.deactivated == (state is State.DEACTIVATED)
         assert await read_values(kmip, uid, "State") != [State.ACTIVE]
         await kms.enable_key(uid.value)
         if state is not State.COMPROMISED:
