@@ -7,7 +7,7 @@ from pathlib import Path
 
 import msgspec
 
-from qkms.addresses import split_address
+from qkms.addresses import ETSI014_OFFSET, SKIP_OFFSET, split_address
 from qkms.key_ids import BASIC_NAME
 from qkms_qkd.http.identity import normal_identity
 from qkms_qkd.kme.config.toml_files import SettingsError, decode_toml, read_bytes
@@ -170,7 +170,9 @@ def _check_addresses(topology: TopologyFile) -> _Problems:
         for i, node in enumerate(topology.nodes):
             field = f"nodes[{i}].address"
             host, port = parse_node_address(node.address)
-            listeners += [(field, node.id, host, port + offset) for offset in NODE_OFFSETS]
+            has_encryptors = node.site in topology.encryptor_sites and not node.witness
+            offsets = (*NODE_OFFSETS, ETSI014_OFFSET, SKIP_OFFSET) if has_encryptors else NODE_OFFSETS
+            listeners += [(field, node.id, host, port + offset) for offset in offsets]
         is_one_machine = all(is_local(host) for _, _, host, _ in listeners)
         for i, kme in enumerate(topology.kmes):
             field = f"kmes[{i}].url"

@@ -51,6 +51,13 @@ def test_kmes_may_share_a_vendors_port_or_run_on_their_nodes_machines():
         ({"nodes.1.address": "[::]"}, "nodes[1].address: must be the address to which others connect"),
         ({"nodes.1.address": "127.0.0.1:9102"}, "nodes[1].address: west-1 and middle-1 would both use"),
         ({"kmes.0.url": "https://127.0.0.1:9201"}, "kmes[0].url: west-1 and kme-west would both use"),
+        (
+            {
+                "kmes.0.url": "https://127.0.0.1:9206",
+                "encryptors": [{"sites": ["west", "middle"], "saes": ["sae:west-*", "sae:middle-*"]}],
+            },
+            "kmes[0].url: west-1 and kme-west would both use",
+        ),
         ({"kmes.0.url": "https://KME", "kmes.3.url": "https://kme:443"}, "kmes[3].url: kme-west and kme-east"),
         ({"kmes.0.url": "https://u:hunter2@h"}, "kmes[0].url: must be https://"),
         ({"kmes.0.url": "https://kmé.example"}, "kmes[0].url: 'kmé.example' is neither"),
