@@ -7,13 +7,15 @@ from pathlib import Path
 
 import msgspec
 
-from qkms.addresses import ETSI014_OFFSET, SKIP_OFFSET, split_address
+from qkms.addresses import split_address
 from qkms.key_ids import BASIC_NAME
 from qkms_qkd.http.identity import normal_identity
 from qkms_qkd.kme.config.toml_files import SettingsError, decode_toml, read_bytes
 from qkms_qkd.plan.file import find_problems
 from qkms_qkd.topology.addresses import (
+    ETSI014_OFFSET,
     NODE_OFFSETS,
+    SKIP_OFFSET,
     format_host,
     is_local,
     parse_ip,
