@@ -117,6 +117,7 @@ class Recovery:
         ):
             yield f"root epoch {active.epoch} has no QKD"
         needed = {session.epoch for session in state.sessions.values()}
+        needed |= {key.epoch for key in state.sae_keys.values() if key.sealed}
         needed |= {wrapping.epoch for wrapping in state.wrappings.values()}
         if active.grade is Grade.PQC:
             used = state.versions.counts["epoch"]
