@@ -36,6 +36,7 @@ from qkms_node.ledger.keys.conditions import (
     require_rotatable,
     require_unprotected,
 )
+from qkms_node.ledger.keys.copies import keep_compromise
 from qkms_node.ledger.keys.lead_time import (
     get_lead_ms,
     plan_rotation,
@@ -48,7 +49,13 @@ from qkms_node.ledger.keys.protection import keep_kmip_marks
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.transitions import Step, next_state
 from qkms_node.ledger.kmip.objects import add_object
-from qkms_node.ledger.members.cluster_version import INTEGRATIONS, RELEASE_0_4, SERVICES, cluster_version
+from qkms_node.ledger.members.cluster_version import (
+    INTEGRATIONS,
+    RELEASE_0_4,
+    RELEASE_0_5,
+    SERVICES,
+    cluster_version,
+)
 from qkms_node.ledger.mounts.rules import require_mount
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.registry import applies
@@ -237,7 +244,9 @@ def delete_key(state: State, command: DeleteKey) -> Outcome:
     state.tombstones[key.key_id] = tombstone
     del state.keys[key.key_id]
     for number in numbers:
-        del state.versions[key.key_id, number]
+        version = state.versions.pop((key.key_id, number))
+        if version.compromise_ms and cluster_version(state) >= RELEASE_0_5:
+            keep_compromise(state, key.key_id, version)
     drop_pending(state, key)
     state.emit(EventType.KEY_DELETED, f"keys/{key.key_id}")
     return Outcome(state.revision + 1, changed=True, key=tombstone)

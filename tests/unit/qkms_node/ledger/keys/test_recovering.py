@@ -224,3 +224,16 @@ def test_a_recovered_object_leaves_its_name_to_the_live_object_of_its_creator(cr
     del world.state.keys[KEY]
     assert apply(world.state, recovery(backup, 1), world.state.time_ms).changed
     assert list_names(world.state.keys[KEY]) == names
+
+
+@pytest.mark.parametrize(("cluster_version", "expected"), [(12, S.SUSPENDED), (13, S.COMPROMISED)])
+def test_a_compromise_outlives_the_deletion_of_its_key(cluster_version, expected):
+    world = begin(2, cluster_version)
+    backup = restore(list(snapshot(world.state)))
+    world.do(c.CompromiseVersion(request(), KEY, 1, "stolen"))
+    world.do(c.DestroyVersion(request(), KEY, 1, 0))
+    destroy(world, 2)
+    world.do(c.DeleteKey(request(), KEY))
+    assert not missing_record(restore(list(snapshot(world.state))))
+    world.do(recovery(backup, 1, 2))
+    assert [world.state.versions[KEY, number].state for number in (1, 2)] == [expected, S.SUSPENDED]
