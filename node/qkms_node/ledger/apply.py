@@ -25,6 +25,7 @@ from qkms_node.ledger.issuers import rules as issuer_rules  # noqa: F401
 from qkms_node.ledger.keys import (
     discarding,
     importing,  # noqa: F401
+    partners,  # noqa: F401
     recovering,  # noqa: F401
     safeguards,
     salting,  # noqa: F401

@@ -42,6 +42,8 @@ def build_detail(command: c.AnyCommand) -> dict[str, Any] | None:
             fields: dict[str, Any] = {"changes": msgspec.structs.replace(command.changes, labels=None)}
         case c.RotateKey() | c.StageVersion() | c.ImportVersion():
             fields = {"version": command.new.version}
+        case c.StagePartnerVersion(partner=partner):
+            fields = {"version": command.new.version, "partner": partner.partner_id, "key_ID": partner.qkd_key_id}
         case c.ImportKey():
             fields = {"version": command.versions[-1].version}
             if command.when_present is c.WhenPresent.REPLACE:

@@ -35,7 +35,7 @@ def list_doubtful(commands: Iterable[c.AnyCommand]) -> Iterator[Doubtful]:
                 yield Doubtful(command.key_id, new.version, "the cluster rotates its key")
             case c.RotateKey():
                 yield Doubtful(command.key_id, command.new.version, "the cluster rotates its key")
-            case c.StageVersion() | c.ImportVersion():
+            case c.StageVersion() | c.ImportVersion() | c.StagePartnerVersion():
                 yield Doubtful(command.key_id, command.new.version, "it is disabled; if it is active, replace it")
             case c.ImportKey():
                 for each in command.versions:
@@ -51,6 +51,6 @@ def set_aside(state: State, key_id: str, number: int) -> None:
         suspended = require_transition(key, version, Step.SET_ASIDE)
         state.versions[key_id, number] = replace(version, state=suspended, activate_ms=version.create_ms)
         key = end_staging(state, key, version)
-    elif key.primary == number and version.grade is not Grade.IMPORTED:
+    elif key.primary == number and version.grade is not Grade.IMPORTED and not key.partner_id:
         key = replace(key, requested_ms=state.time_ms)
     state.keys[key_id] = replace(with_next_rotation(state, key), revision=state.revision + 1)

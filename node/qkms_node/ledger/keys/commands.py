@@ -6,7 +6,7 @@ import msgspec
 
 from qkms_node.keys.origin import Origin
 from qkms_node.ledger.command import Command, Mutation
-from qkms_node.ledger.keys.records import KeyRecord, TransitRecord, VersionRecord
+from qkms_node.ledger.keys.records import KeyRecord, PartnerRecord, TransitRecord, VersionRecord
 from qkms_node.ledger.kmip.records import KmipRecord
 
 
@@ -177,6 +177,22 @@ class StageVersion(Mutation, frozen=True, tag="stage_version"):
     new: NewVersion
     voters: tuple[str, ...]
     automatic: bool | msgspec.UnsetType = msgspec.UNSET
+
+
+class StagePartnerVersion(Mutation, frozen=True, tag="stage_partner_version"):
+    """Stages a QKD key that a partner has too. Needs cluster version 13.
+
+    `numbered_here`: `new` must have the key's next number; otherwise the partner has chosen it. `relayed` and
+    `qber` describe the partner's link.
+    """
+
+    key_id: str
+    new: NewVersion
+    voters: tuple[str, ...]
+    partner: PartnerRecord
+    numbered_here: bool
+    relayed: bool = False
+    qber: float = 0.0
 
 
 class OpenImport(Mutation, frozen=True, tag="open_import"):

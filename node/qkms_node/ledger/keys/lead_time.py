@@ -35,8 +35,8 @@ class Plan(NamedTuple):
 
 def plan_rotation(state: State, key: KeyRecord) -> Plan:
     """Plans the next rotation of any key. Without a lead time, it is one step."""
-    # A rotation would put a key whose primary version was deactivated back into use.
-    primary = None if key.deactivate_ms else state.versions.get((key.key_id, key.primary))
+    # A rotation would put a deactivated key back into use, or make a version that a partner lacks.
+    primary = None if key.deactivate_ms or key.partner_id else state.versions.get((key.key_id, key.primary))
     staged = state.versions[key.key_id, key.staged] if key.staged_automatically else None
     lead_ms, due_ms = get_lead_ms(state, key), _find_due_ms(key, primary, staged) if primary else 0
     if staged is not None:

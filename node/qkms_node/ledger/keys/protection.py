@@ -53,7 +53,7 @@ def derive_rotation(key: KeyRecord) -> Rotation:
     if is_object(key):
         return Rotation.FIXED
     by_import = key.transit and key.transit.imported and not key.transit.allow_rotation
-    return Rotation.BY_IMPORT if by_import else Rotation.FREE
+    return Rotation.BY_IMPORT if by_import or key.partner_id else Rotation.FREE
 
 
 def derive_export(key: KeyRecord) -> Export:

@@ -24,6 +24,14 @@ class VersionState(IntEnum):
     DESTROYED = 7
 
 
+class PartnerRecord(Record, frozen=True):
+    """Where a version that is shared with a partner comes from. All of it is public (`keys.ticket`)."""
+
+    partner_id: str
+    qkd_key_id: str
+    ticket: str
+
+
 class StagingRecord(Record, frozen=True):
     """How a version was staged, and which voters confirmed it; kept with the version.
 
@@ -31,7 +39,8 @@ class StagingRecord(Record, frozen=True):
     `confirmed`: voters that unwrapped the material and matched its check value, each with the revision
     it had applied. `rejected`: voters that failed to after the version became active, each with the
     reason. `activate_after_ms`: the time when every cache from before the staging has expired.
-    `origin`: see VersionRecord. `protection_grade`: of an imported version (`roots.protection_grade`).
+    `origin`: see VersionRecord. `protection_grade`: of an imported or shared version (`roots.protection_grade`).
+    `partner`: of a shared version; needs cluster version 13.
     """
 
     revision: int
@@ -43,6 +52,7 @@ class StagingRecord(Record, frozen=True):
     validate_ms: int = 0
     origin: Origin | msgspec.UnsetType = msgspec.UNSET
     protection_grade: Grade | msgspec.UnsetType = msgspec.UNSET
+    partner: PartnerRecord | msgspec.UnsetType = msgspec.UNSET
 
 
 class VersionRecord(Record, frozen=True):
@@ -76,6 +86,11 @@ class VersionRecord(Record, frozen=True):
     def origin(self) -> Origin | None:
         """Set if the version has protected data elsewhere. Such a version is imported, so it has a `staging`."""
         return (self.staging.origin or None) if self.staging else None
+
+    @property
+    def partner(self) -> PartnerRecord | None:
+        """Set if the material is a QKD key that a partner has too."""
+        return (self.staging.partner or None) if self.staging else None
 
     @property
     def confirms_guesses(self) -> bool:
@@ -130,6 +145,7 @@ class KeyRecord(Record, frozen=True):
     `lead_time`. `requested_ms`: when BeginRotation asked for the next rotation. `staged_automatically`: the
     cluster has staged the version `staged`, and will activate it. `step_ms`: the time of the rotation's next step,
     if that is not `next_rotation_ms`. `republished_ms`: when a staged version last became readable again.
+    `partner_id`: the partner from whose link all further versions come (`partners`); needs cluster version 13.
     """
 
     key_id: str
@@ -170,6 +186,7 @@ class KeyRecord(Record, frozen=True):
     staged_automatically: bool | msgspec.UnsetType = msgspec.UNSET
     step_ms: int | msgspec.UnsetType = msgspec.UNSET
     republished_ms: int | msgspec.UnsetType = msgspec.UNSET
+    partner_id: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class WrappingRecord(Record, frozen=True):

@@ -29,6 +29,8 @@ def check_safeguards(state: State, command: c.AnyCommand) -> None:
     key = state.keys.get(command.key_id)
     if key is not None and serves_kmip_client(key):
         _check_first_version(state, key, command)
+    if key is not None and key.partner_id:
+        _check_shared(state, key, command)
     if isinstance(command, c.ImportKey):
         _check_import(state, key, command)
     elif key is not None:
@@ -77,6 +79,25 @@ def _check_first_version(state: State, key: KeyRecord, command: c.AnyCommand) ->
                 f"{name} is the only one that its KMIP client can use; let the client destroy the object, or "
                 "disable this version first",
             )
+
+
+def _check_shared(state: State, key: KeyRecord, command: c.AnyCommand) -> None:
+    """A key that is shared with a partner gets no version that the partner lacks."""
+    match command:
+        case c.ActivateVersion():
+            return
+        case c.ImportKey(when_present=c.WhenPresent.REPLACE):
+            pass
+        case c.ConfigureKey(changes=changes) if changes.rotation_period_ms:
+            pass
+        case _ if not _rotates(state, key, command):
+            return
+    raise Refusal(
+        "ILLEGAL_TRANSITION",
+        f"keys/{key.key_id} is shared with the partner {key.partner_id}, who would lack a version that is made "
+        f"here; rotate it with `qkms keys stage {key.key_id} --partner {key.partner_id}`",
+        state="SHARED",
+    )
 
 
 def _rotates(state: State, key: KeyRecord, command: c.AnyCommand) -> bool:

@@ -40,7 +40,14 @@ from qkms_node.ledger.keys.conditions import (
 )
 from qkms_node.ledger.keys.lead_time import STOPPED, find_pause_end_ms, find_ready_ms, get_lead_ms
 from qkms_node.ledger.keys.numbers import next_number
-from qkms_node.ledger.keys.records import KeyRecord, StagingRecord, VersionRecord, VersionState, WrappingRecord
+from qkms_node.ledger.keys.records import (
+    KeyRecord,
+    PartnerRecord,
+    StagingRecord,
+    VersionRecord,
+    VersionState,
+    WrappingRecord,
+)
 from qkms_node.ledger.keys.rules import EXPIRE_IMPORT, drop_wrapping, make_primary
 from qkms_node.ledger.keys.transitions import Step
 from qkms_node.ledger.keys.versions import end_staging, erase, require_transition, store
@@ -322,9 +329,20 @@ def _stage(
         seen = provenance_of(state, version).with_more(provenance_of_root(imported_under))
         version = replace(version, grade=Grade.IMPORTED, relayed=seen.relayed, qber=seen.qber)
     require_grade(name, version.grade, key.required_grade)
+    return add_staged(state, key, version, voters)
+
+
+def add_staged(
+    state: State,
+    key: KeyRecord,
+    version: VersionRecord,
+    voters: tuple[str, ...],
+    partner: PartnerRecord | None = None,
+) -> Outcome:
+    """Stores a new version as the key's staged one; the caller has checked all conditions."""
     waits = key.primary and not key.staged_automatically  # a rotation by period has never waited for caches
     after_ms = max(state.time_ms + key.max_staleness_ms, key.stale_until_ms) if waits else state.time_ms
-    staging = StagingRecord(state.revision + 1, state.time_ms, after_ms, voters)
+    staging = StagingRecord(state.revision + 1, state.time_ms, after_ms, voters, partner=partner or UNSET)
     version = replace(version, state=VersionState.PRE_ACTIVATION, activate_ms=0, staging=staging)
     if cluster_version(state) >= RELEASE_0_5:
         version = with_protection_grade(version, state.active_root().grade)

@@ -140,6 +140,9 @@ def erase(state: State, key: KeyRecord, version: VersionRecord, step: Step) -> O
 def end_staging(state: State, key: KeyRecord, version: VersionRecord) -> KeyRecord:
     """Returns the key without its staged version, and stops waiting for confirmations of it."""
     state.unconfirmed.pop((key.key_id, version.version), None)
+    primary = state.versions.get((key.key_id, key.primary))
+    if key.partner_id and not (primary and primary.partner):  # a mistyped name must not bind a key for good
+        key = replace(key, partner_id=UNSET)
     return replace(key, staged=0, staged_automatically=UNSET)
 
 

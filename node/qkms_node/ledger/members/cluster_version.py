@@ -21,7 +21,8 @@ first log entry or snapshot that it cannot read.
 | 11 | 0.3.0 | revocations of a serial number under one CA; ValidateVersion succeeds after the activation |
 | 12 | 0.4.0 | the recovery secret; RecoverVersions; doubtful versions; witnesses in Raft's configuration |
 | | | 50,000 policies and roles; the time can go back; revocations of lineages that are dated in the future |
-| 13 | 0.5.0 | salted versions; no rewrap to a weaker root; baselines in link alarms, alarms of former members |
+| 13 | 0.5.0 | keys shared with a partner |
+| | | salted versions; no rewrap to a weaker root; baselines in link alarms, alarms of former members |
 | | | new voters confirm staged versions; histories start close to the clock; nodes hear that they are superseded |
 | | | fresh keys for encryptors |
 """
@@ -80,6 +81,7 @@ from qkms_node.ledger.commands import (
     SetCertificateChain,
     SetRecovery,
     SettleVersion,
+    StagePartnerVersion,
     StageRoot,
     StageVersion,
     StartHistory,
@@ -122,7 +124,7 @@ def required_version(command: AnyCommand) -> int:
         return RELEASE_0_5
     if _protects_imports(command) or (isinstance(command, ReportLinkAlarm) and command.baseline is not UNSET):
         return RELEASE_0_5
-    if _needs_stamps(command):
+    if _needs_stamps(command) or _is_shared(command):
         return RELEASE_0_5
     if _needs_recovery_secret(command) or isinstance(command, RecoverVersions):
         return RELEASE_0_4
@@ -179,6 +181,12 @@ def _needs_stamps(command: AnyCommand) -> bool:
             return bool(record.restrictions.from_now) or record.restrictions.activated
         case _:
             return False
+
+
+def _is_shared(command: AnyCommand) -> bool:
+    if isinstance(command, RecoverVersions):
+        return bool(command.key.partner_id) or any(version.partner for version in command.versions)
+    return isinstance(command, StagePartnerVersion)
 
 
 def _protects_imports(command: AnyCommand) -> bool:

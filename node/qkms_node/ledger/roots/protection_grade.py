@@ -2,7 +2,7 @@
 
 For a generated version that is its grade. IMPORTED says only where a version comes from, so from cluster version
 13 its record has the protection grade too. For an earlier import it follows from the times of the epochs, because
-earlier releases moved such a version to every new root.
+earlier releases moved such a version to every new root. A partner's version has one too.
 """
 
 from collections.abc import Mapping
@@ -17,7 +17,7 @@ from qkms_node.ledger.roots.records import RootRecord
 def find_protection_grade(roots: Mapping[int, RootRecord], version: VersionRecord) -> Grade:
     """Never IMPORTED."""
     staging = version.staging
-    if version.grade is not Grade.IMPORTED:
+    if not _is_from_outside(version):
         return version.grade
     if staging is None:
         return Grade.PQC
@@ -30,8 +30,8 @@ def find_protection_grade(roots: Mapping[int, RootRecord], version: VersionRecor
 
 
 def with_protection_grade(version: VersionRecord, grade: Grade) -> VersionRecord:
-    """Records the protection grade of an imported version; returns any other as it is."""
-    if version.grade is not Grade.IMPORTED or version.staging is None:
+    """Records the protection grade of an imported or shared version; returns any other as it is."""
+    if not _is_from_outside(version) or version.staging is None:
         return version
     return replace(version, staging=replace(version.staging, protection_grade=grade))
 
@@ -39,6 +39,10 @@ def with_protection_grade(version: VersionRecord, grade: Grade) -> VersionRecord
 def record_protection_grade(roots: Mapping[int, RootRecord], version: VersionRecord) -> VersionRecord:
     """Records the present protection grade, before the version leaves its epoch."""
     return with_protection_grade(version, find_protection_grade(roots, version))
+
+
+def _is_from_outside(version: VersionRecord) -> bool:
+    return version.grade is Grade.IMPORTED or version.partner is not None
 
 
 def is_weaker(root: RootRecord, than: RootRecord) -> bool:

@@ -117,6 +117,7 @@ TABLES: dict[str, tuple[Any, Any]] = {
     "exposures": (str, ExposureRecord),
     "rewinds": (str, RewindRecord),
     "compromises": (str, VersionRecord),
+    "partner_keys": (str, tuple[str, int]),
 }
 
 

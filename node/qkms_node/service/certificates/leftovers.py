@@ -169,7 +169,7 @@ ACCESS: dict[str, _Access | str] = {
     **dict.fromkeys(("sessions", "sae_keys"), _FOR_PARTIES),
     **dict.fromkeys(("roots", "nodes", "member_settings", "handovers", "declarations", "attachments"), _FOR_NODES),
     **dict.fromkeys(("requests", "audit_keys", "anchors", "former_members", "cluster_versions"), _BOOKKEEPING),
-    **dict.fromkeys(("unconfirmed", "rotation_due", "awaiting_qkd", "compromises"), _BOOKKEEPING),
+    **dict.fromkeys(("unconfirmed", "rotation_due", "awaiting_qkd", "compromises", "partner_keys"), _BOOKKEEPING),
     **dict.fromkeys(("qkd_key_epochs", "link_alarms", "root_refusals", "exposures"), _BOOKKEEPING),
     **dict.fromkeys(("restores", "restore_parts", "histories", "backups", "rewinds"), _BOOKKEEPING),
 }

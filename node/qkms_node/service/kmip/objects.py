@@ -50,7 +50,9 @@ class ManagedObject:
     @property
     def is_generated(self) -> bool:
         """Whether the cluster made the material."""
-        return self.record.of_new_pair or (self.version is not None and self.version.grade is not Grade.IMPORTED)
+        version = self.version
+        is_own = version is not None and version.grade is not Grade.IMPORTED and version.partner is None
+        return self.record.of_new_pair or is_own
 
 
 @dataclass(frozen=True)

@@ -28,6 +28,7 @@ DEFENCES = frozenset(
 _NOTED = frozenset({"add_member", "promote_member", "remove_member", "declare_topology", "report_backup"})
 _ADD_MATERIAL = frozenset(
     {"create_key", "rotate_key", "stage_version", "import_version", "import_key", "recover_versions"}
+    | {"stage_partner_version"}
 )
 _MAY_RESTRICT = frozenset(
     {
@@ -106,7 +107,7 @@ def _follow_compromises(
         key = state.keys.get(key_id)
         if key is None or key.primary != number or key.deactivate_ms or key_id in findings.rotations:
             continue
-        if key_id in rotated and not (key.disabled or key.staged or is_fixed(key)):
+        if key_id in rotated and not (key.disabled or key.staged or key.partner_id or is_fixed(key)):
             findings.rotations[key_id] = number
         else:
             text = "its primary version is compromised; give it a new one with `qkms keys rotate`, or import one"

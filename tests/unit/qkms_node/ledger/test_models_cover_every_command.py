@@ -8,6 +8,7 @@ from tests.unit.qkms_node.ledger.issuers.test_model import IssuersInAnyOrder
 from tests.unit.qkms_node.ledger.keys.test_importing import ImportsInAnyOrder
 from tests.unit.qkms_node.ledger.keys.test_lead_time_model import RotationsWithLeadTime
 from tests.unit.qkms_node.ledger.keys.test_model import KeysInAnyOrder
+from tests.unit.qkms_node.ledger.keys.test_partners import TicketsInAnyOrder
 from tests.unit.qkms_node.ledger.keys.test_recovering import RecoveriesInAnyOrder
 from tests.unit.qkms_node.ledger.keys.test_salting import SaltsInAnyOrder
 from tests.unit.qkms_node.ledger.keys.test_transit_model import TransitInAnyOrder
@@ -39,6 +40,7 @@ MACHINES = (
     SaeKeysInAnyOrder,
     SaltsInAnyOrder,
     SitesInAnyOrder,
+    TicketsInAnyOrder,
     TransitInAnyOrder,
 )
 

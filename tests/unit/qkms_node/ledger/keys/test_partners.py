@@ -1,0 +1,172 @@
+"""A partner's QKD key becomes at most one version, and a shared key gets no other."""
+
+import pytest
+from hypothesis import strategies as st
+from hypothesis.stateful import invariant, precondition, rule
+from msgspec.structs import replace
+
+from ledger_machine import FEW_AND_MANY, LedgerMachine, run
+from ledger_world import HOUR_MS, NODES, World, new, request
+from qkms_node.keys.grade import Grade
+from qkms_node.ledger import commands as c
+from qkms_node.ledger.history.records import HistoryCause
+from qkms_node.ledger.keys.numbers import iterate_numbers, next_number
+from qkms_node.ledger.keys.records import PartnerRecord
+from qkms_node.ledger.members.cluster_version import RELEASE_0_5, required_version
+
+KEY = "shared"
+
+
+def begin(grade=Grade.QKD_PQC, **settings):
+    world = World()
+    world.root(1, grade)
+    world.do(c.RaiseVersion(RELEASE_0_5))
+    for key_id in (KEY, "other"):
+        creation = c.CreateKey(request(), key_id, "AES_256_GCM", 0, 0, {}, None)
+        assert world.do(replace(creation, **settings)).changed
+    return world
+
+
+def offer(world, qkd_key_id, number=0, key_id=KEY, partner="bank", **link):
+    version = new(number or next_number(world.state, key_id), world.state.active_epoch)
+    source = PartnerRecord(partner, qkd_key_id, "ticket")
+    return c.StagePartnerVersion(request(), key_id, version, NODES, source, not number, **link)
+
+
+def share(world, qkd_key_id="k1"):
+    number = world.do(offer(world, qkd_key_id)).version.version
+    world.witness(number, *NODES, key_id=KEY)
+    world.validate(number, KEY)
+    assert world.activate(number, world.state.keys[KEY].primary, KEY).changed
+
+
+@pytest.mark.parametrize(("root", "grade"), [(Grade.QKD_PQC, Grade.QKD), (Grade.PQC, Grade.IMPORTED)])
+def test_the_grade_claims_no_more_than_link_and_root_give(root, grade):
+    world = begin(root)
+    command = offer(world, "k1", relayed=True, qber=0.03)
+    version = world.do(command).version
+    assert (version.grade, version.staging.protection_grade) == (grade, root)
+    assert (version.relayed, version.qber, required_version(command)) == (True, 0.03, RELEASE_0_5)
+
+
+def test_the_version_stays_under_its_qkd_root():
+    world = begin()
+    share(world)
+    world.root(2, Grade.PQC, fallback="the link is down")
+    assert not world.do(c.RewrapVersions(2, (c.Rewrapped(KEY, 1, 1, b"weaker"),))).changed
+
+
+@pytest.mark.parametrize(
+    ("settings", "code"),
+    [
+        ({"required_grade": int(Grade.QKD_PQC)}, "GRADE_TOO_LOW"),
+        ({"refuse_relays": True}, "RELAYS_REFUSED"),
+        ({"max_qber": 0.02}, "QBER_TOO_HIGH"),
+        ({"algorithm": "AES_128_GCM"}, "ALGORITHM_UNSUITABLE"),
+        ({"rotation_period_ms": HOUR_MS}, "ILLEGAL_TRANSITION"),
+        ({"prefer_qkd": True}, "ILLEGAL_TRANSITION"),
+        ({"required_grade": int(Grade.QKD)}, ""),
+    ],
+)
+def test_the_settings_of_the_key_apply(settings, code):
+    world = begin(**settings)
+    assert world.do(offer(world, "k1", relayed=True, qber=0.03)).code == code
+
+
+def test_a_shared_key_gets_no_version_that_the_partner_lacks():
+    world = begin()
+    share(world)
+    creation, imported = (
+        c.CreateKey(request(), KEY, "AES_256_GCM", 0, 0, {}, None),
+        c.ImportedVersion(2, b"w", b"c"),
+    )
+    for command in (
+        c.RotateKey(request(), KEY, 1, new(2)),
+        c.StageVersion(request(), KEY, new(2), NODES),
+        c.OpenImport(request(), KEY, "i", 2, b"public", 1, b"sealed", HOUR_MS),
+        c.ImportKey(request(), creation, 1, (imported,), NODES, c.WhenPresent.APPEND, True),
+        c.ImportKey(request(), creation, 1, (imported,), NODES, c.WhenPresent.REPLACE),
+        c.UpdateKey(request(), KEY, c.KeyChanges(rotation_period_ms=HOUR_MS)),
+        c.UpdateKey(request(), KEY, c.KeyChanges(prefer_qkd=True)),
+        offer(world, "k2", partner="another"),
+    ):
+        assert "is shared with the partner bank" in world.do(command).message, command
+
+    world.do(c.StartHistory(request(), "node-1", HistoryCause.CONTINUED_ALONE, world.time_ms, ((KEY, 1),)))
+    world.do(c.AdvanceTime(), HOUR_MS)
+    assert not world.state.rotation_due
+
+
+def test_aborting_the_first_shared_version_frees_the_key():
+    world = begin()
+    world.rotate(0, key_id=KEY)
+    world.do(offer(world, "k1"))
+    world.do(c.AbortVersion(request(), KEY, 2, "the wrong key"))
+    assert world.rotate(1, key_id=KEY).changed
+
+
+def test_the_qkd_key_of_a_root_is_refused():
+    world = begin()
+    assert "belongs to a root" in world.do(offer(world, "Q1")).message
+
+
+class TicketsInAnyOrder(LedgerMachine):
+    """Tickets arrive twice, late, for another key, and after a loss of changes."""
+
+    COMMANDS = frozenset({c.StagePartnerVersion})
+
+    def __init__(self):
+        super().__init__()
+        self.used, self.staged, self.numbers, self.lowest = {}, {}, {KEY: [], "other": []}, 1
+
+    def beginning(self):
+        return begin()
+
+    def apply(self, command):
+        assert self.world.do(command, 0).changed
+        self._follow(command)
+
+    @rule(
+        qkd_key_id=st.sampled_from("abcdefgAB"),
+        key_id=st.sampled_from((KEY, KEY, "other")),
+        ahead=st.integers(-2, 2),
+    )
+    def deliver(self, qkd_key_id, key_id, ahead):
+        expected = max(self.lowest, *(number + 1 for number in (0, *self.numbers[key_id])))
+        number = max(1, expected + ahead)
+        command = offer(self.world, qkd_key_id, number, key_id)
+        if known := self.used.get(qkd_key_id.lower()):
+            outcome = self.do(command, "" if known[0] == key_id else "TICKET_REJECTED", changes=False)
+            assert outcome.code or outcome.version.version == known[1]
+        elif number < expected or key_id in self.staged:
+            self.do(command, "TICKET_REJECTED" if number < expected else "ROTATION_PENDING")
+        else:
+            self.do(command)
+            self.used[qkd_key_id.lower()], self.staged[key_id] = (key_id, number), number
+            self.numbers[key_id].append(number)
+
+    @rule(aborts=st.booleans())
+    @precondition(lambda self: self.staged)
+    def finish(self, aborts):
+        key_id, number = self.staged.popitem()
+        if aborts:
+            self.apply(c.AbortVersion(request(), key_id, number, ""))
+            return
+        for node in NODES:
+            self.apply(c.ConfirmVersion(key_id, number, node, new(number).check_value, self.world.state.revision))
+        self.apply(c.ValidateVersion(request(), key_id, number))
+        self.apply(c.ActivateVersion(request(), key_id, number, self.world.state.keys[key_id].primary))
+
+    @rule()
+    def lose_changes(self):
+        self.apply(c.StartHistory(request(), "node-1", HistoryCause.CONTINUED_ALONE, self.world.time_ms))
+        self.lowest = self.world.state.first_version
+
+    @invariant()
+    def each_qkd_key_is_one_version(self):
+        assert {key_id: list(iterate_numbers(self.world.state, key_id)) for key_id in self.numbers} == self.numbers
+
+
+@FEW_AND_MANY
+def test_tickets_in_any_order(examples):
+    run(TicketsInAnyOrder, examples)
