@@ -73,9 +73,10 @@ def list_facts(key: Key) -> Facts:
 def _describe_protection(key: Key) -> dict[str, object]:
     if key.protection is None:  # from a node before 0.4.0
         return {"deletion protection": key.deletion_protection, "exportable": key.exportable}
+    shared = key.partner_id and f"with the partner {key.partner_id}: versions come from its QKD link"
     return {
         "deletion": _DELETION.get(key.protection.deletion),
-        "rotation": _ROTATION.get(key.protection.rotation),
+        "rotation": shared or _ROTATION.get(key.protection.rotation),
         "export": _EXPORT.get(key.protection.export),
         "encryption": _ENCRYPTION.get(key.protection.encryption),
     }

@@ -13,7 +13,7 @@ from difflib import get_close_matches
 from functools import lru_cache
 from unicodedata import category
 
-from qkms.key_ids import DEFAULT_MOUNT, KEY_ID_RULE, is_key_id, join_key_id
+from qkms.key_ids import DEFAULT_MOUNT, KEY_ID_RULE, is_basic, is_key_id, join_key_id
 
 EXTERNAL = "external:"
 """Begins the principal of every client of a listener's own CA, and no other."""
@@ -33,6 +33,8 @@ KEY_ACTIONS = CONTEXT_ACTIONS | _expand(
 )
 PAIR_ACTIONS = _expand(northbound="collect draw")
 """Actions on a pair of SAEs, which rules name in place of a key."""
+PARTNER_ACTIONS = _expand(partners="use")
+"""Actions on the link to a partner, which rules name in place of a key."""
 KEYLESS_ACTIONS = _expand(
     audit="anchor query verify",
     auth="login renew",
@@ -55,7 +57,7 @@ KEYLESS_ACTIONS = _expand(
     tenants="create delete get list update",
     tokens="create list revoke",
 )
-ACTIONS = KEY_ACTIONS | PAIR_ACTIONS | KEYLESS_ACTIONS
+ACTIONS = KEY_ACTIONS | PAIR_ACTIONS | PARTNER_ACTIONS | KEYLESS_ACTIONS
 WORKLOAD_ACTIONS = (KEY_ACTIONS | PAIR_ACTIONS).union(
     ("auth.login", "auth.renew", "cluster.endpoints", "crypto.random", "northbound.entropy"),
     ("sessions.get", "sessions.join", "sessions.open"),
@@ -77,6 +79,7 @@ PART_OF = {
 rules that were written before keep their meaning."""
 
 PAIRS = "saePairs/"
+PARTNERS = "partners/"
 
 _ACTION_PATTERN = re.compile(r"[a-z._*]+")
 _STARS = re.compile(r"\*+")
@@ -103,11 +106,13 @@ def check_action(pattern: str) -> str:
 
 
 def check_key(pattern: str) -> str:
-    """Checks a pattern of key ids or SAE pairs."""
+    """Checks a pattern of key ids, SAE pairs or partners."""
     if _find_scope(pattern):
         return ""
     if pattern.lower().startswith(PAIRS.lower()):
         return _describe(pattern, "SAE pair", f"write {PAIRS}MASTER/SLAVE, with %2F for a / in an SAE id")
+    if pattern.lower().startswith(PARTNERS):
+        return _describe(pattern, "partner", f"write {PARTNERS}ID, in lower case")
     parts = [_repair_key(part) for part in _split(pattern)]
     if "*" in parts and DEFAULT_MOUNT in pattern.lower():
         advice = f"the ids of keys in {DEFAULT_MOUNT} have no prefix, and '*' also covers all other mounts"
@@ -213,6 +218,8 @@ def _find_scope(pattern: str) -> frozenset[str]:
         and (star or head.count("/") == 2)
     ):
         scope |= PAIR_ACTIONS
+    if pattern.startswith(PARTNERS) and is_basic(_STARS.sub("a", pattern.removeprefix(PARTNERS))):
+        scope |= PARTNER_ACTIONS
     return scope
 
 
@@ -221,6 +228,8 @@ def _describe_scope(actions: frozenset[str]) -> str:
         return "actions on keys need key ids"
     if actions & PAIR_ACTIONS:
         return f"actions on SAE pairs need {PAIRS}MASTER/SLAVE as keys"
+    if actions & PARTNER_ACTIONS:
+        return f"actions on partners need {PARTNERS}ID as keys"
     return "actions that involve no key need a rule with keys '*'"
 
 

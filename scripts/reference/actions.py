@@ -6,14 +6,23 @@ from typing import get_args, get_type_hints
 from scripts.reference import rpc
 from scripts.reference.markdown import code, link, table
 
-from qkms.access_patterns import ACTIONS, ALLOWED_BY_DEFAULT, CONTEXT_ACTIONS, KEY_ACTIONS, PAIR_ACTIONS, PART_OF
+from qkms.access_patterns import (
+    ACTIONS,
+    ALLOWED_BY_DEFAULT,
+    CONTEXT_ACTIONS,
+    KEY_ACTIONS,
+    PAIR_ACTIONS,
+    PART_OF,
+    PARTNER_ACTIONS,
+)
 from qkms_node.access.policy import FILTERED
 from qkms_node.api.catalog import Api
 
 INTRODUCTION = """\
 An [access rule](../operate/access.md) allows or denies actions, by name or by a pattern such as `crypto.*`. The
-rule's `keys` must match the action's resource: a key id, or `saePairs/MASTER/SLAVE` for a pair of SAEs. An action
-without a resource needs a rule whose `keys` are `*`. `qkms policy actions` prints the same list.
+rule's `keys` must match the action's resource: a key id, `partners/ID`, or `saePairs/MASTER/SLAVE` for a pair
+of SAEs. An action without a resource needs a rule whose `keys` are `*`. `qkms policy actions` prints the same
+list.
 
 Calls through Vault's API, XKS and KMIP need the action of the gRPC method that does the same."""
 
@@ -29,7 +38,8 @@ def render() -> Iterator[str]:
 
 
 def _describe(action: str) -> tuple[str, str, str, str]:
-    resource = "key" if action in KEY_ACTIONS else "SAE pair" if action in PAIR_ACTIONS else "none"
+    resources = {"key": KEY_ACTIONS, "SAE pair": PAIR_ACTIONS, "partner": PARTNER_ACTIONS}
+    resource = next((name for name, actions in resources.items() if action in actions), "none")
     methods = [m.descriptor.name for m in rpc.list_methods() if code(action) in m.properties["Action"]]
     users = [link(name, "rpc.md") for name in methods] or [code(name) for name in _list_operations(action)]
     notes = {

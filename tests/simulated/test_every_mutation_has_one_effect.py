@@ -30,10 +30,12 @@ from vault_backups import make_backup
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 # RecoverVersions reads a backup in the memory of one node, so test_restore_commands retries it there.
+# StagePartnerVersion needs the KME of a partner, which test_partners has.
 MUTATIONS = {
     method.name: name
     for name, method in METHODS.items()
-    if "request_id" in method.input_type.fields_by_name and method.name != "RecoverVersions"
+    if "request_id" in method.input_type.fields_by_name
+    and method.name not in ("RecoverVersions", "StagePartnerVersion")
 }
 PAYMENTS, LEDGER = Identity("service", "payments"), Identity("service", "ledger")
 

@@ -121,13 +121,14 @@ def build_request(method, subject, kind="aes", use=""):
     name = next((name for word, name in _COLLECTIONS.items() if word in verb), key)
     if verb == "ImportVersion":
         name = f"{key}/imports/{unique}"
-    elif verb.endswith("Version") and verb != "StageVersion":
+    elif verb.endswith("Version") and not verb.startswith("Stage"):
         name = f"{key}/versions/1"
     elif verb.endswith(("Session", "Token")):
         name = f"sessions/{unique}" if verb.endswith("Session") else f"tokens/{uuid4().hex}"
     samples = {
         **dict.fromkeys(("request_id", "session_id", "restore_id", "grant_id"), unique),
         **dict.fromkeys(("policy_id", "role_id", "tenant_id", "issuer_id", "node_id", "peer_node_id"), "other"),
+        "partner_id": "other",
         "settings": ISSUER_SETTINGS,
         "declared": {"preferred_site": "nowhere"},
         "part": {"restore_id": unique},

@@ -300,6 +300,22 @@ class MaterialRejected(QkmsError):
     advice = "import valid material for the key's algorithm; the import parameters can be used again"
 
 
+class TicketRejected(QkmsError):
+    """The partner's ticket is altered, late or for another key, or its QKD key cannot be collected."""
+
+    default_reason = "TICKET_REJECTED"
+    category = Category.INVALID
+    advice = "compare qkms keys versions with the partner's; nothing has changed here"
+
+
+class LinkUnusable(QkmsError):
+    """The link to the partner has an alarm, or its KME delivers no admissible key. Nothing was staged."""
+
+    default_reason = "LINK_UNUSABLE"
+    category = Category.CONFLICT
+    advice = "see the link in qkms links, and retry once it is usable"
+
+
 class AlgorithmUnsuitable(QkmsError):
     """The key's algorithm does not support the operation; the metadata has algorithm, operation and operations."""
 

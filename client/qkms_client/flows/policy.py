@@ -6,7 +6,7 @@ from typing import Any, Generic, TypeVar
 
 from google.protobuf.message import Message
 
-from qkms.access_patterns import PAIRS
+from qkms.access_patterns import PAIRS, PARTNERS
 from qkms.v1 import policy_pb2 as pb
 from qkms_client.codec import decode_access as decode
 from qkms_client.codec.decode import header
@@ -99,7 +99,7 @@ def explain_policy(
     timeout: float | None,
 ) -> Flow[t.Explanation]:
     """ExplainPolicy."""
-    if key and not key.startswith(PAIRS):
+    if key and not key.startswith((PAIRS, PARTNERS)):
         key = key_name(key)
     request = pb.ExplainPolicyRequest(principal=principal, action=action, key=key or "", context_keys=context_keys)
     request.grade = (grade or Grade.UNSPECIFIED).value  # type: ignore[assignment]

@@ -9,14 +9,14 @@ from qkms.crypto.wrapping import Method
 from qkms.v1 import key_pb2 as pb
 from qkms_client.consistency import Consistency
 from qkms_client.errors import PermissionDenied, PrivateKeyInvalid
-from qkms_client.flows import cloud_export, import_export, retirement, vault_import
+from qkms_client.flows import cloud_export, import_export, partners, retirement, vault_import
 from qkms_client.flows import keys as flows
 from qkms_client.formats.cloud_imports import Cloud, CloudExport
 from qkms_client.formats.private_keys import is_der, to_pkcs8
 from qkms_client.retirement import QUIET, Retirement
 from qkms_client.sync.runner import Runner
 from qkms_client.transport.client_state import new_request_id
-from qkms_client.types import Activation, ImportParameters, Key, KeyImport, KeyVersion
+from qkms_client.types import Activation, ImportParameters, Key, KeyImport, KeyVersion, PartnerStaging
 from qkms_client.types.algorithms import MACS
 from qkms_client.types.arguments import Octets
 from qkms_client.types.names import key_name, version_name
@@ -62,6 +62,28 @@ class LifecycleCalls(Runner):
         """Creates a version that is not used until it is activated. Raises RotationPending."""
         request = pb.StageVersionRequest(request_id=new_request_id(request_id), name=key_name(key))
         return self._run(flows.change_version(self._rules, request, pb.StageVersionResponse, timeout))
+
+    def stage_partner_version(
+        self,
+        key: str | Key,
+        partner: str,
+        *,
+        ticket: str | None = None,
+        request_id: str | UUID | None = None,
+        timeout: float | None = None,
+    ) -> PartnerStaging:
+        """Stages a QKD key from the link to another organisation, which stages the same key.
+
+        Without `ticket`, draws the key; send the result's ticket to the partner. With the partner's ticket, or a
+        bare key_ID, collects it; repeating that changes nothing. The key then gets its versions in no other way.
+        `timeout` applies to each node that is asked for the link.
+
+        Raises TicketRejected, LinkUnusable, LinkNotFound, RotationPending, IllegalTransition, GradeTooLow.
+        """
+        identifier = new_request_id(request_id)
+        return self._run(
+            partners.stage_partner_version(self._rules, key_name(key), partner, ticket, identifier, timeout)
+        )
 
     def validate_version(
         self,

@@ -29,7 +29,7 @@ _PUBLIC_METHODS = frozenset(
         *("CompromiseVersion", "DisableVersion", "EnableVersion", "DestroyVersion", "RestoreVersion"),
         *("WatchKeys", "GetPublicKey", "GetStatus", "RotateRoot", "Seal", "GetRecovery"),
         *("ListMembers", "ListEndpoints", "AddMember", "PromoteMember", "RemoveMember", "TransferLeadership"),
-        *("GetTopology", "SetTopology", "TrustWitness"),
+        *("GetTopology", "SetTopology", "TrustWitness", "StagePartnerVersion"),
     }
 )
 """The methods of other services that carry no secret. A method that is not listed stays in the client's site."""

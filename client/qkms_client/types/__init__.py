@@ -68,6 +68,8 @@ if TYPE_CHECKING:
         KeyProtection,
         KeyVersion,
         KmipObject,
+        PartnerSource,
+        PartnerStaging,
         Rotation,
         Staging,
     )
@@ -123,6 +125,8 @@ __all__ = [
     "MemberRole",
     "NodeFinding",
     "NodeStatus",
+    "PartnerSource",
+    "PartnerStaging",
     "PublicKey",
     "PublicKeyFormat",
     "ReplacementAction",

@@ -204,6 +204,7 @@ class NodeStatus:
     `settings`: its values of the settings that should be equal on all nodes. `audit_refuses`: it refuses calls
     because it cannot write its audit log. `call_counts`: the calls that it
     has finished since `start_time`, by result (OK or an error code); empty before release 0.2.0.
+    `partner_links`: by partner, why no key can be drawn from its link; empty if one can.
     `exposure`: None before release 0.4.0. `findings`: from then on, the `warnings` with their codes, and more.
     `configured_access`: None before release 0.5.0, and unless the caller may `policies.list`.
     `encryptor_keys`: the keys for encryptors in two sites since `start_time`, as fresh, fallback or refused.
@@ -244,6 +245,7 @@ class NodeStatus:
     findings: tuple[NodeFinding, ...] = ()
     configured_access: ConfiguredAccess | None = None
     encryptor_keys: dict[str, int] = field(default_factory=dict, compare=False)
+    partner_links: dict[str, str] = field(default_factory=dict, compare=False)
 
     @property
     def active_root(self) -> RootEpoch | None:

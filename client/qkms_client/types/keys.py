@@ -58,7 +58,7 @@ class Key:
     data keys and derived keys must have. `allow_leases`: see `Client.leased_key`. `creator`: the principal that
     owns the key for rules with `own_keys`; empty for a key from before 0.2.0, until `update_key` assigns one.
     `protection`: None from a node before 0.4.0. `kmip`: only for a key that was created over KMIP; its `state`
-    may be DESTROYED while the key's is ENABLED.
+    may be DESTROYED while the key's is ENABLED. `partner_id`: see `Client.stage_partner_version`.
     """
 
     name: str
@@ -93,6 +93,7 @@ class Key:
     lead_time: timedelta | None = None
     protection: KeyProtection | None = None
     kmip: KmipObject | None = None
+    partner_id: str = ""
 
     @property
     def key_id(self) -> str:
@@ -118,12 +119,21 @@ class Staging:
 
 
 @frozen
+class PartnerSource:
+    """Where a version that is shared with a partner comes from. `ticket` is public; send it to the partner."""
+
+    partner_id: str
+    qkd_key_id: str
+    ticket: str
+
+
+@frozen
 class KeyVersion:
     """A key version's public record, including the origin of its secrecy.
 
     `relayed`: whether it is or was under a root epoch whose QKD keys passed relays. `qber`: the highest QBER of
     those epochs. `protection_grade`: the lowest grade of those epochs, which tells how an imported version is
-    protected; UNSPECIFIED from nodes before 0.5.0.
+    protected; UNSPECIFIED from nodes before 0.5.0. `partner`: only for a version that is shared with one.
     """
 
     name: str
@@ -144,6 +154,18 @@ class KeyVersion:
     header: Header | None = field(default=None, compare=False, repr=False)
     format: VersionFormat = VersionFormat.NATIVE
     protection_grade: Grade = Grade.UNSPECIFIED
+    partner: PartnerSource | None = None
+
+
+@frozen
+class PartnerStaging:
+    """The result of staging a partner's version. `already_staged`: the ticket was used before, so nothing changed,
+    and `version` is in its present state.
+    """
+
+    version: KeyVersion
+    ticket: str
+    already_staged: bool
 
 
 @frozen

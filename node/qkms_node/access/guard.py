@@ -18,6 +18,7 @@ from contextlib import AbstractContextManager, nullcontext
 
 import structlog
 
+from qkms.access_patterns import PARTNERS
 from qkms.key_ids import split_key_id
 from qkms_node.access.platform import RULE, is_administration, refuse_administration
 from qkms_node.access.policy import (
@@ -217,7 +218,7 @@ class Guard:
                 rule=decision.rule,
             )
         if not decision.allowed:
-            target = f" on keys/{key_id}" if key_id else ""
+            target = f" on {'' if key_id.startswith(PARTNERS) else 'keys/'}{key_id}" if key_id else ""
             if creator is not None and self._allows_as_creator(question):
                 target += ", only on its own keys and mounts"
             raise QkmsError(

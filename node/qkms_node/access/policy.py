@@ -29,7 +29,7 @@ from enum import Enum
 from functools import cached_property
 from typing import TypeVar
 
-from qkms.access_patterns import ALLOWED_BY_DEFAULT, EXTERNAL, PAIRS, PART_OF
+from qkms.access_patterns import ALLOWED_BY_DEFAULT, EXTERNAL, PAIRS, PART_OF, PARTNERS
 from qkms_node.access.pattern_index import PatternIndex
 from qkms_node.ledger.access.ownership import is_owner
 from qkms_node.ledger.access.patterns import allows_key, any_matches, denies_key
@@ -310,7 +310,7 @@ def _condition_unmet(rule: Rule, call: Call) -> str:
 
 
 def _ownership_unmet(rule: Rule, call: Call) -> str:
-    if not call.key_id or call.key_id.startswith(PAIRS):
+    if not call.key_id or call.key_id.startswith((PAIRS, PARTNERS)):
         return "" if call.action in FILTERED else f"is for own keys, and {call.action} concerns no key"
     if call.creator is None or is_owner(Ownership(call.key_id, call.principal, rule.creators), call.creator):
         return ""

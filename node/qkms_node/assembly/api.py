@@ -87,6 +87,7 @@ from qkms_node.service.keys.wrapping_keys import WrappingKeys
 from qkms_node.service.kmip.material import ObjectMaterial
 from qkms_node.service.kmip.objects import ManagedObjects
 from qkms_node.service.kmip.reads import ObjectReads
+from qkms_node.service.partners import PartnerStaging
 from qkms_node.service.qkd.status import LinkReporter
 from qkms_node.service.restore.commit import Restore
 from qkms_node.service.restore.preparation import Preparation
@@ -132,6 +133,9 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
     key_handlers = KeyHandlers(keys, watch, headers, repeats, config.limits)
     import_handlers = ImportExportHandlers(import_export, keys, headers)
     factory = VersionFactory(store, roots, base.work)
+    partners = PartnerStaging(
+        config, base.partners, guard, voters, store, roots, freshness, base.versions, materials, factory
+    )
     key_imports = KeyImports(guard, voters, store, freshness, materials, factory, base.work)
     key_exports = KeyExports(guard, store, freshness, materials, base.work)
     wrapping_keys = WrappingKeys(guard, store, freshness, materials, base.work)
@@ -169,7 +173,7 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
         pipeline,
         Screen(base.revocations, base.inventory.note_use, nodes, ca_files.get_current, weak, expiring),
         keys=key_handlers,
-        staging=StagingHandlers(staging, keys, headers, repeats),
+        staging=StagingHandlers(staging, partners, keys, headers, repeats),
         import_export=import_handlers,
         whole_keys=WholeKeyHandlers(key_imports, keys, wrapping_keys, headers, config.limits),
         crypto=crypto,
@@ -183,6 +187,7 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
             *(config, build_status(base, background, archiving, weak, expiring), roster, sealing, headers),
             base.metrics.call_counts,
             background.read_backups,
+            lambda: {name: link.describe_problem() for name, link in base.partners.items()},
         ),
         members=MemberHandlers(config.cluster.id, roster, endpoints, base.witnesses, headers, repeats),
         sites=SiteHandlers(Sites(guard, base.members, store, proposer, freshness), headers),
@@ -198,7 +203,9 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
         ),
         backup=BackupHandlers(background.backup, headers),
         restore=RestoreHandlers(preparation, restore, recover, headers),
-        links=LinkHandlers(LinkReporter(config.node.id, guard, store, base.members, base.links), headers),
+        links=LinkHandlers(
+            LinkReporter(config.node.id, guard, store, base.members, base.links, base.partners.values()), headers
+        ),
         enrolment=EnrolHandlers(
             config,
             background.enrolment,

@@ -189,6 +189,7 @@ class Background:
             loops["prefetch"] = self._unlocking.run
         if self._schedule is not None:
             loops |= self._schedule.list_loops()
+        loops |= {partner.peer: partner.watch for partner in base.partners.values()}
         return {name: supervise(name, loop) for name, loop in loops.items()}
 
     async def flush_backups(self, limit_s: float) -> None:
@@ -237,6 +238,8 @@ class Background:
         if self._unlocking is not None:
             self._unlocking.lock()
         self.maintenance.interrupt()
+        for partner in self._base.partners.values():
+            partner.wipe()
         self.versions.wipe()
         self._factory.wipe()
         self._base.links.wipe_kept()

@@ -11,6 +11,7 @@ from qkms.cli.log_queue import count_dropped
 from qkms_node.access.guard import Guard
 from qkms_node.access.revocations import RevocationCheck
 from qkms_node.api.call import Call
+from qkms_node.assembly.links import make_partner_links
 from qkms_node.audit.trail import trail
 from qkms_node.config.node import Config
 from qkms_node.consensus.model.replica import Replica, StateMachine
@@ -60,6 +61,8 @@ class Foundation:
         loop = asyncio.get_running_loop()
         self.config = config
         self.links = links
+        self.partners = make_partner_links(config)
+        self.all_links = links, *(partner.links for partner in self.partners.values())
         audit_folder = config.node.data_dir / AUDIT_FOLDER
         self.spool, self.calls = build_logs(config, now_ms, loop)
         self.store = LedgerStore(loop, self.spool, config.node.data_dir)
@@ -88,7 +91,9 @@ class Foundation:
                 lambda: self.roots.sealed,
             )
         )
-        self.metrics.collect_from(LinkState(lambda: collect_metrics(links.monitor)))
+        self.metrics.collect_from(
+            LinkState(lambda: [figures for each in self.all_links for figures in collect_metrics(each.monitor)])
+        )
         self.guard = Guard(config.access.rules, config.access.admin, self.store.view)
         self.revocations = RevocationCheck(self.store.view, lambda age_s: self.freshness.within(age_s))
         max_staleness_s = config.limits.default_max_staleness_ms / 1000

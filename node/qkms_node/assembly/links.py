@@ -2,8 +2,10 @@
 
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from qkms_node.config.node import Config
-from qkms_node.config.qkd import KmeSection, QkdSection
+from qkms_node.config.qkd import KmeSection, QkdSection, RootSection
 from qkms_node.config.sections import TlsSection
 from qkms_node.config.telemetry import TelemetrySection
 from qkms_node.pki.tls_files import stamp
@@ -12,6 +14,7 @@ from qkms_node.service.qkd.link_policy import LinkPolicy
 from qkms_node.service.qkd.links import Links
 from qkms_node.service.qkd.monitoring.findings import Thresholds
 from qkms_node.service.qkd.monitoring.monitor import LinkMonitor
+from qkms_node.service.qkd.partner_link import PartnerLink
 from qkms_node.service.qkd.prefetch_key import FOLDER as PREFETCH_FOLDER
 from qkms_qkd.admission import AdmissionRules
 from qkms_qkd.http.tls import TlsFiles
@@ -55,6 +58,17 @@ def make_links(config: Config) -> Links:
         monitor,
         prefetching.store if prefetching is not None else None,
     )
+
+
+def make_partner_links(config: Config) -> dict[str, PartnerLink]:
+    """Creates the link to each partner, by its id. Each has a folder for its history."""
+    found = {}
+    for partner in config.partners:
+        folder = config.node.data_dir / "partners" / partner.id
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        alone = replace(config, qkd=partner.link, root=RootSection(), node=replace(config.node, data_dir=folder))
+        found[partner.id] = PartnerLink(partner, make_links(alone))
+    return found
 
 
 def link_source(own: TlsSection, qkd: QkdSection, kme: KmeSection) -> LinkSource:

@@ -118,6 +118,8 @@ class Node:
         await self._background.close()
         await self._background.successors.hand_over()
         await self.base.links.close()
+        for partner in self.base.partners.values():
+            await partner.close()
         await self.base.replica.stop()
         await self._listeners.stop_monitoring()
         self.base.close()

@@ -54,7 +54,8 @@ def build_status(
 
     def list_notices() -> Iterator[Report]:
         now = datetime.now(UTC)
-        yield from list_link_findings(config.node.id, base.links, now)
+        for links in base.all_links:
+            yield from list_link_findings(config.node.id, links, now)
         yield from background.seeder.list_overdue()
         if overdue := background.count_overdue_rotations():
             yield Report("rotation-overdue", f"the automatic rotation of {overdue} keys does not advance")

@@ -15,6 +15,7 @@ from pathlib import Path
 import click
 from cryptography import x509
 
+from qkms.access_patterns import PARTNERS
 from qkms.addresses import split_address
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.lock import is_locked
@@ -84,15 +85,16 @@ def errors(config: Config) -> Iterator[str]:
     except AuthorityUnusable as error:
         yield str(error)
     yield from find_start_errors(config)
-    for kme in config.qkd.sources if config.qkd is not None else ():
+    for kme in config.kmes:
+        section = "partners" if kme.kme_id.startswith(PARTNERS) else "qkd"
         if kme.folder is not None and not kme.folder.is_dir():
-            yield f"qkd.folder: {kme.folder} is not a folder"
-        yield from _pair_errors("qkd", kme.certificate, kme.private_key)
+            yield f"{section}.folder: {kme.folder} is not a folder"
+        yield from _pair_errors(section, kme.certificate, kme.private_key)
         try:
-            if kme.ca is not None and config.root.policy != "pqc_only":
+            if kme.ca is not None and (section == "partners" or config.root.policy != "pqc_only"):
                 client_context([read_ca(kme.ca)])
         except TlsFilesError as error:
-            yield f"qkd.ca: {error}"
+            yield f"{section}.ca: {error}"
     yield from find_kme_errors(config)
     yield from find_bundle_errors(config.tls)
     for listener in list_own_listeners(config).values():

@@ -121,6 +121,8 @@ def _describe(inherited: Inherited, config: Path) -> Iterator[str]:
 
 
 def _summarize(value: Any) -> str:
+    if isinstance(value, list):
+        return ", ".join(map(_summarize, value))
     if not isinstance(value, dict):
         return str(value)
     names = ("listen", "tls_listen", "endpoint", "dir", "folder", "kme_url")

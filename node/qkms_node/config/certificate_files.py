@@ -8,7 +8,7 @@ from qkms_node.config.node import Config
 
 def list_certificate_files(config: Config) -> dict[tuple[str, str], Path]:
     """Returns each file by its use, and its KME if it has one. The use of CAs ends in `ca`."""
-    kmes = config.qkd.sources if config.qkd is not None else ()
+    kmes = config.kmes
     files: dict[tuple[str, str], Path] = {
         ("node", ""): config.tls.certificate,
         ("ca", ""): config.tls.ca,

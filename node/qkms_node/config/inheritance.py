@@ -51,10 +51,12 @@ INHERITED = (
     "tracing",
     "log",
     "backup",
+    "partners",
 )
 
 DUTIES = {
     "kme": "qkd",
+    "partners": "partners",
     "enrolment": "enrol",
     "crypto": "rpc.crypto_listen",
     "metrics": "metrics",
@@ -93,7 +95,7 @@ class Inheritance(msgspec.Struct, frozen=True):
     """
 
     origin: Origin
-    settings: dict[str, dict[str, Any]]
+    settings: dict[str, Any]
     replaces: str = ""
     seal_modes: tuple[str, ...] = ()
 
@@ -115,17 +117,18 @@ def select_shared(config: Config) -> dict[str, dict[str, Any]]:
     }
 
 
-def select_inherited(config: Config) -> dict[str, dict[str, Any]]:
+def select_inherited(config: Config) -> dict[str, Any]:
     """Returns the inherited settings that are no defaults. Paths in the node's folder become relative."""
-    inherited = {
+    inherited: dict[str, Any] = {
         name: {
             field: _export(value, config)
             for field, value in _list_chosen(section)
             if is_inherited(f"{name}.{field}")
         }
         for name in (*INHERITED, *SHARED)
-        if (section := getattr(config, name)) is not None
+        if isinstance(section := getattr(config, name), msgspec.Struct)
     }
+    inherited["partners"] = _export(config.partners, config)
     if config.seal.secret_file is not None and not config.seal.secret_file.is_file():
         inherited["seal"]["secret_file"] = SEAL_FILE  # the name may be the secret itself, given by mistake
     return {name: fields for name, fields in inherited.items() if fields}

@@ -10,13 +10,23 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 import msgspec
+from msgspec.structs import replace
 
+from qkms.access_patterns import PARTNERS
 from qkms.fs.paths import configured_path
 from qkms.fs.redaction import redact
 from qkms.fs.text import to_utf8
 from qkms_node.config.backup import BackupSection
 from qkms_node.config.fields import ConfigError, Section
-from qkms_node.config.qkd import NorthboundSection, QkdSection, RootSection, check_northbound, check_qkd
+from qkms_node.config.partners import PartnerSection, check_partners
+from qkms_node.config.qkd import (
+    KmeSection,
+    NorthboundSection,
+    QkdSection,
+    RootSection,
+    check_northbound,
+    check_qkd,
+)
 from qkms_node.config.sections import (
     AccessSection,
     AuditSection,
@@ -62,11 +72,18 @@ class Config(Section, frozen=True):
     metrics: MetricsSection | None = None
     tracing: TracingSection | None = None
     log: LogSection = LogSection()
+    partners: tuple[PartnerSection, ...] = ()
 
     @property
     def me(self) -> Member:
         """This node's entry in cluster.members."""
         return next(m for m in self.cluster.members if m.id == self.node.id)
+
+    @property
+    def kmes(self) -> tuple[KmeSection, ...]:
+        """The KMEs of the cluster's links, then those of the partners, which are named after their links."""
+        own = self.qkd.sources if self.qkd is not None else ()
+        return *own, *(replace(each.link.sources[0], kme_id=PARTNERS + each.id) for each in self.partners)
 
     @property
     def enrolment(self) -> EnrolSection | None:
@@ -146,6 +163,10 @@ def _check(path: Path, config: Config) -> None:
         raise ConfigError(f"{path}: qkd: {config.node.id} is a witness, which uses no KME; remove this section")
     if config.me.witness and config.backup is not None:
         raise ConfigError(f"{path}: backup: {config.node.id} is a witness, which has no root; remove this section")
+    if config.me.witness and config.partners:
+        raise ConfigError(
+            f"{path}: partners: {config.node.id} is a witness, which has no root; remove this section"
+        )
     # A node with a site may get the root from another node there.
     lacks_kme = config.qkd is None and len(ids) > 1 and not (config.me.witness or config.me.site)
     if config.raft.link_keys == "require_qkd" and len(ids) > 1:
@@ -164,6 +185,8 @@ def _check(path: Path, config: Config) -> None:
             raise ConfigError(
                 f"{path}: qkd.prefetch: cannot be combined with seal.mode peers, which keeps no secret on disk"
             )
+    saes = [member.sae_id for member in config.cluster.members]
+    check_partners(path, config.partners, saes, config.qkd, config.tls.certificate)
     if 0 < config.audit.archive_keep_days <= config.audit.archive_after_days:
         raise ConfigError(f"{path}: audit.archive_keep_days: must be greater than archive_after_days, or 0")
     if config.northbound is not None:

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 from qkms.findings import Report, report_all
 from qkms_node.config.node import Config
+from qkms_node.config.partners import PartnerSection
 from qkms_node.config.qkd import QkdSection
 
 NO_ADMINISTRATOR = (
@@ -28,6 +29,8 @@ def _list_disabled(config: Config, qkd: QkdSection | None) -> Iterator[str]:
     for name, section in (*config.listener_sections, ("metrics", config.metrics)):
         if section is not None and section.legacy_ciphers:
             yield f"{name}.legacy_ciphers: a later theft of the listener's key may open recorded calls"
+    for partner in config.partners:
+        yield from _list_partner_risks(partner)
     if qkd is None:
         return
     if config.raft.link_keys == "off":
@@ -41,6 +44,19 @@ def _list_disabled(config: Config, qkd: QkdSection | None) -> Iterator[str]:
             yield f"qkd.alarms.{field}: is report, so a link's keys are used while somebody may be listening"
     if any(kme.old_ciphers for kme in qkd.sources):
         yield "qkd.old_ciphers: a later theft of the KME's key may open recorded QKD keys"
+
+
+def _list_partner_risks(partner: PartnerSection) -> Iterator[str]:
+    shared = f"the keys that are shared with {partner.id}"
+    if partner.allow_relays:
+        yield f"partners.allow_relays: the operators of relays know {shared}"
+    if partner.allow_shared_kme:
+        yield f"partners.allow_shared_kme: {shared} may cross no QKD link"
+    for field in ("on_qber_rise", "on_telemetry_loss"):
+        if getattr(partner.alarms, field) == "report":
+            yield f"partners.alarms.{field}: is report, so {shared} are drawn while somebody may be listening"
+    if partner.old_ciphers:
+        yield f"partners.old_ciphers: a later theft of the KME's key may open {shared}"
 
 
 def _list_unused(config: Config, qkd: QkdSection) -> Iterator[str]:

@@ -92,7 +92,7 @@ def render_config(
     table: dict[str, Any] = {}
     for layer in (own, inherited.settings, shared.table | {"cluster": _drop_empty_sites(shared)}):
         for name, fields in layer.items():
-            table[name] = table.get(name, {}) | fields
+            table[name] = fields if isinstance(fields, list) else table.get(name, {}) | fields
     text = tomli_w.dumps(table)
     for duty, sections in inherited.waiting.items():
         files = " and ".join(map(str, inherited.waiting_needs[duty]))

@@ -89,7 +89,7 @@ def inherit(
     is_successor = inheritance is not None and inheritance.origin.id == inheritance.replaces
     if inheritance is not None:
         result.origin = inheritance.origin.id
-        result.settings = _select(inheritance, me, choices, has_kmes=is_successor and inheritance.origin.same_site)
+        result.settings = _select(inheritance, me, choices, is_successor=is_successor)
         _move_paths(result.settings, inheritance, me)
         result.warnings += _move_listeners(result.settings, inheritance, shared, choices, is_taken)
     settings = result.settings
@@ -102,10 +102,13 @@ def inherit(
     return result
 
 
-def _select(inheritance: Inheritance, me: Member, choices: Choices, *, has_kmes: bool) -> Table:
+def _select(inheritance: Inheritance, me: Member, choices: Choices, *, is_successor: bool) -> Table:
     """Drops what the new node must not take over, whatever the cluster sent."""
     settings = copy.deepcopy(inheritance.settings)
     unfit = DUTIES.keys() - WITNESS_DUTIES if me.witness else set()
+    has_kmes = is_successor and inheritance.origin.same_site
+    if not is_successor:
+        unfit.add("partners")
     if choices.kmes is None and not has_kmes:
         unfit.add("kme")
     for duty in {*choices.without, *unfit}:  # first, because they may have fields of a newer release
@@ -229,7 +232,7 @@ def _find_needs(settings: Table, folder: Path) -> Iterator[Need]:
         path, is_folder = _locate(folder, table[key]), _is_folder(key)
         if name == "seal.key_file":
             path, is_folder = path.parent, True  # the node creates the key
-        is_own = is_folder and path.is_relative_to(folder) and not name.startswith("qkd.")
+        is_own = is_folder and path.is_relative_to(folder) and not name.startswith(("qkd.", "partners."))
         if not is_own and not _exists(path):
             yield Need(name, path)
 

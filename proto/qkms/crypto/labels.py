@@ -34,6 +34,9 @@ IMPORT_KEY_SEAL = b"qkms/import-key-seal/v1"
 # SAE keys (qkms_node.keys.sae_key)
 SAE_KEY_SEAL = b"qkms/sae-key-seal/v1"
 SAE_KEY_SHARE = b"qkms/sae-key-share/v1"
+# Tickets of versions that are shared with a partner (qkms_node.keys.ticket)
+TICKET_CHECK = b"qkms/ticket-check/v1"
+TICKET_CHECKSUM = b"qkms/ticket-checksum/v1"
 # Hybrid key encapsulation (qkms.crypto.hybrid)
 HYBRID_KEM = b"qkms/hybrid-kem/v1"
 # Traffic between nodes under QKD keys (qkms_node.keys.node_link)

@@ -524,6 +524,7 @@ class Key(_message.Message):
     LEAD_TIME_FIELD_NUMBER: _builtins.int
     PROTECTION_FIELD_NUMBER: _builtins.int
     KMIP_FIELD_NUMBER: _builtins.int
+    PARTNER_ID_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """keys/{key_id}"""
     algorithm: Global___KeyAlgorithm.ValueType
@@ -566,6 +567,8 @@ class Key(_message.Message):
     """
     allow_older_versions: _builtins.bool
     """Sign and Mac may use a superseded version that the request names. Only for algorithms that sign or compute MACs."""
+    partner_id: _builtins.str
+    """Output only. The partner from whose QKD link the key gets its versions; empty for none."""
     @_builtins.property
     def create_time(self) -> _timestamp_pb2.Timestamp: ...
     @_builtins.property
@@ -639,10 +642,11 @@ class Key(_message.Message):
         lead_time: _duration_pb2.Duration | None = ...,
         protection: Global___KeyProtection | None = ...,
         kmip: Global___KmipObject | None = ...,
+        partner_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "delete_time", b"delete_time", "kmip", b"kmip", "lead_time", b"lead_time", "max_staleness", b"max_staleness", "next_rotation_time", b"next_rotation_time", "protection", b"protection", "rotation_period", b"rotation_period"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["algorithm", b"algorithm", "allow_compromised_decrypt", b"allow_compromised_decrypt", "allow_leases", b"allow_leases", "allow_older_versions", b"allow_older_versions", "create_time", b"create_time", "creator", b"creator", "delete_time", b"delete_time", "deletion_protection", b"deletion_protection", "etag", b"etag", "exportable", b"exportable", "kmip", b"kmip", "labels", b"labels", "lead_time", b"lead_time", "max_qber", b"max_qber", "max_staleness", b"max_staleness", "min_decrypt_version", b"min_decrypt_version", "min_encrypt_version", b"min_encrypt_version", "name", b"name", "next_rotation_time", b"next_rotation_time", "prefer_qkd", b"prefer_qkd", "primary_version", b"primary_version", "protection", b"protection", "refuse_relays", b"refuse_relays", "required_context", b"required_context", "required_grade", b"required_grade", "revision", b"revision", "rotation_period", b"rotation_period", "staged_version", b"staged_version", "state", b"state", "version_count", b"version_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["algorithm", b"algorithm", "allow_compromised_decrypt", b"allow_compromised_decrypt", "allow_leases", b"allow_leases", "allow_older_versions", b"allow_older_versions", "create_time", b"create_time", "creator", b"creator", "delete_time", b"delete_time", "deletion_protection", b"deletion_protection", "etag", b"etag", "exportable", b"exportable", "kmip", b"kmip", "labels", b"labels", "lead_time", b"lead_time", "max_qber", b"max_qber", "max_staleness", b"max_staleness", "min_decrypt_version", b"min_decrypt_version", "min_encrypt_version", b"min_encrypt_version", "name", b"name", "next_rotation_time", b"next_rotation_time", "partner_id", b"partner_id", "prefer_qkd", b"prefer_qkd", "primary_version", b"primary_version", "protection", b"protection", "refuse_relays", b"refuse_relays", "required_context", b"required_context", "required_grade", b"required_grade", "revision", b"revision", "rotation_period", b"rotation_period", "staged_version", b"staged_version", "state", b"state", "version_count", b"version_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -864,6 +868,7 @@ class KeyVersion(_message.Message):
     QBER_FIELD_NUMBER: _builtins.int
     FORMAT_FIELD_NUMBER: _builtins.int
     PROTECTION_GRADE_FIELD_NUMBER: _builtins.int
+    PARTNER_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """keys/{key_id}/versions/{n}"""
     version: _builtins.int
@@ -881,7 +886,7 @@ class KeyVersion(_message.Message):
     """Unspecified in responses of older nodes, which have only native versions."""
     protection_grade: _common_pb2.Grade.ValueType
     """The grade of the weakest root epoch that it has been under. It differs from `grade` only
-    if that is IMPORTED. Unspecified in responses of nodes before 0.5.0.
+    if that is IMPORTED or QKD. Unspecified in responses of nodes before 0.5.0.
     """
     @_builtins.property
     def create_time(self) -> _timestamp_pb2.Timestamp: ...
@@ -899,6 +904,10 @@ class KeyVersion(_message.Message):
 
     @_builtins.property
     def compromise_time(self) -> _timestamp_pb2.Timestamp: ...
+    @_builtins.property
+    def partner(self) -> Global___PartnerSource:
+        """Present if the material is a QKD key that a partner has too. `relayed` and `qber` then cover its link as well."""
+
     def __init__(
         self,
         *,
@@ -918,14 +927,44 @@ class KeyVersion(_message.Message):
         qber: _builtins.float = ...,
         format: Global___VersionFormat.ValueType = ...,
         protection_grade: _common_pb2.Grade.ValueType = ...,
+        partner: Global___PartnerSource | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["activate_time", b"activate_time", "compromise_time", b"compromise_time", "create_time", b"create_time", "destroy_time", b"destroy_time", "staging", b"staging"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["activate_time", b"activate_time", "compromise_time", b"compromise_time", "create_time", b"create_time", "destroy_time", b"destroy_time", "partner", b"partner", "staging", b"staging"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["activate_time", b"activate_time", "compromise_time", b"compromise_time", "create_time", b"create_time", "destroy_time", b"destroy_time", "format", b"format", "grade", b"grade", "name", b"name", "protection_grade", b"protection_grade", "qber", b"qber", "qkd_key_ids", b"qkd_key_ids", "reason", b"reason", "relayed", b"relayed", "root_epoch", b"root_epoch", "staging", b"staging", "state", b"state", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["activate_time", b"activate_time", "compromise_time", b"compromise_time", "create_time", b"create_time", "destroy_time", b"destroy_time", "format", b"format", "grade", b"grade", "name", b"name", "partner", b"partner", "protection_grade", b"protection_grade", "qber", b"qber", "qkd_key_ids", b"qkd_key_ids", "reason", b"reason", "relayed", b"relayed", "root_epoch", b"root_epoch", "staging", b"staging", "state", b"state", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___KeyVersion: _TypeAlias = KeyVersion  # noqa: Y015
+
+@_typing.final
+class PartnerSource(_message.Message):
+    """Where a version that is shared with a partner comes from. None of it is secret."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARTNER_ID_FIELD_NUMBER: _builtins.int
+    QKD_KEY_ID_FIELD_NUMBER: _builtins.int
+    TICKET_FIELD_NUMBER: _builtins.int
+    partner_id: _builtins.str
+    qkd_key_id: _builtins.str
+    """The key_ID at the KMEs."""
+    ticket: _builtins.str
+    """What the partner needs to stage the same version."""
+    def __init__(
+        self,
+        *,
+        partner_id: _builtins.str = ...,
+        qkd_key_id: _builtins.str = ...,
+        ticket: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["partner_id", b"partner_id", "qkd_key_id", b"qkd_key_id", "ticket", b"ticket"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PartnerSource: _TypeAlias = PartnerSource  # noqa: Y015
 
 @_typing.final
 class CreateKeyRequest(_message.Message):
@@ -1887,6 +1926,70 @@ class StageVersionResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___StageVersionResponse: _TypeAlias = StageVersionResponse  # noqa: Y015
+
+@_typing.final
+class StagePartnerVersionRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    PARTNER_ID_FIELD_NUMBER: _builtins.int
+    TICKET_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.str
+    name: _builtins.str
+    """keys/{key_id}"""
+    partner_id: _builtins.str
+    """The `id` in [[partners]]."""
+    ticket: _builtins.str
+    """The partner's ticket, or the bare key_ID of a key that it has drawn."""
+    def __init__(
+        self,
+        *,
+        request_id: _builtins.str = ...,
+        name: _builtins.str = ...,
+        partner_id: _builtins.str = ...,
+        ticket: _builtins.str | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_ticket", b"_ticket", "ticket", b"ticket"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_ticket", b"_ticket", "name", b"name", "partner_id", b"partner_id", "request_id", b"request_id", "ticket", b"ticket"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__ticket: _TypeAlias = _typing.Literal["ticket"]  # noqa: Y015
+    _WhichOneofArgType__ticket: _TypeAlias = _typing.Literal["_ticket", b"_ticket"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__ticket) -> _WhichOneofReturnType__ticket | None: ...
+
+Global___StagePartnerVersionRequest: _TypeAlias = StagePartnerVersionRequest  # noqa: Y015
+
+@_typing.final
+class StagePartnerVersionResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    REPLAYED_FIELD_NUMBER: _builtins.int
+    ALREADY_STAGED_FIELD_NUMBER: _builtins.int
+    replayed: _builtins.bool
+    already_staged: _builtins.bool
+    """Nothing changed: the ticket was used before. `version` is in its present state."""
+    @_builtins.property
+    def header(self) -> _common_pb2.ResponseHeader: ...
+    @_builtins.property
+    def version(self) -> Global___KeyVersion: ...
+    def __init__(
+        self,
+        *,
+        header: _common_pb2.ResponseHeader | None = ...,
+        version: Global___KeyVersion | None = ...,
+        replayed: _builtins.bool = ...,
+        already_staged: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "version", b"version"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["already_staged", b"already_staged", "header", b"header", "replayed", b"replayed", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StagePartnerVersionResponse: _TypeAlias = StagePartnerVersionResponse  # noqa: Y015
 
 @_typing.final
 class ValidateVersionRequest(_message.Message):

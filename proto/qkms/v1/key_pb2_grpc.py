@@ -89,6 +89,11 @@ class KeyServiceStub:
                 request_serializer=qkms_dot_v1_dot_key__pb2.StageVersionRequest.SerializeToString,
                 response_deserializer=qkms_dot_v1_dot_key__pb2.StageVersionResponse.FromString,
                 _registered_method=True)
+        self.StagePartnerVersion = channel.unary_unary(
+                '/qkms.v1.KeyService/StagePartnerVersion',
+                request_serializer=qkms_dot_v1_dot_key__pb2.StagePartnerVersionRequest.SerializeToString,
+                response_deserializer=qkms_dot_v1_dot_key__pb2.StagePartnerVersionResponse.FromString,
+                _registered_method=True)
         self.ValidateVersion = channel.unary_unary(
                 '/qkms.v1.KeyService/ValidateVersion',
                 request_serializer=qkms_dot_v1_dot_key__pb2.ValidateVersionRequest.SerializeToString,
@@ -302,6 +307,23 @@ class KeyServiceServicer:
         Consistency: a committed write.
         Errors: KEY_NOT_FOUND, KEY_DISABLED, ROTATION_PENDING, GRADE_TOO_LOW, RELAYS_REFUSED, QBER_TOO_HIGH,
         QUOTA_EXCEEDED, ROOT_NOT_READY.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def StagePartnerVersion(self, request, context):
+        """Stages a QKD key from the link to a partner, who stages the same key. Without a ticket, the node draws
+        the key, and the version has the ticket to send. With one, it collects the key that the partner drew.
+        Only a node with that partner in its configuration can do so; others return LINK_NOT_FOUND.
+        From then on, the key gets its versions in no other way. Needs release 0.5.0.
+
+        Action: `keys.import`, and `partners.use` on partners/{partner_id}.
+        Idempotency: `request_id`; if the QKD key is a version of this key already, the response has `already_staged`.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, KEY_DISABLED, LINK_NOT_FOUND, LINK_UNUSABLE, TICKET_REJECTED, ROTATION_PENDING,
+        ALGORITHM_UNSUITABLE, ILLEGAL_TRANSITION, GRADE_TOO_LOW, RELAYS_REFUSED, QBER_TOO_HIGH, QUOTA_EXCEEDED,
+        ROOT_NOT_READY.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -553,6 +575,11 @@ def add_KeyServiceServicer_to_server(servicer, server):
                     servicer.StageVersion,
                     request_deserializer=qkms_dot_v1_dot_key__pb2.StageVersionRequest.FromString,
                     response_serializer=qkms_dot_v1_dot_key__pb2.StageVersionResponse.SerializeToString,
+            ),
+            'StagePartnerVersion': grpc.unary_unary_rpc_method_handler(
+                    servicer.StagePartnerVersion,
+                    request_deserializer=qkms_dot_v1_dot_key__pb2.StagePartnerVersionRequest.FromString,
+                    response_serializer=qkms_dot_v1_dot_key__pb2.StagePartnerVersionResponse.SerializeToString,
             ),
             'ValidateVersion': grpc.unary_unary_rpc_method_handler(
                     servicer.ValidateVersion,
@@ -922,6 +949,33 @@ class KeyService:
             '/qkms.v1.KeyService/StageVersion',
             qkms_dot_v1_dot_key__pb2.StageVersionRequest.SerializeToString,
             qkms_dot_v1_dot_key__pb2.StageVersionResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def StagePartnerVersion(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/qkms.v1.KeyService/StagePartnerVersion',
+            qkms_dot_v1_dot_key__pb2.StagePartnerVersionRequest.SerializeToString,
+            qkms_dot_v1_dot_key__pb2.StagePartnerVersionResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -139,6 +139,19 @@ class KeyServiceStub:
     Errors: KEY_NOT_FOUND, KEY_DISABLED, ROTATION_PENDING, GRADE_TOO_LOW, RELAYS_REFUSED, QBER_TOO_HIGH,
       QUOTA_EXCEEDED, ROOT_NOT_READY.
     """
+    StagePartnerVersion: _grpc.UnaryUnaryMultiCallable[_key_pb2.StagePartnerVersionRequest, _key_pb2.StagePartnerVersionResponse]
+    """Stages a QKD key from the link to a partner, who stages the same key. Without a ticket, the node draws
+    the key, and the version has the ticket to send. With one, it collects the key that the partner drew.
+    Only a node with that partner in its configuration can do so; others return LINK_NOT_FOUND.
+    From then on, the key gets its versions in no other way. Needs release 0.5.0.
+
+    Action: `keys.import`, and `partners.use` on partners/{partner_id}.
+    Idempotency: `request_id`; if the QKD key is a version of this key already, the response has `already_staged`.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, KEY_DISABLED, LINK_NOT_FOUND, LINK_UNUSABLE, TICKET_REJECTED, ROTATION_PENDING,
+      ALGORITHM_UNSUITABLE, ILLEGAL_TRANSITION, GRADE_TOO_LOW, RELAYS_REFUSED, QBER_TOO_HIGH, QUOTA_EXCEEDED,
+      ROOT_NOT_READY.
+    """
     ValidateVersion: _grpc.UnaryUnaryMultiCallable[_key_pb2.ValidateVersionRequest, _key_pb2.ValidateVersionResponse]
     """Marks a staged version as valid if its grade meets the key's requirement and a
     quorum of the voters has unwrapped it and matched its check value. Waits a few seconds
@@ -374,6 +387,19 @@ class KeyServiceAsyncStub(KeyServiceStub):
     Consistency: a committed write.
     Errors: KEY_NOT_FOUND, KEY_DISABLED, ROTATION_PENDING, GRADE_TOO_LOW, RELAYS_REFUSED, QBER_TOO_HIGH,
       QUOTA_EXCEEDED, ROOT_NOT_READY.
+    """
+    StagePartnerVersion: _aio.UnaryUnaryMultiCallable[_key_pb2.StagePartnerVersionRequest, _key_pb2.StagePartnerVersionResponse]  # type: ignore[assignment]
+    """Stages a QKD key from the link to a partner, who stages the same key. Without a ticket, the node draws
+    the key, and the version has the ticket to send. With one, it collects the key that the partner drew.
+    Only a node with that partner in its configuration can do so; others return LINK_NOT_FOUND.
+    From then on, the key gets its versions in no other way. Needs release 0.5.0.
+
+    Action: `keys.import`, and `partners.use` on partners/{partner_id}.
+    Idempotency: `request_id`; if the QKD key is a version of this key already, the response has `already_staged`.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, KEY_DISABLED, LINK_NOT_FOUND, LINK_UNUSABLE, TICKET_REJECTED, ROTATION_PENDING,
+      ALGORITHM_UNSUITABLE, ILLEGAL_TRANSITION, GRADE_TOO_LOW, RELAYS_REFUSED, QBER_TOO_HIGH, QUOTA_EXCEEDED,
+      ROOT_NOT_READY.
     """
     ValidateVersion: _aio.UnaryUnaryMultiCallable[_key_pb2.ValidateVersionRequest, _key_pb2.ValidateVersionResponse]  # type: ignore[assignment]
     """Marks a staged version as valid if its grade meets the key's requirement and a
@@ -673,6 +699,25 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
         Consistency: a committed write.
         Errors: KEY_NOT_FOUND, KEY_DISABLED, ROTATION_PENDING, GRADE_TOO_LOW, RELAYS_REFUSED, QBER_TOO_HIGH,
           QUOTA_EXCEEDED, ROOT_NOT_READY.
+        """
+
+    @_abc_1.abstractmethod
+    def StagePartnerVersion(
+        self,
+        request: _key_pb2.StagePartnerVersionRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_key_pb2.StagePartnerVersionResponse, _abc.Awaitable[_key_pb2.StagePartnerVersionResponse]]:
+        """Stages a QKD key from the link to a partner, who stages the same key. Without a ticket, the node draws
+        the key, and the version has the ticket to send. With one, it collects the key that the partner drew.
+        Only a node with that partner in its configuration can do so; others return LINK_NOT_FOUND.
+        From then on, the key gets its versions in no other way. Needs release 0.5.0.
+
+        Action: `keys.import`, and `partners.use` on partners/{partner_id}.
+        Idempotency: `request_id`; if the QKD key is a version of this key already, the response has `already_staged`.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, KEY_DISABLED, LINK_NOT_FOUND, LINK_UNUSABLE, TICKET_REJECTED, ROTATION_PENDING,
+          ALGORITHM_UNSUITABLE, ILLEGAL_TRANSITION, GRADE_TOO_LOW, RELAYS_REFUSED, QBER_TOO_HIGH, QUOTA_EXCEEDED,
+          ROOT_NOT_READY.
         """
 
     @_abc_1.abstractmethod

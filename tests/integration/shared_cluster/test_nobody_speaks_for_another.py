@@ -33,7 +33,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 TIMEOUT_S = patient(5.0)
 FOR_MEMBERS = "EnrolService"  # covered by its own tests
-NOT_OF_A_VERSION = ("StageVersion", "ImportVersion")  # but of a key or an import
+NOT_OF_A_VERSION = ("StageVersion", "StagePartnerVersion", "ImportVersion")  # but of a key or an import
 COLLECTIONS = {"Policy": "policies", "Role": "roles", "Tenant": "tenants", "Issuer": "issuers"}
 
 # Members are not clients: neither other nodes, nor the node itself, nor KMEs.
@@ -92,6 +92,7 @@ def acceptable_request(method: Any) -> Message:
         "method": keys.RSA_OAEP_SHA256,
         "wrapped_material": bytes(384),
         "policy_id": "one",
+        "partner_id": "one",
         "role_id": "one",
         "tenant_id": "one",
         "issuer_id": "one",

@@ -30,7 +30,7 @@ from qkms_node.api.convert import fields, key_fields, paging
 from qkms_node.api.handlers import audit as audit_servicer
 from qkms_node.consensus.net import identity as member_identity
 from qkms_node.errors import QkmsError
-from qkms_node.keys import errors, importing, local, root_envelope, secret
+from qkms_node.keys import errors, importing, local, root_envelope, secret, ticket
 from qkms_node.keys.algorithms import ALGORITHMS
 from qkms_node.ledger.state import State
 from qkms_node.ledger.store.snapshot import describe_state
@@ -308,6 +308,13 @@ DECODERS = (
         b'"time_ms":1,"principal":"a","method":"create_policy","resource":"policies/p",'
         b'"detail":{"description":"","rules":[{"actions":["*"],"effect":"deny"}]}}',
         (audit.AuditBroken,),
+    ),
+    Decoder(
+        "ticket of a partner",
+        ("qkms_node.keys.ticket",),
+        text(lambda given: ticket.read_ticket(given, "shared", "AES_256_GCM")),
+        ticket.write_ticket(secret.VersionSecret(KEY), "shared", "AES_256_GCM", 1, ID).encode(),
+        (InvalidInput,),
     ),
     Decoder(
         "scalars of a backup",

@@ -115,6 +115,9 @@ def parse_target(action: str, value: str) -> str:
         mount, name = split_key_id(target)
         names_mount = not name and is_mount(mount) and target == resource_of(mount)
         return target if names_mount else fields.key_name("key", value)
+    if action in access_patterns.PARTNER_ACTIONS:
+        partner_id = value.removeprefix(access_patterns.PARTNERS)
+        return access_patterns.PARTNERS + fields.basic_id("key", partner_id, "a partner's id")
     if not value.startswith(access_patterns.PAIRS) or "*" in value or access_patterns.check_key(value):
         raise InvalidField("key", f"is {value[:80]!r}; {action} needs {access_patterns.PAIRS}MASTER/SLAVE")
     return value

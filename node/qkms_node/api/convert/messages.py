@@ -10,7 +10,7 @@ from qkms.v1 import cluster_pb2, common_pb2, key_pb2, session_pb2
 from qkms_node.api.convert.mapping import MessageOf, timestamp
 from qkms_node.api.convert.protection import convert_object, convert_protection
 from qkms_node.api.convert.sites import hop_message
-from qkms_node.ledger.keys.records import KeyRecord, StagingRecord, VersionRecord, WrappingRecord
+from qkms_node.ledger.keys.records import KeyRecord, PartnerRecord, StagingRecord, VersionRecord, WrappingRecord
 from qkms_node.ledger.kmip.labels import is_object
 from qkms_node.ledger.members.records import FormerMemberRecord, MemberRecord, SettingsRecord
 from qkms_node.ledger.records import EventRecord
@@ -51,6 +51,7 @@ _key = MessageOf(
     allow_older_versions=lambda record: bool(record.allow_older_versions),
     lead_time=lambda record: _duration(record.lead_time_ms) if record.lead_time_ms else None,
     creator=lambda record: record.creator or "",
+    partner_id=lambda record: record.partner_id or "",
     state=_key_state,
     etag=lambda record: f'"{record.revision}"',
 )
@@ -64,6 +65,8 @@ def key(record: KeyRecord, find_first: Callable[[str], VersionRecord | None]) ->
 
 _staging = MessageOf(key_pb2.Staging, StagingRecord, activate_after_time=lambda r: timestamp(r.activate_after_ms))
 
+_partner = MessageOf(key_pb2.PartnerSource, PartnerRecord)
+
 _version = MessageOf(
     key_pb2.KeyVersion,
     VersionRecord,
@@ -71,6 +74,7 @@ _version = MessageOf(
     root_epoch=lambda record: record.epoch,
     protection_grade=lambda record: int((record.staging and record.staging.protection_grade) or record.grade),
     format=lambda record: int(record.origin.format) if record.origin else key_pb2.VERSION_FORMAT_NATIVE,
+    partner=lambda record: record.partner and _partner(record.partner),
     staging=lambda record: None if record.staging is None else _staging(record.staging),
 )
 

@@ -1,5 +1,6 @@
 """Implements QkdService."""
 
+from qkms.access_patterns import PARTNERS
 from qkms.v1 import qkd_pb2
 from qkms_node.api.caller import Caller
 from qkms_node.api.convert import fields, link_messages
@@ -7,6 +8,11 @@ from qkms_node.api.convert.header import Headers
 from qkms_node.api.operations import Handlers, read, write
 from qkms_node.service.ledger.freshness import STALE_OK
 from qkms_node.service.qkd.status import LinkReporter
+
+
+def _read_peer(value: str) -> str:
+    fields.node_id("peer_node_id", value.removeprefix(PARTNERS))
+    return value
 
 
 class LinkHandlers(Handlers):
@@ -23,13 +29,12 @@ class LinkHandlers(Handlers):
     @read("links.list")
     async def ListLinks(self, caller: Caller, request: qkd_pb2.ListLinksRequest) -> qkd_pb2.ListLinksResponse:
         found = self._links.list_statuses(caller.principal)
-        local, saes = self._links.get_sae_ids()
+        saes = self._links.get_sae_ids()
         raised = self._links.list_alarms(caller.principal, history=False)
         links = [
             link_messages.link(
                 peer,
-                local,
-                saes.get(peer, ""),
+                *saes[peer],
                 seen,
                 self._links.describe_problem(peer),
                 self._links.get_view(peer),
@@ -52,7 +57,7 @@ class LinkHandlers(Handlers):
     async def ListLinkSamples(
         self, caller: Caller, request: qkd_pb2.ListLinkSamplesRequest
     ) -> qkd_pb2.ListLinkSamplesResponse:
-        peer = fields.node_id("peer_node_id", request.peer_node_id)
+        peer = _read_peer(request.peer_node_id)
         found = self._links.list_samples(caller.principal, peer)
         return qkd_pb2.ListLinkSamplesResponse(
             header=self._headers.make(STALE_OK), samples=[link_messages.sample(each) for each in found]
@@ -62,7 +67,7 @@ class LinkHandlers(Handlers):
     async def ResetLinkBaseline(
         self, caller: Caller, request: qkd_pb2.ResetLinkBaselineRequest
     ) -> qkd_pb2.ResetLinkBaselineResponse:
-        peer = fields.node_id("peer_node_id", request.peer_node_id)
+        peer = _read_peer(request.peer_node_id)
         previous = self._links.reset_baseline(caller.principal, peer, request.kme_id)
         return qkd_pb2.ResetLinkBaselineResponse(
             header=self._headers.make(STALE_OK), previous_qber_baseline=previous

@@ -11,6 +11,7 @@ from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.service.keys.lifecycle import Keys
 from qkms_node.service.keys.staging import Staging
 from qkms_node.service.kmip.states import State
+from qkms_node.service.partners import PartnerStaging
 
 
 class StagingHandlers(Handlers):
@@ -18,8 +19,11 @@ class StagingHandlers(Handlers):
 
     SERVICE = "KeyService"
 
-    def __init__(self, staging: Staging, keys: Keys, headers: Headers, repeats: Repeats) -> None:
+    def __init__(
+        self, staging: Staging, partners: PartnerStaging, keys: Keys, headers: Headers, repeats: Repeats
+    ) -> None:
         self._staging = staging
+        self._partners = partners
         self._keys = keys
         self._headers = headers
         self._repeats = repeats
@@ -32,6 +36,23 @@ class StagingHandlers(Handlers):
             header=self._headers.make(),
             version=convert_version(self._keys, key_id, outcome),
             replayed=outcome.replayed,
+        )
+
+    @write("keys.import")
+    async def StagePartnerVersion(
+        self, caller: Caller, request: pb.StagePartnerVersionRequest
+    ) -> pb.StagePartnerVersionResponse:
+        key_id = fields.key_name("name", request.name)
+        partner_id = fields.basic_id("partner_id", request.partner_id, "a partner's id")
+        ticket = request.ticket if request.HasField("ticket") else None
+        outcome = await self._partners.stage(
+            mutation_request(caller.principal, request), key_id, partner_id, ticket
+        )
+        return pb.StagePartnerVersionResponse(
+            header=self._headers.make(),
+            version=convert_version(self._keys, key_id, outcome),
+            replayed=outcome.replayed,
+            already_staged=not outcome.changed,
         )
 
     @write("keys.validate")

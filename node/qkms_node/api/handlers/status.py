@@ -38,6 +38,7 @@ class StatusHandlers(Handlers):
         headers: Headers,
         call_counts: Mapping[str, int],
         read_backups: Callable[[], BackupView],
+        read_partners: Callable[[], Mapping[str, str]],
     ) -> None:
         self._config = config
         self._status = status
@@ -46,6 +47,7 @@ class StatusHandlers(Handlers):
         self._headers = headers
         self._call_counts = call_counts
         self._read_backups = read_backups
+        self._read_partners = read_partners
 
     @read("cluster.status", urgent=True, audited=Audited.IF_POSSIBLE)
     async def GetStatus(self, caller: Caller, request: pb.GetStatusRequest) -> pb.GetStatusResponse:

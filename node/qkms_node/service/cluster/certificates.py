@@ -65,7 +65,7 @@ class Certificates:
         self._next_try = self._next_warning = self._last_step = self._begin
         self._moves = False
         self._failure = ""
-        self._for_kmes = KmeCertificates(config.qkd.sources if config.qkd is not None else ())
+        self._for_kmes = KmeCertificates(config.kmes)
         self._reload()
 
     @property

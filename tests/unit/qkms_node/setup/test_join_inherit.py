@@ -55,6 +55,16 @@ def render(tmp_path):
     return render
 
 
+def test_only_a_successor_gets_the_partners(render, tmp_path):
+    files = {"certificate": "sae.pem", "private_key": "sae.key"}
+    partner = {"id": "bank", "sae_id": "B", "local_sae_id": "A", "kme_id": "k", "kme_url": "https://10.0.9.2"}
+    for name in files.values():
+        (tmp_path / name).write_text(name)
+    given = SETTINGS | {"partners": [partner | files]}
+    assert [each.certificate for each in render(given)[0].partners] == [tmp_path / "sae.pem"]
+    assert render(given, sent={"replaces": ""})[0].partners == ()
+
+
 def test_a_successor_gets_everything_at_its_own_host_and_learns_what_to_supply(render, tmp_path):
     config, inherited = render()
     assert (config.seal.mode, config.seal.token_label, config.seal.key_file) == ("pkcs11", "qkms", None)

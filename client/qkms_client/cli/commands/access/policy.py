@@ -5,7 +5,7 @@ from uuid import UUID
 
 import click
 
-from qkms.access_patterns import ACTIONS, KEY_ACTIONS, PAIR_ACTIONS
+from qkms.access_patterns import ACTIONS, KEY_ACTIONS, PAIR_ACTIONS, PARTNER_ACTIONS
 from qkms_client.cli import options
 from qkms_client.cli.commands.access.access_warnings import warn_about_context_keys, warn_about_policy
 from qkms_client.cli.commands.access.issuer_warnings import warn_about_administration
@@ -114,6 +114,7 @@ def list_policies(settings: Settings) -> None:
 def list_actions(settings: Settings) -> None:
     """List the actions that rules can name."""
     resources = dict.fromkeys(KEY_ACTIONS, "key") | dict.fromkeys(PAIR_ACTIONS, "SAE pair")
+    resources |= dict.fromkeys(PARTNER_ACTIONS, "partner")
     rows = [(action, resources.get(action)) for action in sorted(ACTIONS)]
     if settings.json:
         print_json([{"action": action, "resource": resource} for action, resource in rows])
@@ -145,7 +146,8 @@ def explain(
     """Explain whether a call is allowed, and why.
 
     Shows whether PRINCIPAL may perform ACTION on KEY, and which rule decides. The exit code is 3 if not.
-    For the actions of encryptors, KEY is saePairs/MASTER/SLAVE; for a mount of Vault's API, MOUNT: with a colon.
+    For the actions of encryptors, KEY is saePairs/MASTER/SLAVE; for a mount of Vault's API, MOUNT: with a colon;
+    for a partner, partners/ID.
     """
     warn_about_context_keys("--context-key", context_keys)
     with settings.client() as client:

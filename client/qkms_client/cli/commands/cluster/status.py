@@ -152,12 +152,21 @@ def _print_text(verdict: Verdict, responses: Responses | None) -> None:
         print_lines(f"keys for encryptors: {keys}")
     if rows is not None:
         click.echo(f"\n{rows}")
+    for line in _list_partners(responses or {}):
+        print_lines(line)
     if verdict.findings or verdict.ignored:
         click.echo()
     for finding in verdict.findings:
         print_lines(_describe(finding), *([f"  what to do: {finding.advice}"] if finding.advice else []))
     if verdict.ignored:
         print_lines(f"ignored: {', '.join(dict.fromkeys(finding.name for finding in verdict.ignored))}")
+
+
+def _list_partners(responses: Responses) -> Iterator[str]:
+    for status in (each for each in responses.values() if isinstance(each, NodeStatus)):
+        for partner, problem in sorted(status.partner_links.items()):
+            state = f"unusable at {status.node_id}: {problem}" if problem else f"usable at {status.node_id}"
+            yield f"partner {partner}: {state}"
 
 
 def _describe(finding: Finding) -> str:

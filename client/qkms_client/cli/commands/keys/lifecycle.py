@@ -10,7 +10,7 @@ from qkms_client.cli import options
 from qkms_client.cli.commands.keys.settings import arguments, review_settings, update_options
 from qkms_client.cli.commands.keys.tables import show_keys, show_versions
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, warn
+from qkms_client.cli.output import print_json, print_lines, warn
 from qkms_client.cli.periods import confirm_period
 from qkms_client.cli.widening.review import report_replay
 from qkms_client.errors import QkmsError
@@ -76,9 +76,15 @@ def delete(settings: Settings, key: str, etag: str, request_id: UUID | None) -> 
 
 @click.command()
 @click.argument("key")
+@click.option(
+    "--partner",
+    metavar="ID",
+    help="Take a QKD key from the link to this partner, and print the ticket with which it gets the same one.",
+)
+@click.option("--ticket", help="With --partner: take the key that the partner drew, by its ticket or key_ID.")
 @options.request_id
 @options.common
-def stage(settings: Settings, key: str, request_id: UUID | None) -> None:
+def stage(settings: Settings, key: str, partner: str | None, ticket: str | None, request_id: UUID | None) -> None:
     """Create a version that is not used before its activation.
 
     Every node unwraps it in advance.
@@ -90,8 +96,23 @@ def stage(settings: Settings, key: str, request_id: UUID | None) -> None:
       qkms keys validate orders 2
       qkms keys activate orders 2
     """
+    if partner is None and ticket is not None:
+        raise click.UsageError("--ticket needs --partner")
     with settings.client() as client:
-        show_versions(settings, [client.stage_version(key, request_id=request_id)], single=True)
+        if partner is None:
+            show_versions(settings, [client.stage_version(key, request_id=request_id)], single=True)
+            return
+        done = client.stage_partner_version(key, partner, ticket=ticket, request_id=request_id)
+    version = done.version
+    if settings.json:
+        print_json(done)
+    elif done.already_staged:
+        click.echo(f"nothing changed: this QKD key is {version.name} already, which is {version.state.name}")
+    elif ticket is not None:
+        click.echo(f"staged {version.name}; validate it, then activate it")
+    else:
+        print_lines(f"staged {version.name}; send this ticket to {partner}", err=True)
+        print_lines(done.ticket)
 
 
 @click.command()

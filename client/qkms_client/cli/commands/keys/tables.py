@@ -135,10 +135,13 @@ def _note_all(version: KeyVersion) -> str:
 
 
 def _note(version: KeyVersion) -> str:
-    """Ends with the protection of an imported version, which its grade does not show."""
+    """Ends with the protection of an imported version, which its grade does not show, and any partner."""
     is_shown = version.grade is Grade.IMPORTED and version.state is not VersionState.DESTROYED
     protection = f"protected by {version.protection_grade}" if is_shown and version.protection_grade else ""
-    return "; ".join(filter(None, (_describe_state(version), protection)))
+    partner = version.partner
+    shared = f"shared with {partner.partner_id}" if partner else ""
+    ticket = f"ticket {partner.ticket}" if partner and version.state is VersionState.PRE_ACTIVATION else ""
+    return "; ".join(filter(None, (_describe_state(version), protection, shared, ticket)))
 
 
 def _describe_state(version: KeyVersion) -> str:

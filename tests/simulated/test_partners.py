@@ -1,0 +1,232 @@
+"""A cluster shares a key with a partner over real KME code: bad tickets, alarms, lost responses and quorums."""
+
+import asyncio
+import hmac
+import io
+from contextlib import ExitStack, asynccontextmanager
+from uuid import uuid4
+
+import pytest
+from msgspec.structs import replace
+
+from directed import simulated, wait_for_root
+from qkms.pki.development import Identity
+from qkms_chaos.simulation.cluster.configuration import OPERATOR, PASSPHRASE
+from qkms_chaos.simulation.cluster.pki import open_pki
+from qkms_chaos.simulation.cluster.qkd.network import QkdNetwork, QkdPlan
+from qkms_chaos.simulation.cluster.qkd.plan import build_url
+from qkms_chaos.simulation.cluster.qkd.site import DEAD, REDELIVER
+from qkms_client import Rule, errors
+from qkms_node.assembly.links import link_source
+from qkms_node.config.partners import PartnerSection
+from qkms_node.keys.secret import VersionSecret
+from qkms_node.keys.ticket import write_ticket
+from qkms_qkd.links.factory import open_link
+
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
+KEY, HMAC, HOME = "shared", "HMAC_SHA256", "node-2"
+
+
+class Partner:
+    """Has only a KME. The cluster's end of the link is at HOME."""
+
+    def __init__(self, sim, network):
+        self.sim, self.network, section = sim, network, network.section("theirs")
+        self.link = open_link(
+            link_source(sim.hosts[HOME].config.tls, section, section.sources[0]), "theirs", "ours"
+        )
+
+    async def draw(self, version, key_id=KEY):
+        [self.key] = await self.link.draw(1, 256)
+        await asyncio.sleep(1)
+        return write_ticket(VersionSecret(self.key.key), key_id, HMAC, version, self.key.key_id)
+
+    async def stage(self, ticket=None, key_id=KEY, **options):
+        return await self.sim.operator.stage_partner_version(key_id, "bank", ticket=ticket, **options)
+
+    async def activate(self, version, material):
+        operator = self.sim.operator
+        await operator.validate_version(KEY, version)
+        await operator.activate_version(KEY, version, immediately=True)
+        assert (await operator.mac(KEY, b"hello")).mac == hmac.digest(material, b"hello", "sha256")
+
+    @asynccontextmanager
+    async def refused(self, kind, text):
+        before = await self.sim.operator.get_key(KEY)
+        with pytest.raises(kind, match=text):
+            yield
+        assert await self.sim.operator.get_key(KEY) == before
+
+
+async def restart_with(sim, partners):
+    host = sim.hosts[HOME]
+    host.config = replace(host.config, partners=partners)
+    await host.stop()
+    await wait_for_root(sim)
+
+
+async def connect(sim, protocol="etsi014", **changes):
+    network = QkdNetwork(sim.runtime, QkdPlan(protocol=protocol), ["ours", "theirs"], open_pki())
+    await network.start()
+    kme = network.get_site("ours").name
+    fields = {"id": "bank", "sae_id": "theirs", "local_sae_id": "ours", "protocol": protocol} | changes
+    section = PartnerSection(kme_id=kme, kme_url=build_url(kme, "ours"), **fields)
+    await restart_with(sim, (section,))
+    for key_id in (KEY, "other"):
+        await sim.retry(
+            lambda key_id=key_id: sim.operator.create_key(key_id, algorithm=HMAC, skip_initial_version=True)
+        )
+    return Partner(sim, network)
+
+
+@simulated(policy="pqc_only")
+async def test_a_ticket_that_is_repeated_late_altered_or_for_another_key_changes_nothing(sim):
+    partner = await connect(sim)
+    late = await partner.draw(1)
+    ticket = await partner.draw(1)
+    forged = write_ticket(VersionSecret(bytes(32)), KEY, HMAC, 1, partner.key.key_id)
+    for text, key_id, answer in (
+        (ticket.replace(":1:", ":2:"), KEY, "was altered"),
+        (ticket[:20], KEY, "neither a whole ticket"),
+        (ticket, "other", "not for a key named other"),
+        (str(uuid4()), KEY, "does not deliver"),
+        (forged, KEY, "does not match"),
+    ):
+        async with partner.refused(errors.TicketRejected, answer):
+            await partner.stage(text, key_id)
+    both = await asyncio.gather(partner.stage(ticket), partner.stage(ticket))
+    assert sorted(each.already_staged for each in both) == [False, True]
+    await partner.activate(1, partner.key.key)
+    first = partner.key.key_id
+
+    await partner.stage(await partner.draw(7))
+    await partner.activate(7, partner.key.key)
+    async with partner.network.hold(REDELIVER, "ours"):
+        for text in (ticket, first.upper()):
+            again = await partner.stage(text)
+            assert (again.already_staged, again.version.version, again.ticket) == (True, 1, ticket)
+        async with partner.refused(errors.TicketRejected, "another key or partner"):
+            await partner.stage(first, "other")
+    async with partner.refused(errors.TicketRejected, "it is late"):
+        await partner.stage(late)
+    assert [each.version for each in await sim.operator.list_versions(KEY)] == [1, 7]
+
+
+@pytest.mark.parametrize("protocol", ["etsi014", "skip"])
+@simulated(policy="pqc_only")
+async def test_a_retried_draw_gives_the_same_ticket(sim, protocol):
+    partner, request_id = await connect(sim, protocol), uuid4()
+    first, again = [await partner.stage(request_id=request_id) for _ in range(2)]
+    assert (again.ticket, again.version.replayed) == (first.ticket, True)
+    await asyncio.sleep(1)
+    key_id = first.version.partner.qkd_key_id
+    [key] = await partner.link.collect([key_id], 256)
+    await partner.activate(1, key.key)
+
+
+@simulated(policy="pqc_only")
+async def test_a_collected_key_outlives_a_lost_quorum(sim):
+    partner = await connect(sim)
+    ticket, link = await partner.draw(1), sim.hosts[HOME].node.base.partners["bank"].links
+    others, collect = [host for host in sim.members if host.name != HOME], link.collect
+    with ExitStack() as down:
+
+        async def collect_and_lose_quorum(*arguments):
+            key = await collect(*arguments)
+            for host in others:
+                down.enter_context(host.keep_down())
+                host.kill()
+            return key
+
+        link.collect = collect_and_lose_quorum
+        with pytest.raises(errors.Retryable):
+            await partner.stage(ticket)
+        link.collect = collect
+    await wait_for_root(sim)
+    await sim.retry(lambda: partner.stage(ticket))
+    await partner.activate(1, partner.key.key)
+
+
+@simulated(policy="pqc_only")
+async def test_no_ticket_from_before_a_restore_changes_the_key(sim):
+    partner, backup = await connect(sim), io.BytesIO()
+    kept = await partner.draw(1)
+    await partner.stage(kept)
+    await partner.activate(1, partner.key.key)
+    await sim.operator.save_backup(backup.write, passphrase=PASSPHRASE, argon2_memory_kib=8 * 1024)
+    lost = await partner.draw(2)
+    await partner.stage(lost)
+
+    partners = sim.hosts[HOME].config.partners
+    for host in sim.hosts.values():
+        host.config = None
+        host.lose_power()
+        host.replace_disk()
+    sim.truth.lose_cluster()
+    sim.install_initial(await_restore=True)
+    sim.operator = sim.connect(OPERATOR)
+    await sim.retry(
+        lambda: sim.operator.restore_backup(io.BytesIO(backup.getvalue()), "node-1", passphrase=PASSPHRASE)
+    )
+    await wait_for_root(sim, 2)
+    await restart_with(sim, partners)
+
+    assert (await partner.stage(kept)).already_staged
+    for ticket in (lost, await partner.draw(3)):
+        async with partner.refused(errors.TicketRejected, "this cluster was restored since"):
+            await partner.stage(ticket)
+    async with partner.refused(errors.IllegalTransition, "is shared with"):
+        await sim.operator.rotate_key(KEY)
+    drawn = (await partner.stage()).version
+    await asyncio.sleep(1)
+    [key] = await partner.link.collect([drawn.partner.qkd_key_id], 256)
+    await partner.activate(drawn.version, key.key)
+
+
+@simulated(policy="pqc_only")
+async def test_a_caller_needs_the_key_and_the_partner(sim):
+    await connect(sim)
+    service = Identity("service", "sharing")
+    importing, using = Rule(("keys.import",), (KEY,)), Rule(("partners.use",), ("partners/bank",))
+    await sim.operator.create_policy("share", [using])
+    await sim.operator.create_role("share", principals=[service.uri], policies=["share"])
+    for rules in ([using], [importing], [Rule(("*",), own_keys=True), importing]):
+        await sim.operator.update_policy("share", rules=rules)
+        await asyncio.sleep(1)
+        with pytest.raises(errors.PermissionDenied):
+            await sim.connect(service).stage_partner_version(KEY, "bank")
+    await sim.operator.update_policy("share", rules=[importing, using])
+    await asyncio.sleep(1)
+    assert (await sim.operator.explain_policy(service.uri, "partners.use", "partners/bank")).allowed
+    assert (await sim.connect(service).stage_partner_version(KEY, "bank")).version.version == 1
+
+
+@simulated(policy="pqc_only")
+async def test_an_unusable_link_stages_nothing(sim):
+    partner = await connect(sim)
+    ticket = await partner.draw(1)
+    async with partner.network.hold(DEAD, "ours"):
+        for text in (None, ticket):
+            async with partner.refused(errors.LinkUnusable, "partners/bank"):
+                await partner.stage(text)
+    async with partner.network.disturb("ours", "theirs", intercept_resend=1.0):
+        await asyncio.sleep(30)
+        for text in (None, ticket):
+            async with partner.refused(errors.LinkUnusable, "QBER"):
+                await partner.stage(text)
+        findings = (await sim.operator.status(HOME)).findings
+        assert any("partners/bank" in each.message and each.code == "qber-high" for each in findings), findings
+        assert {each.peer_node_id for each in await sim.operator.list_link_alarms(HOME)} == {"partners/bank"}
+        with sim.leader.node.base.store.view() as state:
+            assert not state.link_alarms
+
+
+@simulated(policy="pqc_only")
+async def test_a_link_with_the_sae_of_a_member_fetches_nothing(sim):
+    partner = await connect(sim, peer_ids={"later": "node-3"})
+    async with partner.refused(errors.LinkUnusable, "SAE id of a member"):
+        await partner.stage(await partner.draw(1))
+    assert await partner.network.open_link("ours", "theirs").collect([partner.key.key_id], 256)
+    with pytest.raises(errors.LinkNotFound, match="none of node-1, node-2, node-3"):
+        await sim.operator.stage_partner_version(KEY, "unknown")
