@@ -215,7 +215,9 @@ async def test_an_unusable_link_stages_nothing(sim):
         for text in (None, ticket):
             async with partner.refused(errors.LinkUnusable, "QBER"):
                 await partner.stage(text)
-        findings = (await sim.operator.status(HOME)).findings
+        status = await sim.operator.status(HOME)
+        findings = status.findings
+        assert "QBER" in status.partner_links["bank"]
         assert any("partners/bank" in each.message and each.code == "qber-high" for each in findings), findings
         assert {each.peer_node_id for each in await sim.operator.list_link_alarms(HOME)} == {"partners/bank"}
         with sim.leader.node.base.store.view() as state:

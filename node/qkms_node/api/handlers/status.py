@@ -82,6 +82,7 @@ class StatusHandlers(Handlers):
             crypto_address=config.rpc.crypto_listen or "",
             signs=view.signs,
             call_counts=self._call_counts,
+            partner_links=self._read_partners(),
             encryptor_keys=view.encryptor_keys,
             backup=_convert_backups(self._read_backups()),
             exposure=pb.Exposure(

@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import invariant, precondition, rule
 from msgspec.structs import replace
 
-from ledger_machine import FEW_AND_MANY, LedgerMachine, run
+from ledger_machine import LedgerMachine, run
 from ledger_world import HOUR_MS, NODES, World, new, request
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
@@ -167,6 +167,6 @@ class TicketsInAnyOrder(LedgerMachine):
         assert {key_id: list(iterate_numbers(self.world.state, key_id)) for key_id in self.numbers} == self.numbers
 
 
-@FEW_AND_MANY
+@pytest.mark.parametrize("examples", [3, pytest.param(15, marks=pytest.mark.slow)])
 def test_tickets_in_any_order(examples):
     run(TicketsInAnyOrder, examples)
