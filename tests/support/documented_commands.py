@@ -66,7 +66,8 @@ def elsewhere(path: Path) -> Iterator[str]:
     for _, language, body in _FENCED.findall(path.read_text()):
         if language == "bash":
             for line in Block("", textwrap.dedent(body)).lines:
-                yield from re.findall(r"(?:^|&& |\| |\()(qkms(?:-\w+)? [^|&)]+)", line.partition(" >> ")[0])
+                plain = re.split(" (?:>>?|<) ", re.sub(r"\$\(cat \S+?\)", "CONTENT", line))[0]
+                yield from re.findall(r"(?:^|&& |\| |\()(qkms(?:-\w+)? [^|&)]+)", plain)
 
 
 def in_help() -> Iterator[Block]:
