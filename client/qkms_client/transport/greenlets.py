@@ -128,7 +128,7 @@ def _check_grpc(channel: Any) -> None:
     state, core = getattr(_unwrap(channel), "_call_state", None), import_module("grpc._cython.cygrpc")
     if not (hasattr(state, "channel") and hasattr(state, "managed_calls") and hasattr(core, "g_gevent_activated")):
         raise RuntimeError(
-            f"qkms cannot use grpcio {grpc.__version__} under gevent; upgrade qkms, or install an earlier grpcio"
+            f"the SDK cannot use grpcio {grpc.__version__} under gevent; upgrade it, or install an earlier grpcio"
         )
 
 

@@ -58,6 +58,7 @@ ONLY_PARSED = {
     "qkms cert issue sae west-a": "needs the CA of another cluster: test_example_topologies.py",
     "qkms cert register": "names a certificate of another cluster: test_revocation_runbooks.py",
     "qkms cert revoke": "is permanent: test_revocation_runbooks.py",
+    "qkms backup check /mnt": "needs a backup folder: restore/test_folders.py",
     "qkms backup recover": "needs a backup folder with a destroyed version: restore/test_segments.py",
     "qkms backup restore /mnt": "needs a lost cluster: test_restore_runbook.py",
     "qkms cluster add tie-1": "would stay in the shared cluster: commands/test_sites.py",

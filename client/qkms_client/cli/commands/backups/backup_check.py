@@ -86,7 +86,7 @@ def check(
 
     \b
     Examples:
-      qkms backup check keys.backup
+      qkms backup check /mnt/backups/keys.backup
       qkms backup check /mnt/backups --max-age 7h
     """
     files = [file for path in paths for file in _list_backups(path)]
