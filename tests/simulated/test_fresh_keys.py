@@ -8,7 +8,7 @@ import pytest
 from directed import simulated, wait_for_root
 from qkms_chaos.simulation.cluster.plan import Plan
 from qkms_chaos.simulation.cluster.qkd.network import QkdPlan
-from qkms_chaos.simulation.cluster.qkd.site import DEAD, EXHAUSTED, REDELIVER
+from qkms_chaos.simulation.cluster.qkd.site import DEAD, EXHAUSTED, REDELIVER, WRONG_KEY
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_chaos.simulation.cluster.workload.encryptors import Encryptors, serve_encryptors
 from qkms_node.errors import QkmsError
@@ -129,6 +129,9 @@ async def test_without_qkd_the_policy_refuses_or_falls_back_visibly(sim, plan, f
             assert caught.value.code == "QKD_UNAVAILABLE"
         else:
             key_id, is_fresh = await draw(pairs, east)
+            assert (
+                "collect it at node-1, node-2" in (await refusal(pairs.collect(east, EAST, WEST, key_id))).message
+            )
             assert is_fresh is (await pairs.collect(one, EAST, WEST, key_id)).extension["fresh"] is False
         assert len(await list_findings(sim, east, "encryptors-without-qkd")) == 1
         assert (await draw(pairs, east, EAST, "enc-east/b"))[1] is None, "a pair in one site needs no link"
@@ -142,6 +145,19 @@ async def test_a_key_that_a_kme_delivers_again_protects_nothing(sim):
     async with sim.qkd.hold(REDELIVER, "east"):
         await draw(pairs, east)
         assert "delivered before" in (await refusal(draw(pairs, east))).message
+
+
+@with_encryptors()
+async def test_the_status_names_qkd_keys_that_differ(sim, monkeypatch):
+    pairs, one, _, east = await begin(sim)
+    breaches = set()
+    monkeypatch.setattr(sim.runtime, "breach", lambda invariant, _: breaches.add(invariant))
+    async with sim.qkd.hold(WRONG_KEY, "west"):
+        key_id, _ = await draw(pairs, east)
+        assert (await refusal(pairs.collect(one, EAST, WEST, key_id))).code == "SAE_KEY_ELSEWHERE"
+    [message] = await list_findings(sim, one, "encryptors-without-qkd")
+    assert "differs between node-3 and node-1" in message
+    assert breaches <= {"qkd-key-once"}, "only the invariant that assumes honest KMEs"
 
 
 @with_encryptors(policy="prefer_qkd")

@@ -74,7 +74,7 @@ class FreshKeys:
         self._reports = reports
         self._collector = collector
         self._get_policy = get_policy
-        self._last_failure = float("-inf"), ""
+        self._last_failure = self._last_mismatch = float("-inf"), ""
         self.counts = Counter(dict.fromkeys(("fresh", "fallback", "refused") if sites else (), 0))
 
     def find_far_site(self, master: str, slaves: Sequence[str]) -> str:
@@ -135,9 +135,10 @@ class FreshKeys:
             raise QkmsError("QKD_UNAVAILABLE", f"{problem}; retry, or see qkms links", RETRY_AFTER_S)
         return []
 
-    async def open_secret(self, record: SaeKeyRecord) -> bytes:
+    async def open_secret(self, record: SaeKeyRecord, slave: str) -> bytes:
         """The secret of a fresh key; empty for any other. Raises QkmsError SAE_KEY_ELSEWHERE."""
         if not (fresh := record.fresh):
+            self._require_slaves_site(record, slave)
             return b""
         if (share := find_share(record, self._node_id)) is None:
             problem = "it was not among the nodes that the key was drawn for"
@@ -149,18 +150,34 @@ class FreshKeys:
                 return unwrap_share(key, share.wrapped, bound)
             except WrapRejected as error:
                 problem = str(error)
+                self._last_mismatch = time.monotonic(), problem
         others = ", ".join(each.node_id for each in fresh.shares if each.node_id != self._node_id)
         advice = f"collect it at {others}" if others else "retry, or let the master draw another key"
         message = f"{self._node_id} lacks the QKD key for saeKeys/{record.key_id}: {problem}; {advice}"
         raise QkmsError("SAE_KEY_ELSEWHERE", message, RETRY_AFTER_S)
 
+    def _require_slaves_site(self, record: SaeKeyRecord, slave: str) -> None:
+        """A key that fell back still has the grade of the root, so it must not cross under TLS alone either."""
+        if not self.spans_sites(record.master, slave):
+            return
+        site, topology = self._find_site(slave), self._read_topology()
+        nodes = [node for node in topology.sites.get(site, ()) if node not in topology.witnesses]
+        if nodes and self._node_id not in nodes:
+            problem = f"SAE {slave} is in site {site}, but {self._node_id} is not"
+            advice = f"collect it at {', '.join(nodes)}, so that the key does not cross under TLS alone"
+            raise QkmsError("SAE_KEY_ELSEWHERE", f"{problem}; {advice}", RETRY_AFTER_S)
+
     def list_findings(self) -> list[Report]:
-        """Reports recent draws without a QKD key, and listed sites that can never get one."""
+        """Reports recent draws and collections without a QKD key, and listed sites that can never get one."""
         failed_s, problem = self._last_failure
         found = []
         if time.monotonic() - failed_s < REPORTED_S:
             effect = "were refused keys" if self.is_required else "got keys under the root alone"
             found.append(Report("encryptors-without-qkd", f"encryptors {effect}, because {problem}"))
+        failed_s, problem = self._last_mismatch
+        if time.monotonic() - failed_s < REPORTED_S:
+            text = f"encryptors could not collect their keys, because {problem}; check the KMEs of that link"
+            found.append(Report("encryptors-without-qkd", text, "collection"))
         topology = self._read_topology()
         if not topology.attachments:
             return found

@@ -205,7 +205,7 @@ class SaeKeys:
         decide = partial(self._still, principal, COLLECT, [pair], {record.grade for record in records})
         decide()
         try:
-            opened = [await self.fresh.open_secret(record) for record in records]
+            opened = [await self.fresh.open_secret(record, slave) for record in records]
         except QkmsError:
             with self._store.view() as state:  # another node may have delivered it meanwhile
                 collectable(state, master, slave, key_ids)

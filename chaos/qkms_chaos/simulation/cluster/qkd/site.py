@@ -25,6 +25,7 @@ from qkms_qkd.storage import KEY_BYTES, WrappingKey
 Condition = tuple[str, str]
 """What is wrong with a site, and towards whom: one of its nodes, a peer KME, or "" if that does not apply."""
 DEAD, EXHAUSTED, REDELIVER = ("dead", ""), ("exhausted", ""), ("redeliver", "")
+WRONG_KEY = ("wrong-key", "")
 
 
 class Site:
@@ -111,7 +112,11 @@ class Site:
     def _list_faults(self) -> tuple[KmeFaults, dict[str, Faults]]:
         active = self.conditions
         return (
-            KmeFaults(exhausted=bool(active[EXHAUSTED]), redeliver=bool(active[REDELIVER])),
+            KmeFaults(
+                exhausted=bool(active[EXHAUSTED]),
+                redeliver=bool(active[REDELIVER]),
+                wrong_key=bool(active[WRONG_KEY]),
+            ),
             {peer: self._get_link_faults(peer) for peer in self.peers},
         )
 
