@@ -69,18 +69,26 @@ def retire_version(
     if wanted or now < since + quiet:
         return Retirement(current, since, since + quiet, wanted, nodes, unreached)
     if unreached:
-        raise AuditUnavailable(
-            f"{name} stays disabled, because calls may have needed it at {', '.join(unreached)}, which you cannot "
-            "reach: retire it from where every member responds, or check their logs and destroy it yourself"
+        raise _keep_disabled(
+            name,
+            f"calls may have needed it at {', '.join(unreached)}, which you cannot reach",
+            "retire it from where every member responds, or check their logs and destroy it yourself",
         )
     if gap := (yield from find_gap(rules, nodes, since, timeout)):
-        raise AuditUnavailable(
-            f"{name} stays disabled, because the audit cannot prove that it is unused: {gap}. Enable it, retire "
-            "it again, and finish that while the logs are complete"
+        raise _keep_disabled(
+            name,
+            f"the audit cannot prove that it is unused: {gap}",
+            "enable it, retire it again, and finish that while the logs are complete",
         )
     destroy = pb.DestroyVersionRequest(request_id=request_ids[1], name=current.name)
     scheduled = yield from change_version(rules, destroy, pb.DestroyVersionResponse, timeout)
     return Retirement(scheduled, since, since + quiet, (), nodes, unreached)
+
+
+def _keep_disabled(name: str, reason: str, advice: str) -> AuditUnavailable:
+    error = AuditUnavailable(f"{name} stays disabled, because {reason}; {advice}")
+    error.advice = advice
+    return error
 
 
 def _is_object(key: Key) -> bool:

@@ -234,8 +234,9 @@ def test_logrotate_hides_no_call_for_a_version(server, how):
         if how != "rename":
             path.write_bytes(b"")
         if how == "copytruncate":
-            with pytest.raises(e.AuditUnavailable, match="cannot prove"):
+            with pytest.raises(e.AuditUnavailable, match="cannot prove") as caught:
                 kms.retire_version(key, 1, quiet=NOW)
+            assert caught.value.advice.startswith("enable it")
         else:
             assert kms.retire_version(key, 1, quiet=NOW).wanted
         assert any("the open audit file" in each for each in kms.status().warnings)
