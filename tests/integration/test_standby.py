@@ -78,7 +78,9 @@ def test_a_standby_takes_over_and_the_old_site_stops_when_it_returns(tmp_path):
         (tmp_path / "phrase").touch(mode=0o600)
         (tmp_path / "phrase").write_text("a passphrase for the old side")
         for node in NODES[:2]:  # one of them has the last entry
-            shell.run(f"{main} backup save {node}.backup --passphrase-file phrase --node {node}")
+            shell.run(
+                f"{main} backup save {node}.backup --passphrase-file phrase --node {node} --allow-superseded"
+            )
         recover = f"{standby} backup recover %s.backup late --passphrase-file phrase"
         shell.run(f"{recover % NODES[0]} || {recover % NODES[1]}")
         shell.run(f"{standby} keys enable late\n{standby} keys enable late 1")
@@ -90,6 +92,7 @@ def test_a_standby_takes_over_and_the_old_site_stops_when_it_returns(tmp_path):
         [back] = read_blocks(PAGE, "The way back")
         output = replace_while_joining(cluster, back.strip().replace("qkms", standby, 1), "new-1", "node-1")
         assert output.endswith("as a voter\n"), output
+        assert "node-1 was given up" not in shell.run(f"{standby} status")
         cluster.require_watched(service)
 
 

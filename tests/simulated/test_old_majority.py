@@ -13,6 +13,7 @@ from qkms_chaos.simulation.cluster.episodes.context import EpisodeContext, RunCo
 from qkms_chaos.simulation.cluster.episodes.old_majority import return_as_old_majority
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client import errors
+from qkms_client.formats.backup_file import read_info
 from qkms_node.consensus.model.messages import Claim
 from qkms_node.service.cluster import backup, losses
 from qkms_node.service.cluster.supersession import Supersession
@@ -109,7 +110,9 @@ async def test_the_keys_of_the_old_side_are_saved_including_its_last(sim, monkey
     async def save():
         file = io.BytesIO()
         kms = sim.connect(OPERATOR, lagging[:1])
-        await kms.save_backup(file.write, passphrase=PASSPHRASE, argon2_memory_kib=8 * 1024)
+        await kms.save_backup(
+            file.write, passphrase=PASSPHRASE, argon2_memory_kib=8 * 1024, node=lagging[0], allow_superseded=True
+        )
         return io.BytesIO(file.getvalue())
 
     with pytest.raises(errors.QkmsError, match="only from its own machine"):
@@ -120,6 +123,27 @@ async def test_the_keys_of_the_old_side_are_saved_including_its_last(sim, monkey
     await kms.enable_key("last")
     await kms.enable_version("last", 1)
     assert (await kms.decrypt("last", encrypted)).plaintext == b"secret"
+
+
+@simulated(policy="pqc_only")
+async def test_a_routine_backup_never_comes_from_the_old_side(sim, monkeypatch):
+    monkeypatch.setattr(backup, "is_own_address", lambda _: True)
+    with ExitStack() as down:
+        await give_up(sim, down)
+    await sim.wait_until(lambda: list_stopped(sim) == set(OLD))
+
+    async def save(**options):
+        file = io.BytesIO()
+        await sim.connect(OPERATOR).save_backup(
+            file.write, passphrase=PASSPHRASE, argon2_memory_kib=8192, **options
+        )
+        return read_info(io.BytesIO(file.getvalue())).node_id
+
+    assert await save() == "node-3"
+    with pytest.raises(errors.RootNotReady, match="--node node-1 --allow-superseded"):
+        await save(node="node-1")
+    with pytest.raises(errors.InvalidField, match="needs a node"):
+        await save(allow_superseded=True)
 
 
 @simulated(policy="pqc_only")

@@ -260,6 +260,7 @@ class BackupStream:
     node: str | None
     passphrase: Octets | None = field(repr=False)
     argon2_memory_kib: int | None
+    allow_superseded: bool = False
     ended: bool = False
     signature: bytes = b""
     _first: Event | None = field(default=None, repr=False)
@@ -270,6 +271,8 @@ class BackupStream:
         RecoveryFailed. `timeout` limits the wait for each piece.
         """
         self._timeout = timeout
+        if self.allow_superseded and self.node is None:
+            raise InvalidField("allow_superseded: needs a node, because any other could respond; name the old one")
         if self.passphrase is not None:
             key = _passphrase_key(self.passphrase, self.argon2_memory_kib)
             local = None if self.node else (yield from find_local_node(self.rules, timeout))
@@ -289,6 +292,7 @@ class BackupStream:
 
     def _open(self, request: pb.BackupRequest) -> Flow[None]:
         """Opens the stream at the first node that sends data. Raises a refusal, or the error of the last node."""
+        request.allow_superseded = self.allow_superseded
         yield from ensure_login(self.rules, self._timeout)
         if self.node is not None:
             self.node, _ = yield from locate(self.rules, self.node, 0.0, self.rules.attempt_timeout)

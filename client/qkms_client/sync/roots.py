@@ -81,6 +81,7 @@ class RootCalls(Runner):
         node: str | None = None,
         timeout: float | None = None,
         write_signature: Callable[[bytes], object] | None = None,
+        allow_superseded: bool = False,
     ) -> int:
         """Passes a backup to `write` in pieces, and returns its size in bytes. The backup is encrypted to
         `passphrase`, else to the recovery key. Then `write_signature` gets the content of the signature file for
@@ -88,12 +89,14 @@ class RootCalls(Runner):
         whole backup; without it, only a lost connection ends the wait.
 
         With QKD, a secret from the passphrase goes to `node` alone, which should be in your site; by default, it
-        is the profile's first.
+        is the profile's first. A node whose cluster was given up refuses, unless you name it and set
+        `allow_superseded`.
 
         The `write` method of a stream may be raw or non-blocking; any other function must take the whole piece.
         If this raises, the data written so far is not a usable backup. Raises RecoveryFailed and other QkmsError.
         """
-        source = flows.BackupStream(self._rules, self._check_node(node), passphrase, argon2_memory_kib)
+        node = self._check_node(node)
+        source = flows.BackupStream(self._rules, node, passphrase, argon2_memory_kib, allow_superseded)
         stream = Stream()
         size = 0
         try:

@@ -1820,10 +1820,13 @@ class BackupRequest(_message.Message):
     RECOVERY_SET_ID_FIELD_NUMBER: _builtins.int
     PASSPHRASE_FIELD_NUMBER: _builtins.int
     CURRENT_RECOVERY_KEY_FIELD_NUMBER: _builtins.int
+    ALLOW_SUPERSEDED_FIELD_NUMBER: _builtins.int
     recovery_set_id: _builtins.str
     """The set id of the current recovery key."""
     current_recovery_key: _builtins.bool
     """True for whichever recovery key is current. Nodes before 0.2.0 refuse it with INVALID_FIELD."""
+    allow_superseded: _builtins.bool
+    """Without this, a node whose cluster was given up refuses with ROOT_NOT_READY. Nodes before 0.5.0 never know that."""
     @_builtins.property
     def passphrase(self) -> Global___PassphraseBackupKey:
         """A key that the caller derived from a passphrase, which never leaves the caller."""
@@ -1834,10 +1837,11 @@ class BackupRequest(_message.Message):
         recovery_set_id: _builtins.str = ...,
         passphrase: Global___PassphraseBackupKey | None = ...,
         current_recovery_key: _builtins.bool = ...,
+        allow_superseded: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["current_recovery_key", b"current_recovery_key", "key", b"key", "passphrase", b"passphrase", "recovery_set_id", b"recovery_set_id"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["current_recovery_key", b"current_recovery_key", "key", b"key", "passphrase", b"passphrase", "recovery_set_id", b"recovery_set_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_superseded", b"allow_superseded", "current_recovery_key", b"current_recovery_key", "key", b"key", "passphrase", b"passphrase", "recovery_set_id", b"recovery_set_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_key: _TypeAlias = _typing.Literal["recovery_set_id", "passphrase", "current_recovery_key"]  # noqa: Y015
     _WhichOneofArgType_key: _TypeAlias = _typing.Literal["key", b"key"]  # noqa: Y015

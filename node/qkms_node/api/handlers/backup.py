@@ -33,7 +33,10 @@ class BackupHandlers(Handlers):
         elif not request.current_recovery_key:
             key = parse_set_id("recovery_set_id", request.recovery_set_id)
         header: ResponseHeader | None = None
-        async for data, signature in self._backup.save(caller.principal, key, caller.address):
+        pieces = self._backup.save(
+            caller.principal, key, caller.address, allow_superseded=request.allow_superseded
+        )
+        async for data, signature in pieces:
             first = header is None
             header = header or self._headers.make(self._backup.consistency)
             yield pb.BackupResponse(

@@ -124,13 +124,18 @@ class Backup:
         return LINEARIZABLE if self._supersession.claim is None else STALE_OK
 
     async def save(
-        self, principal: str, key: PassphraseKey | str, address: str = ""
+        self, principal: str, key: PassphraseKey | str, address: str = "", *, allow_superseded: bool = False
     ) -> AsyncIterator[tuple[bytes, bytes | None]]:
         """Yields the file in pieces, and then an empty piece with the signature. See `capture` for `key`.
 
-        `address`: the caller's. Raises QkmsError only before the first piece: NO_QUORUM, and those of `capture`.
+        `address`: the caller's. Without `allow_superseded`, a node that was given up refuses: a routine backup
+        would silently lack every change since.
+        Raises QkmsError only before the first piece: NO_QUORUM, ROOT_NOT_READY, and those of `capture`.
         """
         ledger = self._store
+        if not allow_superseded:
+            options = f"--node {self._config.node.id} --allow-superseded"
+            self._supersession.require_current(f"ask a node of that history, or save this side with {options}")
         if self._supersession.claim is not None:
             self._admit_at_superseded(principal, key, address)
             ledger = await self._supersession.complete_ledger()

@@ -57,6 +57,8 @@ class Supersession(Fence):
     def answer(self, visit: Visit) -> Claim | None:
         """Tells the nodes that this cluster does not want, if it has replaced another."""
         if self.claim is not None or (visit.is_admitted and not visit.is_revoked):
+            # An old node may have been replaced under its id. If it still runs as well, it soon calls again.
+            self._callers = {peer: call for peer, call in self._callers.items() if peer != visit.peer}
             return self.claim
         with self._store.view() as state:
             claim = _make_claim(state, self._node_id)
@@ -96,10 +98,10 @@ class Supersession(Fence):
             log.warning("history.kept", instead_of=mark.claim.history)
             self._adopt(mark)
 
-    def require_current(self) -> None:
+    def require_current(self, advice: str = "ask a node of that history") -> None:
         """Raises QkmsError with a code for which clients of every release ask another node."""
         if (claim := self.claim) is not None:
-            problem = f"node {self._node_id} serves no more: {describe_claim(claim)}; ask a node of that history"
+            problem = f"node {self._node_id} serves no more: {describe_claim(claim)}; {advice}"
             raise QkmsError("ROOT_NOT_READY", problem, RETRY_AFTER_S, superseded_by=str(claim.history))
 
     async def complete_ledger(self) -> LedgerStore:
@@ -148,8 +150,8 @@ class Supersession(Fence):
     def _explain_stop(self, claim: Claim) -> str:
         return (
             f"this node neither votes nor serves keys, because {describe_claim(claim)}. Its data is intact. Save "
-            "the keys that only this side has (qkms backup save), then erase it. To go on with this side instead, "
-            "run qkms-node keep-history"
+            "the keys that only this side has (qkms backup save --allow-superseded), then erase it. To go on with "
+            "this side instead, run qkms-node keep-history"
         )
 
 

@@ -43,6 +43,9 @@ def backup() -> None:
     "--node", help="Node to take the backup from. Default: any; with a passphrase and QKD, the profile's first."
 )
 @click.option(
+    "--allow-superseded", is_flag=True, help="Save the keys of --node although its cluster was given up."
+)
+@click.option(
     "--signature",
     "signature_file",
     type=DiskPath(dir_okay=False),
@@ -55,6 +58,7 @@ def save(
     by_passphrase: bool,
     passphrase_file: str | None,
     node: str | None,
+    allow_superseded: bool,
     signature_file: Path | None,
 ) -> None:
     """Save all keys to FILE, or to stdout for -.
@@ -68,6 +72,8 @@ def save(
     to_stdout = file == STREAM
     if to_stdout and sys.stdout.isatty():
         raise click.UsageError("a backup would garble the terminal; redirect stdout, or name a file")
+    if allow_superseded and node is None:
+        raise click.UsageError("--allow-superseded needs --node, because any other node could respond")
     wanted = by_passphrase or passphrase_file is not None
     passphrase = parse_passphrase(secrets.read_new_passphrase(passphrase_file)) if wanted else None
     start, signature = io.BytesIO(), io.BytesIO()
@@ -83,7 +89,12 @@ def save(
         pinned = pin_with_qkd(client, node, "the passphrase's secret", settings.timeout, quiet=json_on_stderr)
         with pinned if wanted else nullcontext(node) as node:
             size = client.save_backup(
-                write, passphrase=passphrase, node=node, timeout=settings.timeout, write_signature=signature.write
+                write,
+                passphrase=passphrase,
+                node=node,
+                timeout=settings.timeout,
+                write_signature=signature.write,
+                allow_superseded=allow_superseded,
             )
         if named is not None:
             named.write(signature.getvalue())
