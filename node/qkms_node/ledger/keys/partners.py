@@ -65,17 +65,18 @@ def plan_version(state: State, command: StagePartnerVersion) -> VersionRecord:
     _require_shareable(key, partner_id)
     require_enabled(key)
     if not command.numbered_here:
-        _require_free(state, name, command.new.version, number)
+        _require_free(state, key, command.new.version, number)
         number = command.new.version
     require_none_staged(key)
     version = new_version(state, name, command.new, number, 0, requirements_of(key))
     grade = choose_grade(state.active_root())
-    if key.required_grade == Grade.QKD_PQC:
+    if key.required_grade in (Grade.PQC, Grade.QKD_PQC):
+        required = Grade(key.required_grade).name
         raise Refusal(
             "GRADE_TOO_LOW",
-            f"{name} requires grade QKD_PQC, but a partner's version rests on QKD alone; use another key",
+            f"{name} requires grade {required}, but a partner's version rests on QKD alone; use another key",
             grade=grade.name,
-            required=Grade.QKD_PQC.name,
+            required=required,
         )
     require_grade(name, grade, key.required_grade)
     link = Provenance(command.relayed, command.qber)
@@ -109,15 +110,17 @@ def _require_shareable(key: KeyRecord, partner_id: str) -> None:
     raise Refusal("ILLEGAL_TRANSITION", f"{name} {problem}")
 
 
-def _require_free(state: State, name: str, number: int, lowest: int) -> None:
+def _require_free(state: State, key: KeyRecord, number: int, lowest: int) -> None:
     if number < lowest:
         cause = (
             "or this cluster was restored since" if number < state.first_version else "or both sides have drawn"
         )
+        first = f"abort version {number} here too, " if key.staged == number else ""
         raise Refusal(
             "TICKET_REJECTED",
-            f"the ticket is for version {number}, but the next version of {name} is {lowest}: it is late, "
-            f"{cause}; let the partner abort its version, then stage one here without a ticket, and send it ours",
+            f"the ticket is for version {number}, but the next version of keys/{key.key_id} is {lowest}: it is "
+            f"late, {cause}; if the partner still has that version staged, let it abort that; "
+            f"then {first}stage one here without a ticket, and send it ours",
             version=number,
             next_version=lowest,
         )

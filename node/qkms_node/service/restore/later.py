@@ -16,6 +16,7 @@ from qkms_node.ledger.keys.versions import mark_compromised
 from qkms_node.ledger.state import State
 from qkms_node.service.restore.replay.access import AccessReplay
 from qkms_node.service.restore.replay.findings import Finding, Findings
+from qkms_node.service.restore.replay.keys import advise_new_version
 from qkms_node.service.restore.replay.records import Mutation
 from qkms_node.service.restore.replay.run import is_relevant, replay
 
@@ -110,7 +111,7 @@ def _follow_compromises(
         if key_id in rotated and not (key.disabled or key.staged or key.partner_id or is_fixed(key)):
             findings.rotations[key_id] = number
         else:
-            text = "its primary version is compromised; give it a new one with `qkms keys rotate`, or import one"
+            text = f"its primary version is compromised; {advise_new_version(key)}"
             findings.unapplied.append(Finding(f"keys/{key_id}", text, record.time_ms))
 
 

@@ -78,6 +78,8 @@ class _Trace:
     lost_primary: int = 0
     was_rotated: bool = False
     """Whether the lost primary version came from a plain rotation, which the restore can repeat."""
+    is_unexplained: bool = False
+    """Whether the lost primary version came from a command that is not replayed, as a partner's does."""
     may_stand_in: bool = False
     """Whether only a lost rotation has deactivated the old primary version."""
     stops: set[str] = field(default_factory=set)
@@ -332,6 +334,8 @@ class KeyReplay:
         if record.method == "activate_version":
             is_repeatable = bool(key.lead_time_ms) and record.version in trace.generated
             self._lose_primary(trace, record.version, was_rotated=is_repeatable)
+            trace.is_unexplained = record.version not in trace.lost
+            trace.lost.setdefault(record.version, record.time_ms)
         elif record.method in ("abort_version", versions.DESTROY):
             trace.lost.pop(record.version, None)
         elif record.version != trace.lost_primary or record.method == "reject_version":
@@ -345,6 +349,7 @@ class KeyReplay:
         key = self._state.keys[trace.key.key_id]
         trace.may_stand_in = trace.may_stand_in if trace.lost_primary else not key.deactivate_ms
         trace.lost_primary, trace.was_rotated, trace.stops = number, was_rotated, set()
+        trace.is_unexplained = False
         if key.primary and self._state.versions[key.key_id, key.primary].state is not VersionState.DESTROYED:
             self._note(trace, key.primary)
             versions.end_use(self._state, key, self._state.versions[key.key_id, key.primary], revokes=False)
@@ -362,6 +367,8 @@ class KeyReplay:
         """For a key that was encrypting with a lost version."""
         state, key = self._state, self._state.keys[trace.key.key_id]
         primary = state.versions.get((key.key_id, key.primary))
+        if trace.is_unexplained and not (primary and primary.partner):
+            trace.may_stand_in = False  # a partner could not decrypt what a local version encrypts
         if primary is not None and trace.may_stand_in and _can_stand_in(state, key, primary):
             key = rules.with_next_rotation(state, replace(key, deactivate_ms=UNSET))
             versions.store(state, key, replace(primary, state=VersionState.ACTIVE))
@@ -372,8 +379,22 @@ class KeyReplay:
         elif trace.was_rotated and not key.disabled:
             findings.rotations[key.key_id] = key.primary
         else:
-            text = "its primary version is lost; give it a new one with `qkms keys rotate`, or import one"
+            advice = advise_new_version(key)
+            if trace.is_unexplained and not key.partner_id:
+                advice = (
+                    "if it was shared with a partner, do not rotate the key: tell the partner, and draw a new "
+                    f"one with `qkms keys stage {key.key_id} --partner ID`. Otherwise {advice}"
+                )
+            text = f"its primary version is lost; {advice}"
             findings.unapplied.append(Finding(f"keys/{key.key_id}", text, trace.lost.get(trace.lost_primary, 0)))
+
+
+def advise_new_version(key: KeyRecord) -> str:
+    """How an operator replaces the primary version."""
+    if key.partner_id:
+        command = f"qkms keys stage {key.key_id} --partner {key.partner_id}"
+        return f"tell {key.partner_id} to stop using it, and draw a new one with `{command}`"
+    return "give it a new one with `qkms keys rotate`, or import one"
 
 
 def _cancels_request(record: Mutation) -> bool:

@@ -4,6 +4,7 @@ import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import invariant, precondition, rule
 from msgspec.structs import replace
+from tests.unit.qkms_node.service.restore.test_replay import catch_up, save, texts
 
 from ledger_machine import LedgerMachine, run
 from ledger_world import HOUR_MS, NODES, World, new, request
@@ -12,7 +13,9 @@ from qkms_node.ledger import commands as c
 from qkms_node.ledger.history.records import HistoryCause
 from qkms_node.ledger.keys.numbers import iterate_numbers, next_number
 from qkms_node.ledger.keys.records import PartnerRecord
+from qkms_node.ledger.keys.usage import Use, version_for
 from qkms_node.ledger.members.cluster_version import RELEASE_0_5, required_version
+from qkms_node.ledger.state import Refusal
 
 KEY = "shared"
 
@@ -103,6 +106,42 @@ def test_aborting_the_first_shared_version_frees_the_key():
     world.do(offer(world, "k1"))
     world.do(c.AbortVersion(request(), KEY, 2, "the wrong key"))
     assert world.rotate(1, key_id=KEY).changed
+
+
+@pytest.mark.parametrize("before", ["no version", "local version", "shared version"])
+def test_no_local_version_stands_in_for_a_shared_one_that_a_restore_loses(before):
+    world = begin()
+    if before == "local version":
+        world.rotate(0, key_id=KEY)
+    elif before == "shared version":
+        share(world, "k0")
+    backup = save(world)
+    share(world)
+    lost = world.state.keys[KEY].primary
+    world.state, findings = catch_up(backup, world)
+
+    assert list(texts(findings.lost)) == [f"keys/{KEY}/versions/{lost}"]
+    partner = "bank" if before == "shared version" else "ID"
+    assert f"qkms keys stage {KEY} --partner {partner}" in texts(findings.unapplied)[f"keys/{KEY}"]
+    assert not findings.rotations
+    if before == "shared version":
+        assert version_for(world.state, KEY, 1, Use.PROTECT)
+    else:
+        with pytest.raises(Refusal):
+            version_for(world.state, KEY, 1, Use.PROTECT)
+    share(world, "k2")
+
+
+def test_if_both_sides_drew_both_must_abort():
+    world = begin()
+    world.do(offer(world, "ours"))
+    assert "abort version 1 here too" in world.do(offer(world, "theirs", 1)).message
+
+
+@pytest.mark.parametrize("required", [Grade.PQC, Grade.QKD_PQC])
+def test_no_root_helps_a_key_that_requires_pqc(required):
+    world = begin(required_grade=int(required))
+    assert "use another key" in world.do(offer(world, "k1")).message
 
 
 def test_the_qkd_key_of_a_root_is_refused():
