@@ -113,6 +113,19 @@ async def test_a_ticket_that_is_repeated_late_altered_or_for_another_key_changes
     assert [each.version for each in await sim.operator.list_versions(KEY)] == [1, 7]
 
 
+@simulated(policy="pqc_only")
+async def test_a_ticket_at_two_nodes_at_once_stages_one_version(sim):
+    partner, other = await connect(sim), sim.hosts["node-3"]
+    other.config = replace(other.config, partners=sim.hosts[HOME].config.partners)
+    await other.stop()
+    await wait_for_root(sim)
+    ticket = await partner.draw(1)
+    clients = [sim.connect(OPERATOR, [name]) for name in (HOME, "node-3")]
+    both = await asyncio.gather(*(each.stage_partner_version(KEY, "bank", ticket=ticket) for each in clients))
+    assert sorted(each.already_staged for each in both) == [False, True]
+    await partner.activate(1, partner.key.key)
+
+
 @pytest.mark.parametrize("protocol", ["etsi014", "skip"])
 @simulated(policy="pqc_only")
 async def test_a_retried_draw_gives_the_same_ticket(sim, protocol):

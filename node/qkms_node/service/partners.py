@@ -4,6 +4,7 @@ A KME delivers each key once, and a ticket may arrive any number of times. So al
 before the KME is asked, and a fetched key waits in memory until the ledger has it (`qkd.partner_link`).
 """
 
+import asyncio
 from collections.abc import Mapping
 
 from msgspec.structs import replace
@@ -34,6 +35,9 @@ from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.qkd.link_policy import AdmittedKey
 from qkms_node.service.qkd.partner_link import PartnerLink
 from qkms_node.service.root_store.roots import RootStore
+
+OTHER_NODE_S = 1.0
+"""How long another node that has collected a key may take to stage it."""
 
 
 class PartnerStaging:
@@ -102,7 +106,12 @@ class PartnerStaging:
 
         # A key_ID has no line break, so no ticket can name the key that another caller has drawn.
         name = ticket.qkd_key_id.lower() or f"{request.request_id}\n{request.fingerprint.hex()}"
-        key = await link.fetch(name, ticket.qkd_key_id, self._is_used)
+        try:
+            key = await link.fetch(name, ticket.qkd_key_id, self._is_used)
+        except QkmsError as error:
+            if error.code == "TICKET_REJECTED" and (known := await self._find_staged_elsewhere(draft, ticket)):
+                return _require_same(known, ticket)
+            raise
 
         async def propose() -> StagePartnerVersion:
             return self._complete(draft, algorithm, ticket, key)
@@ -110,6 +119,14 @@ class PartnerStaging:
         outcome = await self._materials.submit(propose, request)
         link.release(name)
         return _require_same(outcome, ticket)
+
+    async def _find_staged_elsewhere(self, draft: StagePartnerVersion, ticket: Ticket) -> Outcome | None:
+        """The KME may lack a key because another node with this link got the same ticket a moment earlier."""
+        await asyncio.sleep(OTHER_NODE_S)
+        await self._freshness.ensure(LINEARIZABLE)
+        self._guard.still(draft.request.principal, "keys.import", draft.key_id)
+        with self._store.view() as state:
+            return find_staged(state, draft.key_id, draft.partner.partner_id, ticket.qkd_key_id)
 
     def _complete(
         self, draft: StagePartnerVersion, algorithm: str, ticket: Ticket, key: AdmittedKey
