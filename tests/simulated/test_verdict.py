@@ -100,7 +100,9 @@ async def test_keys_are_served_without_a_quorum_as_long_as_the_verdict_says(sim)
     with sim.isolate(cut_off):
         await asyncio.sleep(7)
         whole, alone = await ask(sim), await ask(sim, [cut_off])
-        assert (whole.writes, whole.node_failures, names(whole)) == (True, 0, ["node-lagging"])
+        assert (whole.writes, whole.node_failures) == (True, 0)
+        assert names(whole) == ["site-not-served", "connection-broken", "connection-broken", "node-lagging"]
+        assert "stops serving keys in" in whole.findings[0].message
         assert (alone.writes, alone.keys) == (False, True)
         await asyncio.sleep(alone.keys_left.total_seconds() - 1)
         await client.encrypt("data", b"x")
