@@ -59,7 +59,13 @@ def test_every_page_works_while_nodes_fail(make_world):
         assert list(load_profile(profile).endpoints) == ["node-3"]
         with open_console(browser, profile) as page:
             visit_all(
-                page, "down", ("writes work; the cluster can take 0", "node-1 is down", "link node-1 - node-2")
+                page,
+                "down",
+                (
+                    "writes work, except in site kme-1; the cluster can take 0",
+                    "node-1 is down",
+                    "link node-1 - node-2",
+                ),
             )
             at(page, "/")
             for number in (1, 2, 3):

@@ -22,7 +22,11 @@ from qkms_dev.cluster.waits import patient
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 # A transfer needs a second node, and a session a peer: see simulated/test_every_mutation_has_one_effect.py.
-NOT_HERE = {"commands": {"cluster transfer"}, "sdk": {"transfer_leadership", "close_session", "query_audit"}}
+# A partner needs a link: see simulated/test_partners.py.
+NOT_HERE = {
+    "commands": {"cluster transfer"},
+    "sdk": {"transfer_leadership", "close_session", "query_audit", "stage_partner_version"},
+}
 # What docs/internals/consistency.md lists as different in a repeat.
 CURRENT = {
     "sites": {"topology"},
