@@ -4,6 +4,7 @@ Services call through the SDK, and encryptors over HTTPS. Faults go through the 
 API.
 """
 
+import ssl
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -19,7 +20,6 @@ from qkms_dev.cluster.config import ENCRYPTORS, EVERY_NODE
 from qkms_dev.cluster.observe import LEADER_TIMEOUT_S, describe_root
 from qkms_dev.cluster.waits import NotYet, OnProgress, wait_for
 from qkms_dev.cluster.world import World
-from qkms_qkd.http.tls import TlsFiles, client_context
 
 KEY = "orders"
 CONTEXT = {"tenant": "acme", "table": "cards"}
@@ -150,7 +150,8 @@ class Tour:
     def _ask(self, sae: Identity, node: str, path: str) -> Any:
         """Returns the key in a response of ETSI GS QKD 014. Raises NotYet."""
         cluster, issued = self._cluster, self._cluster.authority.issue(sae)
-        context = client_context(TlsFiles(issued.ca, issued.certificate, issued.private_key))
+        context = ssl.create_default_context(cafile=issued.ca)
+        context.load_cert_chain(issued.certificate, issued.private_key)
         address = f"{cluster.network.host(node)}:{cluster.layout.node_ports[node].northbound}"
         response = httpx.get(f"https://{address}/api/v1/keys/{path}", verify=context, trust_env=False, timeout=30)
         if response.is_error:
