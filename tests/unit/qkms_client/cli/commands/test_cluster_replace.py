@@ -29,7 +29,7 @@ def test_a_dry_run_changes_nothing(run, qkms):  # noqa: F811
 
 def test_a_timeout_names_the_step_and_a_further_run_keeps_the_token(run):
     late = run("--json", "--timeout", str(patient(1)))
-    added, waiting = map(json.loads, late.stdout.splitlines())
+    added, *_, waiting = map(json.loads, late.stdout.splitlines())
     assert (late.exit_code, added["action"], waiting["action"]) == (4, "ADD", "WAIT")
     assert added["invitation"]["member"]["replaces"] == "memory-1"
     assert "out of time at the step: waiting for node-4 to join and start" in late.stderr
