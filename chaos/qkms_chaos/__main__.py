@@ -9,14 +9,14 @@ from rich.console import Console
 
 from qkms.cli.parameters import DiskPath
 from qkms.cli.program import Program
-from qkms_chaos.bench.api import bench_api_command
-from qkms_chaos.bench.capacity import bench_capacity_command
-from qkms_chaos.bench.command import bench_consensus_command, bench_snapshots_command
-from qkms_chaos.bench.keys import bench_keys_command
-from qkms_chaos.bench.learners import bench_learners_command
-from qkms_chaos.bench.logins import bench_logins_command
-from qkms_chaos.bench.policies import bench_policies_command
-from qkms_chaos.bench.services import bench_services_command
+from qkms_chaos.bench.api.command import bench_api_command
+from qkms_chaos.bench.api.learners import bench_learners_command
+from qkms_chaos.bench.clients.logins import bench_logins_command
+from qkms_chaos.bench.clients.services import bench_services_command
+from qkms_chaos.bench.raft.command import bench_consensus_command, bench_snapshots_command
+from qkms_chaos.bench.records.capacity import bench_capacity_command
+from qkms_chaos.bench.records.keys import bench_keys_command
+from qkms_chaos.bench.records.policies import bench_policies_command
 from qkms_chaos.checking.command import check_command
 from qkms_chaos.planted.command import planted_command
 from qkms_chaos.scenarios.cap_command import cap_table_command

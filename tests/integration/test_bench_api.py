@@ -6,11 +6,11 @@ from dataclasses import replace
 import pytest
 
 from qkms.tls import HYBRID_GROUP
-from qkms_chaos.bench.api import Settings, bench_api
-from qkms_chaos.bench.api_servers import CRYPTO, PEER, TRANSIT, single_node
-from qkms_chaos.bench.api_work import WORK
-from qkms_chaos.bench.load import CallsRefused
-from qkms_chaos.bench.vault import installed
+from qkms_chaos.bench.api.command import Settings, bench_api
+from qkms_chaos.bench.api.servers import CRYPTO, PEER, TRANSIT, single_node
+from qkms_chaos.bench.api.vault import installed
+from qkms_chaos.bench.api.work import WORK
+from qkms_chaos.bench.measure.load import CallsRefused
 
 pytestmark = [pytest.mark.slow, pytest.mark.cluster]
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from qkms_chaos.bench.learners import bench_learners
+from qkms_chaos.bench.api.learners import bench_learners
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

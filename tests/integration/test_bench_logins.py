@@ -2,7 +2,7 @@
 
 import pytest
 
-from qkms_chaos.bench import logins
+from qkms_chaos.bench.clients import logins
 from qkms_dev.cluster.waits import patient
 
 pytestmark = pytest.mark.slow

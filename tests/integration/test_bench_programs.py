@@ -4,10 +4,10 @@ import sys
 
 import pytest
 
-from qkms_chaos.bench import api_programs
-from qkms_chaos.bench.api_programs import Program, bench_programs, format_programs, measure_program
-from qkms_chaos.bench.load import CallsRefused
-from qkms_chaos.bench.vault import installed
+from qkms_chaos.bench.api import programs as api_programs
+from qkms_chaos.bench.api.programs import Program, bench_programs, format_programs, measure_program
+from qkms_chaos.bench.api.vault import installed
+from qkms_chaos.bench.measure.load import CallsRefused
 
 pytestmark = [pytest.mark.slow, pytest.mark.cluster]
 

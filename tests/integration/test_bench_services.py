@@ -2,7 +2,7 @@
 
 import pytest
 
-from qkms_chaos.bench import services
+from qkms_chaos.bench.clients import services
 
 pytestmark = pytest.mark.slow
 

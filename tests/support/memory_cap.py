@@ -5,7 +5,7 @@ import resource
 from contextlib import contextmanager
 from pathlib import Path
 
-from qkms_chaos.bench.machine import memory, reset_peak
+from qkms_chaos.bench.measure.machine import memory, reset_peak
 
 MIB = 1 << 20
 RESERVED_MIB = 192

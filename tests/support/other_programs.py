@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from qkms_chaos.bench.vault import OFFLINE
+from qkms_chaos.bench.api.vault import OFFLINE
 
 FOLDER = Path(__file__).resolve().parents[2] / ".tools" / "others" / "bin"
 OPTIONAL = "this optional program is not installed: "

@@ -6,8 +6,8 @@ import pytest
 from rich.console import Console
 
 from processes import at_work_on
-from qkms_chaos.bench import consensus
-from qkms_chaos.bench.consensus import bench_consensus
+from qkms_chaos.bench.raft import consensus
+from qkms_chaos.bench.raft.consensus import bench_consensus
 
 pytestmark = pytest.mark.slow
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from qkms_chaos.bench.figures import Load, Spread, load_of, median_load, percentile, spread_of
+from qkms_chaos.bench.measure.figures import Load, Spread, load_of, median_load, percentile, spread_of
 
 
 @pytest.mark.parametrize(

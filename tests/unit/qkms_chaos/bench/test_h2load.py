@@ -3,7 +3,14 @@
 import pytest
 from google.protobuf.wrappers_pb2 import BytesValue
 
-from qkms_chaos.bench.h2load import Summary, Unreadable, grpc_frame, parse_latencies, parse_summary, put_request
+from qkms_chaos.bench.measure.h2load import (
+    Summary,
+    Unreadable,
+    grpc_frame,
+    parse_latencies,
+    parse_summary,
+    put_request,
+)
 
 OUTPUT = """\
 finished in 240.97ms, 8299.82 req/s, 538.29KB/s

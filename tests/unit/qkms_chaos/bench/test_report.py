@@ -4,9 +4,9 @@ import io
 
 from rich.console import Console
 
-from qkms_chaos.bench.figures import Load, Spread
-from qkms_chaos.bench.measurements import Recovery
-from qkms_chaos.bench.report import Result, goals, ratios, show
+from qkms_chaos.bench.measure.figures import Load, Spread
+from qkms_chaos.bench.raft.measurements import Recovery
+from qkms_chaos.bench.raft.report import Result, goals, ratios, show
 
 
 def load(per_s: float, p99_ms: float = 5) -> Load:

@@ -12,13 +12,13 @@ import pytest
 from rich.console import Console
 
 from processes import at_work_on
-from qkms_chaos.bench import snapshots
-from qkms_chaos.bench.figures import Latencies, latencies_of
-from qkms_chaos.bench.ledger_fill import count, filled
-from qkms_chaos.bench.machine import memory
-from qkms_chaos.bench.rounds import Gap, Gaps, RoundGauge, gaps_of
-from qkms_chaos.bench.snapshot_report import Held, Phase, SnapshotResult, goals, show
-from qkms_chaos.bench.snapshots import bench_snapshots
+from qkms_chaos.bench.measure.figures import Latencies, latencies_of
+from qkms_chaos.bench.measure.ledger_fill import count, filled
+from qkms_chaos.bench.measure.machine import memory
+from qkms_chaos.bench.raft import snapshots
+from qkms_chaos.bench.raft.rounds import Gap, Gaps, RoundGauge, gaps_of
+from qkms_chaos.bench.raft.snapshot_report import Held, Phase, SnapshotResult, goals, show
+from qkms_chaos.bench.raft.snapshots import bench_snapshots
 
 
 def test_the_ledger_has_records_of_every_kind_and_nothing_is_due() -> None:

@@ -1,0 +1,105 @@
+"""The work that `bench-api` compares, as requests to the transit API and to CryptoService."""
+
+import base64
+import secrets
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from itertools import repeat
+
+from google.protobuf.message import Message
+
+from qkms.v1 import crypto_pb2 as pb
+from qkms_chaos.bench.measure.h2_client import headers
+from qkms_chaos.bench.measure.load import Request, post
+
+DATA = bytes(range(256))
+BATCH_ITEMS = 64
+_BASE64 = base64.b64encode(DATA).decode()
+CONTEXT = secrets.token_hex(12)
+"""Stands for the context, and is replaced in each call. Hexadecimal digits are valid base64."""
+
+
+@dataclass(frozen=True)
+class Key:
+    """A key's algorithm in qkms, and the parameters that create it in Vault."""
+
+    algorithm: str
+    in_vault: Mapping[str, object]
+
+
+KEYS = {
+    "aes": Key("AES_256_GCM", {}),
+    "derived": Key("AES_256_GCM", {"derived": True}),
+    "hmac": Key("HMAC_SHA256", {"type": "hmac", "key_size": 32}),
+    "p256": Key("ECDSA_P256_SHA256", {"type": "ecdsa-p256"}),
+    "rsa": Key("RSA_3072_PSS_SHA256", {"type": "rsa-3072"}),
+}
+
+
+@dataclass(frozen=True)
+class Work:
+    """One row. `minimum_bytes`: a shorter response lacks the result, as when the items of a batch fail."""
+
+    title: str
+    path: str
+    body: Mapping[str, object]
+    method: str
+    message: Message
+    minimum_bytes: int
+    items: int = 1
+
+    def encode_for_transit(self, address: str, token: str) -> Request:
+        """The request to a transit API."""
+        return post(address, token, f"transit/{self.path}", self.body)
+
+    def encode_for_grpc(self) -> Request:
+        """The request to CryptoService."""
+        return headers(f"CryptoService/{self.method}"), self.message.SerializeToString()
+
+
+def vary(request: Request) -> Iterator[Request]:
+    """Repeats a request without end, each time with a new context if it has one."""
+    head, body = request
+    before, found, after = body.partition(CONTEXT.encode())
+    if not found:
+        return repeat((head, body))
+    return ((head, before + secrets.token_hex(12).encode() + after) for _ in repeat(None))
+
+
+_ENCRYPT = pb.EncryptRequest(name="keys/aes", plaintext=DATA)
+
+WORK = {
+    "encrypt": Work("encrypt", "encrypt/aes", {"plaintext": _BASE64}, "Encrypt", _ENCRYPT, len(DATA)),
+    "context": Work(
+        "encrypt, new context",
+        "encrypt/derived",
+        {"plaintext": _BASE64, "context": CONTEXT},
+        "Encrypt",
+        pb.EncryptRequest(name="keys/derived", plaintext=DATA, context={"record": CONTEXT}),
+        len(DATA),
+    ),
+    "datakey": Work(
+        "data key", "datakey/plaintext/aes", {}, "GenerateDataKey", pb.GenerateDataKeyRequest(name="keys/aes"), 64
+    ),
+    "hmac": Work("HMAC", "hmac/hmac", {"input": _BASE64}, "Mac", pb.MacRequest(name="keys/hmac", data=DATA), 32),
+    "p256": Work(
+        "sign, P-256", "sign/p256", {"input": _BASE64}, "Sign", pb.SignRequest(name="keys/p256", message=DATA), 64
+    ),
+    "rsa": Work(
+        "sign, RSA-3072",
+        "sign/rsa",
+        {"input": _BASE64},
+        "Sign",
+        pb.SignRequest(name="keys/rsa", message=DATA),
+        384,
+    ),
+    "batch": Work(
+        f"batch of {BATCH_ITEMS}, per item",
+        "encrypt/aes",
+        {"batch_input": [{"plaintext": _BASE64}] * BATCH_ITEMS},
+        "Batch",
+        pb.BatchRequest(calls=[pb.CryptoCall(encrypt=_ENCRYPT)] * BATCH_ITEMS),
+        BATCH_ITEMS * (len(DATA) + 28),
+        BATCH_ITEMS,
+    ),
+}

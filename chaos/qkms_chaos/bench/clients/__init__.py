@@ -1,0 +1,1 @@
+"""What many clients cost: `bench-logins` and `bench-services`, each in the module of its name."""

@@ -1,0 +1,48 @@
+"""Established clients that keep calling while a benchmark loads the cluster."""
+
+import time
+from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from dataclasses import dataclass
+from threading import Event
+
+from qkms_chaos.bench.measure.figures import Latencies, latencies_of
+from qkms_client.errors import QkmsError
+
+PAUSE_S = 0.1
+
+
+@dataclass(frozen=True)
+class Probe:
+    """The calls of one kind. `latencies` includes those that failed; `last_error`: of the last one."""
+
+    latencies: Latencies
+    failed: int
+    last_error: str
+
+
+@contextmanager
+def keep_calling(calls: Mapping[str, Callable[[], object]]) -> Iterator[dict[str, Probe]]:
+    """Repeats each call, with pauses, while the block runs. What it yields is filled afterwards."""
+    stop, probes = Event(), dict[str, Probe]()
+
+    def repeat(call: Callable[[], object]) -> Probe:
+        times: list[float] = []
+        failed, last_error = 0, ""
+        while not times or not stop.wait(PAUSE_S):
+            begun = time.perf_counter()
+            try:
+                call()
+            except QkmsError as error:
+                failed, last_error = failed + 1, str(error)
+            times.append(time.perf_counter() - begun)
+        return Probe(latencies_of(times), failed, last_error)
+
+    with ThreadPoolExecutor(len(calls)) as threads:
+        running = {name: threads.submit(repeat, call) for name, call in calls.items()}
+        try:
+            yield probes
+        finally:
+            stop.set()
+    probes |= {name: each.result() for name, each in running.items()}

@@ -1,0 +1,1 @@
+"""What all benchmarks share: load generators, a filled ledger, readings of the machine, and the arithmetic."""
