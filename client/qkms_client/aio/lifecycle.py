@@ -321,7 +321,7 @@ class AsyncLifecycleCalls(AsyncRunner):
         and AuditUnavailable, unless every member responds and has a complete log of its calls in that period.
 
         Only calls are checked, so backups and other data that nobody reads meanwhile are lost with the version.
-        Find sealed files with `inspect_file`, and move them with `rewrap_file`.
+        Find encrypted files with `inspect_file`, and move them with `rewrap_file`.
         """
         ids = (new_request_id(None), new_request_id(None))
         flow = retirement.retire_version(self._rules, key, version, quiet, datetime.now(UTC), ids, timeout)

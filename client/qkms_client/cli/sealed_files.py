@@ -1,4 +1,4 @@
-"""Finds sealed files among paths and in folders, by their content, and reports those that fail."""
+"""Finds encrypted files among paths and in folders, by their content, and reports those that fail."""
 
 import io
 import os
@@ -25,7 +25,7 @@ SUFFIX = ".age"
 
 @dataclass(frozen=True)
 class Found:
-    """A sealed file. `named`: on the command line, rather than found in a folder."""
+    """An encrypted file. `named`: on the command line, rather than found in a folder."""
 
     path: str
     header: SealedFile

@@ -92,7 +92,7 @@ class FileCalls(CryptoCalls):
         done: Callable[[int], None] = files.ignore_progress,
         timeout: float | None = None,
     ) -> RewrappedFile:
-        """Moves a sealed file to the primary version of `key`, or from `key` to the key `to`. Its payload, its
+        """Moves an encrypted file to the primary version of `key`, or from `key` to the key `to`. Its payload, its
         armor and its other recipients stay as they are.
 
         Without `target`, the file is replaced atomically, with the same owner and mode, unless it is already under

@@ -1,4 +1,4 @@
-"""What the header of a sealed file says, and the result of rewrapping it."""
+"""What the header of an encrypted file says, and the result of rewrapping it."""
 
 from qkms_client.types.frozen import frozen
 

@@ -1,4 +1,4 @@
-"""`qkms inspect-file`: shows which key versions sealed files need."""
+"""`qkms inspect-file`: shows which key versions encrypted files need."""
 
 from collections import Counter
 

@@ -1,4 +1,4 @@
-"""`qkms rewrap-file`: moves sealed files, or lines of ciphertexts, to the primary version; shows progress."""
+"""`qkms rewrap-file`: moves encrypted files, or lines of ciphertexts, to the primary version; shows progress."""
 
 import base64
 import binascii
@@ -32,9 +32,9 @@ from qkms_client.cli.sealed_files import SUFFIX, peek_start
     "--out",
     "target",
     type=options.FileName(),
-    help="New file, in the same format; with --resume, the unfinished one. Default for sealed files: in place.",
+    help="New file, in the same format; with --resume, the unfinished one. Default for encrypted files: in place.",
 )
-@click.option("--to", metavar="KEY", help="Sealed files: move them to this other key.")
+@click.option("--to", metavar="KEY", help="Encrypted files: move them to this other key.")
 @click.option("--resume", is_flag=True, help="Lines: continue after the last complete line of the output.")
 @click.option(
     "--in-flight",
@@ -59,9 +59,9 @@ def rewrap_file(
 ) -> None:
     """Move encrypted files or ciphertexts to the primary version.
 
-    SOURCE is a sealed file, or a folder to search with its subfolders for files under KEY. Each gets a new header
+    SOURCE is an encrypted file, or a folder to search recursively for files under KEY. Each gets a new header
     and is replaced atomically, unless it is already current. You need crypto.rewrap and crypto.decrypt. The exit
-    code is 7 if some of several files failed, and 3 if KEY does not exist or all sealed files have other keys.
+    code is 7 if some of several files failed, and 3 if KEY does not exist or all encrypted files have other keys.
 
     Or SOURCE has one ciphertext per line, in base64, and needs --out. The output keeps the order; ciphertexts of
     the primary version are copied. If the command is interrupted, run it again with --resume.

@@ -1,4 +1,4 @@
-"""`qkms rewrap-file` for sealed files: one into a new file, or any number in place."""
+"""`qkms rewrap-file` for encrypted files: one into a new file, or any number in place."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -99,7 +99,7 @@ class SealedRewrap:
             require_key(client, self.key, client.decrypt)
 
     def _report_no_match(self, client: "Client") -> None:
-        """Fails, unless the key exists and there is no sealed file at all, as before the first backup."""
+        """Fails, unless the key exists and there is no encrypted file at all, as before the first backup."""
         require_key(client, self.key, client.decrypt)
         problem = f"no file is sealed under {key_name(self.key)}"
         if not self._search.found:

@@ -44,7 +44,7 @@ def retire(settings: Settings, key: str, version: int, quiet: float) -> None:
     It schedules nothing unless every member has a complete log of its calls since the version was disabled.
 
     Only calls are checked. Backups and other data that nobody reads meanwhile are lost with the version: count
-    sealed files with `qkms inspect-file`, and move them with `qkms rewrap-file`.
+    encrypted files with `qkms inspect-file`, and move them with `qkms rewrap-file`.
 
     `enable` and `restore` undo the steps. You need permission for audit.query. The exit code is 3 if a call
     still needed the version.
