@@ -1,0 +1,52 @@
+"""The pages for someone who upgrades keep their order when a release is added to them."""
+
+import re
+from pathlib import Path
+
+ROOT = Path(__file__).parents[2]
+SEVERITIES = ["Critical", "High", "Medium", "Low"]
+
+
+def sections(path, prefix):
+    """The text under each second-level heading that begins with `prefix`, by the rest of that heading."""
+    parts = re.split(r"^## (.*)\n", (ROOT / path).read_text(), flags=re.MULTILINE)[1:]
+    found = {
+        heading.removeprefix(prefix): text
+        for heading, text in zip(parts[::2], parts[1::2], strict=True)
+        if heading.startswith(prefix)
+    }
+    assert found
+    return found
+
+
+def test_the_index_lists_every_advisory_with_its_severity():
+    page = "docs/releases/advisories.md"
+    (index,) = sections(page, "Index").values()
+    listed = re.split(r"^\*\*\[(.*)\]\(.*\n", index, flags=re.MULTILINE)[1:]
+    tables = dict(zip(listed[::2], listed[1::2], strict=True))
+    published = sections(page, "Published with ")
+
+    assert list(tables) == list(published)
+    for release, text in published.items():
+        advisories = re.findall(r"^### (.*)\n\n(?:\*\*(\w+)\.\*\*)?", text, flags=re.MULTILINE)
+        rows = re.findall(r"^\| (\w+) \| \[(.*)\]\(#", tables[release], flags=re.MULTILINE)
+        assert [(title, severity) for severity, title in rows] == advisories
+        ranks = [SEVERITIES.index(severity) for _, severity in advisories]
+        assert ranks == sorted(ranks), release
+
+
+def test_the_checklists_link_to_every_critical_advisory():
+    checklists = "".join(sections("docs/operate/upgrade.md", "Checklist for ").values())
+    (index,) = sections("docs/releases/advisories.md", "Index").values()
+
+    anchors = re.findall(r"^\| Critical \| \[.*\]\((#.*?)\)", index, flags=re.MULTILINE)
+
+    assert anchors
+    assert [anchor for anchor in anchors if f"advisories.md{anchor})" not in checklists] == []
+
+
+def test_each_checklist_goes_from_before_to_after():
+    for release, text in sections("docs/operate/upgrade.md", "Checklist for ").items():
+        phases = re.findall(r"^\*\*(\w+)\*\*$", text, flags=re.MULTILINE)
+        assert phases, release
+        assert phases == [phase for phase in ("Before", "During", "After") if phase in phases], release
