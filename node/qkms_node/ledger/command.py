@@ -5,7 +5,11 @@ under `t`. The commands themselves are in the folders of their subjects;
 `commands` gathers them.
 """
 
+from typing import ClassVar
+
 import msgspec
+
+from qkms_node.ledger.facts import Facts
 
 
 class Ownership(msgspec.Struct, frozen=True):
@@ -35,6 +39,9 @@ class Request(msgspec.Struct, frozen=True):
 
 class Command(msgspec.Struct, frozen=True, tag_field="t", forbid_unknown_fields=True):
     """Base of all commands."""
+
+    FACTS: ClassVar[Facts]
+    """Each command declares its own; `commands` cannot be imported otherwise."""
 
 
 class ClientCommand(Command, frozen=True):

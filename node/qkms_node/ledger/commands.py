@@ -24,6 +24,7 @@ from qkms_node.ledger.backups.commands import *
 from qkms_node.ledger.certificates.commands import *
 from qkms_node.ledger.certificates.records import RevocationRecord
 from qkms_node.ledger.command import *
+from qkms_node.ledger.facts import Facts, Restore, Room, Safeguard
 from qkms_node.ledger.history.commands import *
 from qkms_node.ledger.issuers.commands import *
 from qkms_node.ledger.issuers.records import IssuerRecord
@@ -51,6 +52,8 @@ class UnknownCommand(Exception):
 class AdvanceTime(Command, frozen=True, tag="advance_time"):
     """Changes nothing itself; carries the leader's time, so that scheduled actions run when due."""
 
+    FACTS = Facts(since=1, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
+
 
 AnyCommand = Command
 
@@ -59,6 +62,8 @@ def _kinds(parent: type[Command]) -> Iterator[type[Command]]:
     """The commands themselves: types that no other one extends."""
     children = parent.__subclasses__()
     if not children:
+        if "FACTS" not in vars(parent):
+            raise TypeError(f"the command {parent.__name__} must declare its FACTS; see qkms_node.ledger.facts")
         yield parent
     for child in children:
         yield from _kinds(child)
@@ -66,6 +71,11 @@ def _kinds(parent: type[Command]) -> Iterator[type[Command]]:
 
 COMMANDS = tuple(_kinds(Command))
 """Every command that this version knows."""
+
+
+def select_methods(*restores: Restore) -> frozenset[str]:
+    """The commands that a restore treats in one of these ways, as the `method` of their audit records."""
+    return frozenset(str(kind.__struct_config__.tag) for kind in COMMANDS if kind.FACTS.restore in restores)
 
 
 class Outcome(msgspec.Struct, frozen=True, omit_defaults=True):

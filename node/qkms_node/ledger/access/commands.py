@@ -5,6 +5,7 @@ from msgspec import UNSET, UnsetType
 from qkms_node.ledger.access.records import AnchorRecord, RuleRecord, TokenOptions
 from qkms_node.ledger.certificates.records import CertificateId
 from qkms_node.ledger.command import Command, Mutation
+from qkms_node.ledger.facts import Facts, Restore, Room, Safeguard
 
 
 class CreatePolicy(Mutation, frozen=True, tag="create_policy"):
@@ -13,6 +14,14 @@ class CreatePolicy(Mutation, frozen=True, tag="create_policy"):
     policy_id: str
     description: str
     rules: tuple[RuleRecord, ...]
+
+    FACTS = Facts(
+        since=1,
+        room=Room.WITHDRAWAL,
+        restore=Restore.UNDONE,
+        safeguard=Safeguard.NONE,
+        detail=("description", "rules"),
+    )
 
 
 class UpdatePolicy(Mutation, frozen=True, tag="update_policy"):
@@ -23,12 +32,22 @@ class UpdatePolicy(Mutation, frozen=True, tag="update_policy"):
     description: str
     rules: tuple[RuleRecord, ...]
 
+    FACTS = Facts(
+        since=1,
+        room=Room.WITHDRAWAL,
+        restore=Restore.MAY_RESTRICT,
+        safeguard=Safeguard.NONE,
+        detail=("description", "rules"),
+    )
+
 
 class DeletePolicy(Mutation, frozen=True, tag="delete_policy"):
     """Removes a policy that no role refers to."""
 
     policy_id: str
     expected_revision: int
+
+    FACTS = Facts(since=1, room=Room.WITHDRAWAL, restore=Restore.MAY_RESTRICT, safeguard=Safeguard.NONE, detail=())
 
 
 class CreateRole(Mutation, frozen=True, tag="create_role"):
@@ -38,6 +57,14 @@ class CreateRole(Mutation, frozen=True, tag="create_role"):
     description: str
     principals: tuple[str, ...]
     policies: tuple[str, ...]
+
+    FACTS = Facts(
+        since=1,
+        room=Room.WITHDRAWAL,
+        restore=Restore.UNDONE,
+        safeguard=Safeguard.NONE,
+        detail=("description", "principals", "policies"),
+    )
 
 
 class UpdateRole(Mutation, frozen=True, tag="update_role"):
@@ -49,12 +76,22 @@ class UpdateRole(Mutation, frozen=True, tag="update_role"):
     principals: tuple[str, ...]
     policies: tuple[str, ...]
 
+    FACTS = Facts(
+        since=1,
+        room=Room.WITHDRAWAL,
+        restore=Restore.MAY_RESTRICT,
+        safeguard=Safeguard.NONE,
+        detail=("description", "principals", "policies"),
+    )
+
 
 class DeleteRole(Mutation, frozen=True, tag="delete_role"):
     """Removes a role."""
 
     role_id: str
     expected_revision: int
+
+    FACTS = Facts(since=1, room=Room.WITHDRAWAL, restore=Restore.MAY_RESTRICT, safeguard=Safeguard.NONE, detail=())
 
 
 class CreateTenant(Mutation, frozen=True, tag="create_tenant"):
@@ -66,6 +103,8 @@ class CreateTenant(Mutation, frozen=True, tag="create_tenant"):
     max_keys: int
     max_versions: int
     max_sessions: int
+
+    FACTS = Facts(since=1, room=Room.REQUEST, restore=Restore.UNDONE, safeguard=Safeguard.NONE, detail=())
 
 
 class UpdateTenant(Mutation, frozen=True, tag="update_tenant"):
@@ -79,12 +118,16 @@ class UpdateTenant(Mutation, frozen=True, tag="update_tenant"):
     max_versions: int
     max_sessions: int
 
+    FACTS = Facts(since=1, room=Room.REQUEST, restore=Restore.UNDONE, safeguard=Safeguard.NONE, detail=())
+
 
 class DeleteTenant(Mutation, frozen=True, tag="delete_tenant"):
     """Removes a tenant's quotas."""
 
     tenant_id: str
     expected_revision: int
+
+    FACTS = Facts(since=1, room=Room.REQUEST, restore=Restore.UNDONE, safeguard=Safeguard.NONE, detail=())
 
 
 class CreateGrant(Mutation, frozen=True, tag="create_grant"):
@@ -97,11 +140,15 @@ class CreateGrant(Mutation, frozen=True, tag="create_grant"):
     context_keys: tuple[str, ...]
     ttl_ms: int
 
+    FACTS = Facts(since=1, room=Room.REQUEST, restore=Restore.UNDONE, safeguard=Safeguard.NONE, detail=())
+
 
 class RevokeGrant(Mutation, frozen=True, tag="revoke_grant"):
     """Ends a grant before it expires; the service has already authorised the caller."""
 
     grant_id: str
+
+    FACTS = Facts(since=1, room=Room.WITHDRAWAL, restore=Restore.DEFENCE, safeguard=Safeguard.NONE, detail=())
 
 
 class CreateToken(Mutation, frozen=True, tag="create_token"):
@@ -120,6 +167,10 @@ class CreateToken(Mutation, frozen=True, tag="create_token"):
     certificate: CertificateId | UnsetType = UNSET
     options: TokenOptions | UnsetType = UNSET
 
+    FACTS = Facts(
+        since=5, room=Room.REQUEST, restore=Restore.UNDONE, safeguard=Safeguard.NONE, detail=("principal",)
+    )
+
 
 class RenewToken(Mutation, frozen=True, tag="renew_token"):
     """Lets an access token expire `ttl_ms` from now, or at its `max_expire_ms`; 0: its own TTL."""
@@ -127,17 +178,23 @@ class RenewToken(Mutation, frozen=True, tag="renew_token"):
     token_id: str
     ttl_ms: int
 
+    FACTS = Facts(since=5, room=Room.REQUEST, restore=Restore.UNDONE, safeguard=Safeguard.NONE, detail=("ttl_ms",))
+
 
 class RevokeToken(Mutation, frozen=True, tag="revoke_token"):
     """Ends an access token; the service has already authorised the caller."""
 
     token_id: str
 
+    FACTS = Facts(since=5, room=Room.WITHDRAWAL, restore=Restore.DEFENCE, safeguard=Safeguard.NONE, detail=())
+
 
 class AnchorAudit(Mutation, frozen=True, tag="anchor_audit"):
     """Records the signed head of a node's call log."""
 
     anchor: AnchorRecord
+
+    FACTS = Facts(since=1, room=Room.REQUEST, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
 
 
 class RegisterAuditKey(Command, frozen=True, tag="register_audit_key"):
@@ -147,3 +204,5 @@ class RegisterAuditKey(Command, frozen=True, tag="register_audit_key"):
     audit_key_id: str
     ed25519_public: bytes
     mldsa65_public: bytes
+
+    FACTS = Facts(since=1, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())

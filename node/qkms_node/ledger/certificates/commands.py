@@ -1,9 +1,10 @@
-"""Commands on certificates. They need cluster version 8."""
+"""Commands on certificates."""
 
 import msgspec
 
 from qkms_node.ledger.certificates.records import CertificateId, Selector, Source
 from qkms_node.ledger.command import Command, Mutation
+from qkms_node.ledger.facts import Facts, Restore, Room, Safeguard
 
 NOW = 2**48 - 1
 """The latest time that a selector can have."""
@@ -19,6 +20,8 @@ class RevokeCertificates(Mutation, frozen=True, tag="revoke_certificates"):
     selector: Selector
     reason: str = ""
     at_most_now: bool | msgspec.UnsetType = msgspec.UNSET
+
+    FACTS = Facts(since=8, room=Room.WITHDRAWAL, restore=Restore.DEFENCE, safeguard=Safeguard.NONE, detail=())
 
 
 class ReportedCertificate(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -36,3 +39,5 @@ class RecordCertificates(Command, frozen=True, tag="record_certificates"):
 
     node_id: str
     certificates: tuple[ReportedCertificate, ...]
+
+    FACTS = Facts(since=8, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())

@@ -3,6 +3,7 @@
 from msgspec import UNSET, UnsetType
 
 from qkms_node.ledger.command import Mutation
+from qkms_node.ledger.facts import Facts, Restore, Room, Safeguard
 from qkms_node.ledger.history.records import HistoryCause
 
 
@@ -16,3 +17,5 @@ class StartHistory(Mutation, frozen=True, tag="start_history"):
     cause: HistoryCause
     now_ms: int
     doubtful: tuple[tuple[str, int], ...] | UnsetType = UNSET
+
+    FACTS = Facts(since=8, room=Room.REQUEST, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())

@@ -1,8 +1,9 @@
-"""Commands on issuers. They need cluster version 10."""
+"""Commands on issuers."""
 
 import msgspec
 
 from qkms_node.ledger.command import Mutation
+from qkms_node.ledger.facts import Facts, Restore, Room, Safeguard
 from qkms_node.ledger.issuers.records import IssuerSettings
 
 
@@ -26,6 +27,10 @@ class CreateIssuer(Mutation, frozen=True, tag="create_issuer"):
     issuer_id: str
     settings: IssuerSettings
 
+    FACTS = Facts(
+        since=10, room=Room.REQUEST, restore=Restore.UNDONE, safeguard=Safeguard.NONE, detail=("settings",)
+    )
+
 
 class UpdateIssuer(Mutation, frozen=True, tag="update_issuer"):
     """Changes an issuer, and with `revoke_logins` ends its logins; `expected_revision` 0 matches any."""
@@ -35,9 +40,19 @@ class UpdateIssuer(Mutation, frozen=True, tag="update_issuer"):
     changes: IssuerChanges
     revoke_logins: bool = False
 
+    FACTS = Facts(
+        since=10,
+        room=Room.WITHDRAWAL,
+        restore=Restore.DEFENCE,
+        safeguard=Safeguard.NONE,
+        detail=("changes", "revoke_logins"),
+    )
+
 
 class DeleteIssuer(Mutation, frozen=True, tag="delete_issuer"):
     """Removes an issuer, and ends its logins."""
 
     issuer_id: str
     expected_revision: int
+
+    FACTS = Facts(since=10, room=Room.WITHDRAWAL, restore=Restore.DEFENCE, safeguard=Safeguard.NONE, detail=())

@@ -6,6 +6,7 @@ import msgspec
 
 from qkms_node.keys.origin import Origin
 from qkms_node.ledger.command import Command, Mutation
+from qkms_node.ledger.facts import Facts, Restore, Room, Safeguard
 from qkms_node.ledger.keys.records import KeyRecord, PartnerRecord, TransitRecord, VersionRecord
 from qkms_node.ledger.kmip.records import KmipRecord
 
@@ -51,6 +52,8 @@ class CreateKey(Mutation, frozen=True, tag="create_key"):
     allow_older_versions: bool | msgspec.UnsetType = msgspec.UNSET
     lead_time_ms: int | msgspec.UnsetType = msgspec.UNSET
 
+    FACTS = Facts(since=1, room=Room.KEY, restore=Restore.ADDS_MATERIAL, safeguard=Safeguard.NONE, detail=())
+
 
 class KeyChanges(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
     """Fields of a key to set; None leaves a field unchanged."""
@@ -80,11 +83,24 @@ class UpdateKey(Mutation, frozen=True, tag="update_key"):
     changes: KeyChanges
     expected_revision: int = 0
 
+    def _select_detail(self) -> dict[str, object]:
+        return {"changes": msgspec.structs.replace(self.changes, labels=None)}
+
+    FACTS = Facts(
+        since=1,
+        room=Room.REQUEST,
+        restore=Restore.MAY_RESTRICT,
+        safeguard=Safeguard.CHECKED,
+        detail=_select_detail,
+    )
+
 
 class DisableKey(Mutation, frozen=True, tag="disable_key"):
     """Blocks every use of a key."""
 
     key_id: str
+
+    FACTS = Facts(since=1, room=Room.WITHDRAWAL, restore=Restore.MAY_RESTRICT, safeguard=Safeguard.NONE, detail=())
 
 
 class EnableKey(Mutation, frozen=True, tag="enable_key"):
@@ -92,12 +108,16 @@ class EnableKey(Mutation, frozen=True, tag="enable_key"):
 
     key_id: str
 
+    FACTS = Facts(since=1, room=Room.REQUEST, restore=Restore.UNDONE, safeguard=Safeguard.NONE, detail=())
+
 
 class DeleteKey(Mutation, frozen=True, tag="delete_key"):
     """Deletes a key whose versions are all destroyed; `expected_revision` 0 matches any revision."""
 
     key_id: str
     expected_revision: int = 0
+
+    FACTS = Facts(since=1, room=Room.WITHDRAWAL, restore=Restore.UNDONE, safeguard=Safeguard.NONE, detail=())
 
 
 class RotateKey(Mutation, frozen=True, tag="rotate_key"):
@@ -115,12 +135,25 @@ class RotateKey(Mutation, frozen=True, tag="rotate_key"):
     for_qkd: bool = False
     immediately: bool | msgspec.UnsetType = msgspec.UNSET
 
+    def _select_detail(self) -> dict[str, object]:
+        return {"version": self.new.version}
+
+    FACTS = Facts(
+        since=1,
+        room=Room.REQUEST,
+        restore=Restore.ADDS_MATERIAL,
+        safeguard=Safeguard.ROTATES,
+        detail=_select_detail,
+    )
+
 
 class BeginRotation(Mutation, frozen=True, tag="begin_rotation"):
     """Asks the leader to rotate a key after its lead time; `expected_primary` 0 matches any version."""
 
     key_id: str
     expected_primary: int = 0
+
+    FACTS = Facts(since=10, room=Room.REQUEST, restore=Restore.UNDONE, safeguard=Safeguard.ROTATES, detail=())
 
 
 class DeactivateVersion(Mutation, frozen=True, tag="deactivate_version"):
@@ -129,6 +162,8 @@ class DeactivateVersion(Mutation, frozen=True, tag="deactivate_version"):
     key_id: str
     version: int
 
+    FACTS = Facts(since=6, room=Room.WITHDRAWAL, restore=Restore.MAY_RESTRICT, safeguard=Safeguard.NONE, detail=())
+
 
 class DisableVersion(Mutation, frozen=True, tag="disable_version"):
     """Suspends a version."""
@@ -136,12 +171,16 @@ class DisableVersion(Mutation, frozen=True, tag="disable_version"):
     key_id: str
     version: int
 
+    FACTS = Facts(since=1, room=Room.WITHDRAWAL, restore=Restore.MAY_RESTRICT, safeguard=Safeguard.NONE, detail=())
+
 
 class EnableVersion(Mutation, frozen=True, tag="enable_version"):
     """Reverses a suspension."""
 
     key_id: str
     version: int
+
+    FACTS = Facts(since=1, room=Room.REQUEST, restore=Restore.UNDONE, safeguard=Safeguard.NONE, detail=())
 
 
 class DestroyVersion(Mutation, frozen=True, tag="destroy_version"):
@@ -151,12 +190,18 @@ class DestroyVersion(Mutation, frozen=True, tag="destroy_version"):
     version: int
     grace_ms: int
 
+    FACTS = Facts(
+        since=1, room=Room.WITHDRAWAL, restore=Restore.UNDONE, safeguard=Safeguard.CHECKED, detail=("grace_ms",)
+    )
+
 
 class RestoreVersion(Mutation, frozen=True, tag="restore_version"):
     """Cancels a scheduled destruction; the version is then suspended."""
 
     key_id: str
     version: int
+
+    FACTS = Facts(since=1, room=Room.REQUEST, restore=Restore.UNDONE, safeguard=Safeguard.NONE, detail=())
 
 
 class CompromiseVersion(Mutation, frozen=True, tag="compromise_version"):
@@ -165,6 +210,10 @@ class CompromiseVersion(Mutation, frozen=True, tag="compromise_version"):
     key_id: str
     version: int
     reason: str
+
+    FACTS = Facts(
+        since=1, room=Room.WITHDRAWAL, restore=Restore.DEFENCE, safeguard=Safeguard.NONE, detail=("reason",)
+    )
 
 
 class StageVersion(Mutation, frozen=True, tag="stage_version"):
@@ -178,9 +227,20 @@ class StageVersion(Mutation, frozen=True, tag="stage_version"):
     voters: tuple[str, ...]
     automatic: bool | msgspec.UnsetType = msgspec.UNSET
 
+    def _select_detail(self) -> dict[str, object]:
+        return {"version": self.new.version}
+
+    FACTS = Facts(
+        since=1,
+        room=Room.REQUEST,
+        restore=Restore.ADDS_MATERIAL,
+        safeguard=Safeguard.ROTATES,
+        detail=_select_detail,
+    )
+
 
 class StagePartnerVersion(Mutation, frozen=True, tag="stage_partner_version"):
-    """Stages a QKD key that a partner has too. Needs cluster version 13.
+    """Stages a QKD key that a partner has too.
 
     `numbered_here`: `new` must have the key's next number; otherwise the partner has chosen it. `relayed` and
     `qber` describe the partner's link.
@@ -194,6 +254,13 @@ class StagePartnerVersion(Mutation, frozen=True, tag="stage_partner_version"):
     relayed: bool = False
     qber: float = 0.0
 
+    def _select_detail(self) -> dict[str, object]:
+        return {"version": self.new.version, "partner": self.partner.partner_id, "key_ID": self.partner.qkd_key_id}
+
+    FACTS = Facts(
+        since=13, room=Room.REQUEST, restore=Restore.ADDS_MATERIAL, safeguard=Safeguard.NONE, detail=_select_detail
+    )
+
 
 class OpenImport(Mutation, frozen=True, tag="open_import"):
     """Stores a one-time wrapping key for importing key material; replaces any earlier one of the key."""
@@ -206,6 +273,8 @@ class OpenImport(Mutation, frozen=True, tag="open_import"):
     sealed: bytes
     ttl_ms: int
 
+    FACTS = Facts(since=1, room=Room.REQUEST, restore=Restore.IGNORED, safeguard=Safeguard.ROTATES, detail=())
+
 
 class ImportVersion(Mutation, frozen=True, tag="import_version"):
     """Stages material imported under the wrapping key `import_id`, and consumes that key."""
@@ -214,6 +283,17 @@ class ImportVersion(Mutation, frozen=True, tag="import_version"):
     import_id: str
     new: NewVersion
     voters: tuple[str, ...]
+
+    def _select_detail(self) -> dict[str, object]:
+        return {"version": self.new.version}
+
+    FACTS = Facts(
+        since=1,
+        room=Room.REQUEST,
+        restore=Restore.ADDS_MATERIAL,
+        safeguard=Safeguard.ROTATES,
+        detail=_select_detail,
+    )
 
 
 class ImportedVersion(msgspec.Struct, frozen=True, array_like=True):
@@ -267,6 +347,14 @@ class ImportKey(Mutation, frozen=True, tag="import_key"):
         """The id of the key."""
         return self.key.key_id
 
+    def _select_detail(self) -> dict[str, object]:
+        grace = {"grace_ms": self.grace_ms} if self.when_present is WhenPresent.REPLACE else {}
+        return {"version": self.versions[-1].version, **grace}
+
+    FACTS = Facts(
+        since=9, room=Room.KEY, restore=Restore.ADDS_MATERIAL, safeguard=Safeguard.CHECKED, detail=_select_detail
+    )
+
 
 class RecoverVersions(Mutation, frozen=True, tag="recover_versions"):
     """Brings versions back from a backup. `key` and `versions` are as there, but wrapped under `epoch`.
@@ -284,6 +372,13 @@ class RecoverVersions(Mutation, frozen=True, tag="recover_versions"):
     def key_id(self) -> str:
         """The resource in the audit record."""
         return self.key.key_id
+
+    def _select_detail(self) -> dict[str, object]:
+        return {"versions": [each.version for each in self.versions], "replace_destroyed": self.replace_destroyed}
+
+    FACTS = Facts(
+        since=12, room=Room.REQUEST, restore=Restore.ADDS_MATERIAL, safeguard=Safeguard.NONE, detail=_select_detail
+    )
 
 
 class SaltedVersion(msgspec.Struct, frozen=True, array_like=True):
@@ -311,10 +406,12 @@ class SaltedMark(msgspec.Struct, frozen=True, array_like=True):
 
 
 class SaltVersions(Command, frozen=True, tag="salt_versions"):
-    """Replaces versions and marks by salted ones. Needs cluster version 13."""
+    """Replaces versions and marks by salted ones."""
 
     versions: tuple[SaltedVersion, ...]
     marks: tuple[SaltedMark, ...]
+
+    FACTS = Facts(since=13, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
 
 
 class ValidateVersion(Mutation, frozen=True, tag="validate_version"):
@@ -322,6 +419,8 @@ class ValidateVersion(Mutation, frozen=True, tag="validate_version"):
 
     key_id: str
     version: int
+
+    FACTS = Facts(since=1, room=Room.REQUEST, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
 
 
 class ActivateVersion(Mutation, frozen=True, tag="activate_version"):
@@ -338,6 +437,8 @@ class ActivateVersion(Mutation, frozen=True, tag="activate_version"):
     automatic: bool | msgspec.UnsetType = msgspec.UNSET
     as_rotation: bool | msgspec.UnsetType = msgspec.UNSET
 
+    FACTS = Facts(since=1, room=Room.REQUEST, restore=Restore.UNDONE, safeguard=Safeguard.CHECKED, detail=())
+
 
 class AbortVersion(Mutation, frozen=True, tag="abort_version"):
     """Aborts a staged version: its material is erased and its number is never reused.
@@ -350,6 +451,8 @@ class AbortVersion(Mutation, frozen=True, tag="abort_version"):
     reason: str
     automatic: bool | msgspec.UnsetType = msgspec.UNSET
 
+    FACTS = Facts(since=1, room=Room.WITHDRAWAL, restore=Restore.UNDONE, safeguard=Safeguard.NONE, detail=())
+
 
 class ConfirmVersion(Command, frozen=True, tag="confirm_version"):
     """Reports that a voter, having applied `revision`, unwrapped a staged version and computed `check_value`."""
@@ -360,12 +463,16 @@ class ConfirmVersion(Command, frozen=True, tag="confirm_version"):
     check_value: bytes
     revision: int
 
+    FACTS = Facts(since=1, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
+
 
 class SettleVersion(Command, frozen=True, tag="settle_version"):
     """Lets the voters that must confirm a version follow those of the cluster."""
 
     key_id: str
     version: int
+
+    FACTS = Facts(since=6, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
 
 
 class RejectVersion(Command, frozen=True, tag="reject_version"):
@@ -375,3 +482,5 @@ class RejectVersion(Command, frozen=True, tag="reject_version"):
     version: int
     node_id: str
     reason: str
+
+    FACTS = Facts(since=1, room=Room.NONE, restore=Restore.UNDONE, safeguard=Safeguard.NONE, detail=())

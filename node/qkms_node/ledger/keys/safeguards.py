@@ -5,8 +5,10 @@ their results. A restore replays the audit log with the rules alone.
 """
 
 from itertools import takewhile
+from typing import Protocol, cast
 
 from qkms_node.ledger import commands as c
+from qkms_node.ledger.facts import Safeguard
 from qkms_node.ledger.keys.conditions import require_enabled
 from qkms_node.ledger.keys.copies import is_copy, iterate_compromised
 from qkms_node.ledger.keys.discarding import require_discardable
@@ -17,16 +19,18 @@ from qkms_node.ledger.keys.records import KeyRecord, VersionState
 from qkms_node.ledger.members.cluster_version import RELEASE_0_4, cluster_version
 from qkms_node.ledger.state import Refusal, State
 
-_ROTATIONS = (c.RotateKey, c.BeginRotation, c.StageVersion, c.OpenImport, c.ImportVersion)
-_REMOVALS = (c.TrimKey, c.DestroyVersion, c.DiscardKey)
-_CHECKED = (*_ROTATIONS, *_REMOVALS, c.ActivateVersion, c.ImportKey, c.UpdateKey, c.ConfigureKey)
+
+class _OnKey(Protocol):
+    """Every command with a safeguard names its key."""
+
+    key_id: str
 
 
 def check_safeguards(state: State, command: c.AnyCommand) -> None:
     """Raises Refusal. A command that passes still has to meet the conditions of its rule."""
-    if not isinstance(command, _CHECKED) or cluster_version(state) < RELEASE_0_4:
+    if command.FACTS.safeguard is Safeguard.NONE or cluster_version(state) < RELEASE_0_4:
         return
-    key = state.keys.get(command.key_id)
+    key = state.keys.get(cast("_OnKey", command).key_id)
     if key is not None and serves_kmip_client(key):
         _check_first_version(state, key, command)
     if key is not None and key.partner_id:
@@ -112,7 +116,7 @@ def _rotates(state: State, key: KeyRecord, command: c.AnyCommand) -> bool:
             sets_period = changes.rotation_period_ms not in (None, 0, key.rotation_period_ms)
             return sets_period or bool(changes.prefer_qkd and not key.prefer_qkd)
         case _:
-            return isinstance(command, _ROTATIONS)
+            return command.FACTS.safeguard is Safeguard.ROTATES
 
 
 def _check_import(state: State, key: KeyRecord | None, command: c.ImportKey) -> None:

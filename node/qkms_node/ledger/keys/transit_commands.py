@@ -1,6 +1,7 @@
 """Commands on keys that only Vault's API has. Times are in milliseconds."""
 
 from qkms_node.ledger.command import Mutation
+from qkms_node.ledger.facts import Facts, Restore, Room, Safeguard
 from qkms_node.ledger.keys.commands import KeyChanges
 
 
@@ -12,6 +13,14 @@ class ConfigureKey(Mutation, frozen=True, tag="configure_key"):
     exportable: bool = False
     allow_plaintext_backup: bool = False
 
+    FACTS = Facts(
+        since=9,
+        room=Room.REQUEST,
+        restore=Restore.MAY_RESTRICT,
+        safeguard=Safeguard.CHECKED,
+        detail=("changes", "exportable", "allow_plaintext_backup"),
+    )
+
 
 class TrimKey(Mutation, frozen=True, tag="trim_key"):
     """Schedules the erasure of all versions below `min_available` after `grace_ms`."""
@@ -19,6 +28,14 @@ class TrimKey(Mutation, frozen=True, tag="trim_key"):
     key_id: str
     min_available: int
     grace_ms: int
+
+    FACTS = Facts(
+        since=9,
+        room=Room.WITHDRAWAL,
+        restore=Restore.UNDONE,
+        safeguard=Safeguard.CHECKED,
+        detail=("min_available", "grace_ms"),
+    )
 
 
 class SetCertificateChain(Mutation, frozen=True, tag="set_certificate_chain"):
@@ -28,6 +45,8 @@ class SetCertificateChain(Mutation, frozen=True, tag="set_certificate_chain"):
     version: int
     public_key: bytes
     chain: str
+
+    FACTS = Facts(since=9, room=Room.REQUEST, restore=Restore.UNDONE, safeguard=Safeguard.NONE, detail=())
 
 
 class DiscardKey(Mutation, frozen=True, tag="discard_key"):
@@ -40,6 +59,10 @@ class DiscardKey(Mutation, frozen=True, tag="discard_key"):
     grace_ms: int
     with_mount: bool = False
 
+    FACTS = Facts(
+        since=9, room=Room.WITHDRAWAL, restore=Restore.UNDONE, safeguard=Safeguard.CHECKED, detail=("grace_ms",)
+    )
+
 
 class RecoverKey(Mutation, frozen=True, tag="recover_key"):
     """Gives the key that was discarded at `delete_ms` its name back."""
@@ -47,9 +70,17 @@ class RecoverKey(Mutation, frozen=True, tag="recover_key"):
     key_id: str
     delete_ms: int
 
+    FACTS = Facts(
+        since=9, room=Room.REQUEST, restore=Restore.UNDONE, safeguard=Safeguard.NONE, detail=("delete_ms",)
+    )
+
 
 class PurgeKey(Mutation, frozen=True, tag="purge_key"):
     """Erases the key that was discarded at `delete_ms` before its grace period ends."""
 
     key_id: str
     delete_ms: int
+
+    FACTS = Facts(
+        since=9, room=Room.WITHDRAWAL, restore=Restore.UNDONE, safeguard=Safeguard.NONE, detail=("delete_ms",)
+    )

@@ -1,6 +1,7 @@
 """The command that changes a KMIP object. `CreateKey` creates one."""
 
 from qkms_node.ledger.command import Mutation
+from qkms_node.ledger.facts import Facts, Restore, Room, Safeguard
 from qkms_node.ledger.kmip.records import KmipRecord
 
 
@@ -14,3 +15,10 @@ class ChangeObject(Mutation, frozen=True, tag="change_object"):
     record: KmipRecord
     expected_revision: int
     names_checked: int
+
+    def _select_detail(self) -> dict[str, object]:
+        return {"restrictions": self.record.restrictions, "is_note": bool(self.request.forget)}
+
+    FACTS = Facts(
+        since=9, room=Room.REQUEST, restore=Restore.MAY_RESTRICT, safeguard=Safeguard.NONE, detail=_select_detail
+    )

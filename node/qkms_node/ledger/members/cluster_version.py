@@ -37,58 +37,29 @@ from qkms_node.ledger.commands import (
     ActivateVersion,
     AddMember,
     AnyCommand,
-    BeginRotation,
-    BootstrapTopology,
     ChangeObject,
     ClientCommand,
-    ConfigureKey,
-    CreateIssuer,
     CreateKey,
     CreatePolicy,
     CreateToken,
-    DeactivateVersion,
-    DeclareTopology,
-    DeleteIssuer,
-    DisableMount,
-    DiscardKey,
     DrawSaeKeys,
-    EnableMount,
-    ExposeRoots,
     FinishRestore,
-    ForgetEpochs,
     ImportKey,
     ImportVersion,
     Outcome,
     PromoteMember,
-    PurgeKey,
     RaiseVersion,
-    RecordCertificates,
     RecordDirectHop,
-    RecoverKey,
     RecoverVersions,
-    RemoveRecovery,
-    RenewToken,
     ReplaceEnvelope,
-    ReportAttachment,
-    ReportBackup,
     ReportLinkAlarm,
-    ReportSettings,
     RevokeCertificates,
-    RevokeToken,
-    RewrapSecret,
     RotateKey,
-    SaltVersions,
-    SetCertificateChain,
     SetRecovery,
-    SettleVersion,
-    StagePartnerVersion,
     StageRoot,
     StageVersion,
     StartHistory,
-    TrimKey,
-    TuneMount,
     UnknownCommand,
-    UpdateIssuer,
     UpdateKey,
     UpdatePolicy,
 )
@@ -108,7 +79,7 @@ SERVICES = 10
 RELEASE_0_3 = 11
 RELEASE_0_4 = 12
 RELEASE_0_5 = 13
-RESTORES = 5
+RESTORES = FinishRestore.FACTS.since
 """The version that any restore needs. A backup of a higher version needs that one (`roots.restore`)."""
 
 
@@ -120,13 +91,18 @@ def cluster_version(state: State) -> int:
 
 def required_version(command: AnyCommand) -> int:
     """The lowest cluster version at which every member can apply `command`."""
+    return max(command.FACTS.since, _version_of_fields(command))
+
+
+def _version_of_fields(command: AnyCommand) -> int:
+    """The cluster version that added the newest field or value that the command uses."""
     if isinstance(command, DrawSaeKeys) and any(new.fresh for new in command.new_keys):
         return RELEASE_0_5
     if _protects_imports(command) or (isinstance(command, ReportLinkAlarm) and command.baseline is not UNSET):
         return RELEASE_0_5
     if _needs_stamps(command) or _is_shared(command):
         return RELEASE_0_5
-    if _needs_recovery_secret(command) or isinstance(command, RecoverVersions):
+    if isinstance(command, SetRecovery) and command.secret:
         return RELEASE_0_4
     if isinstance(command, StartHistory) and command.doubtful is not UNSET:
         return RELEASE_0_4
@@ -136,14 +112,12 @@ def required_version(command: AnyCommand) -> int:
         return SERVICES
     if _needs_integrations(command):
         return INTEGRATIONS
-    if isinstance(command, ReportSettings) or (isinstance(command, AddMember) and command.replaces):
+    if isinstance(command, AddMember) and command.replaces:
         return RECOVERY
     if _needs_sites(command):
         return SITES
     match command:
-        case StartHistory() | ReportBackup() | FinishRestore(now_ms=int()):
-            return RECOVERY
-        case RevokeCertificates() | RecordCertificates():
+        case FinishRestore(now_ms=int()):
             return RECOVERY
         case CreateToken() if command.certificate:
             return RECOVERY
@@ -155,14 +129,6 @@ def required_version(command: AnyCommand) -> int:
             return 4 if command.allow_leases else 3 if command.required_context else 1
         case UpdateKey(changes=changes):
             return 4 if changes.allow_leases is not None else 3 if changes.required_context is not None else 1
-        case ForgetEpochs():
-            return 3
-        case CreateToken() | RenewToken() | RevokeToken():
-            return 5
-        case FinishRestore():
-            return RESTORES
-        case DeactivateVersion() | SettleVersion():
-            return 6
         case _:
             return 1
 
@@ -186,7 +152,7 @@ def _needs_stamps(command: AnyCommand) -> bool:
 def _is_shared(command: AnyCommand) -> bool:
     if isinstance(command, RecoverVersions):
         return bool(command.key.partner_id) or any(version.partner for version in command.versions)
-    return isinstance(command, StagePartnerVersion)
+    return False
 
 
 def _protects_imports(command: AnyCommand) -> bool:
@@ -200,26 +166,18 @@ def _protects_imports(command: AnyCommand) -> bool:
                 is_salted(v.check_value) or (v.staging and v.staging.protection_grade) for v in command.versions
             )
         case _:
-            return isinstance(command, SaltVersions)
-
-
-def _needs_recovery_secret(command: AnyCommand) -> bool:
-    if isinstance(command, SetRecovery):
-        return bool(command.secret)
-    return isinstance(command, RemoveRecovery | RewrapSecret | ExposeRoots)
+            return False
 
 
 def _needs_services(command: AnyCommand) -> bool:
     match command:
-        case CreateIssuer() | UpdateIssuer() | DeleteIssuer():
-            return True
         case CreateToken():
             return bool(command.certificate and command.certificate.platform)
         case CreateKey():
             return bool(command.allow_older_versions or command.lead_time_ms)
         case UpdateKey(changes=changes):
             return changes.allow_older_versions is not None or changes.lead_time_ms is not None
-        case BeginRotation() | RotateKey(immediately=True):
+        case RotateKey(immediately=True):
             return True
         case ActivateVersion():
             return bool(command.immediately or command.automatic or command.as_rotation)
@@ -239,15 +197,9 @@ def _needs_integrations(command: AnyCommand) -> bool:
             return bool(command.options)
         case CreatePolicy() | UpdatePolicy():
             return any(rule.own_keys for rule in command.rules)
-        case ConfigureKey() | TrimKey() | SetCertificateChain() | DiscardKey() | RecoverKey() | PurgeKey():
-            return True
-        case EnableMount() | TuneMount() | DisableMount():
-            return True
         case RotateKey() | StageVersion() | ImportVersion():
             return bool(command.new.algorithm)
-        case ImportKey():
-            return True
-        case ChangeObject() | CreateKey(kmip=KmipRecord()):
+        case CreateKey(kmip=KmipRecord()):
             return True
         case RecordDirectHop():
             return bool(command.commitment)
@@ -270,7 +222,7 @@ def _needs_sites(command: AnyCommand) -> bool:
         case ReplaceEnvelope():
             return bool(command.share.ends or command.replaces)
         case _:
-            return isinstance(command, DeclareTopology | BootstrapTopology | ReportAttachment | RecordDirectHop)
+            return False
 
 
 @applies(RaiseVersion)

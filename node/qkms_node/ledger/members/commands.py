@@ -3,6 +3,7 @@
 from msgspec import UNSET, UnsetType
 
 from qkms_node.ledger.command import Command, Mutation
+from qkms_node.ledger.facts import Facts, Restore, Room, Safeguard
 from qkms_node.ledger.members.records import MemberRecord, SettingsRecord
 
 
@@ -22,6 +23,8 @@ class AddMember(Mutation, frozen=True, tag="add_member"):
     witness: bool | UnsetType = UNSET
     replaces: str | UnsetType = UNSET
 
+    FACTS = Facts(since=1, room=Room.REQUEST, restore=Restore.LISTED, safeguard=Safeguard.NONE, detail=())
+
 
 class PromoteMember(Mutation, frozen=True, tag="promote_member"):
     """Makes a learner a voter. `needs_root`: only if it holds the active root; needs cluster version 7."""
@@ -29,11 +32,15 @@ class PromoteMember(Mutation, frozen=True, tag="promote_member"):
     node_id: str
     needs_root: bool | UnsetType = UNSET
 
+    FACTS = Facts(since=1, room=Room.REQUEST, restore=Restore.LISTED, safeguard=Safeguard.NONE, detail=())
+
 
 class RemoveMember(Mutation, frozen=True, tag="remove_member"):
     """Removes a member from the cluster."""
 
     node_id: str
+
+    FACTS = Facts(since=1, room=Room.WITHDRAWAL, restore=Restore.LISTED, safeguard=Safeguard.NONE, detail=())
 
 
 class TransferLeadership(Mutation, frozen=True, tag="transfer_leadership"):
@@ -41,6 +48,8 @@ class TransferLeadership(Mutation, frozen=True, tag="transfer_leadership"):
 
     target: str
     source: str
+
+    FACTS = Facts(since=1, room=Room.REQUEST, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
 
 
 class RedeemToken(Mutation, frozen=True, tag="redeem_token"):
@@ -51,11 +60,15 @@ class RedeemToken(Mutation, frozen=True, tag="redeem_token"):
     csr_hash: bytes
     certificate: bytes
 
+    FACTS = Facts(since=1, room=Room.REQUEST, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
+
 
 class BootstrapMembers(Command, frozen=True, tag="found_members"):
     """Records the members from the configuration file; sent by the first leader."""
 
     members: tuple[MemberRecord, ...]
+
+    FACTS = Facts(since=1, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
 
 
 class ReportSettings(Command, frozen=True, tag="report_settings"):
@@ -64,14 +77,20 @@ class ReportSettings(Command, frozen=True, tag="report_settings"):
     node_id: str
     settings: SettingsRecord
 
+    FACTS = Facts(since=8, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
+
 
 class RaiseVersion(Command, frozen=True, tag="raise_version"):
     """Raises the cluster version, which every member supports (`cluster_version`)."""
 
     version: int
 
+    FACTS = Facts(since=1, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
+
 
 class SettleHandover(Command, frozen=True, tag="settle_handover"):
     """Ends the leadership transfer requested at `revision`, whether it succeeded or was given up."""
 
     revision: int
+
+    FACTS = Facts(since=1, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())

@@ -4,6 +4,7 @@ import msgspec
 
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger.command import ClientCommand, Command, Mutation
+from qkms_node.ledger.facts import Facts, Restore, Room, Safeguard
 from qkms_node.ledger.roots.records import AlarmKind, AlarmSeverity, EnvelopeRecord
 
 
@@ -12,6 +13,8 @@ class RequestRoot(Mutation, frozen=True, tag="request_root"):
 
     expected_epoch: int
 
+    FACTS = Facts(since=1, room=Room.REQUEST, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
+
 
 class RegisterNode(Command, frozen=True, tag="register_node"):
     """Registers a node's current public keys, to which root envelopes are wrapped."""
@@ -19,6 +22,8 @@ class RegisterNode(Command, frozen=True, tag="register_node"):
     node_id: str
     mlkem_public: bytes
     x25519_public: bytes
+
+    FACTS = Facts(since=1, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
 
 
 class StageRoot(Command, frozen=True, tag="stage_root"):
@@ -37,6 +42,8 @@ class StageRoot(Command, frozen=True, tag="stage_root"):
     shares: dict[str, EnvelopeRecord]
     fallback: str = ""
 
+    FACTS = Facts(since=1, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
+
 
 class ConfirmRoot(Command, frozen=True, tag="confirm_root"):
     """Reports that a node unwrapped its envelope, checked the commitment and stored the root durably."""
@@ -44,6 +51,8 @@ class ConfirmRoot(Command, frozen=True, tag="confirm_root"):
     epoch: int
     node_id: str
     commitment: bytes
+
+    FACTS = Facts(since=1, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
 
 
 class RecordDirectHop(Command, frozen=True, tag="record_direct_hop"):
@@ -57,6 +66,8 @@ class RecordDirectHop(Command, frozen=True, tag="record_direct_hop"):
     node_id: str
     commitment: bytes | msgspec.UnsetType = msgspec.UNSET
 
+    FACTS = Facts(since=7, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
+
 
 class RejectEnvelope(Command, frozen=True, tag="reject_share"):
     """Reports that a node could not unwrap its envelope; `reason` says why, and names the KME if it is at
@@ -66,6 +77,8 @@ class RejectEnvelope(Command, frozen=True, tag="reject_share"):
     node_id: str
     sealed: bytes
     reason: str
+
+    FACTS = Facts(since=1, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
 
 
 class ReplaceEnvelope(Command, frozen=True, tag="replace_share"):
@@ -78,11 +91,15 @@ class ReplaceEnvelope(Command, frozen=True, tag="replace_share"):
     share: EnvelopeRecord
     replaces: bytes | msgspec.UnsetType = msgspec.UNSET
 
+    FACTS = Facts(since=1, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
+
 
 class ActivateRoot(Command, frozen=True, tag="activate_root"):
     """Activates a staged epoch; refused without a quorum of confirmations."""
 
     epoch: int
+
+    FACTS = Facts(since=1, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
 
 
 class RefuseRoot(Command, frozen=True, tag="refuse_root"):
@@ -91,11 +108,15 @@ class RefuseRoot(Command, frozen=True, tag="refuse_root"):
     epoch: int
     reason: str
 
+    FACTS = Facts(since=1, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
+
 
 class ForgetEpochs(Command, frozen=True, tag="forget_epochs"):
     """Deletes the aborted epochs before `epoch`."""
 
     epoch: int
+
+    FACTS = Facts(since=3, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
 
 
 class AbortRoot(Command, frozen=True, tag="abort_root"):
@@ -103,6 +124,8 @@ class AbortRoot(Command, frozen=True, tag="abort_root"):
 
     epoch: int
     reason: str
+
+    FACTS = Facts(since=1, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
 
 
 class Rewrapped(msgspec.Struct, frozen=True):
@@ -120,11 +143,15 @@ class RewrapVersions(Command, frozen=True, tag="rewrap_versions"):
     epoch: int
     versions: tuple[Rewrapped, ...]
 
+    FACTS = Facts(since=1, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
+
 
 class DestroyRoot(Command, frozen=True, tag="destroy_root"):
     """Destroys a retired epoch that is no longer used; every node then erases its root."""
 
     epoch: int
+
+    FACTS = Facts(since=1, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
 
 
 class WrappedSecret(msgspec.Struct, frozen=True):
@@ -136,9 +163,11 @@ class WrappedSecret(msgspec.Struct, frozen=True):
 
 
 class RemoveRecovery(ClientCommand, frozen=True, tag="remove_recovery"):
-    """Removes the set `expected_set`, if any, and requests a root for the next. Needs cluster version 12."""
+    """Removes the set `expected_set`, if any, and requests a root for the next."""
 
     expected_set: str
+
+    FACTS = Facts(since=12, room=Room.NONE, restore=Restore.DEFENCE, safeguard=Safeguard.NONE, detail=())
 
 
 class SetRecovery(Mutation, frozen=True, tag="set_recovery"):
@@ -155,16 +184,27 @@ class SetRecovery(Mutation, frozen=True, tag="set_recovery"):
     x25519_public: bytes
     secret: WrappedSecret | msgspec.UnsetType = msgspec.UNSET
 
+    def _select_detail(self) -> dict[str, object]:
+        return {"has_secret": True} if self.secret else {}
+
+    FACTS = Facts(
+        since=1, room=Room.REQUEST, restore=Restore.DEFENCE, safeguard=Safeguard.NONE, detail=_select_detail
+    )
+
 
 class RewrapSecret(Command, frozen=True, tag="rewrap_secret"):
-    """Moves the recovery secret of `set_id` to the active epoch. Needs cluster version 12."""
+    """Moves the recovery secret of `set_id` to the active epoch."""
 
     set_id: str
     secret: WrappedSecret
 
+    FACTS = Facts(since=12, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
+
 
 class ExposeRoots(ClientCommand, frozen=True, tag="expose_roots"):
-    """Announces a backup without a secret. Needs cluster version 12."""
+    """Announces a backup without a secret."""
+
+    FACTS = Facts(since=12, room=Room.NONE, restore=Restore.DEFENCE, safeguard=Safeguard.NONE, detail=())
 
 
 class WrapToRecovery(Command, frozen=True, tag="seal_to_recovery"):
@@ -173,6 +213,8 @@ class WrapToRecovery(Command, frozen=True, tag="seal_to_recovery"):
     epoch: int
     set_id: str
     sealed: bytes
+
+    FACTS = Facts(since=1, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
 
 
 class RestorePart(Command, frozen=True, tag="restore_part"):
@@ -185,6 +227,8 @@ class RestorePart(Command, frozen=True, tag="restore_part"):
     part: int
     rows: tuple[bytes, ...]
     commitments: dict[int, bytes] = {}
+
+    FACTS = Facts(since=1, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
 
 
 class FinishRestore(Mutation, frozen=True, tag="finish_restore"):
@@ -202,6 +246,8 @@ class FinishRestore(Mutation, frozen=True, tag="finish_restore"):
     same_cluster: bool
     now_ms: int | msgspec.UnsetType = msgspec.UNSET
 
+    FACTS = Facts(since=5, room=Room.REQUEST, restore=Restore.UNDONE, safeguard=Safeguard.NONE, detail=())
+
 
 class ReportLinkAlarm(Command, frozen=True, tag="report_link_alarm"):
     """Reports the severity of an alarm on the link from `node_id` to `peer_node_id`; CLEARED ends the alarm.
@@ -214,3 +260,5 @@ class ReportLinkAlarm(Command, frozen=True, tag="report_link_alarm"):
     alarm: AlarmKind
     severity: AlarmSeverity
     baseline: float | msgspec.UnsetType = msgspec.UNSET
+
+    FACTS = Facts(since=1, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())

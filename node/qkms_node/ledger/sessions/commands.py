@@ -8,6 +8,7 @@ requests, which many encryptors would otherwise fill.
 import msgspec
 
 from qkms_node.ledger.command import ClientCommand, Mutation
+from qkms_node.ledger.facts import Facts, Restore, Room, Safeguard
 from qkms_node.ledger.sessions.records import AnswerRecord, FreshRecord, OfferRecord
 
 
@@ -21,12 +22,16 @@ class OpenSession(Mutation, frozen=True, tag="open_session"):
     required_grade: int
     ttl_ms: int
 
+    FACTS = Facts(since=1, room=Room.SESSION, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
+
 
 class AnswerSession(Mutation, frozen=True, tag="answer_session"):
     """Answers an offer with the responder's public values."""
 
     session_id: str
     answer: AnswerRecord
+
+    FACTS = Facts(since=1, room=Room.REQUEST, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
 
 
 class ConfirmSession(Mutation, frozen=True, tag="confirm_session"):
@@ -35,11 +40,15 @@ class ConfirmSession(Mutation, frozen=True, tag="confirm_session"):
     session_id: str
     tag: bytes
 
+    FACTS = Facts(since=1, room=Room.REQUEST, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
+
 
 class CloseSession(Mutation, frozen=True, tag="close_session"):
     """Ends a session."""
 
     session_id: str
+
+    FACTS = Facts(since=1, room=Room.WITHDRAWAL, restore=Restore.DEFENCE, safeguard=Safeguard.NONE, detail=())
 
 
 class NewSaeKey(msgspec.Struct, frozen=True):
@@ -65,6 +74,8 @@ class DrawSaeKeys(ClientCommand, frozen=True, tag="draw_sae_keys"):
     max_waiting: int
     ttl_ms: int
 
+    FACTS = Facts(since=1, room=Room.SCHEDULED, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
+
 
 class CollectSaeKeys(ClientCommand, frozen=True, tag="collect_sae_keys"):
     """Delivers these keys of `master` to `slave`, all or none."""
@@ -72,3 +83,5 @@ class CollectSaeKeys(ClientCommand, frozen=True, tag="collect_sae_keys"):
     master: str
     slave: str
     key_ids: tuple[str, ...]
+
+    FACTS = Facts(since=1, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())

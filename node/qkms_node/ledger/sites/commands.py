@@ -1,6 +1,7 @@
 """Commands on the topology."""
 
 from qkms_node.ledger.command import Command, Mutation
+from qkms_node.ledger.facts import Facts, Restore, Room, Safeguard
 from qkms_node.ledger.sites.records import AttachmentRecord, DeclarationRecord
 
 
@@ -9,11 +10,15 @@ class DeclareTopology(Mutation, frozen=True, tag="declare_topology"):
 
     declaration: DeclarationRecord
 
+    FACTS = Facts(since=7, room=Room.REQUEST, restore=Restore.LISTED, safeguard=Safeguard.NONE, detail=())
+
 
 class BootstrapTopology(Command, frozen=True, tag="bootstrap_topology"):
     """Records the declaration of a configuration file, unless there is one already."""
 
     declaration: DeclarationRecord
+
+    FACTS = Facts(since=7, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
 
 
 class ReportAttachment(Command, frozen=True, tag="report_attachment"):
@@ -25,3 +30,5 @@ class ReportAttachment(Command, frozen=True, tag="report_attachment"):
     def node_id(self) -> str:
         """The resource in the audit record."""
         return self.attachment.node_id
+
+    FACTS = Facts(since=7, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())

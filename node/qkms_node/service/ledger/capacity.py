@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from qkms_node.config.sections import LimitsSection
 from qkms_node.errors import QkmsError
 from qkms_node.ledger import commands as c
+from qkms_node.ledger.facts import Room
 from qkms_node.ledger.kmip.labels import DEACTIVATED
 from qkms_node.ledger.members.cluster_version import cluster_version
 from qkms_node.ledger.state import State
@@ -26,19 +27,13 @@ SHARE = 9
 RESERVE = 10_000
 """Before cluster version 6, nothing is forgotten: a principal's withdrawals may exceed the limit by this."""
 
-_WITHDRAWALS = (
-    *(c.AbortVersion, c.CompromiseVersion, c.DeactivateVersion, c.DestroyVersion, c.DisableVersion),
-    *(c.DeleteKey, c.DisableKey, c.CloseSession, c.RemoveMember, c.RevokeGrant, c.RevokeToken),
-    *(c.DiscardKey, c.PurgeKey, c.TrimKey, c.DisableMount, c.RevokeCertificates, c.UpdateIssuer, c.DeleteIssuer),
-    # Any of these may add a deny or remove an allow. The number of policies and roles has its own limit.
-    *(c.CreatePolicy, c.UpdatePolicy, c.DeletePolicy, c.CreateRole, c.UpdateRole, c.DeleteRole),
-)
-# By name of the limit: the commands that count against it, and advice for the operator.
-_GROWING: dict[str, tuple[tuple[type[c.ClientCommand], ...], str]] = {
-    "max_requests": ((c.Mutation,), "requests are remembered for a day: send fewer"),
-    "max_keys": ((c.CreateKey, c.ImportKey), "the names of deleted keys count too and stay reserved"),
-    "max_sessions": ((c.OpenSession,), "close finished sessions; they count for another hour"),
-    "max_scheduled": ((c.Mutation, c.DrawSaeKeys), "rotate keys, and change rotation periods, less often"),
+_REMEMBERED = (Room.REQUEST, Room.KEY, Room.SESSION, Room.WITHDRAWAL)
+# By name of the limit: what counts against it, and advice for the operator.
+_GROWING: dict[str, tuple[tuple[Room, ...], str]] = {
+    "max_requests": (_REMEMBERED, "requests are remembered for a day: send fewer"),
+    "max_keys": ((Room.KEY,), "the names of deleted keys count too and stay reserved"),
+    "max_sessions": ((Room.SESSION,), "close finished sessions; they count for another hour"),
+    "max_scheduled": ((*_REMEMBERED, Room.SCHEDULED), "rotate keys, and change rotation periods, less often"),
 }
 
 
@@ -65,7 +60,7 @@ class Capacity:
             request, withdraws = command.request, _withdraws(state, command)
             for name in ("max_requests",) if withdraws else _GROWING:
                 counted, advice = _GROWING[name]
-                problem = isinstance(command, counted) and self._problem(state, name, request.principal)
+                problem = command.FACTS.room in counted and self._problem(state, name, request.principal)
                 if not problem or request.request_id in state.requests:
                     continue
                 if withdraws and cluster_version(state) >= 6:
@@ -118,7 +113,7 @@ def _withdraws(state: State, command: c.ClientCommand) -> bool:
     if isinstance(command, c.ConfigureKey) and (command.exportable or command.allow_plaintext_backup):
         return False
     if not isinstance(command, c.UpdateKey | c.ConfigureKey):
-        return isinstance(command, _WITHDRAWALS)
+        return command.FACTS.room is Room.WITHDRAWAL
     key, labels = state.keys.get(command.key_id), command.changes.labels or {}
     if key is not None and labels.keys() - key.labels.keys() == {DEACTIVATED}:  # KMIP's Revoke
         return command.changes == c.KeyChanges(labels=labels)

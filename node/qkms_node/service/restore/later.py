@@ -10,6 +10,8 @@ from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from qkms_node.ledger.access.records import PolicyRecord, RoleRecord, RuleRecord
+from qkms_node.ledger.commands import select_methods
+from qkms_node.ledger.facts import Restore
 from qkms_node.ledger.keys.protection import is_fixed
 from qkms_node.ledger.keys.records import VersionState
 from qkms_node.ledger.keys.versions import mark_compromised
@@ -20,23 +22,10 @@ from qkms_node.service.restore.replay.keys import advise_new_version
 from qkms_node.service.restore.replay.records import Mutation
 from qkms_node.service.restore.replay.run import is_relevant, replay
 
-DEFENCES = frozenset(
-    {
-        *("compromise_version", "revoke_certificates", "revoke_token", "revoke_grant", "close_session"),
-        *("update_issuer", "delete_issuer", "set_recovery", "remove_recovery", "expose_roots"),
-    }
-)
-_NOTED = frozenset({"add_member", "promote_member", "remove_member", "declare_topology", "report_backup"})
-_ADD_MATERIAL = frozenset(
-    {"create_key", "rotate_key", "stage_version", "import_version", "import_key", "recover_versions"}
-    | {"stage_partner_version"}
-)
-_MAY_RESTRICT = frozenset(
-    {
-        *("disable_key", "disable_version", "deactivate_version", "update_key", "configure_key", "change_object"),
-        *("update_policy", "delete_policy", "update_role", "delete_role", "disable_mount"),
-    }
-)
+DEFENCES = select_methods(Restore.DEFENCE)
+_NOTED = select_methods(Restore.LISTED)
+_ADD_MATERIAL = select_methods(Restore.ADDS_MATERIAL)
+_MAY_RESTRICT = select_methods(Restore.MAY_RESTRICT)
 
 
 class Decision(NamedTuple):
