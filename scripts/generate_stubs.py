@@ -1,4 +1,4 @@
-"""Generates the Python stubs of all .proto files next to their sources.
+"""Generates the Python stubs of all .proto files next to their sources, and the table of `qkms.rpc_facts`.
 
 `--check` generates them in a temporary folder, and exits with status 1 and the file names when the committed stubs
 differ.
@@ -18,18 +18,21 @@ import sys
 import sysconfig
 import tempfile
 import tomllib
+from collections.abc import Iterator, Sequence
 from importlib import resources
 from pathlib import Path
 
 import click
-from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
+from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet, ServiceDescriptorProto
 from google.rpc import status_pb2
 from grpc_tools import protoc
 from packaging.requirements import Requirement
 from packaging.version import Version
 
+from qkms.rpc_facts import Kind
+
 PROTO_ROOT = Path(__file__).resolve().parent.parent / "proto"
-SUFFIXES = ("_pb2.py", "_pb2.pyi", "_pb2_grpc.py", "_pb2_grpc.pyi")
+SUFFIXES = ("_pb2.py", "_pb2.pyi", "_pb2_grpc.py", "_pb2_grpc.pyi", "rpc_table.py")
 MODULE = '''\
 # Generated from {source} by scripts/generate_stubs.py. DO NOT EDIT!
 """Generated protocol buffer code."""
@@ -41,6 +44,15 @@ DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile({descriptor!r})
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, globals())
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, {name!r}, globals())
 '''
+TABLE = '''\
+# Generated from the comments in the .proto files by scripts/generate_stubs.py. DO NOT EDIT!
+"""The facts of each RPC, by its name in audit records and metrics."""
+from qkms.rpc_facts import Kind, RpcFacts
+
+RPCS = {{
+{rows}}}
+'''
+KINDS = "|".join(kind.value for kind in Kind)
 
 
 def generate(target: Path) -> None:
@@ -49,14 +61,38 @@ def generate(target: Path) -> None:
         descriptors = Path(folder) / "descriptors"
         run_protoc(
             f"--descriptor_set_out={descriptors}",
+            "--include_source_info",
             *(f"--plugin={programs}/protoc-gen-{plugin}" for plugin in ("mypy", "mypy_grpc")),
             *(f"--{plugin}_out=quiet:{target}" for plugin in ("mypy", "mypy_grpc")),
             f"--grpc_python_out={target}",
         )
-        for file in FileDescriptorSet.FromString(descriptors.read_bytes()).file:
+        files = FileDescriptorSet.FromString(descriptors.read_bytes()).file
+        (target / "qkms/v1/rpc_table.py").write_text(render_table(files))
+        for file in files:
+            file.ClearField("source_code_info")
             (target / file.name.replace(".proto", "_pb2.py")).write_text(render_module(file))
     for stub in target.glob("qkms/*/*_pb2_grpc.py"):
         stub.write_text(lower_required_grpcio(stub.read_text()))
+
+
+def render_table(files: Sequence[FileDescriptorProto]) -> str:
+    rows = sorted(row for file in files if file.package == "qkms.v1" for row in list_rows(file))
+    return TABLE.format(rows="".join(rows))
+
+
+def list_rows(file: FileDescriptorProto) -> Iterator[str]:
+    comments = {tuple(each.path): each.leading_comments for each in file.source_code_info.location}
+    for service_number, service in enumerate(file.service):
+        for number, method in enumerate(service.method):
+            path = (file.SERVICE_FIELD_NUMBER, service_number, ServiceDescriptorProto.METHOD_FIELD_NUMBER, number)
+            name = f"{service.name}/{method.name}"
+            found = re.search(rf"(?m)^ Kind: ({KINDS}), (without|possibly with) secrets\.$", comments[path])
+            if found is None:
+                sys.exit(
+                    f"{file.name}: the comment of {name} needs the line "
+                    f"`// Kind: {KINDS}, without|possibly with secrets.`; see proto/qkms/rpc_facts.py"
+                )
+            yield f'    "{name}": RpcFacts(Kind.{Kind(found[1]).name}, secret={found[2] != "without"}),\n'
 
 
 def lower_required_grpcio(stub: str) -> str:

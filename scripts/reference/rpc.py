@@ -18,6 +18,7 @@ retries, deadlines, and the errors that every method can return. Each method lis
 
 | Property | Meaning |
 | --- | --- |
+| Kind | read or write; a client keeps calls with secrets [in its site](../operate/clients-in-sites.md) |
 | Action | the [action](actions.md) that a policy must allow |
 | Idempotency | what makes a retry safe; "read" changes nothing |
 | Consistency | the state that the response [is based on](../internals/consistency.md) |
@@ -34,7 +35,7 @@ These fields mean the same in every message:
 | `etag` | changes with the record; in a request, the call fails if the record has another one |
 | `page_size` | items in a page: 100 by default, at most 1,000 |
 | `page_token`, `next_page_token` | selects the next page; empty for the first page, and after the last |"""
-_PROPERTY = re.compile(r"^(Action|Idempotency|Consistency|Errors): ", re.MULTILINE)
+_PROPERTY = re.compile(r"^(Kind|Action|Idempotency|Consistency|Errors): ", re.MULTILINE)
 Comments = dict[tuple[int, ...], str]
 """By the path of an element: the numbers of descriptor.proto's fields, and indexes into the repeated ones."""
 

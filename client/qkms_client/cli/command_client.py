@@ -16,8 +16,6 @@ from qkms_client.types import Topology
 
 T = TypeVar("T")
 
-_WITHOUT_ID = ("Seal", "Unseal", "PrepareRecovery", "OpenRecovery", "RestoreBackup", "ResetLinkBaseline")
-
 
 class CommandClient(Client):
     """A client that records the effects of its command."""
@@ -55,7 +53,7 @@ class CommandClient(Client):
             raise
 
     def _perform(self, step: Step, stream: Stream | None) -> Event:
-        if not isinstance(step, Send) or not (step.method.mutation or step.method.name in _WITHOUT_ID):
+        if not isinstance(step, Send) or not step.method.writes:
             return super()._perform(step, stream)
         request: Any = step.request
         expected = {name: str(getattr(request, name)) for name in RETRY_FIELDS if hasattr(request, name)}

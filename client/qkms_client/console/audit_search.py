@@ -4,16 +4,12 @@ import asyncio
 from collections.abc import AsyncIterator, Mapping
 from datetime import UTC, datetime
 
+from qkms.rpc_facts import Kind
+from qkms.v1.rpc_table import RPCS
 from qkms_client.errors import QkmsError
 from qkms_client.types.access import AuditRecord
 
-ROUTINE = frozenset(
-    {
-        *("ClusterService/GetStatus", "ClusterService/GetTopology", "ClusterService/ListMembers"),
-        *("QkdService/ListLinks", "QkdService/ListLinkSamples", "ClusterService/GetRecovery"),
-        *("AuditService/QueryAudit", "AuditService/GetAuditHead", "anchor_audit"),
-    }
-)
+ROUTINE = frozenset({"anchor_audit", *(name for name, rpc in RPCS.items() if rpc.kind is Kind.ROUTINE_READ)})
 """Methods that monitoring, the console and the nodes call all the time."""
 
 

@@ -13,26 +13,13 @@ from typing import Any, Generic, TypeVar
 from google.protobuf.message import Message
 
 from qkms.v1 import audit_pb2, certificate_pb2, cluster_pb2, crypto_pb2, key_pb2, policy_pb2, qkd_pb2, session_pb2
+from qkms.v1.rpc_table import RPCS
 from qkms_client.consistency import Consistency, at_least
 
 Request = TypeVar("Request", bound=Message)
 Response = TypeVar("Response", bound=Message)
 
 _FILES = (audit_pb2, certificate_pb2, cluster_pb2, crypto_pb2, key_pb2, policy_pb2, qkd_pb2, session_pb2)
-_PUBLIC_SERVICES = ("AuditService", "CertificateService", "PolicyService", "QkdService")
-_SECRET_METHODS = frozenset({"RecoverAdministrator", "CreateToken", "RenewToken", "RevokeToken"})
-"""The exceptions in those services."""
-_PUBLIC_METHODS = frozenset(
-    {
-        *("CreateKey", "GetKey", "ListKeys", "ListVersions", "UpdateKey", "DisableKey", "EnableKey", "DeleteKey"),
-        *("RotateKey", "BeginRotation", "StageVersion", "ValidateVersion", "ActivateVersion", "AbortVersion"),
-        *("CompromiseVersion", "DisableVersion", "EnableVersion", "DestroyVersion", "RestoreVersion"),
-        *("WatchKeys", "GetPublicKey", "GetStatus", "RotateRoot", "Seal", "GetRecovery"),
-        *("ListMembers", "ListEndpoints", "AddMember", "PromoteMember", "RemoveMember", "TransferLeadership"),
-        *("GetTopology", "SetTopology", "TrustWitness", "StagePartnerVersion"),
-    }
-)
-"""The methods of other services that carry no secret. A method that is not listed stays in the client's site."""
 
 
 class Freshness(Enum):
@@ -51,7 +38,10 @@ class Freshness(Enum):
 
 @dataclass(frozen=True)
 class Method(Generic[Request, Response]):
-    """One gRPC method. `path` is its name on the wire. `secret`: the request or the response may carry one."""
+    """One gRPC method. `path` is its name on the wire. `secret`: the request or the response may carry one.
+
+    `writes`: the call may change something, also if it has no `request_id` and so is not a `mutation`.
+    """
 
     path: str
     request: type[Request]
@@ -59,6 +49,7 @@ class Method(Generic[Request, Response]):
     mutation: bool
     fresh: Freshness
     secret: bool = False
+    writes: bool = False
 
     @property
     def name(self) -> str:
@@ -71,25 +62,19 @@ def method_of(request: Request, response: type[Response]) -> Method[Request, Res
     kind: type[Any] = type(request)
     path = _paths()[kind.DESCRIPTOR.full_name]
     fields = kind.DESCRIPTOR.fields_by_name
-    mutation = "request_id" in fields
+    facts = RPCS[path.rpartition(".")[2]]
+    mutation, writes, secret = "request_id" in fields, facts.writes, facts.secret
     if path.endswith("/JoinSession"):
-        mutation = bool(getattr(request, "request_id", ""))
+        mutation = writes = bool(getattr(request, "request_id", ""))
     if mutation or "consistency" not in fields or path.endswith("/ListMembers"):
         fresh = Freshness.OWN
     else:
         fresh = Freshness.CHECKED if "CryptoService" in path else Freshness.SEEN
-    secret = _carries_secret(path)
     if isinstance(request, cluster_pb2.UnsealRequest):
         secret = bool(request.secret)
     elif isinstance(request, cluster_pb2.BackupRequest):
         secret = request.HasField("passphrase")
-    return Method(path, kind, response, mutation, fresh, secret)
-
-
-@cache
-def _carries_secret(path: str) -> bool:
-    service, _, name = path.rpartition(".")[2].partition("/")
-    return name in _SECRET_METHODS if service in _PUBLIC_SERVICES else name not in _PUBLIC_METHODS
+    return Method(path, kind, response, mutation, fresh, secret, writes)
 
 
 @cache

@@ -53,6 +53,10 @@ class Operation(Generic[Request, Response]):
     """Whether the operation involves neither keys nor roots."""
     at_witness: bool = False
     """Whether a witness serves it: it concerns only the status, seal or audit log of the responding node."""
+    for_witnesses: bool = False
+    """Whether a witness may call it at another node (`access.witnesses`)."""
+    when_superseded: bool = False
+    """Whether a node of a cluster that was given up still serves it, like those `at_witness`, to save its keys."""
 
 
 class _Options(TypedDict, total=False):
@@ -61,6 +65,8 @@ class _Options(TypedDict, total=False):
     urgent: bool
     audited: Audited
     administers: bool
+    for_witnesses: bool
+    when_superseded: bool
 
 
 class Handlers:

@@ -16,6 +16,8 @@ from typing import Any
 
 import structlog
 
+from qkms.rpc_facts import Kind
+from qkms.v1.rpc_table import RPCS
 from qkms_node.api.call import Call
 from qkms_node.api.operations import Audited
 from qkms_node.service.ledger.freshness import Level
@@ -25,6 +27,7 @@ from qkms_node.telemetry.traces import TRACE_ID_BYTES, read_trace_id
 log = structlog.get_logger(__name__)
 
 _LEVELS = {0: "none"} | {level.value: level.name for level in Level}
+_BATCHES = {name for name, rpc in RPCS.items() if rpc.kind is Kind.BATCH}
 
 
 class Reporter:
@@ -48,7 +51,7 @@ class Reporter:
         new_ids = os.urandom(TRACE_ID_BYTES * len(calls)).hex(" ", TRACE_ID_BYTES).split()
         durations: defaultdict[tuple[str, str, int], list[float]] = defaultdict(list)
         for call, new_id in zip(calls, new_ids, strict=True):
-            if call.left_site and not call.operation.name.endswith(("/Batch", "/Stream")):  # their items count
+            if call.left_site and call.operation.name not in _BATCHES:  # their items count
                 self._metrics.cross_site_calls.inc()
             if call.error is not None:
                 code, level = call.error.code, 0

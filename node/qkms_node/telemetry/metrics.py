@@ -19,8 +19,11 @@ from prometheus_client import (
 )
 from prometheus_client.registry import Collector
 
+from qkms.rpc_facts import Kind
+from qkms.v1.rpc_table import RPCS
+
 _FAST_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5)
-ROTATIONS = {"KeyService/RotateKey", "KeyService/ActivateVersion", "ClusterService/RotateRoot"}
+ROTATIONS = {name for name, rpc in RPCS.items() if rpc.kind is Kind.ROTATION}
 
 
 class _BulkHistogram(Histogram):

@@ -67,6 +67,7 @@ class AuditServiceServicer:
     def QueryAudit(self, request, context):
         """Lists records of one chain, by ascending number. Any page may be short or empty, not only the last.
 
+        Kind: routine read, without secrets.
         Action: `audit.query`.
         Idempotency: read.
         Consistency: the responding node's own files and ledger.
@@ -79,6 +80,7 @@ class AuditServiceServicer:
     def VerifyAudit(self, request, context):
         """Verifies the files of the responding node against the anchors, and returns the first broken record.
 
+        Kind: read, without secrets.
         Action: `audit.verify`.
         Idempotency: read.
         Consistency: the responding node's own files and ledger.
@@ -91,6 +93,7 @@ class AuditServiceServicer:
     def GetAuditHead(self, request, context):
         """Returns the heads of both chains, with the node's signature of the head of CALLS.
 
+        Kind: routine read, without secrets.
         Action: `audit.query`.
         Idempotency: read.
         Consistency: the responding node's own files and ledger.
@@ -102,6 +105,7 @@ class AuditServiceServicer:
     def ListAnchors(self, request, context):
         """Lists the anchors and audit keys in the ledger.
 
+        Kind: read, without secrets.
         Action: `audit.query`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
@@ -113,6 +117,7 @@ class AuditServiceServicer:
     def AnchorAudit(self, request, context):
         """Makes the responding node anchor its chain now, without waiting for the next regular anchor.
 
+        Kind: write, without secrets.
         Action: `audit.anchor`.
         Idempotency: `request_id`.
         Consistency: a committed write of the responding node's head.

@@ -43,6 +43,7 @@ class AuditServiceStub:
     QueryAudit: _grpc.UnaryUnaryMultiCallable[_audit_pb2.QueryAuditRequest, _audit_pb2.QueryAuditResponse]
     """Lists records of one chain, by ascending number. Any page may be short or empty, not only the last.
 
+    Kind: routine read, without secrets.
     Action: `audit.query`.
     Idempotency: read.
     Consistency: the responding node's own files and ledger.
@@ -51,6 +52,7 @@ class AuditServiceStub:
     VerifyAudit: _grpc.UnaryUnaryMultiCallable[_audit_pb2.VerifyAuditRequest, _audit_pb2.VerifyAuditResponse]
     """Verifies the files of the responding node against the anchors, and returns the first broken record.
 
+    Kind: read, without secrets.
     Action: `audit.verify`.
     Idempotency: read.
     Consistency: the responding node's own files and ledger.
@@ -59,6 +61,7 @@ class AuditServiceStub:
     GetAuditHead: _grpc.UnaryUnaryMultiCallable[_audit_pb2.GetAuditHeadRequest, _audit_pb2.GetAuditHeadResponse]
     """Returns the heads of both chains, with the node's signature of the head of CALLS.
 
+    Kind: routine read, without secrets.
     Action: `audit.query`.
     Idempotency: read.
     Consistency: the responding node's own files and ledger.
@@ -66,6 +69,7 @@ class AuditServiceStub:
     ListAnchors: _grpc.UnaryUnaryMultiCallable[_audit_pb2.ListAnchorsRequest, _audit_pb2.ListAnchorsResponse]
     """Lists the anchors and audit keys in the ledger.
 
+    Kind: read, without secrets.
     Action: `audit.query`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -73,6 +77,7 @@ class AuditServiceStub:
     AnchorAudit: _grpc.UnaryUnaryMultiCallable[_audit_pb2.AnchorAuditRequest, _audit_pb2.AnchorAuditResponse]
     """Makes the responding node anchor its chain now, without waiting for the next regular anchor.
 
+    Kind: write, without secrets.
     Action: `audit.anchor`.
     Idempotency: `request_id`.
     Consistency: a committed write of the responding node's head.
@@ -85,6 +90,7 @@ class AuditServiceAsyncStub(AuditServiceStub):
     QueryAudit: _aio.UnaryUnaryMultiCallable[_audit_pb2.QueryAuditRequest, _audit_pb2.QueryAuditResponse]  # type: ignore[assignment]
     """Lists records of one chain, by ascending number. Any page may be short or empty, not only the last.
 
+    Kind: routine read, without secrets.
     Action: `audit.query`.
     Idempotency: read.
     Consistency: the responding node's own files and ledger.
@@ -93,6 +99,7 @@ class AuditServiceAsyncStub(AuditServiceStub):
     VerifyAudit: _aio.UnaryUnaryMultiCallable[_audit_pb2.VerifyAuditRequest, _audit_pb2.VerifyAuditResponse]  # type: ignore[assignment]
     """Verifies the files of the responding node against the anchors, and returns the first broken record.
 
+    Kind: read, without secrets.
     Action: `audit.verify`.
     Idempotency: read.
     Consistency: the responding node's own files and ledger.
@@ -101,6 +108,7 @@ class AuditServiceAsyncStub(AuditServiceStub):
     GetAuditHead: _aio.UnaryUnaryMultiCallable[_audit_pb2.GetAuditHeadRequest, _audit_pb2.GetAuditHeadResponse]  # type: ignore[assignment]
     """Returns the heads of both chains, with the node's signature of the head of CALLS.
 
+    Kind: routine read, without secrets.
     Action: `audit.query`.
     Idempotency: read.
     Consistency: the responding node's own files and ledger.
@@ -108,6 +116,7 @@ class AuditServiceAsyncStub(AuditServiceStub):
     ListAnchors: _aio.UnaryUnaryMultiCallable[_audit_pb2.ListAnchorsRequest, _audit_pb2.ListAnchorsResponse]  # type: ignore[assignment]
     """Lists the anchors and audit keys in the ledger.
 
+    Kind: read, without secrets.
     Action: `audit.query`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -115,6 +124,7 @@ class AuditServiceAsyncStub(AuditServiceStub):
     AnchorAudit: _aio.UnaryUnaryMultiCallable[_audit_pb2.AnchorAuditRequest, _audit_pb2.AnchorAuditResponse]  # type: ignore[assignment]
     """Makes the responding node anchor its chain now, without waiting for the next regular anchor.
 
+    Kind: write, without secrets.
     Action: `audit.anchor`.
     Idempotency: `request_id`.
     Consistency: a committed write of the responding node's head.
@@ -130,6 +140,7 @@ class AuditServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_audit_pb2.QueryAuditResponse, _abc.Awaitable[_audit_pb2.QueryAuditResponse]]:
         """Lists records of one chain, by ascending number. Any page may be short or empty, not only the last.
 
+        Kind: routine read, without secrets.
         Action: `audit.query`.
         Idempotency: read.
         Consistency: the responding node's own files and ledger.
@@ -144,6 +155,7 @@ class AuditServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_audit_pb2.VerifyAuditResponse, _abc.Awaitable[_audit_pb2.VerifyAuditResponse]]:
         """Verifies the files of the responding node against the anchors, and returns the first broken record.
 
+        Kind: read, without secrets.
         Action: `audit.verify`.
         Idempotency: read.
         Consistency: the responding node's own files and ledger.
@@ -158,6 +170,7 @@ class AuditServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_audit_pb2.GetAuditHeadResponse, _abc.Awaitable[_audit_pb2.GetAuditHeadResponse]]:
         """Returns the heads of both chains, with the node's signature of the head of CALLS.
 
+        Kind: routine read, without secrets.
         Action: `audit.query`.
         Idempotency: read.
         Consistency: the responding node's own files and ledger.
@@ -171,6 +184,7 @@ class AuditServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_audit_pb2.ListAnchorsResponse, _abc.Awaitable[_audit_pb2.ListAnchorsResponse]]:
         """Lists the anchors and audit keys in the ledger.
 
+        Kind: read, without secrets.
         Action: `audit.query`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
@@ -184,6 +198,7 @@ class AuditServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_audit_pb2.AnchorAuditResponse, _abc.Awaitable[_audit_pb2.AnchorAuditResponse]]:
         """Makes the responding node anchor its chain now, without waiting for the next regular anchor.
 
+        Kind: write, without secrets.
         Action: `audit.anchor`.
         Idempotency: `request_id`.
         Consistency: a committed write of the responding node's head.

@@ -70,6 +70,7 @@ class CertificateServiceServicer:
         """Revokes certificates for good, on every listener of every node, with the login tokens that came from them.
         A full ledger does not refuse it.
 
+        Kind: write, without secrets.
         Action: `certificates.revoke`.
         Idempotency: `request_id`; repeating a revocation changes nothing.
         Consistency: a committed write; other nodes apply it within `limits.default_max_staleness_ms`.
@@ -82,6 +83,7 @@ class CertificateServiceServicer:
     def ListRevocations(self, request, context):
         """Lists the revocations.
 
+        Kind: read, without secrets.
         Action: `certificates.list`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
@@ -93,6 +95,7 @@ class CertificateServiceServicer:
     def ListCertificates(self, request, context):
         """Lists the inventory: the certificates that nodes have issued, met or been told of, until they expire.
 
+        Kind: read, without secrets.
         Action: `certificates.list`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE. Nodes report certificates within a few seconds.
@@ -104,6 +107,7 @@ class CertificateServiceServicer:
     def RegisterCertificate(self, request, context):
         """Adds a certificate of the cluster's CA to the inventory before its first use.
 
+        Kind: write, without secrets.
         Action: `certificates.register`.
         Idempotency: repeating it changes nothing.
         Consistency: a committed write.
@@ -115,6 +119,7 @@ class CertificateServiceServicer:
     def RecoverAdministrator(self, request, context):
         """Revokes every certificate of an administrator, so that a new one can take over. For `qkms-node recover-admin`.
 
+        Kind: write, possibly with secrets.
         Action: none; requires the certificate of the responding node, and a secret from its data folder.
         Idempotency: the secret works once.
         Consistency: a committed write.

@@ -37,6 +37,7 @@ class CertificateServiceStub:
     """Revokes certificates for good, on every listener of every node, with the login tokens that came from them.
     A full ledger does not refuse it.
 
+    Kind: write, without secrets.
     Action: `certificates.revoke`.
     Idempotency: `request_id`; repeating a revocation changes nothing.
     Consistency: a committed write; other nodes apply it within `limits.default_max_staleness_ms`.
@@ -45,6 +46,7 @@ class CertificateServiceStub:
     ListRevocations: _grpc.UnaryUnaryMultiCallable[_certificate_pb2.ListRevocationsRequest, _certificate_pb2.ListRevocationsResponse]
     """Lists the revocations.
 
+    Kind: read, without secrets.
     Action: `certificates.list`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -52,6 +54,7 @@ class CertificateServiceStub:
     ListCertificates: _grpc.UnaryUnaryMultiCallable[_certificate_pb2.ListCertificatesRequest, _certificate_pb2.ListCertificatesResponse]
     """Lists the inventory: the certificates that nodes have issued, met or been told of, until they expire.
 
+    Kind: read, without secrets.
     Action: `certificates.list`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE. Nodes report certificates within a few seconds.
@@ -59,6 +62,7 @@ class CertificateServiceStub:
     RegisterCertificate: _grpc.UnaryUnaryMultiCallable[_certificate_pb2.RegisterCertificateRequest, _certificate_pb2.RegisterCertificateResponse]
     """Adds a certificate of the cluster's CA to the inventory before its first use.
 
+    Kind: write, without secrets.
     Action: `certificates.register`.
     Idempotency: repeating it changes nothing.
     Consistency: a committed write.
@@ -66,6 +70,7 @@ class CertificateServiceStub:
     RecoverAdministrator: _grpc.UnaryUnaryMultiCallable[_certificate_pb2.RecoverAdministratorRequest, _certificate_pb2.RecoverAdministratorResponse]
     """Revokes every certificate of an administrator, so that a new one can take over. For `qkms-node recover-admin`.
 
+    Kind: write, possibly with secrets.
     Action: none; requires the certificate of the responding node, and a secret from its data folder.
     Idempotency: the secret works once.
     Consistency: a committed write.
@@ -81,6 +86,7 @@ class CertificateServiceAsyncStub(CertificateServiceStub):
     """Revokes certificates for good, on every listener of every node, with the login tokens that came from them.
     A full ledger does not refuse it.
 
+    Kind: write, without secrets.
     Action: `certificates.revoke`.
     Idempotency: `request_id`; repeating a revocation changes nothing.
     Consistency: a committed write; other nodes apply it within `limits.default_max_staleness_ms`.
@@ -89,6 +95,7 @@ class CertificateServiceAsyncStub(CertificateServiceStub):
     ListRevocations: _aio.UnaryUnaryMultiCallable[_certificate_pb2.ListRevocationsRequest, _certificate_pb2.ListRevocationsResponse]  # type: ignore[assignment]
     """Lists the revocations.
 
+    Kind: read, without secrets.
     Action: `certificates.list`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -96,6 +103,7 @@ class CertificateServiceAsyncStub(CertificateServiceStub):
     ListCertificates: _aio.UnaryUnaryMultiCallable[_certificate_pb2.ListCertificatesRequest, _certificate_pb2.ListCertificatesResponse]  # type: ignore[assignment]
     """Lists the inventory: the certificates that nodes have issued, met or been told of, until they expire.
 
+    Kind: read, without secrets.
     Action: `certificates.list`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE. Nodes report certificates within a few seconds.
@@ -103,6 +111,7 @@ class CertificateServiceAsyncStub(CertificateServiceStub):
     RegisterCertificate: _aio.UnaryUnaryMultiCallable[_certificate_pb2.RegisterCertificateRequest, _certificate_pb2.RegisterCertificateResponse]  # type: ignore[assignment]
     """Adds a certificate of the cluster's CA to the inventory before its first use.
 
+    Kind: write, without secrets.
     Action: `certificates.register`.
     Idempotency: repeating it changes nothing.
     Consistency: a committed write.
@@ -110,6 +119,7 @@ class CertificateServiceAsyncStub(CertificateServiceStub):
     RecoverAdministrator: _aio.UnaryUnaryMultiCallable[_certificate_pb2.RecoverAdministratorRequest, _certificate_pb2.RecoverAdministratorResponse]  # type: ignore[assignment]
     """Revokes every certificate of an administrator, so that a new one can take over. For `qkms-node recover-admin`.
 
+    Kind: write, possibly with secrets.
     Action: none; requires the certificate of the responding node, and a secret from its data folder.
     Idempotency: the secret works once.
     Consistency: a committed write.
@@ -128,6 +138,7 @@ class CertificateServiceServicer(metaclass=_abc_1.ABCMeta):
         """Revokes certificates for good, on every listener of every node, with the login tokens that came from them.
         A full ledger does not refuse it.
 
+        Kind: write, without secrets.
         Action: `certificates.revoke`.
         Idempotency: `request_id`; repeating a revocation changes nothing.
         Consistency: a committed write; other nodes apply it within `limits.default_max_staleness_ms`.
@@ -142,6 +153,7 @@ class CertificateServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_certificate_pb2.ListRevocationsResponse, _abc.Awaitable[_certificate_pb2.ListRevocationsResponse]]:
         """Lists the revocations.
 
+        Kind: read, without secrets.
         Action: `certificates.list`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
@@ -155,6 +167,7 @@ class CertificateServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_certificate_pb2.ListCertificatesResponse, _abc.Awaitable[_certificate_pb2.ListCertificatesResponse]]:
         """Lists the inventory: the certificates that nodes have issued, met or been told of, until they expire.
 
+        Kind: read, without secrets.
         Action: `certificates.list`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE. Nodes report certificates within a few seconds.
@@ -168,6 +181,7 @@ class CertificateServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_certificate_pb2.RegisterCertificateResponse, _abc.Awaitable[_certificate_pb2.RegisterCertificateResponse]]:
         """Adds a certificate of the cluster's CA to the inventory before its first use.
 
+        Kind: write, without secrets.
         Action: `certificates.register`.
         Idempotency: repeating it changes nothing.
         Consistency: a committed write.
@@ -181,6 +195,7 @@ class CertificateServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_certificate_pb2.RecoverAdministratorResponse, _abc.Awaitable[_certificate_pb2.RecoverAdministratorResponse]]:
         """Revokes every certificate of an administrator, so that a new one can take over. For `qkms-node recover-admin`.
 
+        Kind: write, possibly with secrets.
         Action: none; requires the certificate of the responding node, and a secret from its data folder.
         Idempotency: the secret works once.
         Consistency: a committed write.

@@ -147,6 +147,7 @@ class ClusterServiceServicer:
     def GetStatus(self, request, context):
         """Returns the status of the responding node. Available even without a quorum (STALE_OK).
 
+        Kind: routine read, without secrets.
         Action: `cluster.status`.
         Idempotency: read.
         Consistency: the node's own view, even without a quorum.
@@ -161,6 +162,7 @@ class ClusterServiceServicer:
         If QKD keys are lacking and root.on_exhaustion is "refuse", returns
         FAILED_PRECONDITION / STORE_EXHAUSTED, and no epoch is created for this request.
 
+        Kind: rotation, without secrets.
         Action: `root.rotate`.
         Idempotency: `request_id` with `expected_epoch`.
         Consistency: a committed write; with `root.on_exhaustion = "refuse"`, up to 1.5 s later, after the leader's
@@ -175,6 +177,7 @@ class ClusterServiceServicer:
         """Wipes roots and keys from the memory of the responding node, which stays sealed,
         also across restarts, until Unseal.
 
+        Kind: write, without secrets.
         Action: `seal.seal`.
         Idempotency: a retry changes nothing.
         Consistency: the responding node alone.
@@ -187,6 +190,7 @@ class ClusterServiceServicer:
     def Unseal(self, request, context):
         """Unseals the responding node: decrypts its root store.
 
+        Kind: write, possibly with secrets.
         Action: `seal.unseal`.
         Idempotency: a retry changes nothing.
         Consistency: the responding node alone.
@@ -200,6 +204,7 @@ class ClusterServiceServicer:
         """Lets a witness lead once, if only it has the newest log entries and so no other voter can be elected. For
         `qkms-node trust-witness`. Waits a few seconds for another voter to take over; see `header.leader_id`.
 
+        Kind: write, without secrets.
         Action: none; only the responding node's own certificate may call it.
         Idempotency: a retry changes nothing once there is a leader.
         Consistency: the responding node and its peers, without a quorum.
@@ -212,6 +217,7 @@ class ClusterServiceServicer:
     def GetRecovery(self, request, context):
         """Returns the public recovery key of the cluster and the roots encrypted to it. STALE_OK.
 
+        Kind: routine read, without secrets.
         Action: `recovery.get`.
         Idempotency: read.
         Consistency: the node's own view.
@@ -225,6 +231,7 @@ class ClusterServiceServicer:
         recovery key. If there is none and the links work, it removes the current recovery key and requests a new root
         epoch. Repeat the call while `waiting` is not empty, and then call SetRecovery. From 0.4.0 on.
 
+        Kind: write, possibly with secrets.
         Action: `recovery.set`.
         Idempotency: a retry continues where the last call stopped.
         Consistency: LINEARIZABLE; a committed write if it changes anything.
@@ -238,6 +245,7 @@ class ClusterServiceServicer:
         """Sets the public recovery key, to which the roots of all epochs are encrypted from then on. A key without a
         secret cannot replace one whose secret protects the root.
 
+        Kind: write, possibly with secrets.
         Action: `recovery.set`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -250,6 +258,7 @@ class ClusterServiceServicer:
     def OpenRecovery(self, request, context):
         """Gives the responding node the roots that the recovery key decrypted.
 
+        Kind: write, possibly with secrets.
         Action: `recovery.open`.
         Idempotency: a retry changes nothing.
         Consistency: the responding node and its ledger.
@@ -263,6 +272,7 @@ class ClusterServiceServicer:
         """Returns the whole ledger at one revision, and the roots of its epochs, encrypted to a
         backup key. This is a LINEARIZABLE read; if that is not possible, it fails before the first byte.
 
+        Kind: read, possibly with secrets.
         Action: `backup.save`; for the recovery key, `backup.save_to_recovery_key`, which is a part of it.
         Idempotency: read.
         Consistency: LINEARIZABLE, or it fails before the first byte.
@@ -277,6 +287,7 @@ class ClusterServiceServicer:
         order. The backup takes effect with the last one. Retrying a part changes nothing.
         With `prepared`, commits what PrepareRestore has left at this node instead.
 
+        Kind: write, possibly with secrets.
         Action: `backup.restore`.
         Idempotency: `restore_id` with the offset of the part.
         Consistency: a committed write.
@@ -290,6 +301,7 @@ class ClusterServiceServicer:
         """Gives one node, in this order, the parts of a backup, the later audit records, and the options; it then
         reports what a restore would do. The node holds the result in memory for ten minutes, for RestoreBackup.
 
+        Kind: read, possibly with secrets.
         Action: `backup.restore`.
         Idempotency: read; a step that is sent again changes nothing.
         Consistency: LINEARIZABLE for the report.
@@ -304,6 +316,7 @@ class ClusterServiceServicer:
         options and without `dry_run`. They become SUSPENDED or COMPROMISED, and never ACTIVE again. A missing key
         comes back disabled. All keys are checked before the first changes. Needs 0.4.0 on every node.
 
+        Kind: write, possibly with secrets.
         Action: `backup.restore`, and `keys.import` on each key; for a missing key, also `keys.create`.
         Idempotency: `request_id`; a version that the cluster has stays as it is.
         Consistency: a committed write for each key.
@@ -317,6 +330,7 @@ class ClusterServiceServicer:
         """Lists the members, with the state of each as seen by the responding node. A leader also reports how far
         each member is behind, and why a pending change has not been made. The default consistency is BOUNDED.
 
+        Kind: routine read, without secrets.
         Action: `cluster.members`.
         Idempotency: read.
         Consistency: the caller's choice; default BOUNDED by 5 s.
@@ -329,6 +343,7 @@ class ClusterServiceServicer:
         """Lists where clients reach the members. Call it when `ResponseHeader.endpoints_hash` changes. Only refusals are
         audited.
 
+        Kind: read, without secrets.
         Action: `cluster.endpoints`, which is allowed unless a rule denies it.
         Idempotency: read.
         Consistency: the node's own view, even without a quorum.
@@ -341,6 +356,7 @@ class ClusterServiceServicer:
         """Records a new member as a learner, with a one-time join token if one is given. The leader then adds it
         to the Raft configuration; see its progress with ListMembers. Calling it again only replaces the token.
 
+        Kind: write, without secrets.
         Action: `cluster.add`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -354,6 +370,7 @@ class ClusterServiceServicer:
         """Records that a learner should vote. It must have joined and, unless it is a witness, hold the active root.
         It becomes a voter once it has caught up.
 
+        Kind: write, without secrets.
         Action: `cluster.promote`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -366,6 +383,7 @@ class ClusterServiceServicer:
     def RemoveMember(self, request, context):
         """Records that a member should be removed. A leader hands over first; a new root epoch follows.
 
+        Kind: write, without secrets.
         Action: `cluster.remove`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -378,6 +396,7 @@ class ClusterServiceServicer:
     def TransferLeadership(self, request, context):
         """Requests that another voter leads. The leader hands over when that voter is ready, or gives up after 30 seconds.
 
+        Kind: write, without secrets.
         Action: `cluster.transfer`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -391,6 +410,7 @@ class ClusterServiceServicer:
         """Returns the sites, the QKD links between them and the root policy: what the operator has declared, completed by
         what the nodes have discovered.
 
+        Kind: routine read, without secrets.
         Action: `sites.get`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
@@ -403,6 +423,7 @@ class ClusterServiceServicer:
         """Replaces the operator's declarations. Moving a node out of a site in which it shared the root requests a new
         root epoch.
 
+        Kind: write, without secrets.
         Action: `sites.set`.
         Idempotency: `request_id` with `intent`, or else with `expected_revision`.
         Consistency: a committed write.

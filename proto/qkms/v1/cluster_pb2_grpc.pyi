@@ -34,6 +34,7 @@ class ClusterServiceStub:
     GetStatus: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetStatusRequest, _cluster_pb2.GetStatusResponse]
     """Returns the status of the responding node. Available even without a quorum (STALE_OK).
 
+    Kind: routine read, without secrets.
     Action: `cluster.status`.
     Idempotency: read.
     Consistency: the node's own view, even without a quorum.
@@ -44,6 +45,7 @@ class ClusterServiceStub:
     If QKD keys are lacking and root.on_exhaustion is "refuse", returns
     FAILED_PRECONDITION / STORE_EXHAUSTED, and no epoch is created for this request.
 
+    Kind: rotation, without secrets.
     Action: `root.rotate`.
     Idempotency: `request_id` with `expected_epoch`.
     Consistency: a committed write; with `root.on_exhaustion = "refuse"`, up to 1.5 s later, after the leader's
@@ -54,6 +56,7 @@ class ClusterServiceStub:
     """Wipes roots and keys from the memory of the responding node, which stays sealed,
     also across restarts, until Unseal.
 
+    Kind: write, without secrets.
     Action: `seal.seal`.
     Idempotency: a retry changes nothing.
     Consistency: the responding node alone.
@@ -62,6 +65,7 @@ class ClusterServiceStub:
     Unseal: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.UnsealRequest, _cluster_pb2.UnsealResponse]
     """Unseals the responding node: decrypts its root store.
 
+    Kind: write, possibly with secrets.
     Action: `seal.unseal`.
     Idempotency: a retry changes nothing.
     Consistency: the responding node alone.
@@ -71,6 +75,7 @@ class ClusterServiceStub:
     """Lets a witness lead once, if only it has the newest log entries and so no other voter can be elected. For
     `qkms-node trust-witness`. Waits a few seconds for another voter to take over; see `header.leader_id`.
 
+    Kind: write, without secrets.
     Action: none; only the responding node's own certificate may call it.
     Idempotency: a retry changes nothing once there is a leader.
     Consistency: the responding node and its peers, without a quorum.
@@ -79,6 +84,7 @@ class ClusterServiceStub:
     GetRecovery: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetRecoveryRequest, _cluster_pb2.GetRecoveryResponse]
     """Returns the public recovery key of the cluster and the roots encrypted to it. STALE_OK.
 
+    Kind: routine read, without secrets.
     Action: `recovery.get`.
     Idempotency: read.
     Consistency: the node's own view.
@@ -88,6 +94,7 @@ class ClusterServiceStub:
     recovery key. If there is none and the links work, it removes the current recovery key and requests a new root
     epoch. Repeat the call while `waiting` is not empty, and then call SetRecovery. From 0.4.0 on.
 
+    Kind: write, possibly with secrets.
     Action: `recovery.set`.
     Idempotency: a retry continues where the last call stopped.
     Consistency: LINEARIZABLE; a committed write if it changes anything.
@@ -97,6 +104,7 @@ class ClusterServiceStub:
     """Sets the public recovery key, to which the roots of all epochs are encrypted from then on. A key without a
     secret cannot replace one whose secret protects the root.
 
+    Kind: write, possibly with secrets.
     Action: `recovery.set`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -105,6 +113,7 @@ class ClusterServiceStub:
     OpenRecovery: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.OpenRecoveryRequest, _cluster_pb2.OpenRecoveryResponse]
     """Gives the responding node the roots that the recovery key decrypted.
 
+    Kind: write, possibly with secrets.
     Action: `recovery.open`.
     Idempotency: a retry changes nothing.
     Consistency: the responding node and its ledger.
@@ -114,6 +123,7 @@ class ClusterServiceStub:
     """Returns the whole ledger at one revision, and the roots of its epochs, encrypted to a
     backup key. This is a LINEARIZABLE read; if that is not possible, it fails before the first byte.
 
+    Kind: read, possibly with secrets.
     Action: `backup.save`; for the recovery key, `backup.save_to_recovery_key`, which is a part of it.
     Idempotency: read.
     Consistency: LINEARIZABLE, or it fails before the first byte.
@@ -124,6 +134,7 @@ class ClusterServiceStub:
     order. The backup takes effect with the last one. Retrying a part changes nothing.
     With `prepared`, commits what PrepareRestore has left at this node instead.
 
+    Kind: write, possibly with secrets.
     Action: `backup.restore`.
     Idempotency: `restore_id` with the offset of the part.
     Consistency: a committed write.
@@ -133,6 +144,7 @@ class ClusterServiceStub:
     """Gives one node, in this order, the parts of a backup, the later audit records, and the options; it then
     reports what a restore would do. The node holds the result in memory for ten minutes, for RestoreBackup.
 
+    Kind: read, possibly with secrets.
     Action: `backup.restore`.
     Idempotency: read; a step that is sent again changes nothing.
     Consistency: LINEARIZABLE for the report.
@@ -143,6 +155,7 @@ class ClusterServiceStub:
     options and without `dry_run`. They become SUSPENDED or COMPROMISED, and never ACTIVE again. A missing key
     comes back disabled. All keys are checked before the first changes. Needs 0.4.0 on every node.
 
+    Kind: write, possibly with secrets.
     Action: `backup.restore`, and `keys.import` on each key; for a missing key, also `keys.create`.
     Idempotency: `request_id`; a version that the cluster has stays as it is.
     Consistency: a committed write for each key.
@@ -152,6 +165,7 @@ class ClusterServiceStub:
     """Lists the members, with the state of each as seen by the responding node. A leader also reports how far
     each member is behind, and why a pending change has not been made. The default consistency is BOUNDED.
 
+    Kind: routine read, without secrets.
     Action: `cluster.members`.
     Idempotency: read.
     Consistency: the caller's choice; default BOUNDED by 5 s.
@@ -160,6 +174,7 @@ class ClusterServiceStub:
     """Lists where clients reach the members. Call it when `ResponseHeader.endpoints_hash` changes. Only refusals are
     audited.
 
+    Kind: read, without secrets.
     Action: `cluster.endpoints`, which is allowed unless a rule denies it.
     Idempotency: read.
     Consistency: the node's own view, even without a quorum.
@@ -168,6 +183,7 @@ class ClusterServiceStub:
     """Records a new member as a learner, with a one-time join token if one is given. The leader then adds it
     to the Raft configuration; see its progress with ListMembers. Calling it again only replaces the token.
 
+    Kind: write, without secrets.
     Action: `cluster.add`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -177,6 +193,7 @@ class ClusterServiceStub:
     """Records that a learner should vote. It must have joined and, unless it is a witness, hold the active root.
     It becomes a voter once it has caught up.
 
+    Kind: write, without secrets.
     Action: `cluster.promote`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -185,6 +202,7 @@ class ClusterServiceStub:
     RemoveMember: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RemoveMemberRequest, _cluster_pb2.RemoveMemberResponse]
     """Records that a member should be removed. A leader hands over first; a new root epoch follows.
 
+    Kind: write, without secrets.
     Action: `cluster.remove`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -193,6 +211,7 @@ class ClusterServiceStub:
     TransferLeadership: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.TransferLeadershipRequest, _cluster_pb2.TransferLeadershipResponse]
     """Requests that another voter leads. The leader hands over when that voter is ready, or gives up after 30 seconds.
 
+    Kind: write, without secrets.
     Action: `cluster.transfer`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -202,6 +221,7 @@ class ClusterServiceStub:
     """Returns the sites, the QKD links between them and the root policy: what the operator has declared, completed by
     what the nodes have discovered.
 
+    Kind: routine read, without secrets.
     Action: `sites.get`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -210,6 +230,7 @@ class ClusterServiceStub:
     """Replaces the operator's declarations. Moving a node out of a site in which it shared the root requests a new
     root epoch.
 
+    Kind: write, without secrets.
     Action: `sites.set`.
     Idempotency: `request_id` with `intent`, or else with `expected_revision`.
     Consistency: a committed write.
@@ -222,6 +243,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     GetStatus: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetStatusRequest, _cluster_pb2.GetStatusResponse]  # type: ignore[assignment]
     """Returns the status of the responding node. Available even without a quorum (STALE_OK).
 
+    Kind: routine read, without secrets.
     Action: `cluster.status`.
     Idempotency: read.
     Consistency: the node's own view, even without a quorum.
@@ -232,6 +254,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     If QKD keys are lacking and root.on_exhaustion is "refuse", returns
     FAILED_PRECONDITION / STORE_EXHAUSTED, and no epoch is created for this request.
 
+    Kind: rotation, without secrets.
     Action: `root.rotate`.
     Idempotency: `request_id` with `expected_epoch`.
     Consistency: a committed write; with `root.on_exhaustion = "refuse"`, up to 1.5 s later, after the leader's
@@ -242,6 +265,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Wipes roots and keys from the memory of the responding node, which stays sealed,
     also across restarts, until Unseal.
 
+    Kind: write, without secrets.
     Action: `seal.seal`.
     Idempotency: a retry changes nothing.
     Consistency: the responding node alone.
@@ -250,6 +274,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     Unseal: _aio.UnaryUnaryMultiCallable[_cluster_pb2.UnsealRequest, _cluster_pb2.UnsealResponse]  # type: ignore[assignment]
     """Unseals the responding node: decrypts its root store.
 
+    Kind: write, possibly with secrets.
     Action: `seal.unseal`.
     Idempotency: a retry changes nothing.
     Consistency: the responding node alone.
@@ -259,6 +284,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Lets a witness lead once, if only it has the newest log entries and so no other voter can be elected. For
     `qkms-node trust-witness`. Waits a few seconds for another voter to take over; see `header.leader_id`.
 
+    Kind: write, without secrets.
     Action: none; only the responding node's own certificate may call it.
     Idempotency: a retry changes nothing once there is a leader.
     Consistency: the responding node and its peers, without a quorum.
@@ -267,6 +293,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     GetRecovery: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetRecoveryRequest, _cluster_pb2.GetRecoveryResponse]  # type: ignore[assignment]
     """Returns the public recovery key of the cluster and the roots encrypted to it. STALE_OK.
 
+    Kind: routine read, without secrets.
     Action: `recovery.get`.
     Idempotency: read.
     Consistency: the node's own view.
@@ -276,6 +303,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     recovery key. If there is none and the links work, it removes the current recovery key and requests a new root
     epoch. Repeat the call while `waiting` is not empty, and then call SetRecovery. From 0.4.0 on.
 
+    Kind: write, possibly with secrets.
     Action: `recovery.set`.
     Idempotency: a retry continues where the last call stopped.
     Consistency: LINEARIZABLE; a committed write if it changes anything.
@@ -285,6 +313,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Sets the public recovery key, to which the roots of all epochs are encrypted from then on. A key without a
     secret cannot replace one whose secret protects the root.
 
+    Kind: write, possibly with secrets.
     Action: `recovery.set`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -293,6 +322,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     OpenRecovery: _aio.UnaryUnaryMultiCallable[_cluster_pb2.OpenRecoveryRequest, _cluster_pb2.OpenRecoveryResponse]  # type: ignore[assignment]
     """Gives the responding node the roots that the recovery key decrypted.
 
+    Kind: write, possibly with secrets.
     Action: `recovery.open`.
     Idempotency: a retry changes nothing.
     Consistency: the responding node and its ledger.
@@ -302,6 +332,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Returns the whole ledger at one revision, and the roots of its epochs, encrypted to a
     backup key. This is a LINEARIZABLE read; if that is not possible, it fails before the first byte.
 
+    Kind: read, possibly with secrets.
     Action: `backup.save`; for the recovery key, `backup.save_to_recovery_key`, which is a part of it.
     Idempotency: read.
     Consistency: LINEARIZABLE, or it fails before the first byte.
@@ -312,6 +343,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     order. The backup takes effect with the last one. Retrying a part changes nothing.
     With `prepared`, commits what PrepareRestore has left at this node instead.
 
+    Kind: write, possibly with secrets.
     Action: `backup.restore`.
     Idempotency: `restore_id` with the offset of the part.
     Consistency: a committed write.
@@ -321,6 +353,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Gives one node, in this order, the parts of a backup, the later audit records, and the options; it then
     reports what a restore would do. The node holds the result in memory for ten minutes, for RestoreBackup.
 
+    Kind: read, possibly with secrets.
     Action: `backup.restore`.
     Idempotency: read; a step that is sent again changes nothing.
     Consistency: LINEARIZABLE for the report.
@@ -331,6 +364,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     options and without `dry_run`. They become SUSPENDED or COMPROMISED, and never ACTIVE again. A missing key
     comes back disabled. All keys are checked before the first changes. Needs 0.4.0 on every node.
 
+    Kind: write, possibly with secrets.
     Action: `backup.restore`, and `keys.import` on each key; for a missing key, also `keys.create`.
     Idempotency: `request_id`; a version that the cluster has stays as it is.
     Consistency: a committed write for each key.
@@ -340,6 +374,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Lists the members, with the state of each as seen by the responding node. A leader also reports how far
     each member is behind, and why a pending change has not been made. The default consistency is BOUNDED.
 
+    Kind: routine read, without secrets.
     Action: `cluster.members`.
     Idempotency: read.
     Consistency: the caller's choice; default BOUNDED by 5 s.
@@ -348,6 +383,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Lists where clients reach the members. Call it when `ResponseHeader.endpoints_hash` changes. Only refusals are
     audited.
 
+    Kind: read, without secrets.
     Action: `cluster.endpoints`, which is allowed unless a rule denies it.
     Idempotency: read.
     Consistency: the node's own view, even without a quorum.
@@ -356,6 +392,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Records a new member as a learner, with a one-time join token if one is given. The leader then adds it
     to the Raft configuration; see its progress with ListMembers. Calling it again only replaces the token.
 
+    Kind: write, without secrets.
     Action: `cluster.add`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -365,6 +402,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Records that a learner should vote. It must have joined and, unless it is a witness, hold the active root.
     It becomes a voter once it has caught up.
 
+    Kind: write, without secrets.
     Action: `cluster.promote`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -373,6 +411,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     RemoveMember: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RemoveMemberRequest, _cluster_pb2.RemoveMemberResponse]  # type: ignore[assignment]
     """Records that a member should be removed. A leader hands over first; a new root epoch follows.
 
+    Kind: write, without secrets.
     Action: `cluster.remove`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -381,6 +420,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     TransferLeadership: _aio.UnaryUnaryMultiCallable[_cluster_pb2.TransferLeadershipRequest, _cluster_pb2.TransferLeadershipResponse]  # type: ignore[assignment]
     """Requests that another voter leads. The leader hands over when that voter is ready, or gives up after 30 seconds.
 
+    Kind: write, without secrets.
     Action: `cluster.transfer`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -390,6 +430,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Returns the sites, the QKD links between them and the root policy: what the operator has declared, completed by
     what the nodes have discovered.
 
+    Kind: routine read, without secrets.
     Action: `sites.get`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -398,6 +439,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Replaces the operator's declarations. Moving a node out of a site in which it shared the root requests a new
     root epoch.
 
+    Kind: write, without secrets.
     Action: `sites.set`.
     Idempotency: `request_id` with `intent`, or else with `expected_revision`.
     Consistency: a committed write.
@@ -413,6 +455,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_cluster_pb2.GetStatusResponse, _abc.Awaitable[_cluster_pb2.GetStatusResponse]]:
         """Returns the status of the responding node. Available even without a quorum (STALE_OK).
 
+        Kind: routine read, without secrets.
         Action: `cluster.status`.
         Idempotency: read.
         Consistency: the node's own view, even without a quorum.
@@ -429,6 +472,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         If QKD keys are lacking and root.on_exhaustion is "refuse", returns
         FAILED_PRECONDITION / STORE_EXHAUSTED, and no epoch is created for this request.
 
+        Kind: rotation, without secrets.
         Action: `root.rotate`.
         Idempotency: `request_id` with `expected_epoch`.
         Consistency: a committed write; with `root.on_exhaustion = "refuse"`, up to 1.5 s later, after the leader's
@@ -445,6 +489,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         """Wipes roots and keys from the memory of the responding node, which stays sealed,
         also across restarts, until Unseal.
 
+        Kind: write, without secrets.
         Action: `seal.seal`.
         Idempotency: a retry changes nothing.
         Consistency: the responding node alone.
@@ -459,6 +504,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_cluster_pb2.UnsealResponse, _abc.Awaitable[_cluster_pb2.UnsealResponse]]:
         """Unseals the responding node: decrypts its root store.
 
+        Kind: write, possibly with secrets.
         Action: `seal.unseal`.
         Idempotency: a retry changes nothing.
         Consistency: the responding node alone.
@@ -474,6 +520,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         """Lets a witness lead once, if only it has the newest log entries and so no other voter can be elected. For
         `qkms-node trust-witness`. Waits a few seconds for another voter to take over; see `header.leader_id`.
 
+        Kind: write, without secrets.
         Action: none; only the responding node's own certificate may call it.
         Idempotency: a retry changes nothing once there is a leader.
         Consistency: the responding node and its peers, without a quorum.
@@ -488,6 +535,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_cluster_pb2.GetRecoveryResponse, _abc.Awaitable[_cluster_pb2.GetRecoveryResponse]]:
         """Returns the public recovery key of the cluster and the roots encrypted to it. STALE_OK.
 
+        Kind: routine read, without secrets.
         Action: `recovery.get`.
         Idempotency: read.
         Consistency: the node's own view.
@@ -503,6 +551,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         recovery key. If there is none and the links work, it removes the current recovery key and requests a new root
         epoch. Repeat the call while `waiting` is not empty, and then call SetRecovery. From 0.4.0 on.
 
+        Kind: write, possibly with secrets.
         Action: `recovery.set`.
         Idempotency: a retry continues where the last call stopped.
         Consistency: LINEARIZABLE; a committed write if it changes anything.
@@ -518,6 +567,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         """Sets the public recovery key, to which the roots of all epochs are encrypted from then on. A key without a
         secret cannot replace one whose secret protects the root.
 
+        Kind: write, possibly with secrets.
         Action: `recovery.set`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -532,6 +582,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_cluster_pb2.OpenRecoveryResponse, _abc.Awaitable[_cluster_pb2.OpenRecoveryResponse]]:
         """Gives the responding node the roots that the recovery key decrypted.
 
+        Kind: write, possibly with secrets.
         Action: `recovery.open`.
         Idempotency: a retry changes nothing.
         Consistency: the responding node and its ledger.
@@ -547,6 +598,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         """Returns the whole ledger at one revision, and the roots of its epochs, encrypted to a
         backup key. This is a LINEARIZABLE read; if that is not possible, it fails before the first byte.
 
+        Kind: read, possibly with secrets.
         Action: `backup.save`; for the recovery key, `backup.save_to_recovery_key`, which is a part of it.
         Idempotency: read.
         Consistency: LINEARIZABLE, or it fails before the first byte.
@@ -563,6 +615,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         order. The backup takes effect with the last one. Retrying a part changes nothing.
         With `prepared`, commits what PrepareRestore has left at this node instead.
 
+        Kind: write, possibly with secrets.
         Action: `backup.restore`.
         Idempotency: `restore_id` with the offset of the part.
         Consistency: a committed write.
@@ -578,6 +631,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         """Gives one node, in this order, the parts of a backup, the later audit records, and the options; it then
         reports what a restore would do. The node holds the result in memory for ten minutes, for RestoreBackup.
 
+        Kind: read, possibly with secrets.
         Action: `backup.restore`.
         Idempotency: read; a step that is sent again changes nothing.
         Consistency: LINEARIZABLE for the report.
@@ -594,6 +648,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         options and without `dry_run`. They become SUSPENDED or COMPROMISED, and never ACTIVE again. A missing key
         comes back disabled. All keys are checked before the first changes. Needs 0.4.0 on every node.
 
+        Kind: write, possibly with secrets.
         Action: `backup.restore`, and `keys.import` on each key; for a missing key, also `keys.create`.
         Idempotency: `request_id`; a version that the cluster has stays as it is.
         Consistency: a committed write for each key.
@@ -609,6 +664,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         """Lists the members, with the state of each as seen by the responding node. A leader also reports how far
         each member is behind, and why a pending change has not been made. The default consistency is BOUNDED.
 
+        Kind: routine read, without secrets.
         Action: `cluster.members`.
         Idempotency: read.
         Consistency: the caller's choice; default BOUNDED by 5 s.
@@ -623,6 +679,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         """Lists where clients reach the members. Call it when `ResponseHeader.endpoints_hash` changes. Only refusals are
         audited.
 
+        Kind: read, without secrets.
         Action: `cluster.endpoints`, which is allowed unless a rule denies it.
         Idempotency: read.
         Consistency: the node's own view, even without a quorum.
@@ -637,6 +694,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         """Records a new member as a learner, with a one-time join token if one is given. The leader then adds it
         to the Raft configuration; see its progress with ListMembers. Calling it again only replaces the token.
 
+        Kind: write, without secrets.
         Action: `cluster.add`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -652,6 +710,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         """Records that a learner should vote. It must have joined and, unless it is a witness, hold the active root.
         It becomes a voter once it has caught up.
 
+        Kind: write, without secrets.
         Action: `cluster.promote`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -666,6 +725,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_cluster_pb2.RemoveMemberResponse, _abc.Awaitable[_cluster_pb2.RemoveMemberResponse]]:
         """Records that a member should be removed. A leader hands over first; a new root epoch follows.
 
+        Kind: write, without secrets.
         Action: `cluster.remove`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -680,6 +740,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_cluster_pb2.TransferLeadershipResponse, _abc.Awaitable[_cluster_pb2.TransferLeadershipResponse]]:
         """Requests that another voter leads. The leader hands over when that voter is ready, or gives up after 30 seconds.
 
+        Kind: write, without secrets.
         Action: `cluster.transfer`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -695,6 +756,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         """Returns the sites, the QKD links between them and the root policy: what the operator has declared, completed by
         what the nodes have discovered.
 
+        Kind: routine read, without secrets.
         Action: `sites.get`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
@@ -709,6 +771,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         """Replaces the operator's declarations. Moving a node out of a site in which it shared the root requests a new
         root epoch.
 
+        Kind: write, without secrets.
         Action: `sites.set`.
         Idempotency: `request_id` with `intent`, or else with `expected_revision`.
         Consistency: a committed write.

@@ -122,6 +122,7 @@ class CryptoServiceServicer:
     def Encrypt(self, request, context):
         """Encrypts with the key's primary version. Symmetric ciphers, RSA_*_OAEP_SHA256, RSA_2048, RSA_3072, RSA_4096.
 
+        Kind: read, possibly with secrets.
         Action: `crypto.encrypt`; for CBC and ECB through KMIP, also `crypto.encrypt_raw`.
         Idempotency: read; a new ciphertext each time.
         Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -135,6 +136,7 @@ class CryptoServiceServicer:
     def Decrypt(self, request, context):
         """Decrypts. With a symmetric cipher, the ciphertext contains the version.
 
+        Kind: read, possibly with secrets.
         Action: `crypto.decrypt`; for CBC and ECB through KMIP, also `crypto.decrypt_raw`.
         Idempotency: read.
         Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -151,6 +153,7 @@ class CryptoServiceServicer:
         plaintext. If it uses the primary version already, it is verified and returned
         unchanged. Symmetric ciphers.
 
+        Kind: read, possibly with secrets.
         Action: `crypto.rewrap`.
         Idempotency: read; returns the same ciphertext if it is already under the primary version.
         Consistency: the caller's choice; default LINEARIZABLE, so that the result has the current primary version.
@@ -164,6 +167,7 @@ class CryptoServiceServicer:
     def GenerateDataKey(self, request, context):
         """Generates a data key of 32 bytes; returns it in clear and encrypted (for Decrypt). Symmetric ciphers.
 
+        Kind: read, possibly with secrets.
         Action: `crypto.data_key`.
         Idempotency: read; a new key each time.
         Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -176,6 +180,7 @@ class CryptoServiceServicer:
     def DeriveKey(self, request, context):
         """Derives a key from a version for a context; the same inputs give the same bytes. Symmetric ciphers.
 
+        Kind: read, possibly with secrets.
         Action: `crypto.derive`.
         Idempotency: read; the same key each time.
         Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -190,6 +195,7 @@ class CryptoServiceServicer:
         """Leases to the caller the key that encrypts one context, in the format of Encrypt, so that it can encrypt and decrypt
         without further calls. Renews the lease of a key that the caller holds. AES_256_GCM.
 
+        Kind: read, possibly with secrets.
         Action: `crypto.lease`, `crypto.encrypt`, `crypto.decrypt`.
         Idempotency: read; the same key each time.
         Consistency: BOUNDED by half of the key's max_staleness.
@@ -203,6 +209,7 @@ class CryptoServiceServicer:
     def Mac(self, request, context):
         """Computes a MAC: HMAC (RFC 2104) with its full output. HMAC_*.
 
+        Kind: read, possibly with secrets.
         Action: `crypto.mac`.
         Idempotency: read; the same MAC each time.
         Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -216,6 +223,7 @@ class CryptoServiceServicer:
     def VerifyMac(self, request, context):
         """Verifies a MAC, in constant time.
 
+        Kind: read, possibly with secrets.
         Action: `crypto.verify_mac`.
         Idempotency: read.
         Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -229,6 +237,7 @@ class CryptoServiceServicer:
     def Sign(self, request, context):
         """Signs a message. ED25519, ECDSA_*, RSA_*_PSS_SHA256, RSA_2048, RSA_3072, RSA_4096, ML_DSA_*, SLH_DSA_*.
 
+        Kind: read, possibly with secrets.
         Action: `crypto.sign`.
         Idempotency: read; a new signature each time with most algorithms.
         Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -242,6 +251,7 @@ class CryptoServiceServicer:
     def Verify(self, request, context):
         """Verifies a signature.
 
+        Kind: read, possibly with secrets.
         Action: `crypto.verify`.
         Idempotency: read.
         Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -256,6 +266,7 @@ class CryptoServiceServicer:
         """Returns the public key of a version, to verify, encrypt or encapsulate elsewhere. Of a key that
         signs, also that of the staged version once it is validated.
 
+        Kind: read, without secrets.
         Action: `crypto.public_key`.
         Idempotency: read.
         Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -269,6 +280,7 @@ class CryptoServiceServicer:
     def Encapsulate(self, request, context):
         """Generates a shared secret; returns it in clear and as a ciphertext for Decapsulate. ML_KEM_*, X25519MLKEM768.
 
+        Kind: read, possibly with secrets.
         Action: `crypto.encapsulate`.
         Idempotency: read; a new secret each time.
         Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -282,6 +294,7 @@ class CryptoServiceServicer:
         """Returns the shared secret of a ciphertext. A ciphertext for another key gives a
         different secret, not an error (FIPS 203, implicit rejection).
 
+        Kind: read, possibly with secrets.
         Action: `crypto.decapsulate`.
         Idempotency: read.
         Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -295,6 +308,7 @@ class CryptoServiceServicer:
     def RandomBytes(self, request, context):
         """Returns random bytes from the generator of the node's operating system.
 
+        Kind: read, possibly with secrets.
         Action: `crypto.random`.
         Idempotency: read; new bytes each time.
         Consistency: the node's own generator.
@@ -307,6 +321,7 @@ class CryptoServiceServicer:
         """Handles up to 256 calls in one message, concurrently. Each is authorised, counted and audited like a
         separate call, and fails independently. Answers are in the order of the calls.
 
+        Kind: batch, possibly with secrets.
         Action: none; each call in it requires its own action.
         Idempotency: read; as for each call.
         Consistency: as for each call.
@@ -322,6 +337,7 @@ class CryptoServiceServicer:
         the stream ends once every call is answered. A node handles up to 64 calls of a stream concurrently
         and reads no more until one completes. A message over 512 KiB or an invalid one ends the stream.
 
+        Kind: batch, possibly with secrets.
         Action: none; each call on it requires its own action.
         Idempotency: read; as for each call.
         Consistency: as for each call.

@@ -57,6 +57,7 @@ class CryptoServiceStub:
     Encrypt: _grpc.UnaryUnaryMultiCallable[_crypto_pb2.EncryptRequest, _crypto_pb2.EncryptResponse]
     """Encrypts with the key's primary version. Symmetric ciphers, RSA_*_OAEP_SHA256, RSA_2048, RSA_3072, RSA_4096.
 
+    Kind: read, possibly with secrets.
     Action: `crypto.encrypt`; for CBC and ECB through KMIP, also `crypto.encrypt_raw`.
     Idempotency: read; a new ciphertext each time.
     Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -66,6 +67,7 @@ class CryptoServiceStub:
     Decrypt: _grpc.UnaryUnaryMultiCallable[_crypto_pb2.DecryptRequest, _crypto_pb2.DecryptResponse]
     """Decrypts. With a symmetric cipher, the ciphertext contains the version.
 
+    Kind: read, possibly with secrets.
     Action: `crypto.decrypt`; for CBC and ECB through KMIP, also `crypto.decrypt_raw`.
     Idempotency: read.
     Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -78,6 +80,7 @@ class CryptoServiceStub:
     plaintext. If it uses the primary version already, it is verified and returned
     unchanged. Symmetric ciphers.
 
+    Kind: read, possibly with secrets.
     Action: `crypto.rewrap`.
     Idempotency: read; returns the same ciphertext if it is already under the primary version.
     Consistency: the caller's choice; default LINEARIZABLE, so that the result has the current primary version.
@@ -87,6 +90,7 @@ class CryptoServiceStub:
     GenerateDataKey: _grpc.UnaryUnaryMultiCallable[_crypto_pb2.GenerateDataKeyRequest, _crypto_pb2.GenerateDataKeyResponse]
     """Generates a data key of 32 bytes; returns it in clear and encrypted (for Decrypt). Symmetric ciphers.
 
+    Kind: read, possibly with secrets.
     Action: `crypto.data_key`.
     Idempotency: read; a new key each time.
     Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -95,6 +99,7 @@ class CryptoServiceStub:
     DeriveKey: _grpc.UnaryUnaryMultiCallable[_crypto_pb2.DeriveKeyRequest, _crypto_pb2.DeriveKeyResponse]
     """Derives a key from a version for a context; the same inputs give the same bytes. Symmetric ciphers.
 
+    Kind: read, possibly with secrets.
     Action: `crypto.derive`.
     Idempotency: read; the same key each time.
     Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -105,6 +110,7 @@ class CryptoServiceStub:
     """Leases to the caller the key that encrypts one context, in the format of Encrypt, so that it can encrypt and decrypt
     without further calls. Renews the lease of a key that the caller holds. AES_256_GCM.
 
+    Kind: read, possibly with secrets.
     Action: `crypto.lease`, `crypto.encrypt`, `crypto.decrypt`.
     Idempotency: read; the same key each time.
     Consistency: BOUNDED by half of the key's max_staleness.
@@ -114,6 +120,7 @@ class CryptoServiceStub:
     Mac: _grpc.UnaryUnaryMultiCallable[_crypto_pb2.MacRequest, _crypto_pb2.MacResponse]
     """Computes a MAC: HMAC (RFC 2104) with its full output. HMAC_*.
 
+    Kind: read, possibly with secrets.
     Action: `crypto.mac`.
     Idempotency: read; the same MAC each time.
     Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -123,6 +130,7 @@ class CryptoServiceStub:
     VerifyMac: _grpc.UnaryUnaryMultiCallable[_crypto_pb2.VerifyMacRequest, _crypto_pb2.VerifyMacResponse]
     """Verifies a MAC, in constant time.
 
+    Kind: read, possibly with secrets.
     Action: `crypto.verify_mac`.
     Idempotency: read.
     Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -132,6 +140,7 @@ class CryptoServiceStub:
     Sign: _grpc.UnaryUnaryMultiCallable[_crypto_pb2.SignRequest, _crypto_pb2.SignResponse]
     """Signs a message. ED25519, ECDSA_*, RSA_*_PSS_SHA256, RSA_2048, RSA_3072, RSA_4096, ML_DSA_*, SLH_DSA_*.
 
+    Kind: read, possibly with secrets.
     Action: `crypto.sign`.
     Idempotency: read; a new signature each time with most algorithms.
     Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -141,6 +150,7 @@ class CryptoServiceStub:
     Verify: _grpc.UnaryUnaryMultiCallable[_crypto_pb2.VerifyRequest, _crypto_pb2.VerifyResponse]
     """Verifies a signature.
 
+    Kind: read, possibly with secrets.
     Action: `crypto.verify`.
     Idempotency: read.
     Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -151,6 +161,7 @@ class CryptoServiceStub:
     """Returns the public key of a version, to verify, encrypt or encapsulate elsewhere. Of a key that
     signs, also that of the staged version once it is validated.
 
+    Kind: read, without secrets.
     Action: `crypto.public_key`.
     Idempotency: read.
     Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -160,6 +171,7 @@ class CryptoServiceStub:
     Encapsulate: _grpc.UnaryUnaryMultiCallable[_crypto_pb2.EncapsulateRequest, _crypto_pb2.EncapsulateResponse]
     """Generates a shared secret; returns it in clear and as a ciphertext for Decapsulate. ML_KEM_*, X25519MLKEM768.
 
+    Kind: read, possibly with secrets.
     Action: `crypto.encapsulate`.
     Idempotency: read; a new secret each time.
     Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -169,6 +181,7 @@ class CryptoServiceStub:
     """Returns the shared secret of a ciphertext. A ciphertext for another key gives a
     different secret, not an error (FIPS 203, implicit rejection).
 
+    Kind: read, possibly with secrets.
     Action: `crypto.decapsulate`.
     Idempotency: read.
     Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -178,6 +191,7 @@ class CryptoServiceStub:
     RandomBytes: _grpc.UnaryUnaryMultiCallable[_crypto_pb2.RandomBytesRequest, _crypto_pb2.RandomBytesResponse]
     """Returns random bytes from the generator of the node's operating system.
 
+    Kind: read, possibly with secrets.
     Action: `crypto.random`.
     Idempotency: read; new bytes each time.
     Consistency: the node's own generator.
@@ -186,6 +200,7 @@ class CryptoServiceStub:
     """Handles up to 256 calls in one message, concurrently. Each is authorised, counted and audited like a
     separate call, and fails independently. Answers are in the order of the calls.
 
+    Kind: batch, possibly with secrets.
     Action: none; each call in it requires its own action.
     Idempotency: read; as for each call.
     Consistency: as for each call.
@@ -197,6 +212,7 @@ class CryptoServiceStub:
     the stream ends once every call is answered. A node handles up to 64 calls of a stream concurrently
     and reads no more until one completes. A message over 512 KiB or an invalid one ends the stream.
 
+    Kind: batch, possibly with secrets.
     Action: none; each call on it requires its own action.
     Idempotency: read; as for each call.
     Consistency: as for each call.
@@ -209,6 +225,7 @@ class CryptoServiceAsyncStub(CryptoServiceStub):
     Encrypt: _aio.UnaryUnaryMultiCallable[_crypto_pb2.EncryptRequest, _crypto_pb2.EncryptResponse]  # type: ignore[assignment]
     """Encrypts with the key's primary version. Symmetric ciphers, RSA_*_OAEP_SHA256, RSA_2048, RSA_3072, RSA_4096.
 
+    Kind: read, possibly with secrets.
     Action: `crypto.encrypt`; for CBC and ECB through KMIP, also `crypto.encrypt_raw`.
     Idempotency: read; a new ciphertext each time.
     Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -218,6 +235,7 @@ class CryptoServiceAsyncStub(CryptoServiceStub):
     Decrypt: _aio.UnaryUnaryMultiCallable[_crypto_pb2.DecryptRequest, _crypto_pb2.DecryptResponse]  # type: ignore[assignment]
     """Decrypts. With a symmetric cipher, the ciphertext contains the version.
 
+    Kind: read, possibly with secrets.
     Action: `crypto.decrypt`; for CBC and ECB through KMIP, also `crypto.decrypt_raw`.
     Idempotency: read.
     Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -230,6 +248,7 @@ class CryptoServiceAsyncStub(CryptoServiceStub):
     plaintext. If it uses the primary version already, it is verified and returned
     unchanged. Symmetric ciphers.
 
+    Kind: read, possibly with secrets.
     Action: `crypto.rewrap`.
     Idempotency: read; returns the same ciphertext if it is already under the primary version.
     Consistency: the caller's choice; default LINEARIZABLE, so that the result has the current primary version.
@@ -239,6 +258,7 @@ class CryptoServiceAsyncStub(CryptoServiceStub):
     GenerateDataKey: _aio.UnaryUnaryMultiCallable[_crypto_pb2.GenerateDataKeyRequest, _crypto_pb2.GenerateDataKeyResponse]  # type: ignore[assignment]
     """Generates a data key of 32 bytes; returns it in clear and encrypted (for Decrypt). Symmetric ciphers.
 
+    Kind: read, possibly with secrets.
     Action: `crypto.data_key`.
     Idempotency: read; a new key each time.
     Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -247,6 +267,7 @@ class CryptoServiceAsyncStub(CryptoServiceStub):
     DeriveKey: _aio.UnaryUnaryMultiCallable[_crypto_pb2.DeriveKeyRequest, _crypto_pb2.DeriveKeyResponse]  # type: ignore[assignment]
     """Derives a key from a version for a context; the same inputs give the same bytes. Symmetric ciphers.
 
+    Kind: read, possibly with secrets.
     Action: `crypto.derive`.
     Idempotency: read; the same key each time.
     Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -257,6 +278,7 @@ class CryptoServiceAsyncStub(CryptoServiceStub):
     """Leases to the caller the key that encrypts one context, in the format of Encrypt, so that it can encrypt and decrypt
     without further calls. Renews the lease of a key that the caller holds. AES_256_GCM.
 
+    Kind: read, possibly with secrets.
     Action: `crypto.lease`, `crypto.encrypt`, `crypto.decrypt`.
     Idempotency: read; the same key each time.
     Consistency: BOUNDED by half of the key's max_staleness.
@@ -266,6 +288,7 @@ class CryptoServiceAsyncStub(CryptoServiceStub):
     Mac: _aio.UnaryUnaryMultiCallable[_crypto_pb2.MacRequest, _crypto_pb2.MacResponse]  # type: ignore[assignment]
     """Computes a MAC: HMAC (RFC 2104) with its full output. HMAC_*.
 
+    Kind: read, possibly with secrets.
     Action: `crypto.mac`.
     Idempotency: read; the same MAC each time.
     Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -275,6 +298,7 @@ class CryptoServiceAsyncStub(CryptoServiceStub):
     VerifyMac: _aio.UnaryUnaryMultiCallable[_crypto_pb2.VerifyMacRequest, _crypto_pb2.VerifyMacResponse]  # type: ignore[assignment]
     """Verifies a MAC, in constant time.
 
+    Kind: read, possibly with secrets.
     Action: `crypto.verify_mac`.
     Idempotency: read.
     Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -284,6 +308,7 @@ class CryptoServiceAsyncStub(CryptoServiceStub):
     Sign: _aio.UnaryUnaryMultiCallable[_crypto_pb2.SignRequest, _crypto_pb2.SignResponse]  # type: ignore[assignment]
     """Signs a message. ED25519, ECDSA_*, RSA_*_PSS_SHA256, RSA_2048, RSA_3072, RSA_4096, ML_DSA_*, SLH_DSA_*.
 
+    Kind: read, possibly with secrets.
     Action: `crypto.sign`.
     Idempotency: read; a new signature each time with most algorithms.
     Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -293,6 +318,7 @@ class CryptoServiceAsyncStub(CryptoServiceStub):
     Verify: _aio.UnaryUnaryMultiCallable[_crypto_pb2.VerifyRequest, _crypto_pb2.VerifyResponse]  # type: ignore[assignment]
     """Verifies a signature.
 
+    Kind: read, possibly with secrets.
     Action: `crypto.verify`.
     Idempotency: read.
     Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -303,6 +329,7 @@ class CryptoServiceAsyncStub(CryptoServiceStub):
     """Returns the public key of a version, to verify, encrypt or encapsulate elsewhere. Of a key that
     signs, also that of the staged version once it is validated.
 
+    Kind: read, without secrets.
     Action: `crypto.public_key`.
     Idempotency: read.
     Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -312,6 +339,7 @@ class CryptoServiceAsyncStub(CryptoServiceStub):
     Encapsulate: _aio.UnaryUnaryMultiCallable[_crypto_pb2.EncapsulateRequest, _crypto_pb2.EncapsulateResponse]  # type: ignore[assignment]
     """Generates a shared secret; returns it in clear and as a ciphertext for Decapsulate. ML_KEM_*, X25519MLKEM768.
 
+    Kind: read, possibly with secrets.
     Action: `crypto.encapsulate`.
     Idempotency: read; a new secret each time.
     Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -321,6 +349,7 @@ class CryptoServiceAsyncStub(CryptoServiceStub):
     """Returns the shared secret of a ciphertext. A ciphertext for another key gives a
     different secret, not an error (FIPS 203, implicit rejection).
 
+    Kind: read, possibly with secrets.
     Action: `crypto.decapsulate`.
     Idempotency: read.
     Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -330,6 +359,7 @@ class CryptoServiceAsyncStub(CryptoServiceStub):
     RandomBytes: _aio.UnaryUnaryMultiCallable[_crypto_pb2.RandomBytesRequest, _crypto_pb2.RandomBytesResponse]  # type: ignore[assignment]
     """Returns random bytes from the generator of the node's operating system.
 
+    Kind: read, possibly with secrets.
     Action: `crypto.random`.
     Idempotency: read; new bytes each time.
     Consistency: the node's own generator.
@@ -338,6 +368,7 @@ class CryptoServiceAsyncStub(CryptoServiceStub):
     """Handles up to 256 calls in one message, concurrently. Each is authorised, counted and audited like a
     separate call, and fails independently. Answers are in the order of the calls.
 
+    Kind: batch, possibly with secrets.
     Action: none; each call in it requires its own action.
     Idempotency: read; as for each call.
     Consistency: as for each call.
@@ -349,6 +380,7 @@ class CryptoServiceAsyncStub(CryptoServiceStub):
     the stream ends once every call is answered. A node handles up to 64 calls of a stream concurrently
     and reads no more until one completes. A message over 512 KiB or an invalid one ends the stream.
 
+    Kind: batch, possibly with secrets.
     Action: none; each call on it requires its own action.
     Idempotency: read; as for each call.
     Consistency: as for each call.
@@ -364,6 +396,7 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_crypto_pb2.EncryptResponse, _abc.Awaitable[_crypto_pb2.EncryptResponse]]:
         """Encrypts with the key's primary version. Symmetric ciphers, RSA_*_OAEP_SHA256, RSA_2048, RSA_3072, RSA_4096.
 
+        Kind: read, possibly with secrets.
         Action: `crypto.encrypt`; for CBC and ECB through KMIP, also `crypto.encrypt_raw`.
         Idempotency: read; a new ciphertext each time.
         Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -379,6 +412,7 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_crypto_pb2.DecryptResponse, _abc.Awaitable[_crypto_pb2.DecryptResponse]]:
         """Decrypts. With a symmetric cipher, the ciphertext contains the version.
 
+        Kind: read, possibly with secrets.
         Action: `crypto.decrypt`; for CBC and ECB through KMIP, also `crypto.decrypt_raw`.
         Idempotency: read.
         Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -397,6 +431,7 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
         plaintext. If it uses the primary version already, it is verified and returned
         unchanged. Symmetric ciphers.
 
+        Kind: read, possibly with secrets.
         Action: `crypto.rewrap`.
         Idempotency: read; returns the same ciphertext if it is already under the primary version.
         Consistency: the caller's choice; default LINEARIZABLE, so that the result has the current primary version.
@@ -412,6 +447,7 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_crypto_pb2.GenerateDataKeyResponse, _abc.Awaitable[_crypto_pb2.GenerateDataKeyResponse]]:
         """Generates a data key of 32 bytes; returns it in clear and encrypted (for Decrypt). Symmetric ciphers.
 
+        Kind: read, possibly with secrets.
         Action: `crypto.data_key`.
         Idempotency: read; a new key each time.
         Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -426,6 +462,7 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_crypto_pb2.DeriveKeyResponse, _abc.Awaitable[_crypto_pb2.DeriveKeyResponse]]:
         """Derives a key from a version for a context; the same inputs give the same bytes. Symmetric ciphers.
 
+        Kind: read, possibly with secrets.
         Action: `crypto.derive`.
         Idempotency: read; the same key each time.
         Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -442,6 +479,7 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
         """Leases to the caller the key that encrypts one context, in the format of Encrypt, so that it can encrypt and decrypt
         without further calls. Renews the lease of a key that the caller holds. AES_256_GCM.
 
+        Kind: read, possibly with secrets.
         Action: `crypto.lease`, `crypto.encrypt`, `crypto.decrypt`.
         Idempotency: read; the same key each time.
         Consistency: BOUNDED by half of the key's max_staleness.
@@ -457,6 +495,7 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_crypto_pb2.MacResponse, _abc.Awaitable[_crypto_pb2.MacResponse]]:
         """Computes a MAC: HMAC (RFC 2104) with its full output. HMAC_*.
 
+        Kind: read, possibly with secrets.
         Action: `crypto.mac`.
         Idempotency: read; the same MAC each time.
         Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -472,6 +511,7 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_crypto_pb2.VerifyMacResponse, _abc.Awaitable[_crypto_pb2.VerifyMacResponse]]:
         """Verifies a MAC, in constant time.
 
+        Kind: read, possibly with secrets.
         Action: `crypto.verify_mac`.
         Idempotency: read.
         Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -487,6 +527,7 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_crypto_pb2.SignResponse, _abc.Awaitable[_crypto_pb2.SignResponse]]:
         """Signs a message. ED25519, ECDSA_*, RSA_*_PSS_SHA256, RSA_2048, RSA_3072, RSA_4096, ML_DSA_*, SLH_DSA_*.
 
+        Kind: read, possibly with secrets.
         Action: `crypto.sign`.
         Idempotency: read; a new signature each time with most algorithms.
         Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -502,6 +543,7 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_crypto_pb2.VerifyResponse, _abc.Awaitable[_crypto_pb2.VerifyResponse]]:
         """Verifies a signature.
 
+        Kind: read, possibly with secrets.
         Action: `crypto.verify`.
         Idempotency: read.
         Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -518,6 +560,7 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
         """Returns the public key of a version, to verify, encrypt or encapsulate elsewhere. Of a key that
         signs, also that of the staged version once it is validated.
 
+        Kind: read, without secrets.
         Action: `crypto.public_key`.
         Idempotency: read.
         Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -533,6 +576,7 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_crypto_pb2.EncapsulateResponse, _abc.Awaitable[_crypto_pb2.EncapsulateResponse]]:
         """Generates a shared secret; returns it in clear and as a ciphertext for Decapsulate. ML_KEM_*, X25519MLKEM768.
 
+        Kind: read, possibly with secrets.
         Action: `crypto.encapsulate`.
         Idempotency: read; a new secret each time.
         Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -548,6 +592,7 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
         """Returns the shared secret of a ciphertext. A ciphertext for another key gives a
         different secret, not an error (FIPS 203, implicit rejection).
 
+        Kind: read, possibly with secrets.
         Action: `crypto.decapsulate`.
         Idempotency: read.
         Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
@@ -563,6 +608,7 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_crypto_pb2.RandomBytesResponse, _abc.Awaitable[_crypto_pb2.RandomBytesResponse]]:
         """Returns random bytes from the generator of the node's operating system.
 
+        Kind: read, possibly with secrets.
         Action: `crypto.random`.
         Idempotency: read; new bytes each time.
         Consistency: the node's own generator.
@@ -577,6 +623,7 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
         """Handles up to 256 calls in one message, concurrently. Each is authorised, counted and audited like a
         separate call, and fails independently. Answers are in the order of the calls.
 
+        Kind: batch, possibly with secrets.
         Action: none; each call in it requires its own action.
         Idempotency: read; as for each call.
         Consistency: as for each call.
@@ -594,6 +641,7 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
         the stream ends once every call is answered. A node handles up to 64 calls of a stream concurrently
         and reads no more until one completes. A message over 512 KiB or an invalid one ends the stream.
 
+        Kind: batch, possibly with secrets.
         Action: none; each call on it requires its own action.
         Idempotency: read; as for each call.
         Consistency: as for each call.

@@ -69,6 +69,7 @@ class EnrolServiceServicer:
         The enrolment listener requires no client certificate; all other listeners do. The token can be used
         only once; retrying the same request returns the same certificate.
 
+        Kind: write, possibly with secrets.
         Action: none; requires a one-time token.
         Idempotency: `request_id`, and the token.
         Consistency: a committed write.
@@ -84,6 +85,7 @@ class EnrolServiceServicer:
         listener, which requires no client certificate. The certificate cannot be renewed: log in again before it
         expires. A node that cannot sign asks one that can.
 
+        Kind: read, possibly with secrets.
         Action: none; requires a token. A rule can deny its principal `auth.login`.
         Idempotency: read; a new certificate each time.
         Consistency: BOUNDED by `limits.default_max_staleness_ms`.
@@ -98,6 +100,7 @@ class EnrolServiceServicer:
         current certificate, and a responding node that can sign (otherwise CA_NOT_HERE). Clients need no permission for
         it, but a rule can deny them the action certificates.renew. 0.1.0-preview refuses them (NOT_A_MEMBER).
 
+        Kind: read, possibly with secrets.
         Action: none, for the caller's own identity; a rule can deny clients `certificates.renew`.
         Idempotency: read; a new certificate each time.
         Consistency: BOUNDED by `limits.default_max_staleness_ms`; a committed write if the certificate leaves an
@@ -112,6 +115,7 @@ class EnrolServiceServicer:
         """Returns a signing request for an intermediate CA of the responding node. The key stays on that node, and is the
         same until InstallIntermediate succeeds.
 
+        Kind: write, possibly with secrets.
         Action: `certificates.intermediate`.
         Idempotency: a retry returns a request for the same key.
         Consistency: concerns only the responding node; needs no quorum.
@@ -125,6 +129,7 @@ class EnrolServiceServicer:
         """Installs the certificate for that request. The responding node then signs with it, and deletes the key of its
         previous intermediate. It refuses a certificate under which nodes would not accept what it signs.
 
+        Kind: write, possibly with secrets.
         Action: `certificates.intermediate`.
         Idempotency: installing the current intermediate changes nothing.
         Consistency: concerns only the responding node; needs no quorum.

@@ -173,6 +173,7 @@ class KeyServiceServicer:
         """Creates a key with a first version, which is primary, or without a version. Take the version's number from
         the response: it is 1, but much higher in a cluster that has a new history, as after a restore.
 
+        Kind: write, without secrets.
         Action: `keys.create`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -186,6 +187,7 @@ class KeyServiceServicer:
     def GetKey(self, request, context):
         """Returns a key's settings and state.
 
+        Kind: read, without secrets.
         Action: `keys.get`.
         Idempotency: read.
         Consistency: the caller's choice; default AT_LEAST if a revision is sent, otherwise LINEARIZABLE.
@@ -198,6 +200,7 @@ class KeyServiceServicer:
     def ListKeys(self, request, context):
         """Lists the keys that the caller may see, by name, one page at a time.
 
+        Kind: read, without secrets.
         Action: `keys.list`, and for each key shown.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
@@ -209,6 +212,7 @@ class KeyServiceServicer:
     def ListVersions(self, request, context):
         """Lists the versions of a key in order, one page at a time.
 
+        Kind: read, without secrets.
         Action: `keys.get`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
@@ -222,6 +226,7 @@ class KeyServiceServicer:
         """Sets the fields named in `update_mask`. If an etag is sent and the key has changed
         since, returns ABORTED / ETAG_MISMATCH and changes nothing.
 
+        Kind: write, without secrets.
         Action: `keys.update`; to allow exports through Vault's API, also `keys.export` and `keys.make_exportable`.
         Idempotency: `request_id`, `etag`.
         Consistency: a committed write.
@@ -235,6 +240,7 @@ class KeyServiceServicer:
     def DisableKey(self, request, context):
         """Blocks every use of a key until it is enabled again; its versions keep their states.
 
+        Kind: write, without secrets.
         Action: `keys.disable`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -247,6 +253,7 @@ class KeyServiceServicer:
     def EnableKey(self, request, context):
         """Enables a disabled key.
 
+        Kind: write, without secrets.
         Action: `keys.enable`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -259,6 +266,7 @@ class KeyServiceServicer:
     def DeleteKey(self, request, context):
         """Deletes a key whose versions are all DESTROYED. Its name stays reserved: no other key can have it.
 
+        Kind: write, without secrets.
         Action: `keys.delete`.
         Idempotency: `request_id`, `etag`.
         Consistency: a committed write.
@@ -275,6 +283,7 @@ class KeyServiceServicer:
         version of a key with a lead time is ACTIVE, returns ACTIVATION_TOO_EARLY unless the next
         version has been published for that long: use BeginRotation, or set `immediately`.
 
+        Kind: rotation, without secrets.
         Action: `keys.rotate`.
         Idempotency: `request_id` with `expected_primary_version`.
         Consistency: a committed write.
@@ -289,6 +298,7 @@ class KeyServiceServicer:
         """Has the cluster rotate a key that has a lead time: it stages and validates the next version, and
         activates it after the lead time. Returns at once. Changes nothing while such a request is pending.
 
+        Kind: write, without secrets.
         Action: `keys.rotate`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -302,6 +312,7 @@ class KeyServiceServicer:
         """Creates a new version that is not used until it is activated. Each voter of the
         cluster unwraps it independently and records the result.
 
+        Kind: write, without secrets.
         Action: `keys.stage`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -318,6 +329,7 @@ class KeyServiceServicer:
         Only a node with that partner in its configuration can do so; others return LINK_NOT_FOUND.
         From then on, the key gets its versions in no other way. Needs release 0.5.0.
 
+        Kind: write, without secrets.
         Action: `keys.import`, and `partners.use` on partners/{partner_id}.
         Idempotency: `request_id`; if the QKD key is a version of this key already, the response has `already_staged`.
         Consistency: a committed write.
@@ -335,6 +347,7 @@ class KeyServiceServicer:
         for the voters, then returns FAILED_PRECONDITION / VERSION_NOT_VALIDATED with
         {confirmed, missing}.
 
+        Kind: write, without secrets.
         Action: `keys.validate`.
         Idempotency: `request_id`.
         Consistency: a committed write, after a wait of up to 3 s for the evidence.
@@ -351,6 +364,7 @@ class KeyServiceServicer:
         staging, and its lead time since the validation, returns FAILED_PRECONDITION /
         ACTIVATION_TOO_EARLY with {wait_ms}.
 
+        Kind: rotation, without secrets.
         Action: `keys.activate`.
         Idempotency: `request_id` with `expected_primary_version`; if the version is already primary, the response has
         `already_active`.
@@ -365,6 +379,7 @@ class KeyServiceServicer:
     def AbortVersion(self, request, context):
         """Aborts a staged version: it is DESTROYED at once, and its number is never reused.
 
+        Kind: write, without secrets.
         Action: `keys.abort`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -378,6 +393,7 @@ class KeyServiceServicer:
         """Marks a version as compromised, permanently: it never protects data again, and
         decrypts only if the key has allow_compromised_decrypt.
 
+        Kind: write, without secrets.
         Action: `keys.compromise`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -391,6 +407,7 @@ class KeyServiceServicer:
         """Creates a one-time public key for wrapping the material of ImportVersion. Replaces
         the previous one; can be used once, until it expires.
 
+        Kind: write, possibly with secrets.
         Action: `keys.import`.
         Idempotency: `request_id`; a new id replaces the earlier parameters.
         Consistency: a committed write.
@@ -403,6 +420,7 @@ class KeyServiceServicer:
     def ImportVersion(self, request, context):
         """Stages imported material as a version of grade IMPORTED.
 
+        Kind: write, possibly with secrets.
         Action: `keys.import`.
         Idempotency: `request_id` with the same `wrapped_material`.
         Consistency: a committed write.
@@ -416,6 +434,7 @@ class KeyServiceServicer:
     def GetWrappingKey(self, request, context):
         """Returns the cluster's public key for ImportKey, which the first call creates.
 
+        Kind: read, possibly with secrets.
         Action: `keys.import`.
         Idempotency: read; the key is the same at every node.
         Consistency: LINEARIZABLE.
@@ -429,6 +448,7 @@ class KeyServiceServicer:
         """Creates a key with all its versions, of grade IMPORTED, and makes the last one primary.
         If the key exists with the same versions, it gets only the later ones, and keeps its settings.
 
+        Kind: write, possibly with secrets.
         Action: `keys.import` and `keys.create`; if the key exists, also `keys.activate` or `keys.rotate`.
         Idempotency: `request_id`; also by its content.
         Consistency: a committed write.
@@ -443,6 +463,7 @@ class KeyServiceServicer:
         """Returns the material of a version of an exportable key, wrapped to the caller's
         public key.
 
+        Kind: read, possibly with secrets.
         Action: `keys.export`.
         Idempotency: read; wrapped again each time.
         Consistency: the caller's choice, within the key's max_staleness; default LINEARIZABLE.
@@ -457,6 +478,7 @@ class KeyServiceServicer:
     def DisableVersion(self, request, context):
         """Suspends a version: it neither encrypts nor decrypts until it is enabled again.
 
+        Kind: write, without secrets.
         Action: `keys.disable`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -469,6 +491,7 @@ class KeyServiceServicer:
     def EnableVersion(self, request, context):
         """Enables a suspended version.
 
+        Kind: write, without secrets.
         Action: `keys.enable`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -482,6 +505,7 @@ class KeyServiceServicer:
         """Schedules the destruction of a version after a grace period. An ACTIVE primary
         version cannot be destroyed: rotate the key first, or disable the version.
 
+        Kind: write, without secrets.
         Action: `keys.destroy`; to erase a deleted key early through Vault's API, also `keys.purge`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -495,6 +519,7 @@ class KeyServiceServicer:
         """Cancels a scheduled destruction; the version is then SUSPENDED, or COMPROMISED if
         it was before.
 
+        Kind: write, without secrets.
         Action: `keys.restore`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -509,6 +534,7 @@ class KeyServiceServicer:
         metadata, never key bytes. If the resume_token is older than the stored events, returns
         OUT_OF_RANGE / HISTORY_COMPACTED with the oldest revision: list the keys, then watch again.
 
+        Kind: read, without secrets.
         Action: `keys.watch`, and for each event shown.
         Idempotency: read; at least once from a `resume_token`.
         Consistency: the node's own ledger, in order of revision.

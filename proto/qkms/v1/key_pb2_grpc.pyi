@@ -44,6 +44,7 @@ class KeyServiceStub:
     """Creates a key with a first version, which is primary, or without a version. Take the version's number from
     the response: it is 1, but much higher in a cluster that has a new history, as after a restore.
 
+    Kind: write, without secrets.
     Action: `keys.create`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -53,6 +54,7 @@ class KeyServiceStub:
     GetKey: _grpc.UnaryUnaryMultiCallable[_key_pb2.GetKeyRequest, _key_pb2.GetKeyResponse]
     """Returns a key's settings and state.
 
+    Kind: read, without secrets.
     Action: `keys.get`.
     Idempotency: read.
     Consistency: the caller's choice; default AT_LEAST if a revision is sent, otherwise LINEARIZABLE.
@@ -61,6 +63,7 @@ class KeyServiceStub:
     ListKeys: _grpc.UnaryUnaryMultiCallable[_key_pb2.ListKeysRequest, _key_pb2.ListKeysResponse]
     """Lists the keys that the caller may see, by name, one page at a time.
 
+    Kind: read, without secrets.
     Action: `keys.list`, and for each key shown.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -68,6 +71,7 @@ class KeyServiceStub:
     ListVersions: _grpc.UnaryUnaryMultiCallable[_key_pb2.ListVersionsRequest, _key_pb2.ListVersionsResponse]
     """Lists the versions of a key in order, one page at a time.
 
+    Kind: read, without secrets.
     Action: `keys.get`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -77,6 +81,7 @@ class KeyServiceStub:
     """Sets the fields named in `update_mask`. If an etag is sent and the key has changed
     since, returns ABORTED / ETAG_MISMATCH and changes nothing.
 
+    Kind: write, without secrets.
     Action: `keys.update`; to allow exports through Vault's API, also `keys.export` and `keys.make_exportable`.
     Idempotency: `request_id`, `etag`.
     Consistency: a committed write.
@@ -86,6 +91,7 @@ class KeyServiceStub:
     DisableKey: _grpc.UnaryUnaryMultiCallable[_key_pb2.DisableKeyRequest, _key_pb2.DisableKeyResponse]
     """Blocks every use of a key until it is enabled again; its versions keep their states.
 
+    Kind: write, without secrets.
     Action: `keys.disable`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -94,6 +100,7 @@ class KeyServiceStub:
     EnableKey: _grpc.UnaryUnaryMultiCallable[_key_pb2.EnableKeyRequest, _key_pb2.EnableKeyResponse]
     """Enables a disabled key.
 
+    Kind: write, without secrets.
     Action: `keys.enable`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -102,6 +109,7 @@ class KeyServiceStub:
     DeleteKey: _grpc.UnaryUnaryMultiCallable[_key_pb2.DeleteKeyRequest, _key_pb2.DeleteKeyResponse]
     """Deletes a key whose versions are all DESTROYED. Its name stays reserved: no other key can have it.
 
+    Kind: write, without secrets.
     Action: `keys.delete`.
     Idempotency: `request_id`, `etag`.
     Consistency: a committed write.
@@ -114,6 +122,7 @@ class KeyServiceStub:
     version of a key with a lead time is ACTIVE, returns ACTIVATION_TOO_EARLY unless the next
     version has been published for that long: use BeginRotation, or set `immediately`.
 
+    Kind: rotation, without secrets.
     Action: `keys.rotate`.
     Idempotency: `request_id` with `expected_primary_version`.
     Consistency: a committed write.
@@ -124,6 +133,7 @@ class KeyServiceStub:
     """Has the cluster rotate a key that has a lead time: it stages and validates the next version, and
     activates it after the lead time. Returns at once. Changes nothing while such a request is pending.
 
+    Kind: write, without secrets.
     Action: `keys.rotate`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -133,6 +143,7 @@ class KeyServiceStub:
     """Creates a new version that is not used until it is activated. Each voter of the
     cluster unwraps it independently and records the result.
 
+    Kind: write, without secrets.
     Action: `keys.stage`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -145,6 +156,7 @@ class KeyServiceStub:
     Only a node with that partner in its configuration can do so; others return LINK_NOT_FOUND.
     From then on, the key gets its versions in no other way. Needs release 0.5.0.
 
+    Kind: write, without secrets.
     Action: `keys.import`, and `partners.use` on partners/{partner_id}.
     Idempotency: `request_id`; if the QKD key is a version of this key already, the response has `already_staged`.
     Consistency: a committed write.
@@ -158,6 +170,7 @@ class KeyServiceStub:
     for the voters, then returns FAILED_PRECONDITION / VERSION_NOT_VALIDATED with
     {confirmed, missing}.
 
+    Kind: write, without secrets.
     Action: `keys.validate`.
     Idempotency: `request_id`.
     Consistency: a committed write, after a wait of up to 3 s for the evidence.
@@ -170,6 +183,7 @@ class KeyServiceStub:
     staging, and its lead time since the validation, returns FAILED_PRECONDITION /
     ACTIVATION_TOO_EARLY with {wait_ms}.
 
+    Kind: rotation, without secrets.
     Action: `keys.activate`.
     Idempotency: `request_id` with `expected_primary_version`; if the version is already primary, the response has
       `already_active`.
@@ -180,6 +194,7 @@ class KeyServiceStub:
     AbortVersion: _grpc.UnaryUnaryMultiCallable[_key_pb2.AbortVersionRequest, _key_pb2.AbortVersionResponse]
     """Aborts a staged version: it is DESTROYED at once, and its number is never reused.
 
+    Kind: write, without secrets.
     Action: `keys.abort`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -189,6 +204,7 @@ class KeyServiceStub:
     """Marks a version as compromised, permanently: it never protects data again, and
     decrypts only if the key has allow_compromised_decrypt.
 
+    Kind: write, without secrets.
     Action: `keys.compromise`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -198,6 +214,7 @@ class KeyServiceStub:
     """Creates a one-time public key for wrapping the material of ImportVersion. Replaces
     the previous one; can be used once, until it expires.
 
+    Kind: write, possibly with secrets.
     Action: `keys.import`.
     Idempotency: `request_id`; a new id replaces the earlier parameters.
     Consistency: a committed write.
@@ -206,6 +223,7 @@ class KeyServiceStub:
     ImportVersion: _grpc.UnaryUnaryMultiCallable[_key_pb2.ImportVersionRequest, _key_pb2.ImportVersionResponse]
     """Stages imported material as a version of grade IMPORTED.
 
+    Kind: write, possibly with secrets.
     Action: `keys.import`.
     Idempotency: `request_id` with the same `wrapped_material`.
     Consistency: a committed write.
@@ -215,6 +233,7 @@ class KeyServiceStub:
     GetWrappingKey: _grpc.UnaryUnaryMultiCallable[_key_pb2.GetWrappingKeyRequest, _key_pb2.GetWrappingKeyResponse]
     """Returns the cluster's public key for ImportKey, which the first call creates.
 
+    Kind: read, possibly with secrets.
     Action: `keys.import`.
     Idempotency: read; the key is the same at every node.
     Consistency: LINEARIZABLE.
@@ -224,6 +243,7 @@ class KeyServiceStub:
     """Creates a key with all its versions, of grade IMPORTED, and makes the last one primary.
     If the key exists with the same versions, it gets only the later ones, and keeps its settings.
 
+    Kind: write, possibly with secrets.
     Action: `keys.import` and `keys.create`; if the key exists, also `keys.activate` or `keys.rotate`.
     Idempotency: `request_id`; also by its content.
     Consistency: a committed write.
@@ -234,6 +254,7 @@ class KeyServiceStub:
     """Returns the material of a version of an exportable key, wrapped to the caller's
     public key.
 
+    Kind: read, possibly with secrets.
     Action: `keys.export`.
     Idempotency: read; wrapped again each time.
     Consistency: the caller's choice, within the key's max_staleness; default LINEARIZABLE.
@@ -244,6 +265,7 @@ class KeyServiceStub:
     DisableVersion: _grpc.UnaryUnaryMultiCallable[_key_pb2.DisableVersionRequest, _key_pb2.DisableVersionResponse]
     """Suspends a version: it neither encrypts nor decrypts until it is enabled again.
 
+    Kind: write, without secrets.
     Action: `keys.disable`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -252,6 +274,7 @@ class KeyServiceStub:
     EnableVersion: _grpc.UnaryUnaryMultiCallable[_key_pb2.EnableVersionRequest, _key_pb2.EnableVersionResponse]
     """Enables a suspended version.
 
+    Kind: write, without secrets.
     Action: `keys.enable`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -261,6 +284,7 @@ class KeyServiceStub:
     """Schedules the destruction of a version after a grace period. An ACTIVE primary
     version cannot be destroyed: rotate the key first, or disable the version.
 
+    Kind: write, without secrets.
     Action: `keys.destroy`; to erase a deleted key early through Vault's API, also `keys.purge`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -270,6 +294,7 @@ class KeyServiceStub:
     """Cancels a scheduled destruction; the version is then SUSPENDED, or COMPROMISED if
     it was before.
 
+    Kind: write, without secrets.
     Action: `keys.restore`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -280,6 +305,7 @@ class KeyServiceStub:
     metadata, never key bytes. If the resume_token is older than the stored events, returns
     OUT_OF_RANGE / HISTORY_COMPACTED with the oldest revision: list the keys, then watch again.
 
+    Kind: read, without secrets.
     Action: `keys.watch`, and for each event shown.
     Idempotency: read; at least once from a `resume_token`.
     Consistency: the node's own ledger, in order of revision.
@@ -293,6 +319,7 @@ class KeyServiceAsyncStub(KeyServiceStub):
     """Creates a key with a first version, which is primary, or without a version. Take the version's number from
     the response: it is 1, but much higher in a cluster that has a new history, as after a restore.
 
+    Kind: write, without secrets.
     Action: `keys.create`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -302,6 +329,7 @@ class KeyServiceAsyncStub(KeyServiceStub):
     GetKey: _aio.UnaryUnaryMultiCallable[_key_pb2.GetKeyRequest, _key_pb2.GetKeyResponse]  # type: ignore[assignment]
     """Returns a key's settings and state.
 
+    Kind: read, without secrets.
     Action: `keys.get`.
     Idempotency: read.
     Consistency: the caller's choice; default AT_LEAST if a revision is sent, otherwise LINEARIZABLE.
@@ -310,6 +338,7 @@ class KeyServiceAsyncStub(KeyServiceStub):
     ListKeys: _aio.UnaryUnaryMultiCallable[_key_pb2.ListKeysRequest, _key_pb2.ListKeysResponse]  # type: ignore[assignment]
     """Lists the keys that the caller may see, by name, one page at a time.
 
+    Kind: read, without secrets.
     Action: `keys.list`, and for each key shown.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -317,6 +346,7 @@ class KeyServiceAsyncStub(KeyServiceStub):
     ListVersions: _aio.UnaryUnaryMultiCallable[_key_pb2.ListVersionsRequest, _key_pb2.ListVersionsResponse]  # type: ignore[assignment]
     """Lists the versions of a key in order, one page at a time.
 
+    Kind: read, without secrets.
     Action: `keys.get`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -326,6 +356,7 @@ class KeyServiceAsyncStub(KeyServiceStub):
     """Sets the fields named in `update_mask`. If an etag is sent and the key has changed
     since, returns ABORTED / ETAG_MISMATCH and changes nothing.
 
+    Kind: write, without secrets.
     Action: `keys.update`; to allow exports through Vault's API, also `keys.export` and `keys.make_exportable`.
     Idempotency: `request_id`, `etag`.
     Consistency: a committed write.
@@ -335,6 +366,7 @@ class KeyServiceAsyncStub(KeyServiceStub):
     DisableKey: _aio.UnaryUnaryMultiCallable[_key_pb2.DisableKeyRequest, _key_pb2.DisableKeyResponse]  # type: ignore[assignment]
     """Blocks every use of a key until it is enabled again; its versions keep their states.
 
+    Kind: write, without secrets.
     Action: `keys.disable`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -343,6 +375,7 @@ class KeyServiceAsyncStub(KeyServiceStub):
     EnableKey: _aio.UnaryUnaryMultiCallable[_key_pb2.EnableKeyRequest, _key_pb2.EnableKeyResponse]  # type: ignore[assignment]
     """Enables a disabled key.
 
+    Kind: write, without secrets.
     Action: `keys.enable`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -351,6 +384,7 @@ class KeyServiceAsyncStub(KeyServiceStub):
     DeleteKey: _aio.UnaryUnaryMultiCallable[_key_pb2.DeleteKeyRequest, _key_pb2.DeleteKeyResponse]  # type: ignore[assignment]
     """Deletes a key whose versions are all DESTROYED. Its name stays reserved: no other key can have it.
 
+    Kind: write, without secrets.
     Action: `keys.delete`.
     Idempotency: `request_id`, `etag`.
     Consistency: a committed write.
@@ -363,6 +397,7 @@ class KeyServiceAsyncStub(KeyServiceStub):
     version of a key with a lead time is ACTIVE, returns ACTIVATION_TOO_EARLY unless the next
     version has been published for that long: use BeginRotation, or set `immediately`.
 
+    Kind: rotation, without secrets.
     Action: `keys.rotate`.
     Idempotency: `request_id` with `expected_primary_version`.
     Consistency: a committed write.
@@ -373,6 +408,7 @@ class KeyServiceAsyncStub(KeyServiceStub):
     """Has the cluster rotate a key that has a lead time: it stages and validates the next version, and
     activates it after the lead time. Returns at once. Changes nothing while such a request is pending.
 
+    Kind: write, without secrets.
     Action: `keys.rotate`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -382,6 +418,7 @@ class KeyServiceAsyncStub(KeyServiceStub):
     """Creates a new version that is not used until it is activated. Each voter of the
     cluster unwraps it independently and records the result.
 
+    Kind: write, without secrets.
     Action: `keys.stage`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -394,6 +431,7 @@ class KeyServiceAsyncStub(KeyServiceStub):
     Only a node with that partner in its configuration can do so; others return LINK_NOT_FOUND.
     From then on, the key gets its versions in no other way. Needs release 0.5.0.
 
+    Kind: write, without secrets.
     Action: `keys.import`, and `partners.use` on partners/{partner_id}.
     Idempotency: `request_id`; if the QKD key is a version of this key already, the response has `already_staged`.
     Consistency: a committed write.
@@ -407,6 +445,7 @@ class KeyServiceAsyncStub(KeyServiceStub):
     for the voters, then returns FAILED_PRECONDITION / VERSION_NOT_VALIDATED with
     {confirmed, missing}.
 
+    Kind: write, without secrets.
     Action: `keys.validate`.
     Idempotency: `request_id`.
     Consistency: a committed write, after a wait of up to 3 s for the evidence.
@@ -419,6 +458,7 @@ class KeyServiceAsyncStub(KeyServiceStub):
     staging, and its lead time since the validation, returns FAILED_PRECONDITION /
     ACTIVATION_TOO_EARLY with {wait_ms}.
 
+    Kind: rotation, without secrets.
     Action: `keys.activate`.
     Idempotency: `request_id` with `expected_primary_version`; if the version is already primary, the response has
       `already_active`.
@@ -429,6 +469,7 @@ class KeyServiceAsyncStub(KeyServiceStub):
     AbortVersion: _aio.UnaryUnaryMultiCallable[_key_pb2.AbortVersionRequest, _key_pb2.AbortVersionResponse]  # type: ignore[assignment]
     """Aborts a staged version: it is DESTROYED at once, and its number is never reused.
 
+    Kind: write, without secrets.
     Action: `keys.abort`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -438,6 +479,7 @@ class KeyServiceAsyncStub(KeyServiceStub):
     """Marks a version as compromised, permanently: it never protects data again, and
     decrypts only if the key has allow_compromised_decrypt.
 
+    Kind: write, without secrets.
     Action: `keys.compromise`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -447,6 +489,7 @@ class KeyServiceAsyncStub(KeyServiceStub):
     """Creates a one-time public key for wrapping the material of ImportVersion. Replaces
     the previous one; can be used once, until it expires.
 
+    Kind: write, possibly with secrets.
     Action: `keys.import`.
     Idempotency: `request_id`; a new id replaces the earlier parameters.
     Consistency: a committed write.
@@ -455,6 +498,7 @@ class KeyServiceAsyncStub(KeyServiceStub):
     ImportVersion: _aio.UnaryUnaryMultiCallable[_key_pb2.ImportVersionRequest, _key_pb2.ImportVersionResponse]  # type: ignore[assignment]
     """Stages imported material as a version of grade IMPORTED.
 
+    Kind: write, possibly with secrets.
     Action: `keys.import`.
     Idempotency: `request_id` with the same `wrapped_material`.
     Consistency: a committed write.
@@ -464,6 +508,7 @@ class KeyServiceAsyncStub(KeyServiceStub):
     GetWrappingKey: _aio.UnaryUnaryMultiCallable[_key_pb2.GetWrappingKeyRequest, _key_pb2.GetWrappingKeyResponse]  # type: ignore[assignment]
     """Returns the cluster's public key for ImportKey, which the first call creates.
 
+    Kind: read, possibly with secrets.
     Action: `keys.import`.
     Idempotency: read; the key is the same at every node.
     Consistency: LINEARIZABLE.
@@ -473,6 +518,7 @@ class KeyServiceAsyncStub(KeyServiceStub):
     """Creates a key with all its versions, of grade IMPORTED, and makes the last one primary.
     If the key exists with the same versions, it gets only the later ones, and keeps its settings.
 
+    Kind: write, possibly with secrets.
     Action: `keys.import` and `keys.create`; if the key exists, also `keys.activate` or `keys.rotate`.
     Idempotency: `request_id`; also by its content.
     Consistency: a committed write.
@@ -483,6 +529,7 @@ class KeyServiceAsyncStub(KeyServiceStub):
     """Returns the material of a version of an exportable key, wrapped to the caller's
     public key.
 
+    Kind: read, possibly with secrets.
     Action: `keys.export`.
     Idempotency: read; wrapped again each time.
     Consistency: the caller's choice, within the key's max_staleness; default LINEARIZABLE.
@@ -493,6 +540,7 @@ class KeyServiceAsyncStub(KeyServiceStub):
     DisableVersion: _aio.UnaryUnaryMultiCallable[_key_pb2.DisableVersionRequest, _key_pb2.DisableVersionResponse]  # type: ignore[assignment]
     """Suspends a version: it neither encrypts nor decrypts until it is enabled again.
 
+    Kind: write, without secrets.
     Action: `keys.disable`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -501,6 +549,7 @@ class KeyServiceAsyncStub(KeyServiceStub):
     EnableVersion: _aio.UnaryUnaryMultiCallable[_key_pb2.EnableVersionRequest, _key_pb2.EnableVersionResponse]  # type: ignore[assignment]
     """Enables a suspended version.
 
+    Kind: write, without secrets.
     Action: `keys.enable`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -510,6 +559,7 @@ class KeyServiceAsyncStub(KeyServiceStub):
     """Schedules the destruction of a version after a grace period. An ACTIVE primary
     version cannot be destroyed: rotate the key first, or disable the version.
 
+    Kind: write, without secrets.
     Action: `keys.destroy`; to erase a deleted key early through Vault's API, also `keys.purge`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -519,6 +569,7 @@ class KeyServiceAsyncStub(KeyServiceStub):
     """Cancels a scheduled destruction; the version is then SUSPENDED, or COMPROMISED if
     it was before.
 
+    Kind: write, without secrets.
     Action: `keys.restore`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -529,6 +580,7 @@ class KeyServiceAsyncStub(KeyServiceStub):
     metadata, never key bytes. If the resume_token is older than the stored events, returns
     OUT_OF_RANGE / HISTORY_COMPACTED with the oldest revision: list the keys, then watch again.
 
+    Kind: read, without secrets.
     Action: `keys.watch`, and for each event shown.
     Idempotency: read; at least once from a `resume_token`.
     Consistency: the node's own ledger, in order of revision.
@@ -545,6 +597,7 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
         """Creates a key with a first version, which is primary, or without a version. Take the version's number from
         the response: it is 1, but much higher in a cluster that has a new history, as after a restore.
 
+        Kind: write, without secrets.
         Action: `keys.create`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -560,6 +613,7 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_key_pb2.GetKeyResponse, _abc.Awaitable[_key_pb2.GetKeyResponse]]:
         """Returns a key's settings and state.
 
+        Kind: read, without secrets.
         Action: `keys.get`.
         Idempotency: read.
         Consistency: the caller's choice; default AT_LEAST if a revision is sent, otherwise LINEARIZABLE.
@@ -574,6 +628,7 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_key_pb2.ListKeysResponse, _abc.Awaitable[_key_pb2.ListKeysResponse]]:
         """Lists the keys that the caller may see, by name, one page at a time.
 
+        Kind: read, without secrets.
         Action: `keys.list`, and for each key shown.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
@@ -587,6 +642,7 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_key_pb2.ListVersionsResponse, _abc.Awaitable[_key_pb2.ListVersionsResponse]]:
         """Lists the versions of a key in order, one page at a time.
 
+        Kind: read, without secrets.
         Action: `keys.get`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
@@ -602,6 +658,7 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
         """Sets the fields named in `update_mask`. If an etag is sent and the key has changed
         since, returns ABORTED / ETAG_MISMATCH and changes nothing.
 
+        Kind: write, without secrets.
         Action: `keys.update`; to allow exports through Vault's API, also `keys.export` and `keys.make_exportable`.
         Idempotency: `request_id`, `etag`.
         Consistency: a committed write.
@@ -617,6 +674,7 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_key_pb2.DisableKeyResponse, _abc.Awaitable[_key_pb2.DisableKeyResponse]]:
         """Blocks every use of a key until it is enabled again; its versions keep their states.
 
+        Kind: write, without secrets.
         Action: `keys.disable`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -631,6 +689,7 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_key_pb2.EnableKeyResponse, _abc.Awaitable[_key_pb2.EnableKeyResponse]]:
         """Enables a disabled key.
 
+        Kind: write, without secrets.
         Action: `keys.enable`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -645,6 +704,7 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_key_pb2.DeleteKeyResponse, _abc.Awaitable[_key_pb2.DeleteKeyResponse]]:
         """Deletes a key whose versions are all DESTROYED. Its name stays reserved: no other key can have it.
 
+        Kind: write, without secrets.
         Action: `keys.delete`.
         Idempotency: `request_id`, `etag`.
         Consistency: a committed write.
@@ -663,6 +723,7 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
         version of a key with a lead time is ACTIVE, returns ACTIVATION_TOO_EARLY unless the next
         version has been published for that long: use BeginRotation, or set `immediately`.
 
+        Kind: rotation, without secrets.
         Action: `keys.rotate`.
         Idempotency: `request_id` with `expected_primary_version`.
         Consistency: a committed write.
@@ -679,6 +740,7 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
         """Has the cluster rotate a key that has a lead time: it stages and validates the next version, and
         activates it after the lead time. Returns at once. Changes nothing while such a request is pending.
 
+        Kind: write, without secrets.
         Action: `keys.rotate`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -694,6 +756,7 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
         """Creates a new version that is not used until it is activated. Each voter of the
         cluster unwraps it independently and records the result.
 
+        Kind: write, without secrets.
         Action: `keys.stage`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -712,6 +775,7 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
         Only a node with that partner in its configuration can do so; others return LINK_NOT_FOUND.
         From then on, the key gets its versions in no other way. Needs release 0.5.0.
 
+        Kind: write, without secrets.
         Action: `keys.import`, and `partners.use` on partners/{partner_id}.
         Idempotency: `request_id`; if the QKD key is a version of this key already, the response has `already_staged`.
         Consistency: a committed write.
@@ -731,6 +795,7 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
         for the voters, then returns FAILED_PRECONDITION / VERSION_NOT_VALIDATED with
         {confirmed, missing}.
 
+        Kind: write, without secrets.
         Action: `keys.validate`.
         Idempotency: `request_id`.
         Consistency: a committed write, after a wait of up to 3 s for the evidence.
@@ -749,6 +814,7 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
         staging, and its lead time since the validation, returns FAILED_PRECONDITION /
         ACTIVATION_TOO_EARLY with {wait_ms}.
 
+        Kind: rotation, without secrets.
         Action: `keys.activate`.
         Idempotency: `request_id` with `expected_primary_version`; if the version is already primary, the response has
           `already_active`.
@@ -765,6 +831,7 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_key_pb2.AbortVersionResponse, _abc.Awaitable[_key_pb2.AbortVersionResponse]]:
         """Aborts a staged version: it is DESTROYED at once, and its number is never reused.
 
+        Kind: write, without secrets.
         Action: `keys.abort`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -780,6 +847,7 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
         """Marks a version as compromised, permanently: it never protects data again, and
         decrypts only if the key has allow_compromised_decrypt.
 
+        Kind: write, without secrets.
         Action: `keys.compromise`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -795,6 +863,7 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
         """Creates a one-time public key for wrapping the material of ImportVersion. Replaces
         the previous one; can be used once, until it expires.
 
+        Kind: write, possibly with secrets.
         Action: `keys.import`.
         Idempotency: `request_id`; a new id replaces the earlier parameters.
         Consistency: a committed write.
@@ -809,6 +878,7 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_key_pb2.ImportVersionResponse, _abc.Awaitable[_key_pb2.ImportVersionResponse]]:
         """Stages imported material as a version of grade IMPORTED.
 
+        Kind: write, possibly with secrets.
         Action: `keys.import`.
         Idempotency: `request_id` with the same `wrapped_material`.
         Consistency: a committed write.
@@ -824,6 +894,7 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_key_pb2.GetWrappingKeyResponse, _abc.Awaitable[_key_pb2.GetWrappingKeyResponse]]:
         """Returns the cluster's public key for ImportKey, which the first call creates.
 
+        Kind: read, possibly with secrets.
         Action: `keys.import`.
         Idempotency: read; the key is the same at every node.
         Consistency: LINEARIZABLE.
@@ -839,6 +910,7 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
         """Creates a key with all its versions, of grade IMPORTED, and makes the last one primary.
         If the key exists with the same versions, it gets only the later ones, and keeps its settings.
 
+        Kind: write, possibly with secrets.
         Action: `keys.import` and `keys.create`; if the key exists, also `keys.activate` or `keys.rotate`.
         Idempotency: `request_id`; also by its content.
         Consistency: a committed write.
@@ -855,6 +927,7 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
         """Returns the material of a version of an exportable key, wrapped to the caller's
         public key.
 
+        Kind: read, possibly with secrets.
         Action: `keys.export`.
         Idempotency: read; wrapped again each time.
         Consistency: the caller's choice, within the key's max_staleness; default LINEARIZABLE.
@@ -871,6 +944,7 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_key_pb2.DisableVersionResponse, _abc.Awaitable[_key_pb2.DisableVersionResponse]]:
         """Suspends a version: it neither encrypts nor decrypts until it is enabled again.
 
+        Kind: write, without secrets.
         Action: `keys.disable`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -885,6 +959,7 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_key_pb2.EnableVersionResponse, _abc.Awaitable[_key_pb2.EnableVersionResponse]]:
         """Enables a suspended version.
 
+        Kind: write, without secrets.
         Action: `keys.enable`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -900,6 +975,7 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
         """Schedules the destruction of a version after a grace period. An ACTIVE primary
         version cannot be destroyed: rotate the key first, or disable the version.
 
+        Kind: write, without secrets.
         Action: `keys.destroy`; to erase a deleted key early through Vault's API, also `keys.purge`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -915,6 +991,7 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
         """Cancels a scheduled destruction; the version is then SUSPENDED, or COMPROMISED if
         it was before.
 
+        Kind: write, without secrets.
         Action: `keys.restore`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -931,6 +1008,7 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
         metadata, never key bytes. If the resume_token is older than the stored events, returns
         OUT_OF_RANGE / HISTORY_COMPACTED with the oldest revision: list the keys, then watch again.
 
+        Kind: read, without secrets.
         Action: `keys.watch`, and for each event shown.
         Idempotency: read; at least once from a `resume_token`.
         Consistency: the node's own ledger, in order of revision.

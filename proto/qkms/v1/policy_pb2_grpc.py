@@ -182,6 +182,7 @@ class PolicyServiceServicer:
     def CreatePolicy(self, request, context):
         """Creates a policy: a named list of rules.
 
+        Kind: write, without secrets.
         Action: `policies.create`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -194,6 +195,7 @@ class PolicyServiceServicer:
     def UpdatePolicy(self, request, context):
         """Replaces description and rules.
 
+        Kind: write, without secrets.
         Action: `policies.update`.
         Idempotency: `request_id`, `etag`.
         Consistency: a committed write.
@@ -206,6 +208,7 @@ class PolicyServiceServicer:
     def DeletePolicy(self, request, context):
         """Refused with POLICY_IN_USE while a role refers to the policy.
 
+        Kind: write, without secrets.
         Action: `policies.delete`.
         Idempotency: `request_id`, `etag`.
         Consistency: a committed write.
@@ -218,6 +221,7 @@ class PolicyServiceServicer:
     def GetPolicy(self, request, context):
         """Returns a policy.
 
+        Kind: read, without secrets.
         Action: `policies.get`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
@@ -230,6 +234,7 @@ class PolicyServiceServicer:
     def ListPolicies(self, request, context):
         """Lists the policies.
 
+        Kind: read, without secrets.
         Action: `policies.list`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
@@ -241,6 +246,7 @@ class PolicyServiceServicer:
     def CreateRole(self, request, context):
         """Creates a role, which assigns policies to principals.
 
+        Kind: write, without secrets.
         Action: `roles.create`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -253,6 +259,7 @@ class PolicyServiceServicer:
     def UpdateRole(self, request, context):
         """Replaces description, principals and policies.
 
+        Kind: write, without secrets.
         Action: `roles.update`.
         Idempotency: `request_id`, `etag`.
         Consistency: a committed write.
@@ -265,6 +272,7 @@ class PolicyServiceServicer:
     def DeleteRole(self, request, context):
         """Deletes a role.
 
+        Kind: write, without secrets.
         Action: `roles.delete`.
         Idempotency: `request_id`, `etag`.
         Consistency: a committed write.
@@ -277,6 +285,7 @@ class PolicyServiceServicer:
     def GetRole(self, request, context):
         """Returns a role.
 
+        Kind: read, without secrets.
         Action: `roles.get`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
@@ -289,6 +298,7 @@ class PolicyServiceServicer:
     def ListRoles(self, request, context):
         """Lists the roles.
 
+        Kind: read, without secrets.
         Action: `roles.list`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
@@ -300,6 +310,7 @@ class PolicyServiceServicer:
     def CreateTenant(self, request, context):
         """Creates a tenant with its quotas.
 
+        Kind: write, without secrets.
         Action: `tenants.create`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -312,6 +323,7 @@ class PolicyServiceServicer:
     def UpdateTenant(self, request, context):
         """Replaces description, principals and quotas. Deletes nothing if usage exceeds a new quota.
 
+        Kind: write, without secrets.
         Action: `tenants.update`.
         Idempotency: `request_id`, `etag`.
         Consistency: a committed write.
@@ -324,6 +336,7 @@ class PolicyServiceServicer:
     def DeleteTenant(self, request, context):
         """Removes the quotas; the tenant's keys stay.
 
+        Kind: write, without secrets.
         Action: `tenants.delete`.
         Idempotency: `request_id`, `etag`.
         Consistency: a committed write.
@@ -336,6 +349,7 @@ class PolicyServiceServicer:
     def GetTenant(self, request, context):
         """Returns a tenant.
 
+        Kind: read, without secrets.
         Action: `tenants.get`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
@@ -348,6 +362,7 @@ class PolicyServiceServicer:
     def ListTenants(self, request, context):
         """Lists the tenants.
 
+        Kind: read, without secrets.
         Action: `tenants.list`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
@@ -359,6 +374,7 @@ class PolicyServiceServicer:
     def CreateIssuer(self, request, context):
         """Accepts the JSON Web Tokens of an issuer for logins. Needs 0.2.0 on every node.
 
+        Kind: write, without secrets.
         Action: `issuers.create`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -371,6 +387,7 @@ class PolicyServiceServicer:
     def UpdateIssuer(self, request, context):
         """Replaces the settings that are present, and can end the issuer's logins.
 
+        Kind: write, without secrets.
         Action: `issuers.update`.
         Idempotency: `request_id`, `etag`.
         Consistency: a committed write.
@@ -383,6 +400,7 @@ class PolicyServiceServicer:
     def DeleteIssuer(self, request, context):
         """Removes an issuer, and ends its logins.
 
+        Kind: write, without secrets.
         Action: `issuers.delete`.
         Idempotency: `request_id`, `etag`.
         Consistency: a committed write.
@@ -395,6 +413,7 @@ class PolicyServiceServicer:
     def GetIssuer(self, request, context):
         """Returns an issuer.
 
+        Kind: read, without secrets.
         Action: `issuers.get`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
@@ -407,6 +426,7 @@ class PolicyServiceServicer:
     def ListIssuers(self, request, context):
         """Lists the issuers, at most 16 per page.
 
+        Kind: read, without secrets.
         Action: `issuers.list`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
@@ -419,6 +439,7 @@ class PolicyServiceServicer:
         """Delegates permissions that the caller has through rules, not through another grant. A
         grant never allows more than its grantor may do at the time of use.
 
+        Kind: write, without secrets.
         Action: `grants.create` on each key, and a rule that allows the granted actions.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -431,6 +452,7 @@ class PolicyServiceServicer:
     def RevokeGrant(self, request, context):
         """Allowed for the grantor, the grantee, and principals with the action grants.revoke.
 
+        Kind: write, without secrets.
         Action: none for grantor and grantee; `grants.revoke` for others.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -443,6 +465,7 @@ class PolicyServiceServicer:
     def ListGrants(self, request, context):
         """Lists the grants that the caller gave or received; all grants for principals with the action grants.list.
 
+        Kind: read, without secrets.
         Action: none for the caller's own grants; `grants.list` for all.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
@@ -455,6 +478,7 @@ class PolicyServiceServicer:
         """Creates an access token: a secret that stands for a principal at listeners for protocols without client
         certificates. The caller generates it and sends only its hash, so nobody else ever has it.
 
+        Kind: write, possibly with secrets.
         Action: `auth.login`, allowed unless denied, for the caller's own principal; `tokens.create` for others.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -467,6 +491,7 @@ class PolicyServiceServicer:
     def RenewToken(self, request, context):
         """Lets a token expire later, or earlier.
 
+        Kind: write, possibly with secrets.
         Action: `auth.renew`, allowed unless denied, for the token's principal; `tokens.create` for others.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -479,6 +504,7 @@ class PolicyServiceServicer:
     def RevokeToken(self, request, context):
         """Revokes an access token.
 
+        Kind: write, possibly with secrets.
         Action: none for the token's principal; `tokens.revoke` for others.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -491,6 +517,7 @@ class PolicyServiceServicer:
     def ListTokens(self, request, context):
         """Lists the access tokens, without their secrets.
 
+        Kind: read, without secrets.
         Action: `tokens.list`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
@@ -503,6 +530,7 @@ class PolicyServiceServicer:
         """Explains which rule decides a call. Changes nothing, and does not count towards rate limits.
         For northbound.draw and northbound.collect, `key` is `saePairs/{master}/{slave}`.
 
+        Kind: read, without secrets.
         Action: `policies.explain`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.

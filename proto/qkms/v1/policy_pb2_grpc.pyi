@@ -50,6 +50,7 @@ class PolicyServiceStub:
     CreatePolicy: _grpc.UnaryUnaryMultiCallable[_policy_pb2.CreatePolicyRequest, _policy_pb2.CreatePolicyResponse]
     """Creates a policy: a named list of rules.
 
+    Kind: write, without secrets.
     Action: `policies.create`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -58,6 +59,7 @@ class PolicyServiceStub:
     UpdatePolicy: _grpc.UnaryUnaryMultiCallable[_policy_pb2.UpdatePolicyRequest, _policy_pb2.UpdatePolicyResponse]
     """Replaces description and rules.
 
+    Kind: write, without secrets.
     Action: `policies.update`.
     Idempotency: `request_id`, `etag`.
     Consistency: a committed write.
@@ -66,6 +68,7 @@ class PolicyServiceStub:
     DeletePolicy: _grpc.UnaryUnaryMultiCallable[_policy_pb2.DeletePolicyRequest, _policy_pb2.DeletePolicyResponse]
     """Refused with POLICY_IN_USE while a role refers to the policy.
 
+    Kind: write, without secrets.
     Action: `policies.delete`.
     Idempotency: `request_id`, `etag`.
     Consistency: a committed write.
@@ -74,6 +77,7 @@ class PolicyServiceStub:
     GetPolicy: _grpc.UnaryUnaryMultiCallable[_policy_pb2.GetPolicyRequest, _policy_pb2.GetPolicyResponse]
     """Returns a policy.
 
+    Kind: read, without secrets.
     Action: `policies.get`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -82,6 +86,7 @@ class PolicyServiceStub:
     ListPolicies: _grpc.UnaryUnaryMultiCallable[_policy_pb2.ListPoliciesRequest, _policy_pb2.ListPoliciesResponse]
     """Lists the policies.
 
+    Kind: read, without secrets.
     Action: `policies.list`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -89,6 +94,7 @@ class PolicyServiceStub:
     CreateRole: _grpc.UnaryUnaryMultiCallable[_policy_pb2.CreateRoleRequest, _policy_pb2.CreateRoleResponse]
     """Creates a role, which assigns policies to principals.
 
+    Kind: write, without secrets.
     Action: `roles.create`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -97,6 +103,7 @@ class PolicyServiceStub:
     UpdateRole: _grpc.UnaryUnaryMultiCallable[_policy_pb2.UpdateRoleRequest, _policy_pb2.UpdateRoleResponse]
     """Replaces description, principals and policies.
 
+    Kind: write, without secrets.
     Action: `roles.update`.
     Idempotency: `request_id`, `etag`.
     Consistency: a committed write.
@@ -105,6 +112,7 @@ class PolicyServiceStub:
     DeleteRole: _grpc.UnaryUnaryMultiCallable[_policy_pb2.DeleteRoleRequest, _policy_pb2.DeleteRoleResponse]
     """Deletes a role.
 
+    Kind: write, without secrets.
     Action: `roles.delete`.
     Idempotency: `request_id`, `etag`.
     Consistency: a committed write.
@@ -113,6 +121,7 @@ class PolicyServiceStub:
     GetRole: _grpc.UnaryUnaryMultiCallable[_policy_pb2.GetRoleRequest, _policy_pb2.GetRoleResponse]
     """Returns a role.
 
+    Kind: read, without secrets.
     Action: `roles.get`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -121,6 +130,7 @@ class PolicyServiceStub:
     ListRoles: _grpc.UnaryUnaryMultiCallable[_policy_pb2.ListRolesRequest, _policy_pb2.ListRolesResponse]
     """Lists the roles.
 
+    Kind: read, without secrets.
     Action: `roles.list`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -128,6 +138,7 @@ class PolicyServiceStub:
     CreateTenant: _grpc.UnaryUnaryMultiCallable[_policy_pb2.CreateTenantRequest, _policy_pb2.CreateTenantResponse]
     """Creates a tenant with its quotas.
 
+    Kind: write, without secrets.
     Action: `tenants.create`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -136,6 +147,7 @@ class PolicyServiceStub:
     UpdateTenant: _grpc.UnaryUnaryMultiCallable[_policy_pb2.UpdateTenantRequest, _policy_pb2.UpdateTenantResponse]
     """Replaces description, principals and quotas. Deletes nothing if usage exceeds a new quota.
 
+    Kind: write, without secrets.
     Action: `tenants.update`.
     Idempotency: `request_id`, `etag`.
     Consistency: a committed write.
@@ -144,6 +156,7 @@ class PolicyServiceStub:
     DeleteTenant: _grpc.UnaryUnaryMultiCallable[_policy_pb2.DeleteTenantRequest, _policy_pb2.DeleteTenantResponse]
     """Removes the quotas; the tenant's keys stay.
 
+    Kind: write, without secrets.
     Action: `tenants.delete`.
     Idempotency: `request_id`, `etag`.
     Consistency: a committed write.
@@ -152,6 +165,7 @@ class PolicyServiceStub:
     GetTenant: _grpc.UnaryUnaryMultiCallable[_policy_pb2.GetTenantRequest, _policy_pb2.GetTenantResponse]
     """Returns a tenant.
 
+    Kind: read, without secrets.
     Action: `tenants.get`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -160,6 +174,7 @@ class PolicyServiceStub:
     ListTenants: _grpc.UnaryUnaryMultiCallable[_policy_pb2.ListTenantsRequest, _policy_pb2.ListTenantsResponse]
     """Lists the tenants.
 
+    Kind: read, without secrets.
     Action: `tenants.list`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -167,6 +182,7 @@ class PolicyServiceStub:
     CreateIssuer: _grpc.UnaryUnaryMultiCallable[_policy_pb2.CreateIssuerRequest, _policy_pb2.CreateIssuerResponse]
     """Accepts the JSON Web Tokens of an issuer for logins. Needs 0.2.0 on every node.
 
+    Kind: write, without secrets.
     Action: `issuers.create`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -175,6 +191,7 @@ class PolicyServiceStub:
     UpdateIssuer: _grpc.UnaryUnaryMultiCallable[_policy_pb2.UpdateIssuerRequest, _policy_pb2.UpdateIssuerResponse]
     """Replaces the settings that are present, and can end the issuer's logins.
 
+    Kind: write, without secrets.
     Action: `issuers.update`.
     Idempotency: `request_id`, `etag`.
     Consistency: a committed write.
@@ -183,6 +200,7 @@ class PolicyServiceStub:
     DeleteIssuer: _grpc.UnaryUnaryMultiCallable[_policy_pb2.DeleteIssuerRequest, _policy_pb2.DeleteIssuerResponse]
     """Removes an issuer, and ends its logins.
 
+    Kind: write, without secrets.
     Action: `issuers.delete`.
     Idempotency: `request_id`, `etag`.
     Consistency: a committed write.
@@ -191,6 +209,7 @@ class PolicyServiceStub:
     GetIssuer: _grpc.UnaryUnaryMultiCallable[_policy_pb2.GetIssuerRequest, _policy_pb2.GetIssuerResponse]
     """Returns an issuer.
 
+    Kind: read, without secrets.
     Action: `issuers.get`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -199,6 +218,7 @@ class PolicyServiceStub:
     ListIssuers: _grpc.UnaryUnaryMultiCallable[_policy_pb2.ListIssuersRequest, _policy_pb2.ListIssuersResponse]
     """Lists the issuers, at most 16 per page.
 
+    Kind: read, without secrets.
     Action: `issuers.list`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -207,6 +227,7 @@ class PolicyServiceStub:
     """Delegates permissions that the caller has through rules, not through another grant. A
     grant never allows more than its grantor may do at the time of use.
 
+    Kind: write, without secrets.
     Action: `grants.create` on each key, and a rule that allows the granted actions.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -215,6 +236,7 @@ class PolicyServiceStub:
     RevokeGrant: _grpc.UnaryUnaryMultiCallable[_policy_pb2.RevokeGrantRequest, _policy_pb2.RevokeGrantResponse]
     """Allowed for the grantor, the grantee, and principals with the action grants.revoke.
 
+    Kind: write, without secrets.
     Action: none for grantor and grantee; `grants.revoke` for others.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -223,6 +245,7 @@ class PolicyServiceStub:
     ListGrants: _grpc.UnaryUnaryMultiCallable[_policy_pb2.ListGrantsRequest, _policy_pb2.ListGrantsResponse]
     """Lists the grants that the caller gave or received; all grants for principals with the action grants.list.
 
+    Kind: read, without secrets.
     Action: none for the caller's own grants; `grants.list` for all.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -231,6 +254,7 @@ class PolicyServiceStub:
     """Creates an access token: a secret that stands for a principal at listeners for protocols without client
     certificates. The caller generates it and sends only its hash, so nobody else ever has it.
 
+    Kind: write, possibly with secrets.
     Action: `auth.login`, allowed unless denied, for the caller's own principal; `tokens.create` for others.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -239,6 +263,7 @@ class PolicyServiceStub:
     RenewToken: _grpc.UnaryUnaryMultiCallable[_policy_pb2.RenewTokenRequest, _policy_pb2.RenewTokenResponse]
     """Lets a token expire later, or earlier.
 
+    Kind: write, possibly with secrets.
     Action: `auth.renew`, allowed unless denied, for the token's principal; `tokens.create` for others.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -247,6 +272,7 @@ class PolicyServiceStub:
     RevokeToken: _grpc.UnaryUnaryMultiCallable[_policy_pb2.RevokeTokenRequest, _policy_pb2.RevokeTokenResponse]
     """Revokes an access token.
 
+    Kind: write, possibly with secrets.
     Action: none for the token's principal; `tokens.revoke` for others.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -255,6 +281,7 @@ class PolicyServiceStub:
     ListTokens: _grpc.UnaryUnaryMultiCallable[_policy_pb2.ListTokensRequest, _policy_pb2.ListTokensResponse]
     """Lists the access tokens, without their secrets.
 
+    Kind: read, without secrets.
     Action: `tokens.list`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -263,6 +290,7 @@ class PolicyServiceStub:
     """Explains which rule decides a call. Changes nothing, and does not count towards rate limits.
     For northbound.draw and northbound.collect, `key` is `saePairs/{master}/{slave}`.
 
+    Kind: read, without secrets.
     Action: `policies.explain`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -274,6 +302,7 @@ class PolicyServiceAsyncStub(PolicyServiceStub):
     CreatePolicy: _aio.UnaryUnaryMultiCallable[_policy_pb2.CreatePolicyRequest, _policy_pb2.CreatePolicyResponse]  # type: ignore[assignment]
     """Creates a policy: a named list of rules.
 
+    Kind: write, without secrets.
     Action: `policies.create`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -282,6 +311,7 @@ class PolicyServiceAsyncStub(PolicyServiceStub):
     UpdatePolicy: _aio.UnaryUnaryMultiCallable[_policy_pb2.UpdatePolicyRequest, _policy_pb2.UpdatePolicyResponse]  # type: ignore[assignment]
     """Replaces description and rules.
 
+    Kind: write, without secrets.
     Action: `policies.update`.
     Idempotency: `request_id`, `etag`.
     Consistency: a committed write.
@@ -290,6 +320,7 @@ class PolicyServiceAsyncStub(PolicyServiceStub):
     DeletePolicy: _aio.UnaryUnaryMultiCallable[_policy_pb2.DeletePolicyRequest, _policy_pb2.DeletePolicyResponse]  # type: ignore[assignment]
     """Refused with POLICY_IN_USE while a role refers to the policy.
 
+    Kind: write, without secrets.
     Action: `policies.delete`.
     Idempotency: `request_id`, `etag`.
     Consistency: a committed write.
@@ -298,6 +329,7 @@ class PolicyServiceAsyncStub(PolicyServiceStub):
     GetPolicy: _aio.UnaryUnaryMultiCallable[_policy_pb2.GetPolicyRequest, _policy_pb2.GetPolicyResponse]  # type: ignore[assignment]
     """Returns a policy.
 
+    Kind: read, without secrets.
     Action: `policies.get`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -306,6 +338,7 @@ class PolicyServiceAsyncStub(PolicyServiceStub):
     ListPolicies: _aio.UnaryUnaryMultiCallable[_policy_pb2.ListPoliciesRequest, _policy_pb2.ListPoliciesResponse]  # type: ignore[assignment]
     """Lists the policies.
 
+    Kind: read, without secrets.
     Action: `policies.list`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -313,6 +346,7 @@ class PolicyServiceAsyncStub(PolicyServiceStub):
     CreateRole: _aio.UnaryUnaryMultiCallable[_policy_pb2.CreateRoleRequest, _policy_pb2.CreateRoleResponse]  # type: ignore[assignment]
     """Creates a role, which assigns policies to principals.
 
+    Kind: write, without secrets.
     Action: `roles.create`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -321,6 +355,7 @@ class PolicyServiceAsyncStub(PolicyServiceStub):
     UpdateRole: _aio.UnaryUnaryMultiCallable[_policy_pb2.UpdateRoleRequest, _policy_pb2.UpdateRoleResponse]  # type: ignore[assignment]
     """Replaces description, principals and policies.
 
+    Kind: write, without secrets.
     Action: `roles.update`.
     Idempotency: `request_id`, `etag`.
     Consistency: a committed write.
@@ -329,6 +364,7 @@ class PolicyServiceAsyncStub(PolicyServiceStub):
     DeleteRole: _aio.UnaryUnaryMultiCallable[_policy_pb2.DeleteRoleRequest, _policy_pb2.DeleteRoleResponse]  # type: ignore[assignment]
     """Deletes a role.
 
+    Kind: write, without secrets.
     Action: `roles.delete`.
     Idempotency: `request_id`, `etag`.
     Consistency: a committed write.
@@ -337,6 +373,7 @@ class PolicyServiceAsyncStub(PolicyServiceStub):
     GetRole: _aio.UnaryUnaryMultiCallable[_policy_pb2.GetRoleRequest, _policy_pb2.GetRoleResponse]  # type: ignore[assignment]
     """Returns a role.
 
+    Kind: read, without secrets.
     Action: `roles.get`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -345,6 +382,7 @@ class PolicyServiceAsyncStub(PolicyServiceStub):
     ListRoles: _aio.UnaryUnaryMultiCallable[_policy_pb2.ListRolesRequest, _policy_pb2.ListRolesResponse]  # type: ignore[assignment]
     """Lists the roles.
 
+    Kind: read, without secrets.
     Action: `roles.list`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -352,6 +390,7 @@ class PolicyServiceAsyncStub(PolicyServiceStub):
     CreateTenant: _aio.UnaryUnaryMultiCallable[_policy_pb2.CreateTenantRequest, _policy_pb2.CreateTenantResponse]  # type: ignore[assignment]
     """Creates a tenant with its quotas.
 
+    Kind: write, without secrets.
     Action: `tenants.create`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -360,6 +399,7 @@ class PolicyServiceAsyncStub(PolicyServiceStub):
     UpdateTenant: _aio.UnaryUnaryMultiCallable[_policy_pb2.UpdateTenantRequest, _policy_pb2.UpdateTenantResponse]  # type: ignore[assignment]
     """Replaces description, principals and quotas. Deletes nothing if usage exceeds a new quota.
 
+    Kind: write, without secrets.
     Action: `tenants.update`.
     Idempotency: `request_id`, `etag`.
     Consistency: a committed write.
@@ -368,6 +408,7 @@ class PolicyServiceAsyncStub(PolicyServiceStub):
     DeleteTenant: _aio.UnaryUnaryMultiCallable[_policy_pb2.DeleteTenantRequest, _policy_pb2.DeleteTenantResponse]  # type: ignore[assignment]
     """Removes the quotas; the tenant's keys stay.
 
+    Kind: write, without secrets.
     Action: `tenants.delete`.
     Idempotency: `request_id`, `etag`.
     Consistency: a committed write.
@@ -376,6 +417,7 @@ class PolicyServiceAsyncStub(PolicyServiceStub):
     GetTenant: _aio.UnaryUnaryMultiCallable[_policy_pb2.GetTenantRequest, _policy_pb2.GetTenantResponse]  # type: ignore[assignment]
     """Returns a tenant.
 
+    Kind: read, without secrets.
     Action: `tenants.get`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -384,6 +426,7 @@ class PolicyServiceAsyncStub(PolicyServiceStub):
     ListTenants: _aio.UnaryUnaryMultiCallable[_policy_pb2.ListTenantsRequest, _policy_pb2.ListTenantsResponse]  # type: ignore[assignment]
     """Lists the tenants.
 
+    Kind: read, without secrets.
     Action: `tenants.list`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -391,6 +434,7 @@ class PolicyServiceAsyncStub(PolicyServiceStub):
     CreateIssuer: _aio.UnaryUnaryMultiCallable[_policy_pb2.CreateIssuerRequest, _policy_pb2.CreateIssuerResponse]  # type: ignore[assignment]
     """Accepts the JSON Web Tokens of an issuer for logins. Needs 0.2.0 on every node.
 
+    Kind: write, without secrets.
     Action: `issuers.create`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -399,6 +443,7 @@ class PolicyServiceAsyncStub(PolicyServiceStub):
     UpdateIssuer: _aio.UnaryUnaryMultiCallable[_policy_pb2.UpdateIssuerRequest, _policy_pb2.UpdateIssuerResponse]  # type: ignore[assignment]
     """Replaces the settings that are present, and can end the issuer's logins.
 
+    Kind: write, without secrets.
     Action: `issuers.update`.
     Idempotency: `request_id`, `etag`.
     Consistency: a committed write.
@@ -407,6 +452,7 @@ class PolicyServiceAsyncStub(PolicyServiceStub):
     DeleteIssuer: _aio.UnaryUnaryMultiCallable[_policy_pb2.DeleteIssuerRequest, _policy_pb2.DeleteIssuerResponse]  # type: ignore[assignment]
     """Removes an issuer, and ends its logins.
 
+    Kind: write, without secrets.
     Action: `issuers.delete`.
     Idempotency: `request_id`, `etag`.
     Consistency: a committed write.
@@ -415,6 +461,7 @@ class PolicyServiceAsyncStub(PolicyServiceStub):
     GetIssuer: _aio.UnaryUnaryMultiCallable[_policy_pb2.GetIssuerRequest, _policy_pb2.GetIssuerResponse]  # type: ignore[assignment]
     """Returns an issuer.
 
+    Kind: read, without secrets.
     Action: `issuers.get`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -423,6 +470,7 @@ class PolicyServiceAsyncStub(PolicyServiceStub):
     ListIssuers: _aio.UnaryUnaryMultiCallable[_policy_pb2.ListIssuersRequest, _policy_pb2.ListIssuersResponse]  # type: ignore[assignment]
     """Lists the issuers, at most 16 per page.
 
+    Kind: read, without secrets.
     Action: `issuers.list`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -431,6 +479,7 @@ class PolicyServiceAsyncStub(PolicyServiceStub):
     """Delegates permissions that the caller has through rules, not through another grant. A
     grant never allows more than its grantor may do at the time of use.
 
+    Kind: write, without secrets.
     Action: `grants.create` on each key, and a rule that allows the granted actions.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -439,6 +488,7 @@ class PolicyServiceAsyncStub(PolicyServiceStub):
     RevokeGrant: _aio.UnaryUnaryMultiCallable[_policy_pb2.RevokeGrantRequest, _policy_pb2.RevokeGrantResponse]  # type: ignore[assignment]
     """Allowed for the grantor, the grantee, and principals with the action grants.revoke.
 
+    Kind: write, without secrets.
     Action: none for grantor and grantee; `grants.revoke` for others.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -447,6 +497,7 @@ class PolicyServiceAsyncStub(PolicyServiceStub):
     ListGrants: _aio.UnaryUnaryMultiCallable[_policy_pb2.ListGrantsRequest, _policy_pb2.ListGrantsResponse]  # type: ignore[assignment]
     """Lists the grants that the caller gave or received; all grants for principals with the action grants.list.
 
+    Kind: read, without secrets.
     Action: none for the caller's own grants; `grants.list` for all.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -455,6 +506,7 @@ class PolicyServiceAsyncStub(PolicyServiceStub):
     """Creates an access token: a secret that stands for a principal at listeners for protocols without client
     certificates. The caller generates it and sends only its hash, so nobody else ever has it.
 
+    Kind: write, possibly with secrets.
     Action: `auth.login`, allowed unless denied, for the caller's own principal; `tokens.create` for others.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -463,6 +515,7 @@ class PolicyServiceAsyncStub(PolicyServiceStub):
     RenewToken: _aio.UnaryUnaryMultiCallable[_policy_pb2.RenewTokenRequest, _policy_pb2.RenewTokenResponse]  # type: ignore[assignment]
     """Lets a token expire later, or earlier.
 
+    Kind: write, possibly with secrets.
     Action: `auth.renew`, allowed unless denied, for the token's principal; `tokens.create` for others.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -471,6 +524,7 @@ class PolicyServiceAsyncStub(PolicyServiceStub):
     RevokeToken: _aio.UnaryUnaryMultiCallable[_policy_pb2.RevokeTokenRequest, _policy_pb2.RevokeTokenResponse]  # type: ignore[assignment]
     """Revokes an access token.
 
+    Kind: write, possibly with secrets.
     Action: none for the token's principal; `tokens.revoke` for others.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -479,6 +533,7 @@ class PolicyServiceAsyncStub(PolicyServiceStub):
     ListTokens: _aio.UnaryUnaryMultiCallable[_policy_pb2.ListTokensRequest, _policy_pb2.ListTokensResponse]  # type: ignore[assignment]
     """Lists the access tokens, without their secrets.
 
+    Kind: read, without secrets.
     Action: `tokens.list`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -487,6 +542,7 @@ class PolicyServiceAsyncStub(PolicyServiceStub):
     """Explains which rule decides a call. Changes nothing, and does not count towards rate limits.
     For northbound.draw and northbound.collect, `key` is `saePairs/{master}/{slave}`.
 
+    Kind: read, without secrets.
     Action: `policies.explain`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -501,6 +557,7 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_policy_pb2.CreatePolicyResponse, _abc.Awaitable[_policy_pb2.CreatePolicyResponse]]:
         """Creates a policy: a named list of rules.
 
+        Kind: write, without secrets.
         Action: `policies.create`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -515,6 +572,7 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_policy_pb2.UpdatePolicyResponse, _abc.Awaitable[_policy_pb2.UpdatePolicyResponse]]:
         """Replaces description and rules.
 
+        Kind: write, without secrets.
         Action: `policies.update`.
         Idempotency: `request_id`, `etag`.
         Consistency: a committed write.
@@ -529,6 +587,7 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_policy_pb2.DeletePolicyResponse, _abc.Awaitable[_policy_pb2.DeletePolicyResponse]]:
         """Refused with POLICY_IN_USE while a role refers to the policy.
 
+        Kind: write, without secrets.
         Action: `policies.delete`.
         Idempotency: `request_id`, `etag`.
         Consistency: a committed write.
@@ -543,6 +602,7 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_policy_pb2.GetPolicyResponse, _abc.Awaitable[_policy_pb2.GetPolicyResponse]]:
         """Returns a policy.
 
+        Kind: read, without secrets.
         Action: `policies.get`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
@@ -557,6 +617,7 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_policy_pb2.ListPoliciesResponse, _abc.Awaitable[_policy_pb2.ListPoliciesResponse]]:
         """Lists the policies.
 
+        Kind: read, without secrets.
         Action: `policies.list`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
@@ -570,6 +631,7 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_policy_pb2.CreateRoleResponse, _abc.Awaitable[_policy_pb2.CreateRoleResponse]]:
         """Creates a role, which assigns policies to principals.
 
+        Kind: write, without secrets.
         Action: `roles.create`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -584,6 +646,7 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_policy_pb2.UpdateRoleResponse, _abc.Awaitable[_policy_pb2.UpdateRoleResponse]]:
         """Replaces description, principals and policies.
 
+        Kind: write, without secrets.
         Action: `roles.update`.
         Idempotency: `request_id`, `etag`.
         Consistency: a committed write.
@@ -598,6 +661,7 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_policy_pb2.DeleteRoleResponse, _abc.Awaitable[_policy_pb2.DeleteRoleResponse]]:
         """Deletes a role.
 
+        Kind: write, without secrets.
         Action: `roles.delete`.
         Idempotency: `request_id`, `etag`.
         Consistency: a committed write.
@@ -612,6 +676,7 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_policy_pb2.GetRoleResponse, _abc.Awaitable[_policy_pb2.GetRoleResponse]]:
         """Returns a role.
 
+        Kind: read, without secrets.
         Action: `roles.get`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
@@ -626,6 +691,7 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_policy_pb2.ListRolesResponse, _abc.Awaitable[_policy_pb2.ListRolesResponse]]:
         """Lists the roles.
 
+        Kind: read, without secrets.
         Action: `roles.list`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
@@ -639,6 +705,7 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_policy_pb2.CreateTenantResponse, _abc.Awaitable[_policy_pb2.CreateTenantResponse]]:
         """Creates a tenant with its quotas.
 
+        Kind: write, without secrets.
         Action: `tenants.create`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -653,6 +720,7 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_policy_pb2.UpdateTenantResponse, _abc.Awaitable[_policy_pb2.UpdateTenantResponse]]:
         """Replaces description, principals and quotas. Deletes nothing if usage exceeds a new quota.
 
+        Kind: write, without secrets.
         Action: `tenants.update`.
         Idempotency: `request_id`, `etag`.
         Consistency: a committed write.
@@ -667,6 +735,7 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_policy_pb2.DeleteTenantResponse, _abc.Awaitable[_policy_pb2.DeleteTenantResponse]]:
         """Removes the quotas; the tenant's keys stay.
 
+        Kind: write, without secrets.
         Action: `tenants.delete`.
         Idempotency: `request_id`, `etag`.
         Consistency: a committed write.
@@ -681,6 +750,7 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_policy_pb2.GetTenantResponse, _abc.Awaitable[_policy_pb2.GetTenantResponse]]:
         """Returns a tenant.
 
+        Kind: read, without secrets.
         Action: `tenants.get`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
@@ -695,6 +765,7 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_policy_pb2.ListTenantsResponse, _abc.Awaitable[_policy_pb2.ListTenantsResponse]]:
         """Lists the tenants.
 
+        Kind: read, without secrets.
         Action: `tenants.list`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
@@ -708,6 +779,7 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_policy_pb2.CreateIssuerResponse, _abc.Awaitable[_policy_pb2.CreateIssuerResponse]]:
         """Accepts the JSON Web Tokens of an issuer for logins. Needs 0.2.0 on every node.
 
+        Kind: write, without secrets.
         Action: `issuers.create`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -722,6 +794,7 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_policy_pb2.UpdateIssuerResponse, _abc.Awaitable[_policy_pb2.UpdateIssuerResponse]]:
         """Replaces the settings that are present, and can end the issuer's logins.
 
+        Kind: write, without secrets.
         Action: `issuers.update`.
         Idempotency: `request_id`, `etag`.
         Consistency: a committed write.
@@ -736,6 +809,7 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_policy_pb2.DeleteIssuerResponse, _abc.Awaitable[_policy_pb2.DeleteIssuerResponse]]:
         """Removes an issuer, and ends its logins.
 
+        Kind: write, without secrets.
         Action: `issuers.delete`.
         Idempotency: `request_id`, `etag`.
         Consistency: a committed write.
@@ -750,6 +824,7 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_policy_pb2.GetIssuerResponse, _abc.Awaitable[_policy_pb2.GetIssuerResponse]]:
         """Returns an issuer.
 
+        Kind: read, without secrets.
         Action: `issuers.get`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
@@ -764,6 +839,7 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_policy_pb2.ListIssuersResponse, _abc.Awaitable[_policy_pb2.ListIssuersResponse]]:
         """Lists the issuers, at most 16 per page.
 
+        Kind: read, without secrets.
         Action: `issuers.list`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
@@ -778,6 +854,7 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
         """Delegates permissions that the caller has through rules, not through another grant. A
         grant never allows more than its grantor may do at the time of use.
 
+        Kind: write, without secrets.
         Action: `grants.create` on each key, and a rule that allows the granted actions.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -792,6 +869,7 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_policy_pb2.RevokeGrantResponse, _abc.Awaitable[_policy_pb2.RevokeGrantResponse]]:
         """Allowed for the grantor, the grantee, and principals with the action grants.revoke.
 
+        Kind: write, without secrets.
         Action: none for grantor and grantee; `grants.revoke` for others.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -806,6 +884,7 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_policy_pb2.ListGrantsResponse, _abc.Awaitable[_policy_pb2.ListGrantsResponse]]:
         """Lists the grants that the caller gave or received; all grants for principals with the action grants.list.
 
+        Kind: read, without secrets.
         Action: none for the caller's own grants; `grants.list` for all.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
@@ -820,6 +899,7 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
         """Creates an access token: a secret that stands for a principal at listeners for protocols without client
         certificates. The caller generates it and sends only its hash, so nobody else ever has it.
 
+        Kind: write, possibly with secrets.
         Action: `auth.login`, allowed unless denied, for the caller's own principal; `tokens.create` for others.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -834,6 +914,7 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_policy_pb2.RenewTokenResponse, _abc.Awaitable[_policy_pb2.RenewTokenResponse]]:
         """Lets a token expire later, or earlier.
 
+        Kind: write, possibly with secrets.
         Action: `auth.renew`, allowed unless denied, for the token's principal; `tokens.create` for others.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -848,6 +929,7 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_policy_pb2.RevokeTokenResponse, _abc.Awaitable[_policy_pb2.RevokeTokenResponse]]:
         """Revokes an access token.
 
+        Kind: write, possibly with secrets.
         Action: none for the token's principal; `tokens.revoke` for others.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -862,6 +944,7 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_policy_pb2.ListTokensResponse, _abc.Awaitable[_policy_pb2.ListTokensResponse]]:
         """Lists the access tokens, without their secrets.
 
+        Kind: read, without secrets.
         Action: `tokens.list`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
@@ -876,6 +959,7 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
         """Explains which rule decides a call. Changes nothing, and does not count towards rate limits.
         For northbound.draw and northbound.collect, `key` is `saePairs/{master}/{slave}`.
 
+        Kind: read, without secrets.
         Action: `policies.explain`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.

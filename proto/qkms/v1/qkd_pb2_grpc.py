@@ -62,6 +62,7 @@ class QkdServiceServicer:
     def ListLinks(self, request, context):
         """Lists the QKD links of the responding node, each with its latest sample.
 
+        Kind: routine read, without secrets.
         Action: `links.list`.
         Idempotency: read.
         Consistency: the node's own view.
@@ -73,6 +74,7 @@ class QkdServiceServicer:
     def ListLinkAlarms(self, request, context):
         """The active alarms of the responding node's links, or the history of all alarms.
 
+        Kind: read, without secrets.
         Action: `links.list`.
         Idempotency: read.
         Consistency: the node's own view.
@@ -84,6 +86,7 @@ class QkdServiceServicer:
     def ListLinkSamples(self, request, context):
         """Samples of one link: all samples of the last minutes, and one per minute of the last day.
 
+        Kind: routine read, without secrets.
         Action: `links.list`.
         Idempotency: read.
         Consistency: the node's own view.
@@ -97,6 +100,7 @@ class QkdServiceServicer:
         """Lets the responding node learn the QBER baseline of one link again, and clears its alarm QBER_RISE.
         Keys that were distilled during the alarm stay suspect.
 
+        Kind: write, without secrets.
         Action: `sites.set`.
         Idempotency: a retry starts the learning again.
         Consistency: the responding node alone.

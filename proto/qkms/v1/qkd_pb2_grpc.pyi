@@ -34,6 +34,7 @@ class QkdServiceStub:
     ListLinks: _grpc.UnaryUnaryMultiCallable[_qkd_pb2.ListLinksRequest, _qkd_pb2.ListLinksResponse]
     """Lists the QKD links of the responding node, each with its latest sample.
 
+    Kind: routine read, without secrets.
     Action: `links.list`.
     Idempotency: read.
     Consistency: the node's own view.
@@ -41,6 +42,7 @@ class QkdServiceStub:
     ListLinkAlarms: _grpc.UnaryUnaryMultiCallable[_qkd_pb2.ListLinkAlarmsRequest, _qkd_pb2.ListLinkAlarmsResponse]
     """The active alarms of the responding node's links, or the history of all alarms.
 
+    Kind: read, without secrets.
     Action: `links.list`.
     Idempotency: read.
     Consistency: the node's own view.
@@ -48,6 +50,7 @@ class QkdServiceStub:
     ListLinkSamples: _grpc.UnaryUnaryMultiCallable[_qkd_pb2.ListLinkSamplesRequest, _qkd_pb2.ListLinkSamplesResponse]
     """Samples of one link: all samples of the last minutes, and one per minute of the last day.
 
+    Kind: routine read, without secrets.
     Action: `links.list`.
     Idempotency: read.
     Consistency: the node's own view.
@@ -57,6 +60,7 @@ class QkdServiceStub:
     """Lets the responding node learn the QBER baseline of one link again, and clears its alarm QBER_RISE.
     Keys that were distilled during the alarm stay suspect.
 
+    Kind: write, without secrets.
     Action: `sites.set`.
     Idempotency: a retry starts the learning again.
     Consistency: the responding node alone.
@@ -69,6 +73,7 @@ class QkdServiceAsyncStub(QkdServiceStub):
     ListLinks: _aio.UnaryUnaryMultiCallable[_qkd_pb2.ListLinksRequest, _qkd_pb2.ListLinksResponse]  # type: ignore[assignment]
     """Lists the QKD links of the responding node, each with its latest sample.
 
+    Kind: routine read, without secrets.
     Action: `links.list`.
     Idempotency: read.
     Consistency: the node's own view.
@@ -76,6 +81,7 @@ class QkdServiceAsyncStub(QkdServiceStub):
     ListLinkAlarms: _aio.UnaryUnaryMultiCallable[_qkd_pb2.ListLinkAlarmsRequest, _qkd_pb2.ListLinkAlarmsResponse]  # type: ignore[assignment]
     """The active alarms of the responding node's links, or the history of all alarms.
 
+    Kind: read, without secrets.
     Action: `links.list`.
     Idempotency: read.
     Consistency: the node's own view.
@@ -83,6 +89,7 @@ class QkdServiceAsyncStub(QkdServiceStub):
     ListLinkSamples: _aio.UnaryUnaryMultiCallable[_qkd_pb2.ListLinkSamplesRequest, _qkd_pb2.ListLinkSamplesResponse]  # type: ignore[assignment]
     """Samples of one link: all samples of the last minutes, and one per minute of the last day.
 
+    Kind: routine read, without secrets.
     Action: `links.list`.
     Idempotency: read.
     Consistency: the node's own view.
@@ -92,6 +99,7 @@ class QkdServiceAsyncStub(QkdServiceStub):
     """Lets the responding node learn the QBER baseline of one link again, and clears its alarm QBER_RISE.
     Keys that were distilled during the alarm stay suspect.
 
+    Kind: write, without secrets.
     Action: `sites.set`.
     Idempotency: a retry starts the learning again.
     Consistency: the responding node alone.
@@ -107,6 +115,7 @@ class QkdServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_qkd_pb2.ListLinksResponse, _abc.Awaitable[_qkd_pb2.ListLinksResponse]]:
         """Lists the QKD links of the responding node, each with its latest sample.
 
+        Kind: routine read, without secrets.
         Action: `links.list`.
         Idempotency: read.
         Consistency: the node's own view.
@@ -120,6 +129,7 @@ class QkdServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_qkd_pb2.ListLinkAlarmsResponse, _abc.Awaitable[_qkd_pb2.ListLinkAlarmsResponse]]:
         """The active alarms of the responding node's links, or the history of all alarms.
 
+        Kind: read, without secrets.
         Action: `links.list`.
         Idempotency: read.
         Consistency: the node's own view.
@@ -133,6 +143,7 @@ class QkdServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_qkd_pb2.ListLinkSamplesResponse, _abc.Awaitable[_qkd_pb2.ListLinkSamplesResponse]]:
         """Samples of one link: all samples of the last minutes, and one per minute of the last day.
 
+        Kind: routine read, without secrets.
         Action: `links.list`.
         Idempotency: read.
         Consistency: the node's own view.
@@ -148,6 +159,7 @@ class QkdServiceServicer(metaclass=_abc_1.ABCMeta):
         """Lets the responding node learn the QBER baseline of one link again, and clears its alarm QBER_RISE.
         Keys that were distilled during the alarm stay suspect.
 
+        Kind: write, without secrets.
         Action: `sites.set`.
         Idempotency: a retry starts the learning again.
         Consistency: the responding node alone.

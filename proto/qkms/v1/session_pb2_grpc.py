@@ -67,6 +67,7 @@ class SessionServiceServicer:
     def OpenSession(self, request, context):
         """Offers a session. Idempotent by session_id as well as by request_id.
 
+        Kind: write, possibly with secrets.
         Action: `sessions.open`.
         Idempotency: `request_id`, and `session_id`.
         Consistency: a committed write.
@@ -80,6 +81,7 @@ class SessionServiceServicer:
         """Only for the two participants. With an answer, the responder joins. Without one, returns the
         offer, the answer and, once the session is answered, the caller's pre-shared key.
 
+        Kind: write, possibly with secrets.
         Action: `sessions.join`.
         Idempotency: with an answer: `request_id`; without: read.
         Consistency: the caller's choice, within `limits.default_max_staleness_ms`; default LINEARIZABLE. With an
@@ -93,6 +95,7 @@ class SessionServiceServicer:
     def ConfirmSession(self, request, context):
         """Records a participant's confirmation tag.
 
+        Kind: write, possibly with secrets.
         Action: `sessions.join`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -105,6 +108,7 @@ class SessionServiceServicer:
     def CloseSession(self, request, context):
         """Ends a session. Either participant may call this.
 
+        Kind: write, possibly with secrets.
         Action: `sessions.join`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -117,6 +121,7 @@ class SessionServiceServicer:
     def GetSession(self, request, context):
         """Returns the public state, without the pre-shared key.
 
+        Kind: read, possibly with secrets.
         Action: `sessions.get`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.

@@ -46,6 +46,7 @@ class SessionServiceStub:
     OpenSession: _grpc.UnaryUnaryMultiCallable[_session_pb2.OpenSessionRequest, _session_pb2.OpenSessionResponse]
     """Offers a session. Idempotent by session_id as well as by request_id.
 
+    Kind: write, possibly with secrets.
     Action: `sessions.open`.
     Idempotency: `request_id`, and `session_id`.
     Consistency: a committed write.
@@ -55,6 +56,7 @@ class SessionServiceStub:
     """Only for the two participants. With an answer, the responder joins. Without one, returns the
     offer, the answer and, once the session is answered, the caller's pre-shared key.
 
+    Kind: write, possibly with secrets.
     Action: `sessions.join`.
     Idempotency: with an answer: `request_id`; without: read.
     Consistency: the caller's choice, within `limits.default_max_staleness_ms`; default LINEARIZABLE. With an
@@ -64,6 +66,7 @@ class SessionServiceStub:
     ConfirmSession: _grpc.UnaryUnaryMultiCallable[_session_pb2.ConfirmSessionRequest, _session_pb2.ConfirmSessionResponse]
     """Records a participant's confirmation tag.
 
+    Kind: write, possibly with secrets.
     Action: `sessions.join`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -72,6 +75,7 @@ class SessionServiceStub:
     CloseSession: _grpc.UnaryUnaryMultiCallable[_session_pb2.CloseSessionRequest, _session_pb2.CloseSessionResponse]
     """Ends a session. Either participant may call this.
 
+    Kind: write, possibly with secrets.
     Action: `sessions.join`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -80,6 +84,7 @@ class SessionServiceStub:
     GetSession: _grpc.UnaryUnaryMultiCallable[_session_pb2.GetSessionRequest, _session_pb2.GetSessionResponse]
     """Returns the public state, without the pre-shared key.
 
+    Kind: read, possibly with secrets.
     Action: `sessions.get`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -92,6 +97,7 @@ class SessionServiceAsyncStub(SessionServiceStub):
     OpenSession: _aio.UnaryUnaryMultiCallable[_session_pb2.OpenSessionRequest, _session_pb2.OpenSessionResponse]  # type: ignore[assignment]
     """Offers a session. Idempotent by session_id as well as by request_id.
 
+    Kind: write, possibly with secrets.
     Action: `sessions.open`.
     Idempotency: `request_id`, and `session_id`.
     Consistency: a committed write.
@@ -101,6 +107,7 @@ class SessionServiceAsyncStub(SessionServiceStub):
     """Only for the two participants. With an answer, the responder joins. Without one, returns the
     offer, the answer and, once the session is answered, the caller's pre-shared key.
 
+    Kind: write, possibly with secrets.
     Action: `sessions.join`.
     Idempotency: with an answer: `request_id`; without: read.
     Consistency: the caller's choice, within `limits.default_max_staleness_ms`; default LINEARIZABLE. With an
@@ -110,6 +117,7 @@ class SessionServiceAsyncStub(SessionServiceStub):
     ConfirmSession: _aio.UnaryUnaryMultiCallable[_session_pb2.ConfirmSessionRequest, _session_pb2.ConfirmSessionResponse]  # type: ignore[assignment]
     """Records a participant's confirmation tag.
 
+    Kind: write, possibly with secrets.
     Action: `sessions.join`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -118,6 +126,7 @@ class SessionServiceAsyncStub(SessionServiceStub):
     CloseSession: _aio.UnaryUnaryMultiCallable[_session_pb2.CloseSessionRequest, _session_pb2.CloseSessionResponse]  # type: ignore[assignment]
     """Ends a session. Either participant may call this.
 
+    Kind: write, possibly with secrets.
     Action: `sessions.join`.
     Idempotency: `request_id`.
     Consistency: a committed write.
@@ -126,6 +135,7 @@ class SessionServiceAsyncStub(SessionServiceStub):
     GetSession: _aio.UnaryUnaryMultiCallable[_session_pb2.GetSessionRequest, _session_pb2.GetSessionResponse]  # type: ignore[assignment]
     """Returns the public state, without the pre-shared key.
 
+    Kind: read, possibly with secrets.
     Action: `sessions.get`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
@@ -141,6 +151,7 @@ class SessionServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_session_pb2.OpenSessionResponse, _abc.Awaitable[_session_pb2.OpenSessionResponse]]:
         """Offers a session. Idempotent by session_id as well as by request_id.
 
+        Kind: write, possibly with secrets.
         Action: `sessions.open`.
         Idempotency: `request_id`, and `session_id`.
         Consistency: a committed write.
@@ -156,6 +167,7 @@ class SessionServiceServicer(metaclass=_abc_1.ABCMeta):
         """Only for the two participants. With an answer, the responder joins. Without one, returns the
         offer, the answer and, once the session is answered, the caller's pre-shared key.
 
+        Kind: write, possibly with secrets.
         Action: `sessions.join`.
         Idempotency: with an answer: `request_id`; without: read.
         Consistency: the caller's choice, within `limits.default_max_staleness_ms`; default LINEARIZABLE. With an
@@ -171,6 +183,7 @@ class SessionServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_session_pb2.ConfirmSessionResponse, _abc.Awaitable[_session_pb2.ConfirmSessionResponse]]:
         """Records a participant's confirmation tag.
 
+        Kind: write, possibly with secrets.
         Action: `sessions.join`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -185,6 +198,7 @@ class SessionServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_session_pb2.CloseSessionResponse, _abc.Awaitable[_session_pb2.CloseSessionResponse]]:
         """Ends a session. Either participant may call this.
 
+        Kind: write, possibly with secrets.
         Action: `sessions.join`.
         Idempotency: `request_id`.
         Consistency: a committed write.
@@ -199,6 +213,7 @@ class SessionServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_session_pb2.GetSessionResponse, _abc.Awaitable[_session_pb2.GetSessionResponse]]:
         """Returns the public state, without the pre-shared key.
 
+        Kind: read, possibly with secrets.
         Action: `sessions.get`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.

@@ -25,7 +25,7 @@ class BackupHandlers(Handlers):
         self._backup = backup
         self._headers = headers
 
-    @read("backup.save", "backup.save_to_recovery_key", cost=lambda _: MESSAGE_BYTES)
+    @read("backup.save", "backup.save_to_recovery_key", cost=lambda _: MESSAGE_BYTES, when_superseded=True)
     async def Backup(self, caller: Caller, request: pb.BackupRequest) -> AsyncGenerator[pb.BackupResponse]:
         key: PassphraseKey | str = ""
         if request.HasField("passphrase"):

@@ -100,7 +100,7 @@ class EnrolHandlers(Handlers):
             response.endpoints.add(**vars(one))
         return response
 
-    @read()
+    @read(for_witnesses=True)
     async def RenewCertificate(
         self, caller: Caller, request: pb.RenewCertificateRequest
     ) -> pb.RenewCertificateResponse:

@@ -58,7 +58,7 @@ class MemberHandlers(Handlers):
             records_replacements=former is not None,
         )
 
-    @read("cluster.endpoints", audited=Audited.REFUSALS)
+    @read("cluster.endpoints", audited=Audited.REFUSALS, for_witnesses=True, when_superseded=True)
     def ListEndpoints(self, caller: Caller, request: pb.ListEndpointsRequest) -> pb.ListEndpointsResponse:
         # The header first: a list that is older than its revision could displace a newer one.
         response = pb.ListEndpointsResponse(header=self._headers.make(STALE_OK), cluster_id=self._cluster_id)

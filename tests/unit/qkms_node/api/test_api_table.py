@@ -11,6 +11,7 @@ from typing import get_type_hints
 import pytest
 
 from qkms.access_patterns import ACTIONS
+from qkms.v1.rpc_table import RPCS
 from qkms_node.api.catalog import Api
 from qkms_node.api.errors import STATUS
 
@@ -69,6 +70,7 @@ def test_comment_matches_handler(name: str) -> None:
     assert set(declared.actions) <= named, "the handler declares another action"
     assert declared.actions or properties["Action"].startswith(NO_ACTION), "the handler declares no action"
     assert declared.writes != properties["Idempotency"].startswith("read"), "is it a read or a write?"
+    assert declared.writes == RPCS[name].writes, "its Kind says otherwise"
     assert set(CODE.findall(properties.get("Errors", ""))) <= STATUS.keys(), "there is no such error code"
 
 
