@@ -2,7 +2,10 @@
 
 import gc
 import os
+import pkgutil
+import sys
 from collections.abc import Generator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -23,6 +26,10 @@ OUTSIDE_UNIT = ("node", "cluster", "slow", "soak")
 
 # Waits end as soon as their condition holds; the factor is for slow or busy machines.
 os.environ.setdefault(VARIABLE, "5")
+
+# Lets a failed assertion in shared code show its values, as one in a test does.
+SUPPORT = {module.name for module in pkgutil.iter_modules([str(Path(__file__).with_name("support"))])}
+pytest.register_assert_rewrite(*(SUPPORT - sys.modules.keys()))
 
 
 class Scheduling(LoadFileScheduling):

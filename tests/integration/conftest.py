@@ -13,6 +13,7 @@ import grpc
 import pytest
 
 import unhurried
+from make_world import MakeWorld
 from qkms.pki.development import Identity
 from qkms_dev.cluster.config import Overrides
 from qkms_dev.cluster.driver import Cluster
@@ -43,9 +44,6 @@ def world(
         cluster.start_members([n for n in cluster.nodes if n not in without])
         with world_of(cluster) as one:
             yield one
-
-
-MakeWorld = Callable[..., AbstractContextManager[World]]
 
 
 @pytest.fixture(scope="session")

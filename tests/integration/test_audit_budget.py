@@ -5,13 +5,15 @@ import shutil
 import time
 
 import pytest
-from tests.integration.test_bootstrap import first_port
-from tests.integration.typed_site import BIN, NODES, Site, site  # noqa: F401
 
 import unit_limits
+from init_ports import first_port
+from installed_programs import BIN
 from qkms_client import AuditChain, Client, batch
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from typed_site import NODES, TypedSite
+from typed_site import site as site
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -19,7 +21,7 @@ MIB = 1 << 20
 TORN = '{"n":'
 
 
-def follow(site, chain):  # noqa: F811
+def follow(site, chain):
     line = f"exec {BIN}/qkms --profile {site.profile} audit query {chain} --follow --cursor {chain}.cursor"
     command = ["/bin/sh", "-c", f"cd {site.folder} && {line} >> {chain}.jsonl"]
     site.nodes[chain] = process = Process(chain, command, site.folder / f"{chain}.log")
@@ -27,7 +29,7 @@ def follow(site, chain):  # noqa: F811
     return process
 
 
-def wait_followed(site, chain, text):  # noqa: F811
+def wait_followed(site, chain, text):
     def read():
         site.nodes[chain].require_running()
         path = site.folder / f"{chain}.jsonl"
@@ -46,7 +48,7 @@ def wait_followed(site, chain, text):  # noqa: F811
 )
 def test_a_node_serves_several_disks_of_calls(tmp_path, mounted, disk_bytes, times):
     """A journal needs more room than CI can fill in time, so there the small disk holds only the audit log."""
-    place, home = Site(tmp_path), tmp_path / "example" / "node-1"
+    place, home = TypedSite(tmp_path), tmp_path / "example" / "node-1"
     place.typed(f"qkms-node init --cluster example --node node-1=127.0.0.1:{first_port()}")
     (home / mounted).mkdir(parents=True)
     disk = "--perms", "0700", "--size", str(disk_bytes), "--tmpfs", str(home / mounted)
@@ -83,7 +85,7 @@ def test_a_node_serves_several_disks_of_calls(tmp_path, mounted, disk_bytes, tim
         node.kill()
 
 
-def test_a_follower_resumes_and_outlasts_a_rebuilt_node(site):  # noqa: F811
+def test_a_follower_resumes_and_outlasts_a_rebuilt_node(site):
     calls, mutations = follow(site, "calls"), follow(site, "mutations")
     with Client.from_profile(site.profile) as kms:
         wait_followed(site, "mutations", ["keys/payments"])

@@ -1,38 +1,15 @@
 """From `qkms-node init` to a service with its own certificate, by the commands that a newcomer types."""
 
-import os
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
-from qkms_dev.cluster.ports import free_ports
+from init_ports import first_port
+from installed_programs import BIN, run
 from qkms_dev.cluster.process import Process
-from qkms_dev.cluster.waits import NotYet, patient
+from qkms_dev.cluster.waits import NotYet
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
-
-BIN = Path(sys.executable).parent
-
-
-def run(*command: str, profile: Path | None = None) -> subprocess.CompletedProcess[str]:
-    environment = os.environ | ({"QKMS_PROFILE": str(profile)} if profile else {})
-    return subprocess.run(
-        [BIN / command[0], *command[1:]], capture_output=True, text=True, timeout=patient(60), env=environment
-    )
-
-
-def first_port() -> int:
-    """A free port, like those that init derives from it."""
-    while True:
-        [port] = free_ports(1)
-        try:
-            for following in (port + 100, port + 102, port + 103):
-                free_ports(1, range(following, following + 1))
-        except OSError:
-            continue
-        return port
 
 
 def test_a_newcomer_founds_a_cluster_and_admits_a_service(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -9,9 +9,8 @@ from dataclasses import replace
 
 import pytest
 from click.testing import CliRunner
-from tests.integration.test_bootstrap import first_port
-from tests.integration.typed_site import Site
 
+from init_ports import first_port
 from qkms_client import Client, load_profile
 from qkms_client.cli.main import main
 from qkms_dev.cluster.config import overlay_file
@@ -21,6 +20,7 @@ from qkms_node.config.node import load
 from qkms_node.config.sections import Member
 from qkms_node.service.cluster.bootstrap_mark import list_marks
 from qkms_node.service.cluster.member_file import load_members, member_file, save_members
+from typed_site import TypedSite
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -68,7 +68,7 @@ def assert_serves(site, node, ciphertext):
 
 @pytest.fixture
 def alone(tmp_path):
-    site = Site(tmp_path)
+    site = TypedSite(tmp_path)
     site.typed(f"qkms-node init --cluster example --node node-1=127.0.0.1:{first_port()}")
     config = tmp_path / "example/node-1/node.toml"
     overlay_file(config, {"node": {"raft": RAFT}}, "node")

@@ -7,11 +7,11 @@ from contextlib import contextmanager, suppress
 
 import httpx
 import pytest
-from tests.integration.test_bootstrap import first_port
-from tests.integration.typed_site import BIN, Site
-from tests.unit.qkms_qkd.kme_network import KmeNetwork
 
 from full_pipe import full_pipe
+from init_ports import first_port
+from installed_programs import BIN
+from kmes.kme_network import KmeNetwork
 from qkms.addresses import split_address
 from qkms_client import Client
 from qkms_client.agent.kubernetes.plugin import HEALTHY, ask_status
@@ -19,6 +19,7 @@ from qkms_dev.cluster.config import overlay_file
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from qkms_node.config.node import load
+from typed_site import TypedSite
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -55,7 +56,7 @@ def full_disk():
 
 
 def test_node_and_plugin_outlive_their_logs(tmp_path, full_disk):
-    site, config = Site(tmp_path), tmp_path / "example/node-1/node.toml"
+    site, config = TypedSite(tmp_path), tmp_path / "example/node-1/node.toml"
     site.typed(f"qkms-node init --cluster example --node node-1=127.0.0.1:{first_port()}")
     metrics = f"127.0.0.1:{free_ports(1)[0]}"
     overlay_file(config, {"node": {"metrics": {"listen": metrics}}}, "node")

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 from cryptography import x509
-from tests.integration.conftest import MakeWorld
 
+from make_world import MakeWorld
 from qkms.pki.development import Identity
 from qkms_client import Client, load_profile
 from qkms_client import errors as e

@@ -10,9 +10,10 @@ from datetime import timedelta
 from pathlib import Path
 
 import pytest
-from tests.integration.test_bootstrap import BIN, first_port, run
 
 import unhurried
+from init_ports import first_port
+from installed_programs import BIN, run
 from qkms.pki.authority import Authority
 from qkms_client import Client, load_profile
 from qkms_client import errors as e

@@ -11,8 +11,8 @@ from functools import partial
 import pytest
 import requests
 from etsi_qkd_014_client import QKD014Client
-from tests.integration.test_qkd_cluster_from_the_docs import programs  # noqa: F401
 
+from installed_wheel import programs as programs
 from qkms_dev.cluster.waits import NotYet, wait_for
 from qkms_qkd.topology import parse_topology
 from qkms_qkd.topology.examples import NAMES
@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 
 @pytest.fixture
-def shell(programs, tmp_path):  # noqa: F811
+def shell(programs, tmp_path):
     with closing(Shell(tmp_path, programs)) as shell:
         yield shell
 

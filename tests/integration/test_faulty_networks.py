@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
-from tests.integration.conftest import MakeWorld
 
+from make_world import MakeWorld
 from qkms_chaos.faults import namespaces
 from qkms_chaos.faults.backends import NETWORKS
 from qkms_chaos.faults.network import CLIENTS, FaultyNetwork, Unsupported, between

@@ -4,19 +4,20 @@ import os
 import shutil
 
 import pytest
-from tests.integration.typed_site import BIN, Site
 
 import namespaces
 import unit_limits
+from installed_programs import BIN
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient
+from typed_site import TypedSite
 
 MISSING = unit_limits.missing() or namespaces.missing()
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.skipif(bool(MISSING), reason=MISSING)]
 
 
 def test_cluster_forms_with_new_and_earlier_configurations(tmp_path):
-    site = Site(tmp_path)
+    site = TypedSite(tmp_path)
     site.typed("qkms-node init --cluster example --node a=near.test --node b=far.test")
     earlier = tmp_path / "example/a/node.toml"
     earlier.write_text(earlier.read_text().replace("[::]", "0.0.0.0"))  # noqa: S104

@@ -1,7 +1,6 @@
 """The distribution installs with pip, uv and pipx, from a checkout and from a wheel, and names missing extras."""
 
 import os
-import shutil
 import subprocess
 import sys
 import venv
@@ -9,15 +8,13 @@ from pathlib import Path
 
 import pytest
 
+from installed_wheel import ROOT, UNCOMPILED, uv
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient
 
 pytestmark = pytest.mark.slow
 
-ROOT = Path(__file__).parents[2]
 SOURCE = f"git+file://{ROOT}" if (ROOT / ".git").exists() else ROOT.as_uri()
-UNCOMPILED = {"PIP_COMPILE": "0"}
-"""pip would spend most of its time compiling modules that are never imported."""
 USE = """
 from qkms_client.testing import MemoryServer
 with MemoryServer() as server, server.client("payments") as kms:
@@ -69,15 +66,6 @@ def test_a_node_installs_without_what_only_simulations_need(tmp_path: Path) -> N
     assert done.returncode == 0, done.stderr
     packages = environment.run("python", "-m", "pip", "list").stdout.split()
     assert not {"numpy", "networkx", "matplotlib", "rich"} & set(packages)
-
-
-def uv(*arguments: str, folder: Path) -> None:
-    """Runs uv, with which the tests themselves are installed; tools go into `folder`."""
-    program = shutil.which("uv") or str(ROOT / ".tools" / "bin" / "uv")
-    places = {"UV_TOOL_DIR": "tools", "UV_TOOL_BIN_DIR": "bin", "PIPX_HOME": "tools", "PIPX_BIN_DIR": "bin"}
-    environment = os.environ | UNCOMPILED | {name: str(folder / place) for name, place in places.items()}
-    done = subprocess.run([program, *arguments], capture_output=True, text=True, cwd=ROOT, env=environment)
-    assert done.returncode == 0, done.stderr
 
 
 @pytest.mark.cluster

@@ -5,8 +5,8 @@ import subprocess
 import sys
 
 import pytest
-from tests.integration.conftest import MakeWorld
 
+from make_world import MakeWorld
 from qkms_client import errors as e
 from qkms_client.types.access import AuditChain
 from qkms_dev.cluster.waits import NotYet, wait_for

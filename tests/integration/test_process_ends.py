@@ -14,13 +14,13 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
-from tests.integration.test_bootstrap import first_port
-from tests.integration.typed_site import Site
 
+from init_ports import first_port
 from qkms_chaos.faults.faulty_clock import FaultyClock
 from qkms_chaos.faults.network import Unsupported
 from qkms_dev.cluster.config import overlay_file
 from qkms_dev.cluster.waits import patient
+from typed_site import TypedSite
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -70,7 +70,7 @@ qkms_node()
 @pytest.fixture(scope="module")
 def serve(tmp_path_factory):
     """The arguments that run a node."""
-    site = Site(tmp_path_factory.mktemp("site"))
+    site = TypedSite(tmp_path_factory.mktemp("site"))
     site.typed(f"qkms-node init --cluster example --node node-1=127.0.0.1:{first_port()}")
     config = site.folder / "example/node-1/node.toml"
     overlay_file(config, {"node": {"rpc": {"drain_ms": 100}}}, "node")

@@ -10,9 +10,9 @@ from typing import Any
 
 import httpx
 import pytest
-from tests.integration.conftest import MakeWorld
 
 from documented_commands import ROOT
+from make_world import MakeWorld
 from qkms.pki.development import Identity
 from qkms_client.types.access import Rule
 from qkms_dev.cluster.ports import free_ports

@@ -7,14 +7,13 @@ test_deploy_path.py has those steps.
 
 import re
 import shutil
-import sys
 import tomllib
 from contextlib import closing
 
 import pytest
 import tomli_w
-from tests.integration.test_installation import uv
 
+from installed_wheel import programs as programs
 from qkms_client.cli.failure import REFUSED
 from qkms_dev.cluster.config import overlay_file
 from walkthrough import Shell, read_blocks, split_commands
@@ -23,16 +22,6 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 SITES = (1, 2, 3)
 QKD_ROOT = r"^node-\d .* QKD\+PQC "
-
-
-@pytest.fixture(scope="module")
-def programs(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("installed")
-    uv("build", "--wheel", "--out-dir", str(folder), folder=folder)
-    [wheel] = folder.glob("*.whl")
-    uv("tool", "install", "--python", sys.executable, f"{wheel}[node,kme]", folder=folder)
-    assert {"qkms", "qkms-node", "qkms-kme"} <= {program.name for program in (folder / "bin").iterdir()}
-    return folder / "bin"
 
 
 @pytest.fixture

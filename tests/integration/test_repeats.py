@@ -9,15 +9,16 @@ from dataclasses import replace
 from datetime import timedelta
 
 import pytest
-from tests.unit.qkms_client.cli.test_retry_advice import commands
-from tests.unit.qkms_client.conftest import write_profile
-from tests.unit.qkms_node.api.test_revocation import is_served, issue, node  # noqa: F401
 
 import restarted_job
+from command_tree import commands
 from local_node import ALICE, BOB
+from profile_files import write_profile
 from qkms_client import AuditChain, Client, DeclaredTopology, RootPolicy, Rule, Site, VersionState
 from qkms_client.cli.main import main
 from qkms_dev.cluster.waits import patient
+from signing_node import is_served, issue
+from signing_node import node as node
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -113,7 +114,7 @@ async def list_effects(kms):
 
 
 @pytest.mark.parametrize("interface", ["commands", "sdk"])
-async def test_a_repeat_gives_its_first_result_and_has_no_effect(node, tmp_path, interface):  # noqa: F811
+async def test_a_repeat_gives_its_first_result_and_has_no_effect(node, tmp_path, interface):
     write_profile(node.profile(), tmp_path / "profile.toml")
     stolen = issue(node, BOB, tmp_path / "stolen")
     assert await is_served(stolen)

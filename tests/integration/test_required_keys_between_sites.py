@@ -6,9 +6,9 @@ import tomllib
 from dataclasses import replace
 
 import pytest
-from tests.integration.shared_cluster.test_node_links_under_qkd import WAITS_S, see
 
 import unhurried
+from qkd_peers import WAITS_S, wait_for_qkd_peers
 from qkms_client.types.enums import RootPolicy
 from qkms_dev.cluster.config import overlay_file
 from qkms_dev.cluster.waits import NotYet, wait_for
@@ -67,7 +67,7 @@ def test_a_chain_stays_connected_while_its_links_change(make_world):
         cluster = world.cluster
         world.observer.wait_root(1, timeout_s=WAITS_S)
         wait_all_connected(world)
-        see(world, CHAIN)
+        wait_for_qkd_peers(world, CHAIN)
         assert {WEST, EAST} not in logged_pairs(world, "link_key_missing")
         both = world.operator.get_topology().declared.links
         western = tuple(link for link in both if "west" in link.sites)
@@ -83,7 +83,7 @@ def test_a_chain_stays_connected_while_its_links_change(make_world):
             cluster.start_members([WEST])
             wait_all_connected(world)
             wait_until_known(world, EAST, MIDDLE, linked=links is both)
-            see(world, CHAIN)
+            wait_for_qkd_peers(world, CHAIN)
         assert logged_pairs(world, "link_keys_demanded") == {frozenset((MIDDLE, EAST))}
 
         # Without the fibre, the operator has to let it in. What it learns then survives a rebuild.
@@ -100,7 +100,7 @@ def test_a_chain_stays_connected_while_its_links_change(make_world):
         shutil.rmtree(next(cluster.layout.home(EAST).rglob("raft")))
         cluster.start_members([EAST])
         wait_all_connected(world)
-        see(world, {EAST: set()})
+        wait_for_qkd_peers(world, {EAST: set()})
 
 
 def test_a_witness_joins_without_keys(make_world):
@@ -109,7 +109,7 @@ def test_a_witness_joins_without_keys(make_world):
         world.observer.wait_root(1, timeout_s=WAITS_S)
         cluster.add_node("cloud-1")
         wait_all_connected(world)
-        see(world, {WEST: {EAST}, EAST: {WEST}})
+        wait_for_qkd_peers(world, {WEST: {EAST}, EAST: {WEST}})
         assert all("cloud-1" not in pair for pair in logged_pairs(world, "link_key_missing"))
 
 
@@ -131,7 +131,7 @@ def test_a_rebuilt_node_uses_a_link_that_its_configuration_lacks(make_world):
         world.lead(MIDDLE)  # or East could catch up from West
         cluster.start_members([EAST])
         wait_all_connected(world)
-        see(world, CHAIN)
+        wait_for_qkd_peers(world, CHAIN)
 
 
 def test_two_nodes_at_one_kme_connect_with_nothing_declared(make_world):
@@ -139,4 +139,4 @@ def test_two_nodes_at_one_kme_connect_with_nothing_declared(make_world):
         world.observer.wait_root(1, timeout_s=WAITS_S)
         wait_all_connected(world)
         first, second, linked = world.nodes
-        see(world, {first: {linked}, second: {linked}, linked: {first, second}})
+        wait_for_qkd_peers(world, {first: {linked}, second: {linked}, linked: {first, second}})

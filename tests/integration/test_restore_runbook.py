@@ -12,7 +12,6 @@ from pathlib import Path
 
 import httpx
 import pytest
-from tests.integration.shared_cluster.test_vault_server_unseals import Vault
 
 import released
 import unhurried
@@ -23,6 +22,7 @@ from qkms_client.cli.failure import REFUSED
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from runbook_cluster import NODES, open_runbook_cluster
+from vault_server import Vault
 from walkthrough import Shell, read_blocks, split_commands
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]

@@ -10,9 +10,9 @@ from pathlib import Path
 from uuid import uuid4
 
 import pytest
-from tests.integration.conftest import MakeWorld
 
 import released
+from make_world import MakeWorld
 from qkms_client import CertificateSelector, Client, errors
 from qkms_client.types import Grade
 from qkms_dev.cluster.config import overlay_file

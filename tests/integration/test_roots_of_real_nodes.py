@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from tests.integration.conftest import MakeWorld
 
 import softhsm
+from make_world import MakeWorld
 from qkms_chaos.canary import search_tree
 from qkms_client import errors as e
 from qkms_client.cli.main import main

@@ -14,12 +14,12 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.asymmetric.padding import MGF1, OAEP
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
-from tests.integration.conftest import MakeWorld
-from tests.integration.shared_cluster.test_kmip_clients import Wire, named
 
 import released
 from kmip_requests import fields
+from make_world import MakeWorld
 from pykmip import KmipOperationFailure, ProxyKmipClient, SymmetricKey, enums
+from pykmip_wire import Wire, named
 from qkms.crypto.clouds import Cloud
 from qkms_client import Client, VersionState, errors, load_profile
 from qkms_dev.cluster.driver import Cluster

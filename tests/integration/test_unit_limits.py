@@ -4,10 +4,9 @@ import socket
 import subprocess
 
 import pytest
-from tests.integration.test_bootstrap import first_port
-from tests.integration.typed_site import Site
 
 import unit_limits
+from init_ports import first_port
 from qkms import tls
 from qkms.addresses import split_address
 from qkms.tls.blocking import handshake_over, receive_over
@@ -17,6 +16,7 @@ from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient
 from qkms_node.config.node import load
+from typed_site import TypedSite
 
 pytestmark = [
     pytest.mark.cluster,
@@ -59,7 +59,7 @@ def operator_context(site, **options):
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
-    site = Site(tmp_path_factory.mktemp("units"))
+    site = TypedSite(tmp_path_factory.mktemp("units"))
     site.typed(f"qkms-node init --cluster example --node node-1=127.0.0.1:{first_port()}")
     site.profile.write_text(f"timeout_s = {patient(20.0)}\n{site.profile.read_text()}")
     home, (skip, metrics) = site.folder / "example/node-1", free_ports(2)

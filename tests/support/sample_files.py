@@ -1,5 +1,7 @@
 """Valid configuration files of a node with a KME, of a KME, and of a network of KMEs."""
 
+from pathlib import Path
+
 NODE_TOML = """
 [node]
 id = "node-1"
@@ -96,3 +98,11 @@ sites = ["kme-3", "kme-2"]
 length_km = 50
 pulse_rate_hz = 1.0e8
 """
+
+
+def write_node_toml(folder: Path, text: str) -> Path:
+    for name in ("ca.pem", "node.pem", "node.key"):
+        (folder / name).touch()
+    path = folder / "node.toml"
+    path.write_text(text)
+    return path

@@ -8,8 +8,8 @@ from threading import Event
 
 import pytest
 from click.testing import CliRunner, Result
-from tests.integration.conftest import MakeWorld
 
+from make_world import MakeWorld
 from qkms_chaos.canary import search_tree
 from qkms_client import Algorithm, Client, QkmsError, load_profile
 from qkms_client.cli.main import main

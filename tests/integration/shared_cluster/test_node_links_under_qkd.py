@@ -5,8 +5,9 @@ from collections import Counter, defaultdict
 
 import pytest
 from click.testing import CliRunner
-from tests.integration.conftest import MakeWorld
 
+from make_world import MakeWorld
+from qkd_peers import WAITS_S, wait_for_qkd_peers
 from qkms_client.cli.main import main
 from qkms_client.errors import QkmsError
 from qkms_dev.cluster.waits import NotYet, wait_for
@@ -14,36 +15,17 @@ from qkms_dev.cluster.world import World
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
-WAITS_S = 30.0
-
-
-def see(world: World, wanted: dict[str, set[str]]) -> None:
-    """Waits until the Raft traffic of each node is under QKD keys with exactly the given peers."""
-
-    def check() -> None:
-        for node, peers in wanted.items():
-            try:
-                members = world.operator.list_members(node)
-            except QkmsError as error:
-                raise NotYet(str(error)) from None
-            found = {m.id for m in members if m.qkd_sealed}
-            connected = {m.id for m in members if m.connected and m.qkd_sealed is not None}
-            if found != peers:
-                raise NotYet(f"{node}: under QKD keys with {sorted(found)}, connected to {sorted(connected)}")
-
-    wait_for("the links between the nodes", check, WAITS_S)
-
 
 def everybody(world: World) -> dict[str, set[str]]:
     return {node: set(world.others(node)) for node in world.nodes}
 
 
 def test_links_use_qkd_keys_by_default_and_again_after_a_restart(healthy: World) -> None:
-    see(healthy, everybody(healthy))
+    wait_for_qkd_peers(healthy, everybody(healthy))
     node = healthy.others(healthy.observer.wait_leader())[0]
     healthy.cluster.nodes[node].kill()
     healthy.cluster.start_members([node])
-    see(healthy, everybody(healthy))
+    wait_for_qkd_peers(healthy, everybody(healthy))
     wait_for("the command line to show it", lambda: shown(healthy), WAITS_S)
 
 
@@ -57,7 +39,7 @@ def test_with_required_keys_a_member_without_one_is_disconnected(make_world: Mak
     strict = {"raft": {"link_keys": "require_qkd", "link_rekey_ms": 1_000}, "qkd": {"max_stock_age_ms": 0}}
     with make_world(overrides={"node": strict}) as world:
         world.observer.wait_root(1)
-        see(world, everybody(world))
+        wait_for_qkd_peers(world, everybody(world))
         wait_for("each direction's key to be replaced", lambda: replaced(world), WAITS_S)
         one, two, cut_off = world.nodes
         kme = world.cluster.layout.kme_of(cut_off)
@@ -69,12 +51,12 @@ def test_with_required_keys_a_member_without_one_is_disconnected(make_world: Mak
         wait_for("both others to get no more keys for it", lambda: keyless(world, cut_off, before), WAITS_S)
         world.cluster.nodes[cut_off].kill()
         world.cluster.start_members([cut_off])
-        see(world, {one: {two}, two: {one}})
+        wait_for_qkd_peers(world, {one: {two}, two: {one}})
         world.payments.create_key("meanwhile")
         wait_for(f"{cut_off} to be disconnected", lambda: disconnected(world, one, cut_off), WAITS_S)
         for other in others:
             world.cluster.kme_admin.heal(kme, other)
-        see(world, everybody(world))
+        wait_for_qkd_peers(world, everybody(world))
         world.observer.wait_agreement()
         ids = [key_id for keys in sealed(world).values() for key_id in keys]
         assert len(set(ids)) == len(ids), "no key serves two directions"

@@ -1,56 +1,29 @@
 """Policies, roles, tenants, grants and audit at a real node, with both clients and the command line."""
 
 import json
-import logging
 import re
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 from datetime import timedelta
 from pathlib import Path
-from typing import Any
 from uuid import uuid4
 
 import pytest
-import structlog
-from click.testing import CliRunner, Result
-from tests.unit.qkms_client.conftest import Sdk, write_profile
 
+from access_node import OPERATOR, REPORT, Line, all_of
+from access_node import name as name
+from access_node import operator as operator
+from access_node import payments as payments
+from access_node import server as server
+from either_client import Sdk
 from qkms_client import AuditChain, Grade, RateLimit, Rule
 from qkms_client import errors as e
-from qkms_client.cli.main import main
 from qkms_client.formats import audit_export
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
-from qkms_node.config import sections
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
-OPERATOR = "spiffe://qkms.dev/service/operator"
 PAYMENTS = "spiffe://qkms.dev/service/payments"
-REPORT = "spiffe://qkms.dev/service/report"
-
-
-@pytest.fixture(scope="module")
-def server() -> Iterator[MemoryServer]:
-    operator = sections.Rule(principals=(OPERATOR,), actions=("*",))
-    # The node runs in this process, where the commands' output is captured, so its log must not go there.
-    structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL))
-    with MemoryServer((operator,), timeout_s=patient(15)) as running:
-        yield running
-    structlog.reset_defaults()
-
-
-@pytest.fixture
-async def operator(server: MemoryServer, kind: str) -> AsyncIterator[Sdk]:
-    made = Sdk(server.profile("operator"), kind)
-    yield made
-    await made.close()
-
-
-@pytest.fixture
-async def payments(server: MemoryServer, kind: str) -> AsyncIterator[Sdk]:
-    made = Sdk(server.profile("payments"), kind)
-    yield made
-    await made.close()
 
 
 @pytest.fixture
@@ -58,16 +31,6 @@ async def report(server: MemoryServer, kind: str) -> AsyncIterator[Sdk]:
     made = Sdk(server.profile("report"), kind)
     yield made
     await made.close()
-
-
-@pytest.fixture
-def name() -> str:
-    return f"n-{uuid4().hex[:12]}"
-
-
-async def all_of(sdk: Sdk, method: str, *args: Any, **options: Any) -> list[Any]:
-    found = getattr(sdk.client, method)(*args, **options)
-    return [each async for each in found] if hasattr(found, "__aiter__") else list(found)
 
 
 async def test_a_policy_applies_only_while_a_role_assigns_it(operator: Sdk, payments: Sdk, name: str) -> None:
@@ -239,16 +202,6 @@ async def test_the_audit_through_the_client(operator: Sdk, server: MemoryServer,
     heads = await operator("audit_heads")
     assert heads.calls.key_id in [key.key_id for key in keys]
     assert [v.intact for v in await operator("verify_audit", node)] == [True, True]
-
-
-class Line:
-    """Runs the command line as the operator."""
-
-    def __init__(self, server: MemoryServer, folder: Path) -> None:
-        self._profile = write_profile(server.profile("operator"), folder / "profile.toml")
-
-    def __call__(self, *arguments: str) -> Result:
-        return CliRunner().invoke(main, arguments, env={"QKMS_PROFILE": str(self._profile)})
 
 
 def test_the_command_line_manages_access(server: MemoryServer, tmp_path: Path, name: str) -> None:

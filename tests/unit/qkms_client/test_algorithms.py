@@ -18,8 +18,8 @@ from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
 from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
 from cryptography.hazmat.primitives.hashes import SHA256, SHA384, SHA512
 from cryptography.hazmat.primitives.serialization import load_der_public_key, load_pem_public_key
-from tests.unit.qkms_client.conftest import Sdk
 
+from either_client import Sdk
 from qkms.crypto.hybrid import hybrid_encapsulate
 from qkms.v1 import key_pb2
 from qkms_client import Algorithm, Client, PublicKeyFormat, Signature

@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 import structlog
-from tests.unit.qkms_client.conftest import Drop, ScriptedCluster, StreamScript, header
 
 from eventually import eventually
 from qkms.batchable import MAX_BATCH_CALLS
@@ -28,6 +27,7 @@ from qkms_client.testing import MemoryServer
 from qkms_client.types import Algorithm, Encrypted
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule
+from scripted_nodes import Drop, ScriptedCluster, StreamScript, header
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

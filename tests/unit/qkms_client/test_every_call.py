@@ -7,8 +7,8 @@ from datetime import timedelta
 from uuid import uuid4
 
 import pytest
-from tests.unit.qkms_client.conftest import Sdk
 
+from either_client import Sdk
 from qkms_client import Client, EventType, Grade, VersionState, at_least, linearizable
 from qkms_client import errors as e
 from qkms_client.testing import MemoryServer

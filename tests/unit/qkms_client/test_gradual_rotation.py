@@ -12,12 +12,12 @@ import grpc
 import jwt
 import pytest
 from click.testing import CliRunner
-from tests.unit.qkms_client.conftest import Refuse, header, write_profile
 
 from data_loss import LosableServer
 from eventually import eventually
 from frontend_node import frontend_node
 from local_node import ALICE, BOB
+from profile_files import write_profile
 from qkms.v1 import crypto_pb2, key_pb2
 from qkms_client import AsyncClient, Client
 from qkms_client import errors as e
@@ -25,6 +25,7 @@ from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule
+from scripted_nodes import Refuse, header
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

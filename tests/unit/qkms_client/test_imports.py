@@ -5,8 +5,8 @@ import subprocess
 import sys
 
 import pytest
-from tests.unit.qkms_client.conftest import write_profile
 
+from profile_files import write_profile
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 

@@ -8,9 +8,13 @@ from itertools import combinations, product
 from uuid import uuid4
 
 import pytest
-from tests.unit.qkms_client.test_access import Line, all_of, name, operator, payments, server  # noqa: F401
-from tests.unit.qkms_node.access.test_jwks import KEYS, to_jwk, to_pem
 
+from access_node import Line, all_of
+from access_node import name as name
+from access_node import operator as operator
+from access_node import payments as payments
+from access_node import server as server
+from issuer_keys import KEYS, to_jwk, to_pem
 from qkms.issuers.overlap import may_overlap
 from qkms.v1 import policy_pb2 as pb
 from qkms_client import AsyncClient
@@ -21,7 +25,6 @@ from qkms_node.errors import InvalidField
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
-# ruff: noqa: F811
 SERVICES = "spiffe://qkms.dev/service/"
 SETTINGS = {
     "url": "https://localhost:1",

@@ -10,8 +10,8 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_der_public_key
-from tests.unit.qkms_client.conftest import Sdk
 
+from either_client import Sdk
 from qkms.crypto.wrapping import Method, wrap
 from qkms_client import AsyncClient, Grade, KeyState, VersionState, linearizable
 from qkms_client import errors as e

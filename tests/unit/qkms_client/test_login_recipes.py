@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 import structlog
 from click.testing import CliRunner
-from tests.unit.qkms_client.conftest import write_profile
 
 from issuers import Issuer, login_node
+from profile_files import write_profile
 from qkms_client import AsyncClient, Login, Profile
 from qkms_client.cli.main import main
 from qkms_client.errors import LoginRefused, PermissionDenied

@@ -7,13 +7,14 @@ from uuid import uuid4
 
 import pytest
 from google.protobuf.message import Message
-from tests.unit.qkms_client.conftest import ScriptedCluster, Sdk, header
 
+from either_client import Sdk
 from qkms.v1 import crypto_pb2 as pb
 from qkms_client import Client, batch
 from qkms_client import errors as e
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
+from scripted_nodes import ScriptedCluster, header
 
 pytestmark = pytest.mark.node
 

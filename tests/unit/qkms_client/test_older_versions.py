@@ -4,7 +4,6 @@ from datetime import timedelta
 from uuid import uuid4
 
 import pytest
-from tests.unit.qkms_client.conftest import header
 
 from frontend_node import frontend_node
 from local_node import ALICE, BOB
@@ -18,6 +17,7 @@ from qkms_node.config.sections import Rule
 from qkms_node.frontends.kmip.names import Operation, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type
 from qkms_node.service.crypto import macs
+from scripted_nodes import header
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

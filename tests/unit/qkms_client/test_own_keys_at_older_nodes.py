@@ -3,10 +3,10 @@
 import grpc
 import pytest
 from google.rpc import status_pb2
-from tests.unit.qkms_client.conftest import Refuse, header
 
 from qkms.v1 import policy_pb2 as pb
 from qkms_client import Rule, errors
+from scripted_nodes import Refuse, header
 
 
 class UnknownEffect(Refuse):

@@ -23,8 +23,8 @@ from cryptography.hazmat.primitives.serialization import (
     load_der_public_key,
     load_pem_private_key,
 )
-from tests.unit.qkms_client.conftest import Sdk
 
+from either_client import Sdk
 from qkms.crypto.wrapping import Method
 from qkms_client import Client, Grade
 from qkms_client import errors as e

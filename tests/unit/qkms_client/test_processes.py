@@ -15,8 +15,8 @@ from pathlib import Path
 
 import httpx
 import pytest
-from tests.unit.qkms_client.conftest import write_profile
 
+from profile_files import write_profile
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 

@@ -9,14 +9,16 @@ import pytest
 from click.testing import CliRunner
 from google.protobuf.message import Message
 from structlog.testing import capture_logs
-from tests.unit.qkms_client.conftest import ScriptedCluster, Sdk, header, write_profile
 
+from either_client import Sdk
+from profile_files import write_profile
 from qkms.v1 import key_pb2
 from qkms_client import errors as e
 from qkms_client.cli import failure
 from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
+from scripted_nodes import ScriptedCluster, header
 
 pytestmark = pytest.mark.node
 

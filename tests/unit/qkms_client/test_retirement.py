@@ -11,8 +11,9 @@ import pytest
 import structlog
 from click.testing import CliRunner, Result
 from google.protobuf.message import Message
-from tests.unit.qkms_client.conftest import Sdk, header, write_profile
 
+from either_client import Sdk
+from profile_files import write_profile
 from qkms.v1 import audit_pb2, key_pb2
 from qkms_client import VersionState
 from qkms_client import errors as e
@@ -20,6 +21,7 @@ from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 from qkms_node.audit.refusals import ONE_BY_ONE
+from scripted_nodes import header
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -6,8 +6,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.unit.qkms_client.conftest import write_profile
 
+from profile_files import write_profile
 from qkms_client import AuditChain, lease_book
 from qkms_client.errors import ClientClosed
 from qkms_client.testing import MemoryServer

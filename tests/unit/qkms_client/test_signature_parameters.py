@@ -6,13 +6,13 @@ import pytest
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, padding
 from cryptography.hazmat.primitives.serialization import load_der_public_key
-from tests.unit.qkms_client.conftest import header
 
 from qkms.v1 import crypto_pb2 as pb
 from qkms_client import Client, batch
 from qkms_client import errors as e
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
+from scripted_nodes import header
 
 pytestmark = pytest.mark.node
 

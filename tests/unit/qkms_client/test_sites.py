@@ -4,13 +4,14 @@ from dataclasses import replace
 from uuid import uuid4
 
 import pytest
-from tests.unit.qkms_client.conftest import Refuse, Sdk, header
 
+from either_client import Sdk
 from eventually import eventually
 from local_node import local_node
 from qkms.v1 import cluster_pb2, crypto_pb2, key_pb2
 from qkms_client import DeclaredTopology, RootPolicy, Site, SiteLink
 from qkms_client import errors as e
+from scripted_nodes import Refuse, header
 
 pytestmark = pytest.mark.node
 

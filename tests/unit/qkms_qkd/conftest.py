@@ -5,12 +5,11 @@ from pathlib import Path
 
 import pytest
 
+from kmes.certificates import TestAuthority
+from kmes.kme_network import KmeNetwork, kme_host
+from kmes.scripted_kme import ScriptedKme, scripted_kme
 from qkms_dev.cluster.waits import patient
 from qkms_qkd.http import connection_faults
-
-from .certificates import TestAuthority
-from .kme_network import KmeNetwork, kme_host
-from .scripted_kme import ScriptedKme, scripted_kme
 
 
 @pytest.fixture(scope="session", autouse=True)

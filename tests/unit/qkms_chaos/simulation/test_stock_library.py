@@ -9,12 +9,12 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 import pytest
-from tests.unit.qkms_chaos.simulation.stock_pysyncobj import STOCK
 
 from qkms_chaos.simulation import faults
 from qkms_chaos.simulation.faults import PROFILES, Profile
 from qkms_chaos.simulation.oracles import Violation
 from qkms_chaos.simulation.run import Task, run
+from stock_pysyncobj import STOCK
 
 pytestmark = pytest.mark.slow
 

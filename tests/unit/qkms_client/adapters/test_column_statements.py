@@ -10,11 +10,11 @@ from sqlalchemy import orm
 from sqlalchemy.dialects import postgresql, sqlite
 from sqlalchemy.exc import ArgumentError, DBAPIError, InvalidRequestError, SAWarning, StatementError
 from sqlalchemy.ext.declarative import ConcreteBase
-from tests.unit.qkms_client.adapters.conftest import create_key
 
 from column_statements import Lowered, define_models, fill, run
 from qkms_client import errors as e
 from qkms_client.sqlalchemy import EncryptedBytes, EncryptedString, blind_index
+from unique_keys import create_key
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

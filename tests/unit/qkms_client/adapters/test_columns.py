@@ -16,8 +16,8 @@ from alembic.operations import Operations
 from sqlalchemy import orm
 from sqlalchemy.dialects import postgresql, sqlite
 from sqlalchemy.exc import ArgumentError, IntegrityError, InvalidRequestError, ResourceClosedError, StatementError
-from tests.unit.qkms_client.adapters.conftest import count_calls, create_key, load_guide
 
+from adapter_guides import count_calls, load_guide
 from qkms_client import errors as e
 from qkms_client.sqlalchemy import (
     EncryptedBytes,
@@ -32,6 +32,7 @@ from qkms_client.sqlalchemy import (
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule
+from unique_keys import create_key
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

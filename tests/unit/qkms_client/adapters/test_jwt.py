@@ -9,14 +9,15 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import jwt
 import pytest
-from tests.unit.qkms_client.adapters.conftest import count_calls, create_key, load_guide
 
+from adapter_guides import count_calls, load_guide
 from qkms_client import errors as e
 from qkms_client.jwt import JwtSigner
 from qkms_client.key_objects import load_private_key
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule
+from unique_keys import create_key
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -1,20 +1,19 @@
 """Two in-memory clusters, the command line and `age` with the plugin, for tests of sealed files."""
 
-import io
 import os
 import subprocess
 import sys
-from uuid import uuid4
 
 import pytest
 import structlog
 from click.testing import CliRunner
-from tests.unit.qkms_client.conftest import write_profile
 
+from profile_files import write_profile
 from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule
+from unique_keys import create_key
 
 RULES = (
     Rule(principals=("*",), actions=("*",)),
@@ -91,19 +90,3 @@ def identity(tmp_path_factory):
     path = tmp_path_factory.mktemp("identity") / "key.txt"
     subprocess.run(["age-keygen", "-o", path], capture_output=True, check=True)
     return path, subprocess.run(["age-keygen", "-y", path], capture_output=True, text=True).stdout.strip()
-
-
-def create_key(kms, prefix="key", **settings):
-    return kms.create_key(f"{prefix}-{uuid4().hex[:8]}", **settings).key_id
-
-
-def sealed(kms, plain, key="backups", **options):
-    target = io.BytesIO()
-    kms.seal_file(key, io.BytesIO(plain), target, **options)
-    return target.getvalue()
-
-
-def opened(kms, content, **options):
-    target = io.BytesIO()
-    kms.open_file(io.BytesIO(content), target, **options)
-    return target.getvalue()

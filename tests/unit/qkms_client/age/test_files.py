@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.unit.qkms_client.age.conftest import opened, sealed
 
+from age_files import opened, sealed
 from qkms_client import Client
 from qkms_client import errors as e
 from qkms_client.age import bech32

@@ -9,8 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from tests.unit.qkms_client.age.conftest import opened, sealed
 
+from age_files import opened, sealed
 from data_loss import PASSPHRASE, LosableServer
 from pausing import PausingSink, PausingSource, feed_slowly
 from qkms_client.age.payload import CHUNK

@@ -7,31 +7,20 @@ import sys
 from datetime import timedelta
 
 import pytest
-from tests.unit.qkms_client.age.conftest import create_key, opened, sealed
 
+from age_files import FILE_KEY, build_file, opened, sealed, wrap
 from qkms_client import errors as e
 from qkms_client.age import plugin, recipients
-from qkms_client.age.files import encrypt_file
-from qkms_client.age.recipients import AAD, Attempts, Recipient, build_stanza
+from qkms_client.age.recipients import Attempts, Recipient, build_stanza
 from qkms_client.age.stanzas import Stanza
 from qkms_client.testing import MemoryServer
 from qkms_client.types import Algorithm
 from qkms_client.types.access import RateLimit, Rule
+from unique_keys import create_key
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
-FILE_KEY = os.urandom(16)
 needs_age = pytest.mark.skipif(shutil.which("age") is None, reason="needs age: make test-tools")
-
-
-def wrap(client, key):
-    return build_stanza(key, client.encrypt(key, FILE_KEY, aad=AAD).ciphertext)
-
-
-def build_file(*stanzas):
-    target = io.BytesIO()
-    encrypt_file(io.BytesIO(b"plain"), target, FILE_KEY, stanzas, False, abs)
-    return target.getvalue()
 
 
 @pytest.fixture(scope="module")
@@ -40,7 +29,7 @@ def useless(kms, abroad):
     disabled, destroyed = create_key(kms), create_key(kms)
     abroad.create_key("backups")
     found = {
-        "PERMISSION_DENIED": wrap(kms, create_key(kms, "denied")),
+        "PERMISSION_DENIED": wrap(kms, create_key(kms, prefix="denied")),
         "KEY_NOT_FOUND": wrap(abroad, create_key(abroad)),
         "VERSION_DISABLED": wrap(kms, disabled),
         "VERSION_DESTROYED": wrap(kms, destroyed),

@@ -10,9 +10,8 @@ import struct
 from datetime import timedelta
 
 import pytest
-from tests.unit.qkms_client.age.conftest import create_key, opened, sealed
-from tests.unit.qkms_client.age.test_recipients import build_file, wrap
 
+from age_files import build_file, opened, sealed, wrap
 from data_loss import LosableServer
 from qkms_client import FileRecipient, RewrappedFile
 from qkms_client import errors as e
@@ -22,6 +21,7 @@ from qkms_client.age.plugin import recipient
 from qkms_client.cli import failure, sealed_files
 from qkms_client.testing import MemoryServer
 from qkms_client.types.access import Rule
+from unique_keys import create_key
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -135,7 +135,7 @@ def test_files_are_counted_and_rewrapped_after_a_restore(tmp_path):
 
 def test_a_file_moves_only_to_a_key_that_opens_it(kms, key, old):
     with pytest.raises(e.PermissionDenied):
-        kms.rewrap_file(key, old, to=create_key(kms, "denied"))
+        kms.rewrap_file(key, old, to=create_key(kms, prefix="denied"))
     assert kms.rewrap_file(key, old, to="backups") == RewrappedFile("keys/backups", 1, 1, True)
     assert not kms.rewrap_file(key, old, to="backups").changed
     kms.disable_key(key)
@@ -303,7 +303,7 @@ def test_a_folder_with_only_other_keys_fails_but_an_empty_one_warns(key, old, qk
 
 
 def test_a_key_is_checked_without_permission_to_read_it(kms, qkms):
-    key = create_key(kms, "unread")
+    key = create_key(kms, prefix="unread")
     with pytest.raises(e.PermissionDenied):
         kms.get_key(key)
     for arguments in (".", "- --out -"):

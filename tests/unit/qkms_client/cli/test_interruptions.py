@@ -13,15 +13,16 @@ from uuid import uuid4
 import pytest
 from click.testing import CliRunner
 from google.protobuf.message import Message
-from tests.unit.qkms_client.conftest import ScriptedCluster, write_profile
 
 from eventually import eventually
+from profile_files import write_profile
 from qkms.batchable import MAX_BATCH_CALLS
 from qkms.v1 import key_pb2
 from qkms_client.cli import failure
 from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
+from scripted_nodes import ScriptedCluster
 
 pytestmark = [pytest.mark.cluster, pytest.mark.node, pytest.mark.slow]
 # Shells start background jobs with SIGINT ignored, and these tests may be one.

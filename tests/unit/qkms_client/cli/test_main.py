@@ -15,8 +15,8 @@ import grpc
 import pytest
 from click.testing import CliRunner, Result
 from google.protobuf.message import Message
-from tests.unit.qkms_client.conftest import Drop, Refuse, ScriptedCluster, header, write_profile
 
+from profile_files import write_profile
 from qkms.v1 import cluster_pb2, crypto_pb2, key_pb2
 from qkms_client import errors
 from qkms_client.cli import commands, failure
@@ -26,6 +26,7 @@ from qkms_client.cli.tasks import COMMANDS, TASKS
 from qkms_client.types import Grade
 from qkms_client.types.secret import DataKey
 from qkms_dev.cluster.waits import patient
+from scripted_nodes import Drop, Refuse, ScriptedCluster, header
 
 pytestmark = pytest.mark.slow
 

@@ -8,12 +8,12 @@ from contextlib import contextmanager
 from pathlib import Path
 from uuid import uuid4
 
-import click
 import pytest
 import structlog
 from click.testing import CliRunner, Result
-from tests.unit.qkms_client.conftest import write_profile
 
+from command_tree import commands
+from profile_files import write_profile
 from qkms_client.cli import failure
 from qkms_client.cli.main import main
 from qkms_client.errors import DeadlineExceeded
@@ -107,14 +107,6 @@ def lost(
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Runner, "_send", deaf)
         yield
-
-
-def commands(group: click.Group, name: str = "") -> Iterator[tuple[str, click.Command]]:
-    for each, command in group.commands.items():
-        if isinstance(command, click.Group):
-            yield from commands(command, f"{name}{each} ")
-        else:
-            yield f"{name}{each}", command
 
 
 def test_every_command_with_a_request_id_is_covered() -> None:

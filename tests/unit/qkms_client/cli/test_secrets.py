@@ -6,15 +6,14 @@ import json
 import subprocess
 import sys
 from pathlib import Path
-from unicodedata import normalize
 from uuid import uuid4
 
 import pytest
 import structlog.testing
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
-from tests.unit.qkms_client.cli.commands.test_seal_recovery_backup import Line
-from tests.unit.qkms_client.formats.test_private_keys import expected, openssl, private_key
 
+from operator_commands import Line
+from private_key_files import expected, openssl, private_key
 from qkms.crypto.passphrase import MIN_MEMORY_KIB, Argon2Parameters
 from qkms.errors import InvalidInput
 from qkms_client import Client
@@ -23,16 +22,10 @@ from qkms_client.errors import PrivateKeyInvalid
 from qkms_client.formats.key_material import Format, decode_material
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
+from saved_passphrases import BINARY, TEXT_FILES, TYPED
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
-TYPED = "Grüße aus Zürich"
-TEXT_FILES = {
-    "byte order mark": f"{TYPED}\r\n".encode("utf-8-sig"),
-    "UTF-16": f"{TYPED}\r\n".encode("utf-16"),
-    "decomposed": normalize("NFD", f"{TYPED}\n").encode(),
-}
-BINARY = b"a\n" + bytes(range(226, 256))
 SECRET = bytes(range(192, 256))
 
 

@@ -13,8 +13,8 @@ import click
 import pytest
 import structlog
 from click.testing import CliRunner
-from tests.unit.qkms_client.conftest import write_profile
 
+from profile_files import write_profile
 from qkms.cli.program import Program
 from qkms_client.cli import failure
 from qkms_client.cli.batch_lines import read_lines

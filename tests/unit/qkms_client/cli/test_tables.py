@@ -11,8 +11,8 @@ import structlog
 from click.testing import CliRunner
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.unit.qkms_client.conftest import write_profile
 
+from profile_files import write_profile
 from qkms.cli import tables
 from qkms_client.cli import output
 from qkms_client.cli.main import main

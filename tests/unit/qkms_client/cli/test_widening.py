@@ -11,10 +11,11 @@ import pytest
 from click.testing import CliRunner
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.unit.qkms_client.conftest import write_profile
-from tests.unit.qkms_client.test_access import name, server  # noqa: F401
 
+from access_node import name as name
+from access_node import server as server
 from issuers import Issuer
+from profile_files import write_profile
 from qkms_client import Client, Grade, Rule
 from qkms_client.cli.main import main
 from qkms_client.cli.widening.limits import compare_key
@@ -23,7 +24,6 @@ from qkms_node.access import policy
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
-# ruff: noqa: F811
 ISSUER = (
     "issuer create N --url https://localhost:1 --audience qkms --claim owner=4711 --claim 'ref=v*' "
     "--principal spiffe://qkms.dev/service/N/{sub} --ttl 15m"

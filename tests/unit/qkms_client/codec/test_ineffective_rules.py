@@ -7,9 +7,9 @@ from uuid import uuid4
 import grpc
 import pytest
 from click.testing import CliRunner
-from tests.unit.qkms_client.conftest import write_profile
-from tests.unit.qkms_client.test_access import REPORT, name, server
 
+from access_node import REPORT, name, server
+from profile_files import write_profile
 from qkms.v1 import policy_pb2 as pb
 from qkms.v1.policy_pb2_grpc import PolicyServiceStub
 from qkms_client import Rule

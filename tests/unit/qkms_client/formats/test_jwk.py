@@ -15,8 +15,9 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
 from cryptography.hazmat.primitives.hashes import SHA256, SHA384, SHA512
 from structlog.testing import capture_logs
-from tests.unit.qkms_client.conftest import Sdk, write_profile
 
+from either_client import Sdk
+from profile_files import write_profile
 from qkms_client import Algorithm, Client
 from qkms_client import errors as e
 from qkms_client.cli import failure

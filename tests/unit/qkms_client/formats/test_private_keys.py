@@ -1,43 +1,21 @@
 """Private key files are converted to PKCS #8, or refused before anything is sent."""
 
 import subprocess
-from functools import cache
 from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
 from cryptography.hazmat.primitives.serialization import (
     Encoding,
-    NoEncryption,
-    PrivateFormat,
     PublicFormat,
     load_der_private_key,
-    load_pem_private_key,
 )
 
+from private_key_files import KINDS, expected, openssl, private_key
 from qkms_client.errors import PrivateKeyInvalid
 from qkms_client.formats.private_keys import NAMING, OPENING, TAKING_OUT, needs_passphrase, to_pkcs8
 
-KINDS = {
-    "ed25519": ("genpkey", "-algorithm", "ED25519"),
-    "p384": ("genpkey", "-algorithm", "EC", "-pkeyopt", "ec_paramgen_curve:P-384"),
-    "rsa": ("genpkey", "-algorithm", "RSA", "-pkeyopt", "rsa_keygen_bits:3072"),
-}
 PASSPHRASE = b"correct horse"
-
-
-@cache
-def private_key(kind: str) -> bytes:
-    """An unencrypted PKCS #8 PEM."""
-    return openssl(*KINDS[kind])
-
-
-def openssl(*arguments: str, data: bytes = b"") -> bytes:
-    return subprocess.run(["openssl", *arguments], input=data, capture_output=True, check=True).stdout
-
-
-def expected(pem: bytes) -> bytes:
-    return load_pem_private_key(pem, None).private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption())
 
 
 @pytest.mark.parametrize("kind", KINDS)

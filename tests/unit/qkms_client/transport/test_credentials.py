@@ -4,13 +4,14 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest
-from tests.unit.qkms_client.conftest import ScriptedCluster, Sdk, header
 
+from either_client import Sdk
 from forwarding import forwarding
 from qkms.pki.development import Identity
 from qkms.v1 import key_pb2
 from qkms_client import errors as e
 from qkms_dev.cluster.ports import free_ports
+from scripted_nodes import ScriptedCluster, header
 
 GET = "KeyService/GetKey"
 

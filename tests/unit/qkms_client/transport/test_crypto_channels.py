@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.unit.qkms_client.conftest import Sdk
 
+from either_client import Sdk
 from local_node import LocalNode, create_key, local_node
 from qkms.fs.atomic import replace_durably
 from qkms_client import batch

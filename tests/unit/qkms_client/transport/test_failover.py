@@ -7,11 +7,12 @@ from uuid import uuid4
 import grpc
 import pytest
 from google.protobuf.message import Message
-from tests.unit.qkms_client.conftest import Drop, Refuse, ScriptedCluster, Sdk, connect, header
 
+from either_client import Sdk, connect
 from qkms.v1 import crypto_pb2, key_pb2
 from qkms_client import STALE_OK, AsyncClient, Client, Grade
 from qkms_client import errors as e
+from scripted_nodes import Drop, Refuse, ScriptedCluster, header
 
 CREATE, GET, ROTATE = "KeyService/CreateKey", "KeyService/GetKey", "KeyService/RotateKey"
 LIST, ENCRYPT = "KeyService/ListKeys", "CryptoService/Encrypt"

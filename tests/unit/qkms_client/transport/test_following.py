@@ -15,8 +15,9 @@ import weakref
 from dataclasses import replace
 
 import pytest
-from tests.unit.qkms_client.conftest import Sdk, header, write_profile
 
+from either_client import Sdk
+from profile_files import write_profile
 from qkms.endpoints import hash_endpoints
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms.v1 import cluster_pb2, crypto_pb2, key_pb2
@@ -24,6 +25,7 @@ from qkms_client import Client, batch, errors, linearizable, load_profile
 from qkms_client.transport import directory, following
 from qkms_client.transport.member_file import list_remembered
 from qkms_dev.cluster.waits import patient
+from scripted_nodes import header
 
 pytestmark = pytest.mark.slow
 

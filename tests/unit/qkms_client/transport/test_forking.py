@@ -6,11 +6,12 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.unit.qkms_client.conftest import ScriptedCluster, header, write_profile
 
 import forking_program
+from profile_files import write_profile
 from qkms.v1 import key_pb2
 from qkms_client import AsyncClient
+from scripted_nodes import ScriptedCluster, header
 
 CHILDREN = 8
 FORK_DURING_USE = """

@@ -7,8 +7,8 @@ from dataclasses import replace
 from functools import partial
 
 import pytest
-from tests.unit.qkms_client.conftest import Sdk
 
+from either_client import Sdk
 from eventually import eventually
 from local_node import local_node
 from qkms_client.errors import DeadlineExceeded

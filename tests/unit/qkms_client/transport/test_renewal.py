@@ -12,9 +12,9 @@ import grpc
 import pytest
 from click.testing import CliRunner
 from cryptography import x509
-from tests.unit.qkms_client.conftest import write_profile
 
 from local_node import ALICE, LocalNode, eventually, local_node
+from profile_files import write_profile
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms.tls.pair_files import TEMPORARY_SUFFIX
 from qkms.v1 import cluster_pb2, cluster_pb2_grpc, crypto_pb2_grpc, key_pb2, key_pb2_grpc

@@ -7,8 +7,8 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from tests.unit.qkms_client.conftest import Sdk
 
+from either_client import Sdk
 from qkms.crypto.wrapping import Method, WrappingPrivateKey, wrap
 from qkms_client import AsyncClient, Client, Grade, Rule, at_least, batch, bounded
 from qkms_client.errors import ProfileInvalid

@@ -4,7 +4,6 @@ import re
 from dataclasses import replace
 
 import pytest
-from tests.unit.qkms_client.verdict.test_judge import CALLER, DAY, at, everywhere, names, three
 
 from documented_commands import ROOT
 from qkms.findings import CATALOGUE, Severity
@@ -14,6 +13,7 @@ from qkms_client.verdict.credentials import Caller, Certificate
 from qkms_client.verdict.findings import WARNINGS
 from qkms_client.verdict.judge import Level, judge
 from statuses import NOW
+from verdicts import CALLER, DAY, at, everywhere, names, three
 
 WORDS = {Severity.HINT: "OK", Severity.WARNING: "WARNING", Severity.ALARM: "ALARM"}
 

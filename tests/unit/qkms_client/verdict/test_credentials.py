@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
-from tests.unit.qkms_client.verdict.test_judge import everywhere, names, three
 
 from qkms.pki.authority import Authority, Subject, to_pem
 from qkms_client import Profile, errors
 from qkms_client.verdict.credentials import read_caller
+from verdicts import everywhere, names, three
 
 
 @pytest.fixture

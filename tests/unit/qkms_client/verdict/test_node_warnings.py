@@ -6,7 +6,6 @@ from datetime import timedelta
 from types import SimpleNamespace as Given
 
 import pytest
-from tests.unit.qkms_client.verdict.test_judge import CALLER, everywhere, three
 
 from qkms.findings import Report
 from qkms.pki.authority import Authority
@@ -27,6 +26,7 @@ from qkms_node.service.restore.gate import AWAITING
 from qkms_node.service.root_epochs import seeder
 from qkms_node.service.sites.attachment import Attachment, RootPolicy
 from statuses import NEW_DISK, NOW
+from verdicts import CALLER, everywhere, three
 
 DAY = timedelta(days=1)
 SHARING = Rules((Rule("r", ("*",), ("*",), ("kmip-*",)),))

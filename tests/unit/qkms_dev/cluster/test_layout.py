@@ -11,10 +11,11 @@ import pytest
 import tomli_w
 from msgspec.structs import astuple
 
+from dev_layout import write_layout
 from qkms.pki.development import DevelopmentPki
 from qkms_dev.cluster import ports
 from qkms_dev.cluster.config import crypto_address, overlaid, write_all
-from qkms_dev.cluster.layout import Layout, LayoutError, open_layout, with_free_ports
+from qkms_dev.cluster.layout import LayoutError, open_layout, with_free_ports
 from qkms_dev.cluster.network import Loopback
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.topology import full_mesh
@@ -26,12 +27,6 @@ class Detour(Loopback):
 
     def raft(self, caller: str, target: str) -> str:
         return "127.0.0.1:1" if (caller, target) == ("node-2", "node-1") else super().raft(caller, target)
-
-
-def written(folder: Path, overrides: dict[str, dict[str, object]] | None = None) -> Layout:
-    layout = open_layout(folder)
-    write_all(layout, Loopback(layout), DevelopmentPki(layout.pki), overrides or {})
-    return layout
 
 
 def test_reopening_gives_the_same_members_and_ports(tmp_path: Path) -> None:
@@ -69,7 +64,7 @@ def test_a_folder_has_one_driver_at_a_time(tmp_path: Path) -> None:
 
 
 def test_every_node_configuration_is_accepted_by_the_node(tmp_path: Path) -> None:
-    layout = written(tmp_path)
+    layout = write_layout(tmp_path)
     for node in layout.nodes:
         config = load(layout.config(node))
         assert config.me.id == node
@@ -79,7 +74,7 @@ def test_every_node_configuration_is_accepted_by_the_node(tmp_path: Path) -> Non
 
 
 def test_a_kme_knows_every_sae_and_has_a_link_to_every_other_kme(tmp_path: Path) -> None:
-    layout = written(tmp_path)
+    layout = write_layout(tmp_path)
     table = tomllib.loads(layout.config("kme-2").read_text())
     assert [link["peer"] for link in table["links"]] == ["kme-1", "kme-3"]
     assert {sae["id"]: sae["kme"] for sae in table["saes"]} == {f"node-{n}": f"kme-{n}" for n in (1, 2, 3)}
@@ -87,7 +82,7 @@ def test_a_kme_knows_every_sae_and_has_a_link_to_every_other_kme(tmp_path: Path)
 
 
 def test_profiles_of_operator_and_services_name_every_endpoint(tmp_path: Path) -> None:
-    layout = written(tmp_path)
+    layout = write_layout(tmp_path)
     for path in (layout.profile, *map(layout.service_profile, layout.services)):
         table = tomllib.loads(path.read_text())
         assert list(table["endpoints"]) == ["node-1", "node-2", "node-3"]
@@ -108,7 +103,7 @@ def test_a_single_direction_can_be_redirected(tmp_path: Path) -> None:
 
 
 def test_overrides_reach_every_node_and_then_the_one_named(tmp_path: Path) -> None:
-    layout = written(
+    layout = write_layout(
         tmp_path,
         {
             "node": {"root": {"policy": "prefer_qkd", "retry_ms": 10}},

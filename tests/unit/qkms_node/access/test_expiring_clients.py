@@ -5,9 +5,9 @@ from datetime import UTC, datetime, timedelta
 
 import grpc.aio
 import pytest
-from tests.unit.qkms_node.frontends.test_foreign_clients import draw
 
 from eventually import eventually
+from grpc_errors import draw
 from local_node import BOB, credentials, local_node
 from qkms_client import AsyncClient, CertificateSelector
 from qkms_node.access import expiring_clients

@@ -5,24 +5,10 @@ import json
 import jwt
 import pytest
 from cryptography.hazmat.primitives import serialization as s
-from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from cryptography.hazmat.primitives.asymmetric import rsa
 
+from issuer_keys import KEYS, to_jwk, to_pem
 from qkms_node.access.jwks import JwksInvalid, list_algorithms, normalize_keys, read_jwks
-
-KEYS = {
-    "RS256": rsa.generate_private_key(65537, 2048),
-    "ES256": ec.generate_private_key(ec.SECP256R1()),
-    "ES512": ec.generate_private_key(ec.SECP521R1()),
-    "EdDSA": ed25519.Ed25519PrivateKey.generate(),
-}
-
-
-def to_jwk(algorithm, key=None):
-    return jwt.get_algorithm_by_name(algorithm).to_jwk(key or KEYS[algorithm].public_key(), as_dict=True)
-
-
-def to_pem(key):
-    return key.public_key().public_bytes(s.Encoding.PEM, s.PublicFormat.SubjectPublicKeyInfo).decode()
 
 
 @pytest.mark.parametrize("algorithm", KEYS)

@@ -9,8 +9,8 @@ from uuid import uuid4
 import grpc
 import pytest
 from msgspec.structs import replace
-from tests.unit.qkms_node.service.restore.test_replay import catch_up, save, texts
 
+from audit_replay import catch_up, save, texts
 from frontend_node import frontend_node
 from kmip_node import creation
 from ledger_world import new, request, seeded

@@ -11,8 +11,8 @@ import grpc
 import grpc.aio
 import pytest
 import pytest_asyncio
-from google.rpc import error_details_pb2, status_pb2
 
+from grpc_errors import refusal
 from local_node import ALICE, BOB, LocalNode, create_key, local_node
 from qkms.pki.development import DevelopmentPki
 from qkms.session_ids import owned_id
@@ -42,17 +42,6 @@ def creation(key_id: str, request_id: str = "") -> key_pb2.CreateKeyRequest:
     return key_pb2.CreateKeyRequest(
         request_id=request_id or str(uuid.uuid4()), key_id=key_id, algorithm=key_pb2.AES_256_GCM
     )
-
-
-async def refusal(call: Any) -> tuple[grpc.StatusCode, error_details_pb2.ErrorInfo, str]:
-    with pytest.raises(grpc.aio.AioRpcError) as caught:
-        await call
-    trailing = dict(caught.value.trailing_metadata() or ())
-    status = status_pb2.Status.FromString(trailing["grpc-status-details-bin"])
-    info = error_details_pb2.ErrorInfo()
-    assert status.details[0].Unpack(info)
-    assert info.domain == "qkms"
-    return caught.value.code(), info, caught.value.details() or ""
 
 
 async def test_decryption_requires_the_same_key_context_and_data(node: LocalNode) -> None:

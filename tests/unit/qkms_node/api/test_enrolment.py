@@ -5,34 +5,31 @@ import hashlib
 import socket
 import ssl
 import tomllib
-import uuid
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, asynccontextmanager
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
 
 import grpc
 import grpc.aio
 import pytest
 from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from tests.unit.qkms_node.api.test_calls import refusal
+from cryptography.hazmat.primitives import serialization
 
+from enrolling_node import EnrollingCluster, asking
+from enrolling_node import cluster as cluster
 from eventually import eventually
-from local_node import LocalNode, local_node
-from qkms.pki.development import DevelopmentPki, Identity
+from grpc_errors import refusal
+from qkms.pki.development import Identity
 from qkms.v1 import cluster_pb2, cluster_pb2_grpc, enrol_pb2, enrol_pb2_grpc
-from qkms_client import AsyncClient, Invitation, errors
+from qkms_client import errors
 from qkms_client.transport import renewal
-from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
 from qkms_node.assembly.signers import NodeSigners
 from qkms_node.config.node import load
-from qkms_node.config.qkd import RootSection
-from qkms_node.config.sections import AuditSection, CaSection, EnrolSection, SiteLink
+from qkms_node.config.sections import SiteLink
 from qkms_node.errors import QkmsError
 from qkms_node.ledger.commands import DeclareTopology
 from qkms_node.ledger.sites.records import DeclarationRecord, LinkRecord, RootPolicy
@@ -40,42 +37,10 @@ from qkms_node.ledger.sites.topology import has_sites
 from qkms_node.pki.csr import hosts_of, make_csr
 from qkms_node.service.ledger.proposer import make_request
 from qkms_node.setup import join as joining
-from qkms_node.setup.join import JoinOptions, join, review_config
+from qkms_node.setup.join import JoinOptions, review_config
 from qkms_node.setup.join_input import JoinFailed, parse_token
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
-
-
-@dataclass
-class Cluster:
-    """A node that can sign, its operator, and the data that a new node needs."""
-
-    node: LocalNode
-    operator: AsyncClient
-    enrol: str
-    folder: Path
-
-    @property
-    def fingerprint(self) -> str:
-        ca = x509.load_pem_x509_certificate(self.node.authority.certificate_path.read_bytes())
-        return ca.fingerprint(hashes.SHA256()).hex()
-
-    async def invite(self, node_id: str, ttl: timedelta = timedelta(hours=1), **place: Any) -> Invitation:
-        number = int(node_id.rpartition("-")[2])
-        return await self.operator.add_member(
-            node_id, f"127.0.0.{number}:9101", f"127.0.0.{number}:9201", token_ttl=ttl, **place
-        )
-
-    async def ask(self, request: enrol_pb2.EnrolRequest) -> enrol_pb2.EnrolResponse:
-        """Opens a channel without a client certificate, like a new machine."""
-        tls = grpc.ssl_channel_credentials(self.node.authority.certificate_path.read_bytes())
-        async with grpc.aio.secure_channel(self.enrol, tls) as channel:
-            return await enrol_pb2_grpc.EnrolServiceStub(channel).Enrol(request)
-
-    async def join(self, fingerprint: str, token: str, **options: str) -> Path:
-        """Does the same as `qkms-node join`; in a thread, because the node runs on this event loop."""
-        chosen = JoinOptions(self.folder / "new", **options)
-        return (await asyncio.to_thread(join, token, self.enrol, fingerprint, chosen)).config
 
 
 @pytest.fixture(autouse=True)
@@ -86,33 +51,7 @@ def _patience() -> Iterator[None]:
         yield
 
 
-@pytest.fixture
-async def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator[Cluster]:
-    authority = DevelopmentPki(tmp_path / "pki")
-    (tmp_path / "pass").touch(mode=0o600)
-    (tmp_path / "pass").write_bytes(b"pass")
-    authority.authority.save_key(tmp_path / "ca.key", b"pass")
-    listen = f"127.0.0.1:{free_ports(1)[0]}"
-    sections = {
-        "ca": CaSection(key_file=tmp_path / "ca.key", passphrase_file=tmp_path / "pass"),
-        "root": RootSection(policy=getattr(request, "param", "pqc_only")),
-        "enrol": EnrolSection(listen=listen),
-        "audit": AuditSection(rotate_bytes=8192, archive_dir=tmp_path / "archive"),
-    }
-    async with (
-        local_node(tmp_path, **sections) as node,
-        AsyncClient(node.profile(Identity("operator", "admin"))) as operator,
-    ):
-        yield Cluster(node, operator, listen, tmp_path)
-
-
-def asking(invitation: Invitation, csr: bytes, **changes: Any) -> enrol_pb2.EnrolRequest:
-    node_id, token = parse_token(invitation.token)
-    fields = {"request_id": str(uuid.uuid4()), "node_id": node_id, "token": token, "csr": csr} | changes
-    return enrol_pb2.EnrolRequest(**fields)
-
-
-async def test_a_retried_enrolment_returns_the_same_certificate(cluster: Cluster) -> None:
+async def test_a_retried_enrolment_returns_the_same_certificate(cluster: EnrollingCluster) -> None:
     invitation = await cluster.invite("node-4")
     assert invitation.ca_fingerprint == cluster.fingerprint
     _, csr = make_csr("qkms.dev", "node-4")
@@ -129,7 +68,7 @@ async def test_a_retried_enrolment_returns_the_same_certificate(cluster: Cluster
     assert (code, info.reason) == (grpc.StatusCode.PERMISSION_DENIED, "JOIN_TOKEN_USED")
 
 
-async def test_a_refused_request_does_not_consume_the_token(cluster: Cluster) -> None:
+async def test_a_refused_request_does_not_consume_the_token(cluster: EnrollingCluster) -> None:
     invitation, second = await cluster.invite("node-4"), await cluster.invite("node-5")
     _, csr = make_csr("qkms.dev", "node-4")
     _, foreign = make_csr("qkms.dev", "node-5")
@@ -149,7 +88,7 @@ async def test_a_refused_request_does_not_consume_the_token(cluster: Cluster) ->
     assert (await cluster.ask(asking(invitation, csr))).certificate
 
 
-async def test_an_expired_and_a_replaced_token_are_refused(cluster: Cluster) -> None:
+async def test_an_expired_and_a_replaced_token_are_refused(cluster: EnrollingCluster) -> None:
     short = await cluster.invite("node-4", timedelta(seconds=1))
     _, csr = make_csr("qkms.dev", "node-4")
     await asyncio.sleep(1.1)
@@ -162,7 +101,7 @@ async def test_an_expired_and_a_replaced_token_are_refused(cluster: Cluster) -> 
     assert (await cluster.ask(asking(fresh, csr))).certificate
 
 
-async def test_the_enrolment_listener_serves_only_enrolment(cluster: Cluster) -> None:
+async def test_the_enrolment_listener_serves_only_enrolment(cluster: EnrollingCluster) -> None:
     tls = grpc.ssl_channel_credentials(cluster.node.authority.certificate_path.read_bytes())
     async with grpc.aio.secure_channel(cluster.enrol, tls) as channel:
         with pytest.raises(grpc.aio.AioRpcError) as caught:
@@ -177,7 +116,7 @@ async def test_the_enrolment_listener_serves_only_enrolment(cluster: Cluster) ->
             await cluster_pb2_grpc.ClusterServiceStub(channel).GetStatus(cluster_pb2.GetStatusRequest())
 
 
-async def test_only_the_member_itself_can_renew_its_certificate(cluster: Cluster) -> None:
+async def test_only_the_member_itself_can_renew_its_certificate(cluster: EnrollingCluster) -> None:
     async def renew(identity: Identity, csr: bytes) -> enrol_pb2.RenewCertificateResponse:
         async with cluster.node.channel(identity) as channel:
             stub = enrol_pb2_grpc.EnrolServiceStub(channel)
@@ -196,7 +135,7 @@ async def test_only_the_member_itself_can_renew_its_certificate(cluster: Cluster
         assert info.reason == reason
 
 
-async def test_joining_creates_a_folder_that_a_node_can_start_from(cluster: Cluster) -> None:
+async def test_joining_creates_a_folder_that_a_node_can_start_from(cluster: EnrollingCluster) -> None:
     invitation = await cluster.invite("node-4")
     with pytest.raises(JoinFailed, match="Nothing was sent to it"):
         await cluster.join("00" * 32, invitation.token)
@@ -215,7 +154,7 @@ async def test_joining_creates_a_folder_that_a_node_can_start_from(cluster: Clus
     assert config.tls.private_key.stat().st_mode & 0o777 == 0o600
 
 
-async def test_joining_waits_until_the_cluster_has_a_leader(cluster: Cluster) -> None:
+async def test_joining_waits_until_the_cluster_has_a_leader(cluster: EnrollingCluster) -> None:
     invitation = await cluster.invite("node-4")
     cluster.node.replica.cut()
     joined = asyncio.create_task(cluster.join(cluster.fingerprint, invitation.token))
@@ -230,7 +169,7 @@ async def test_joining_waits_until_the_cluster_has_a_leader(cluster: Cluster) ->
 
 
 async def test_only_the_same_machine_can_repeat_a_lost_enrolment(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: EnrollingCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     invitation = await cluster.invite("node-4")
 
@@ -249,7 +188,9 @@ async def test_only_the_same_machine_can_repeat_a_lost_enrolment(
         await cluster.join(cluster.fingerprint, invitation.token)
 
 
-async def test_a_node_whose_certificate_was_lost_joins_again_and_keeps_its_configuration(cluster: Cluster) -> None:
+async def test_a_node_whose_certificate_was_lost_joins_again_and_keeps_its_configuration(
+    cluster: EnrollingCluster,
+) -> None:
     path = await cluster.join(cluster.fingerprint, (await cluster.invite("node-4")).token)
     path.write_text(path.read_text().replace("127.0.0.4:9201", "127.0.0.4:9999"))
     before = (path.parent / "node.pem").read_bytes()
@@ -275,7 +216,7 @@ async def test_a_node_joins_while_others_fill_the_listener(limit, cluster):
         assert await cluster.join(cluster.fingerprint, invitation.token)
 
 
-async def test_unauthenticated_connections_are_limited(limit, cluster: Cluster) -> None:
+async def test_unauthenticated_connections_are_limited(limit, cluster: EnrollingCluster) -> None:
     tls = ssl.create_default_context(cafile=str(cluster.node.authority.certificate_path))
     tls.set_alpn_protocols(["h2"])
     host, _, port = cluster.enrol.partition(":")
@@ -310,7 +251,7 @@ async def test_unauthenticated_connections_are_limited(limit, cluster: Cluster) 
 
 
 @pytest.mark.parametrize("cluster", ["require_qkd"], indirect=True)
-async def test_join_can_be_repeated_with_a_forgotten_kme(cluster: Cluster) -> None:
+async def test_join_can_be_repeated_with_a_forgotten_kme(cluster: EnrollingCluster) -> None:
     token = (await cluster.invite("node-4")).token
     with pytest.raises(JoinFailed, match=r"--kme-url: .* is not https://"):
         await cluster.join(cluster.fingerprint, token, kme_urls=["127.0.0.4:9301"])
@@ -321,7 +262,7 @@ async def test_join_can_be_repeated_with_a_forgotten_kme(cluster: Cluster) -> No
     assert (qkd.kme_id, qkd.kme_url) == ("kme-4", "https://127.0.0.4:9301")
 
 
-async def test_join_warns_of_options_without_effect(cluster: Cluster) -> None:
+async def test_join_warns_of_options_without_effect(cluster: EnrollingCluster) -> None:
     for url in ("https://127.0.0.4:1", "https://127.0.0.4:2"):
         path = await cluster.join(cluster.fingerprint, (await cluster.invite("node-4")).token, kme_urls=[url])
     option, policy = review_config(path, JoinOptions(path.parent, rpc_listen="127.0.0.4:9201", kme_urls=[url]))

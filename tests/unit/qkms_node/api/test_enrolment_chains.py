@@ -3,8 +3,10 @@
 from datetime import UTC, datetime, timedelta
 
 import pytest
-from tests.unit.qkms_node.api.test_enrolment import asking, cluster, refusal  # noqa: F401
 
+from enrolling_node import asking
+from enrolling_node import cluster as cluster
+from grpc_errors import refusal
 from local_node import eventually
 from qkms.pki.authority import read_certificates
 from qkms.pki.development import Identity
@@ -13,8 +15,6 @@ from qkms_node.pki import tls_files
 from qkms_node.pki.csr import make_csr
 
 pytestmark = pytest.mark.node
-
-# ruff: noqa: F811
 
 
 @pytest.fixture

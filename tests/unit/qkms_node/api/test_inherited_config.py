@@ -6,8 +6,9 @@ import tomllib
 import click
 import pytest
 import tomli_w
-from tests.unit.qkms_node.api.test_enrolment import asking, cluster  # noqa: F401
 
+from enrolling_node import asking
+from enrolling_node import cluster as cluster
 from qkms.fs.redaction import HIDDEN
 from qkms_dev.cluster.waits import patient
 from qkms_node.cli.join import command
@@ -24,7 +25,7 @@ HSM = '[seal]\nmode = "pkcs11"\nmodule = "/opt/hsm.so"\ntoken_label = "qkms"\n'
 
 
 @pytest.fixture
-async def nodes(cluster):  # noqa: F811
+async def nodes(cluster):
     """node-1 enrols, and has a key file. node-2, which is down, has an HSM."""
     base = cluster.node.node.base
     await base.store.wait_for(lambda state: "node-1" in state.member_settings, patient(10))

@@ -19,11 +19,11 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from jwt.utils import base64url_decode, base64url_encode
 from msgspec.structs import replace
-from tests.unit.qkms_node.api.test_calls import refusal
-from tests.unit.qkms_node.api.test_enrolment import asking
 
+from enrolling_node import asking
 from eventually import eventually
 from frontend_node import frontend_node
+from grpc_errors import refusal
 from issuers import (
     DISCOVERY,
     PRINCIPAL,

@@ -5,23 +5,23 @@ from dataclasses import replace
 from datetime import timedelta
 from uuid import uuid4
 
-import grpc
 import pytest
-from tests.unit.qkms_node.api.test_enrolment import cluster  # noqa: F401
-from tests.unit.qkms_node.service.root_epochs.test_recovery_and_backup import recoverable
 
+from enrolling_node import cluster as cluster
+from grpc_errors import reason
 from ledger_world import request
 from local_node import ALICE, BOB, create_key, local_node
+from outdated_ledger import isolate, lag
 from qkms.crypto.wrapping import Method, WrappingPrivateKey
 from qkms.v1 import common_pb2, crypto_pb2, crypto_pb2_grpc, key_pb2, key_pb2_grpc, session_pb2, session_pb2_grpc
 from qkms_client import AsyncClient, at_least, errors
 from qkms_client.transport import renewal
-from qkms_client.transport.status import error_of
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule
 from qkms_node.ledger import commands
 from qkms_node.service.keys.watch import token
 from qkms_node.service.ledger.freshness import Freshness
+from root_waits import recoverable
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -39,31 +39,6 @@ async def node(tmp_path):
         async with started.channel() as channel:
             await create_key(channel, "cards", exportable=True)
         yield started
-
-
-def isolate(node, seconds):
-    """Cuts the node off, as if that had happened `seconds` ago."""
-    node.replica.cut()
-    node.replica._cut_s -= seconds
-
-
-def lag(node, monkeypatch, command):
-    """The node applies `command`, which the cluster has committed, only at its next read barrier."""
-    pending, status = [commands.encode_command(command)], node.replica.status
-
-    async def barrier(timeout_s):
-        while pending:
-            await node.replica.propose(pending.pop(), timeout_s)
-        return 0
-
-    monkeypatch.setattr(node.replica, "read_barrier", barrier)
-    monkeypatch.setattr(node.replica, "status", lambda: replace(status(), staleness_s=20.0 if pending else 0.0))
-
-
-async def reason(call):
-    with pytest.raises(grpc.aio.AioRpcError) as raised:
-        await call
-    return error_of(raised.value.code(), raised.value.details(), raised.value.trailing_metadata()).reason
 
 
 @pytest.mark.parametrize("listener", ["channel", "crypto_channel"])
@@ -141,7 +116,7 @@ async def test_session_psk_obeys_the_bound(tmp_path):
                 assert await reason(stub.JoinSession(join)) == "TOO_STALE"
 
 
-async def test_certificate_renewal_obeys_the_bound(cluster):  # noqa: F811
+async def test_certificate_renewal_obeys_the_bound(cluster):
     profile = cluster.node.profile()
     isolate(cluster.node, 0)
     assert await asyncio.to_thread(renewal.renew, profile)

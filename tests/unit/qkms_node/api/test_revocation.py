@@ -9,75 +9,32 @@ from datetime import UTC, datetime, timedelta
 import grpc
 import pytest
 from msgspec import structs
-from tests.unit.qkms_node.api.test_outdated_ledger import isolate, lag, reason
 
 from eventually import eventually
+from grpc_errors import reason
 from ledger_world import request
-from local_node import ALICE, BOB, local_node
+from local_node import ALICE, BOB
+from outdated_ledger import isolate, lag
 from qkms.pki.authority import Authority, Subject
 from qkms.pki.development import DevelopmentPki, Identity
-from qkms.pki.identifiers import read_identifiers, split_certificates
 from qkms.pki.leaf import generate_key
 from qkms.v1 import certificate_pb2, certificate_pb2_grpc
 from qkms_client import AsyncClient, AuditChain, CertificateSelector, CertificateSource, Rule, errors, linearizable
-from qkms_client.transport import renewal
 from qkms_dev.cluster.waits import patient
-from qkms_node.config.sections import CaSection, LimitsSection
+from qkms_node.config.sections import LimitsSection
 from qkms_node.ledger import commands
 from qkms_node.ledger.certificates import inventory
 from qkms_node.ledger.certificates.records import Selector
-from qkms_node.ledger.members.cluster_version import RECOVERY, RELEASE_0_5, cluster_version
+from qkms_node.ledger.members.cluster_version import RELEASE_0_5, cluster_version
 from qkms_node.service.certificates.administrator import proof_file
 from qkms_node.service.certificates.use_cases import Revocations
+from signing_node import identify, is_served, issue, renew
+from signing_node import node as node
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 NODE = Identity("node", "node-1")
 SECRET = bytes(range(32))
-
-
-@pytest.fixture
-async def node(tmp_path, request):
-    """A node that can sign. ALICE is its administrator, and `node.admin` her client."""
-    (tmp_path / "pass").touch(mode=0o600)
-    (tmp_path / "pass").write_bytes(b"pass")
-    DevelopmentPki(tmp_path / "pki").authority.save_key(tmp_path / "ca.key", b"pass")
-    ca = CaSection(key_file=tmp_path / "ca.key", passphrase_file=tmp_path / "pass")
-    async with (
-        local_node(tmp_path, admin=(ALICE.uri,), ca=ca, limits=getattr(request, "param", None)) as started,
-        AsyncClient(started.profile()) as started.admin,
-    ):
-        await started.node.wait_root()
-        assert await started.node.base.store.wait_for(lambda s: cluster_version(s) >= RECOVERY, patient(5))
-        yield started
-
-
-def issue(node, identity, folder):
-    """A profile with a new certificate, as `qkms cert issue` makes it."""
-    folder.mkdir()
-    pair = node.authority.authority.issue(Subject(identity.uri, identity.common_name))
-    for name, content in zip(("own.pem", "own.key"), pair, strict=True):
-        (folder / name).touch(mode=0o600)
-        (folder / name).write_bytes(content)
-    return replace(node.profile(identity), certificate=folder / "own.pem", private_key=folder / "own.key")
-
-
-def identify(path):
-    return read_identifiers(split_certificates(path.read_bytes())[0])
-
-
-async def is_served(profile):
-    async with AsyncClient(profile) as client:
-        try:
-            await client.random_bytes(1)
-        except errors.PermissionDenied as error:
-            assert "was revoked" in str(error)  # noqa: PT017
-            return False
-    return True
-
-
-async def renew(profile):
-    assert await asyncio.to_thread(renewal.renew, profile, only_if_needed=False)
 
 
 async def test_stolen_administrator_certificate_lifts_a_ban_but_no_revocation(node, tmp_path):

@@ -10,18 +10,11 @@ from qkms_node.config.fields import ConfigError
 from qkms_node.config.node import load
 from qkms_node.config.qkd import PrefetchSection
 from sample_files import NODE_TOML as GOOD
-
-
-def written(folder: Path, text: str) -> Path:
-    for name in ("ca.pem", "node.pem", "node.key"):
-        (folder / name).touch()
-    path = folder / "node.toml"
-    path.write_text(text)
-    return path
+from sample_files import write_node_toml
 
 
 def test_paths_are_relative_to_the_configuration_file(tmp_path: Path) -> None:
-    config = load(written(tmp_path, GOOD))
+    config = load(write_node_toml(tmp_path, GOOD))
     assert config.me.id == "node-1"
     assert config.node.data_dir == tmp_path / "data"
     assert config.root.policy == "require_qkd"
@@ -79,7 +72,7 @@ def test_an_invalid_file_is_refused_with_the_name_of_the_field(
     tmp_path: Path, old: str, new: str, complaint: str
 ) -> None:
     assert old in GOOD
-    path = written(tmp_path, GOOD.replace(old, new, 1))
+    path = write_node_toml(tmp_path, GOOD.replace(old, new, 1))
     with pytest.raises(ConfigError) as caught:
         load(path)
     assert str(path) in str(caught.value)
@@ -89,8 +82,8 @@ def test_an_invalid_file_is_refused_with_the_name_of_the_field(
 def test_require_qkd_needs_a_kme(tmp_path: Path) -> None:
     text = GOOD[: GOOD.index("[qkd]")]
     with pytest.raises(ConfigError, match=r"root\.policy"):
-        load(written(tmp_path, text))
-    assert load(written(tmp_path, text + '[root]\npolicy = "pqc_only"\n')).qkd is None
+        load(write_node_toml(tmp_path, text))
+    assert load(write_node_toml(tmp_path, text + '[root]\npolicy = "pqc_only"\n')).qkd is None
 
 
 def test_a_missing_file_is_named(tmp_path: Path) -> None:
@@ -126,10 +119,10 @@ def with_kmes(kmes: str, beside: str = "") -> str:
 
 def test_several_kmes_are_in_the_order_of_their_priorities(tmp_path: Path) -> None:
     kmes = [KME.format(f"kme-{name}") + f"priority = {i}\n" for name, i in (("c", 3), ("a", 1), ("b", 3))]
-    section = load(written(tmp_path, with_kmes("".join(kmes)))).qkd
+    section = load(write_node_toml(tmp_path, with_kmes("".join(kmes)))).qkd
     assert section is not None
     assert [kme.kme_id for kme in section.sources] == ["kme-a", "kme-c", "kme-b"]
-    single = load(written(tmp_path, GOOD)).qkd
+    single = load(write_node_toml(tmp_path, GOOD)).qkd
     assert single is not None
     assert [(kme.kme_id, kme.kme_url) for kme in single.sources] == [("kme-1", "https://127.0.0.1:9301")]
 
@@ -162,15 +155,15 @@ def test_invalid_kmes_are_refused_with_the_name_of_the_field(
     tmp_path: Path, kmes: str, beside: str, complaint: str
 ) -> None:
     with pytest.raises(ConfigError) as caught:
-        load(written(tmp_path, with_kmes(kmes, beside)))
+        load(write_node_toml(tmp_path, with_kmes(kmes, beside)))
     assert complaint in str(caught.value)
 
 
 def test_prefetching_cannot_be_combined_with_mode_peers(tmp_path: Path) -> None:
     text = GOOD.replace('mode = "keyfile"\nkey_file = "seal.key"', 'mode = "peers"')
-    load(written(tmp_path, text))
+    load(write_node_toml(tmp_path, text))
     with pytest.raises(ConfigError, match=r"qkd\.prefetch: cannot be combined with seal\.mode peers"):
-        load(written(tmp_path, text.replace(SINGLE, SINGLE + "[qkd.prefetch]\n")))
+        load(write_node_toml(tmp_path, text.replace(SINGLE, SINGLE + "[qkd.prefetch]\n")))
 
 
 def test_the_commented_out_settings_of_the_documented_file_are_valid(tmp_path: Path) -> None:
@@ -189,7 +182,7 @@ def test_the_commented_out_settings_of_the_documented_file_are_valid(tmp_path: P
 
 def test_a_path_may_start_with_a_home_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
-    path = written(tmp_path, GOOD.replace('"data"', '"~/qkms"').replace('"seal.key"', '"~/seal.key"'))
+    path = write_node_toml(tmp_path, GOOD.replace('"data"', '"~/qkms"').replace('"seal.key"', '"~/seal.key"'))
     config = load(path)
     assert config.node.data_dir == tmp_path / "home/qkms"
     assert config.seal.key_file == tmp_path / "home/seal.key"
@@ -200,7 +193,7 @@ def test_a_path_may_start_with_a_home_directory(tmp_path: Path, monkeypatch: pyt
 
 def test_a_missing_home_directory_is_reported(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r"node\.data_dir: .*no such home directory"):
-        load(written(tmp_path, GOOD.replace('"data"', '"~nobody-of-this-name/qkms"')))
+        load(write_node_toml(tmp_path, GOOD.replace('"data"', '"~nobody-of-this-name/qkms"')))
 
 
 @pytest.mark.parametrize(
@@ -208,7 +201,7 @@ def test_a_missing_home_directory_is_reported(tmp_path: Path) -> None:
 )
 def test_required_link_keys_need_a_kme_only_if_there_may_be_a_link(tmp_path, other, valid):
     text = GOOD.replace("[qkd]\n" + SINGLE, "").replace("[raft]", f'{other}\n[raft]\nlink_keys = "require_qkd"')
-    path = written(tmp_path, text.replace('sae_id = "node-1"', 'sae_id = "node-1"\nsite = "a"'))
+    path = write_node_toml(tmp_path, text.replace('sae_id = "node-1"', 'sae_id = "node-1"\nsite = "a"'))
     if valid:
         assert load(path).qkd is None
     else:

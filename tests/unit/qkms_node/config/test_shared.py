@@ -5,7 +5,6 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from msgspec.structs import replace
-from tests.unit.qkms_node.config.test_node import written
 
 from qkms.pki.authority import Authority
 from qkms.pki.chains import to_pem
@@ -13,12 +12,12 @@ from qkms_node.config.node import load
 from qkms_node.config.sections import LimitsSection
 from qkms_node.config.shared import describe_shared
 from qkms_node.config.tls import IntegrationsSection, ListenerSection
-from sample_files import NODE_TOML
+from sample_files import NODE_TOML, write_node_toml
 
 
 @pytest.fixture
 def config(tmp_path):
-    return load(written(tmp_path, NODE_TOML))
+    return load(write_node_toml(tmp_path, NODE_TOML))
 
 
 def list_differences(one, other):

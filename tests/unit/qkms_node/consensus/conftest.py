@@ -4,7 +4,7 @@ import datetime
 import ipaddress
 import json
 import os
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -16,16 +16,15 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 from pysyncobj import syncobj as library
-from tests.unit.qkms_node.consensus.raft_world import MakeWorld, World
-from tests.unit.qkms_node.consensus.toy_cluster import ToyCluster, ToyMember
 
+from consensus_rigs.engine_clock import EngineClock
+from consensus_rigs.raft_world import MakeWorld, RaftWorld
+from consensus_rigs.toy_cluster import MakeCluster, ToyCluster, ToyMember
 from qkms_chaos.faults.faulty_disk import CompilerMissing, FaultyDisk, build_shim
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
 from qkms_node.consensus.model.settings import Timing, Tls
 from relays import Relays
-
-MakeCluster = Callable[..., ToyCluster]
 
 # Timeouts after which a member counts as lost. On a slow machine every member is silent now and then, which is
 # not a fault.
@@ -84,18 +83,10 @@ class Authority:
         return path
 
 
-class Clock:
-    """A clock that only moves when told to."""
-
-    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.now = 1000.0
-        monkeypatch.setattr(library, "monotonicTime", lambda: self.now)
-
-
 @pytest.fixture
-def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
+def clock(monkeypatch: pytest.MonkeyPatch) -> EngineClock:
     """The engine's clock, so that a delay during the test does not cause an election."""
-    return Clock(monkeypatch)
+    return EngineClock(monkeypatch)
 
 
 @pytest.fixture
@@ -188,7 +179,7 @@ def make_world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> MakeWorld:
     monkeypatch.setattr(os, "fdatasync", lambda _: None)
     monkeypatch.setattr(os, "fsync", lambda _: None)
 
-    def make(seed: int = 1, nodes: int = 3) -> World:
-        return World(tmp_path, seed, lambda now: clock.__setitem__(0, now), nodes)
+    def make(seed: int = 1, nodes: int = 3) -> RaftWorld:
+        return RaftWorld(tmp_path, seed, lambda now: clock.__setitem__(0, now), nodes)
 
     return make

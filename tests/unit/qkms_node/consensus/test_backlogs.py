@@ -6,10 +6,9 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from tests.unit.qkms_node.consensus.conftest import MakeCluster
-from tests.unit.qkms_node.consensus.toy_cluster import ToyMember
 
 import unhurried
+from consensus_rigs.toy_cluster import MakeCluster, ToyMember
 from eventually import eventually
 from relays import Relays
 

@@ -5,10 +5,9 @@ import json
 from pathlib import Path
 
 import pytest
-from tests.unit.qkms_node.consensus.conftest import MakeCluster
-from tests.unit.qkms_node.consensus.toy_cluster import ToyCluster, ToyMember
-from tests.unit.qkms_node.consensus.toy_load import REFUSED, Load, check_truth, code_of
 
+from consensus_rigs.toy_cluster import MakeCluster, ToyCluster, ToyMember
+from consensus_rigs.toy_load import REFUSED, Load, check_truth, code_of
 from eventually import eventually
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]

@@ -3,7 +3,8 @@
 from pathlib import Path
 
 import pytest
-from tests.unit.qkms_node.consensus.conftest import MakeCluster
+
+from consensus_rigs.toy_cluster import MakeCluster
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

@@ -7,18 +7,13 @@ import asyncio
 import random
 
 import pytest
-from tests.unit.qkms_node.consensus.conftest import MakeCluster
-from tests.unit.qkms_node.consensus.toy_load import Load, check_truth
+
+from consensus_rigs.toy_cluster import ALWAYS_COMPACTING, MakeCluster
+from consensus_rigs.toy_load import Load, check_truth
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 KILLS = (10, pytest.param(100, marks=pytest.mark.soak))
-ALWAYS_COMPACTING = {
-    "snapshot_after_entries": 20,
-    "keep_entries": 5,
-    "snapshot_chunk_bytes": 4000,
-    "segment_bytes": 8000,
-}
 
 
 @pytest.mark.parametrize("kills", KILLS)

@@ -10,10 +10,9 @@ from collections import Counter
 from pathlib import Path
 
 import pytest
-from tests.unit.qkms_node.consensus.conftest import MakeCluster
-from tests.unit.qkms_node.consensus.test_kills_at_any_moment import ALWAYS_COMPACTING
-from tests.unit.qkms_node.consensus.toy_cluster import ToyMember
-from tests.unit.qkms_node.consensus.toy_load import Load, check_truth
+
+from consensus_rigs.toy_cluster import ALWAYS_COMPACTING, MakeCluster, ToyMember
+from consensus_rigs.toy_load import Load, check_truth
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

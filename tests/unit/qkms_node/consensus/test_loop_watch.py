@@ -4,10 +4,10 @@ import time
 
 import pytest
 from structlog.testing import capture_logs
-from tests.unit.qkms_node.consensus.raft_world import leader_of
-from tests.unit.qkms_node.consensus.test_simulated_faults import others, write
-from tests.unit.qkms_node.consensus.toy_member import Tally
 
+from consensus_rigs.raft_world import leader_of
+from consensus_rigs.toy_member import Tally
+from consensus_rigs.world_steps import others, write
 from eventually import eventually
 from qkms_node.consensus import loop_watch
 from qkms_node.consensus.engine import SyncObjReplica, Timing

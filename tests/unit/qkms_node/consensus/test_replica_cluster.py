@@ -3,11 +3,10 @@
 import asyncio
 
 import pytest
-from tests.unit.qkms_node.consensus.conftest import MakeCluster
-from tests.unit.qkms_node.consensus.toy_cluster import ToyCluster, ToyMember
-from tests.unit.qkms_node.consensus.toy_load import code_of
 
 import unhurried
+from consensus_rigs.toy_cluster import MakeCluster, ToyCluster, ToyMember
+from consensus_rigs.toy_load import code_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

@@ -9,15 +9,15 @@ import os
 from dataclasses import replace
 
 import pytest
-from tests.unit.qkms_node.consensus.raft_world import MakeWorld, World, leader_of
 
+from consensus_rigs.raft_world import MakeWorld, RaftWorld, leader_of
+from consensus_rigs.world_steps import others, term_of, write
 from qkms_node.consensus.model.replica import NoQuorum, OutcomeUnknown, Role
-from qkms_node.consensus.raft.proposals import Proposal
 
 SEEDS = [int(seed) for seed in os.environ.get("WORLD_SEEDS", "").split(",") if seed] or range(10)
 
 
-def disturb(world: World, turns: int) -> None:
+def disturb(world: RaftWorld, turns: int) -> None:
     """Sends random requests and causes random faults for some turns."""
     rng, names = world.rng, list(world.nodes)
     for _ in range(turns):
@@ -44,27 +44,6 @@ def disturb(world: World, turns: int) -> None:
         elif fault < 0.62 and up:
             world.sleep(rng.choice(up), rng.random())
         world.run(rng.choice((0.01, 0.05, 0.2, 0.6)))
-
-
-def others(world: World, *names: str) -> list[str]:
-    return [name for name in world.nodes if name not in names]
-
-
-def term_of(world: World, name: str) -> int:
-    raft = world.nodes[name].raft
-    assert raft is not None
-    return raft.core.term
-
-
-def done(world: World, proposal: Proposal) -> bytes:
-    assert world.run(20, until=lambda: proposal.result is not None)
-    assert isinstance(proposal.result, bytes), proposal.result
-    return proposal.result
-
-
-def write(world: World, name: str, count: int) -> None:
-    for _ in range(count):
-        done(world, world.propose(name))
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -138,7 +117,7 @@ def test_a_reconnected_member_does_not_cause_an_election(make_world: MakeWorld) 
     assert term_of(world, away) == term
 
 
-def leader_of_majority(world: World, away: str) -> str | None:
+def leader_of_majority(world: RaftWorld, away: str) -> str | None:
     raft = world.nodes[others(world, away)[0]].raft
     assert raft is not None
     return raft.core.leader

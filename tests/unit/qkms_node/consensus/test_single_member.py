@@ -5,8 +5,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
-from tests.unit.qkms_node.consensus.toy_cluster import LONG_S
-
+from consensus_rigs.toy_cluster import LONG_S
 from qkms_node.consensus.engine import SyncObjReplica, Timing
 from qkms_node.consensus.model.replica import Role
 

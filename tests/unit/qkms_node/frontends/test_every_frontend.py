@@ -5,30 +5,35 @@ of a row, or None if the condition does not concern it. BOB may do everything un
 so a frontend that reaches a key through another action than its own is caught.
 """
 
-import asyncio
 import ssl
 import time
 from contextlib import suppress
-from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
-from tests.unit.qkms_node.api.test_outdated_ledger import isolate, lag
 
-from frontend_node import frontend_node
-from frontend_rows import ALGORITHMS, DATA, PROCESS, PROTECT, TEXT, UNTOLD, Subject, kmip_uid, list_rows
+from frontend_conditions import (
+    allowed,
+    audit_failure,
+    by_use,
+    concurrency_limit,
+    expired_credential,
+    list_operations,
+    list_urgent,
+    sealed,
+    stale,
+)
+from frontend_rows import ALGORITHMS, PROTECT, UNTOLD, kmip_uid, list_rows
+from frontend_subject import EVERYTHING, create_subject
+from frontend_subject import node as node
 from kmip_node import attribute
 from kmip_objects import registration
 from ledger_world import request
 from local_node import ALICE, BOB
+from outdated_ledger import isolate, lag
 from qkms.access_patterns import ACTIONS, KEY_ACTIONS
-from qkms.v1 import key_pb2, key_pb2_grpc
 from qkms_client import RateLimit, Rule
-from qkms_node.api import pipeline
 from qkms_node.api.caller import Caller
-from qkms_node.audit import refusals
-from qkms_node.audit.chain_files import ChainFiles
-from qkms_node.config import sections
 from qkms_node.config.listeners import list_listeners
 from qkms_node.errors import QkmsError
 from qkms_node.frontends.kmip.names import Operation, Tag
@@ -40,59 +45,8 @@ from qkms_node.ledger.kmip.records import Usage
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
-EVERYTHING = Rule(("*",))
-MAX_CALLS = 4
-
-
-@pytest.fixture
-async def node(tmp_path, monkeypatch):
-    monkeypatch.setattr(refusals, "ONE_BY_ONE", 1_000_000)
-    rules = (sections.Rule(principals=(ALICE.uri,), actions=("*",)),)
-    limits = sections.LimitsSection(max_concurrent_calls=MAX_CALLS)
-    async with frontend_node(tmp_path, rules, limits=limits) as started:
-        await started.admin.create_policy("bob", [EVERYTHING])
-        await started.admin.create_role("bob", principals=[BOB.uri], policies=["bob"])
-        started.api = started.node.node._listeners.api
-        yield started
-
-
-async def create_subject(node, prefix="", aes=""):
-    """`aes`: an existing key to use for encryption."""
-    admin, keys = node.admin, {kind: f"{prefix}{kind}" for kind in ALGORITHMS}
-    for kind, algorithm in ALGORITHMS.items():
-        await admin.create_key(keys[kind], algorithm=algorithm, exportable=True)
-    subject = Subject(keys | ({"aes": aes} if aes else {}), prefix=prefix)
-    await admin.update_key(aes := subject.keys["aes"], allow_leases=True)
-    from_kmip = await node.kmip.call(Operation.ENCRYPT, kmip_uid(subject), Item(Tag.DATA, Type.BYTES, DATA))
-    subject.made = {
-        "aes": (await admin.encrypt(aes, DATA)).ciphertext,
-        "hmac": (await admin.mac(keys["hmac"], DATA)).mac,
-        "signing": (await admin.sign(keys["signing"], DATA)).signature,
-        "kem": (await admin.encapsulate(keys["kem"])).ciphertext,
-        "kmip": from_kmip.members()[1:],
-        "xks": (await node.xks(f"keys/{aes}/encrypt", encryptionAlgorithm="AES_GCM", plaintext=TEXT)).json(),
-    }
-    return subject
-
-
-def by_use(protect, process, kind=None):
-    """Expects these codes of the operations that use a key version, or one of this kind."""
-    return lambda row: {PROTECT: protect, PROCESS: process}.get(row.use) if kind in (None, row.kind) else None
-
-
-def list_urgent(node):
-    return {each.name for each in list_operations(node) if each.urgent}
-
-
-def list_operations(node):
-    return [operation for group in node.api.list_groups() for operation in group.list_operations()]
-
 
 # Conditions. Those in PER_ACTION are set up again for each action.
-
-
-async def allowed(node, subject):
-    return by_use("OK", "OK")
 
 
 async def only_its_own_action_allowed(node, subject, action):
@@ -144,41 +98,11 @@ async def rate_limited(node, subject, action):
     return expect
 
 
-async def concurrency_limit(node, subject):
-    watch = key_pb2_grpc.KeyServiceStub(node.rpc).WatchKeys
-    node.watches = [watch(key_pb2.WatchKeysRequest()) for _ in range(MAX_CALLS * 3 // 4)]
-    await asyncio.gather(*(each.read() for each in node.watches))
-    # Urgent operations pass the limit. This keeps them from changing anything.
-    await node.admin.update_policy("bob", [Rule(("keys.watch",))])
-    urgent = list_urgent(node)
-    return lambda row: "RESOURCE_EXHAUSTED" if row.method not in urgent else None
-
-
 async def tenant_quota(node, subject):
     await node.admin.create_tenant("team", max_keys=len(ALGORITHMS), max_versions=len(ALGORITHMS))
     grows = ("KeyService/CreateKey", "KeyService/RotateKey", "KeyService/StageVersion")
     # The ids of KMIP's objects belong to no tenant.
     return lambda row: "QUOTA_EXCEEDED" if row.method in grows and row.frontend != "kmip" else None
-
-
-async def expired_credential(node, subject):
-    later = SimpleNamespace(**vars(time) | {"time": lambda: time.time() + 1e10})
-    node.patch.setattr(pipeline, "time", later)
-    return lambda row: "PERMISSION_DENIED" if row.frontend != "xks" else None  # access keys do not expire
-
-
-async def audit_failure(node, subject):
-    def fail(*_):
-        raise OSError(28, "No space left on device")
-
-    node.patch.setattr(ChainFiles, "write", fail)
-    await node.vault("transit/random")
-    return lambda row: "OK" if row.label in ("GetStatus", "ListEndpoints", "scrape") else "AUDIT_UNAVAILABLE"
-
-
-async def sealed(node, subject):
-    node.node.roots().seal()
-    return by_use("SEALED", "SEALED")
 
 
 async def witness(node, subject):
@@ -187,20 +111,6 @@ async def witness(node, subject):
     own += tuple(f"ClusterService/{method}" for method in ("GetStatus", "Seal", "Unseal"))
     served = ("GetStatus", "GetAuditHead", "ListLinks", "scrape")
     return lambda row: row.label in served and "OK" if row.method.startswith(own) else "ROOT_NOT_READY"
-
-
-async def stale(node, subject):
-    node.node.replica.cut()
-    node.node.replica._cut_s -= 3_600
-
-    def expect(row):
-        if row.frontend == "vault token":
-            return "TOO_STALE"
-        if row.frontend == "kmip":
-            return row.use and "TOO_STALE"
-        return row.use and ("NO_QUORUM" if row.action in ("keys.export", "crypto.rewrap") else "TOO_STALE")
-
-    return expect
 
 
 async def pre_active(node, subject):

@@ -19,13 +19,14 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from eventually import eventually
 from foreign_ca import DOMAIN, HOUR, WORKLOAD, ForeignCa
 from frontend_node import FrontendNode, frontend_node
+from grpc_errors import draw
 from kmip_node import Kmip, creation
 from local_node import ALICE
 from qkms.pki.chains import to_pem
 from qkms.pki.development import Material
 from qkms.pki.identifiers import read_identifiers
 from qkms.pki.leaf import private_pem
-from qkms.v1 import crypto_pb2, crypto_pb2_grpc, enrol_pb2, enrol_pb2_grpc, key_pb2, key_pb2_grpc
+from qkms.v1 import enrol_pb2, enrol_pb2_grpc, key_pb2, key_pb2_grpc
 from qkms_client import AsyncClient, CertificateSelector, Profile, errors
 from qkms_client.transport.renewal import renew
 from qkms_dev.cluster.waits import patient
@@ -98,14 +99,6 @@ class Holder:
 
     def __init__(self, material):
         self.authority, self.issue = self, lambda _: material
-
-
-async def draw(channel):
-    try:
-        await crypto_pb2_grpc.CryptoServiceStub(channel).RandomBytes(crypto_pb2.RandomBytesRequest(length=8))
-    except grpc.aio.AioRpcError as error:
-        return error.details()
-    return "ok"
 
 
 @pytest.fixture

@@ -11,10 +11,11 @@ from contextlib import asynccontextmanager, suppress
 import grpc.aio
 import httpx
 import pytest
-from tests.unit.qkms_node.frontends import test_every_frontend as every
 
+from frontend_conditions import allowed, audit_failure, concurrency_limit, expired_credential, sealed, stale
 from frontend_node import frontend_node
 from frontend_rows import list_rows
+from frontend_subject import MAX_CALLS, create_subject
 from issuers import Issuer, login_node
 from leftovers import collector_off, list_calls, list_garbage
 from listening import until
@@ -35,7 +36,7 @@ SIGN = pb.SignRequest(name="keys/k", message=b"message")
 @pytest.fixture
 async def node(tmp_path, monkeypatch):
     rules = (sections.Rule(principals=(ALICE.uri,), actions=("*",)),)
-    limits = sections.LimitsSection(max_concurrent_calls=every.MAX_CALLS)
+    limits = sections.LimitsSection(max_concurrent_calls=MAX_CALLS)
     async with frontend_node(tmp_path, rules, limits=limits) as started:
         await started.admin.create_policy("bob", [Rule(("*",))])
         await started.admin.create_role("bob", principals=[BOB.uri], policies=["bob"])
@@ -75,23 +76,23 @@ async def incident(node, subject):
 
 
 CONDITIONS = {
-    every.allowed: "OK",
+    allowed: "OK",
     denied: "PERMISSION_DENIED",
     rate_limited: "RATE_LIMITED",
     unknown_key: "KEY_NOT_FOUND",
     invalid_field: "INVALID_FIELD",
     incident: "INTERNAL",
-    every.concurrency_limit: "RESOURCE_EXHAUSTED",
-    every.expired_credential: "PERMISSION_DENIED",
-    every.audit_failure: "AUDIT_UNAVAILABLE",
-    every.sealed: "SEALED",
-    every.stale: "TOO_STALE",
+    concurrency_limit: "RESOURCE_EXHAUSTED",
+    expired_credential: "PERMISSION_DENIED",
+    audit_failure: "AUDIT_UNAVAILABLE",
+    sealed: "SEALED",
+    stale: "TOO_STALE",
 }
 
 
 @pytest.mark.parametrize("condition", CONDITIONS, ids=lambda condition: condition.__name__)
 async def test_every_operation_on_every_frontend(node, condition):
-    subject = await every.create_subject(node)
+    subject = await create_subject(node)
     await condition(node, subject)
     # Mutations come last, because they take away the keys.
     rows = sorted((row for row in list_rows(node.api) if row.label != "Seal"), key=lambda row: not row.use)

@@ -8,12 +8,12 @@ from functools import partial
 import grpc.aio
 import httpx
 import pytest
-from tests.unit.qkms_node.frontends.test_every_frontend import create_subject, node  # noqa: F401
-from tests.unit.qkms_node.frontends.vault.test_tokens import LOGIN, USE, vault_node
 
 import frontend_node
 from eventually import eventually
 from frontend_rows import DATA, UNTOLD, list_rows
+from frontend_subject import create_subject
+from frontend_subject import node as node
 from local_node import ALICE, BOB
 from qkms.pki.development import DevelopmentPki
 from qkms.pki.identifiers import read_identifiers, split_certificates
@@ -22,6 +22,7 @@ from qkms_client import CertificateSelector
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.tls import XksSection
 from qkms_node.frontends import listener
+from vault_node import LOGIN, USE, vault_node
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -33,7 +34,7 @@ def identify(path):
 
 
 @pytest.mark.parametrize("is_open", [True, False], ids=["open connections", "new connections"])
-async def test_every_operation_is_refused(node, monkeypatch, is_open):  # noqa: F811
+async def test_every_operation_is_refused(node, monkeypatch, is_open):
     monkeypatch.setattr(listener, "EXPIRED_S", 3_600)
     subject, rows = await create_subject(node), list_rows(node.api)
     harmless = {row.frontend: row for row in rows if row.use or row.label in ("status", "entropy", "scrape")}
@@ -51,7 +52,7 @@ async def test_every_operation_is_refused(node, monkeypatch, is_open):  # noqa: 
     assert (await node.vault("transit/random", by_token=True)).status_code == 200
 
 
-async def test_another_credential_does_not_help_a_revoked_certificate(node):  # noqa: F811
+async def test_another_credential_does_not_help_a_revoked_certificate(node):
     await node.admin.revoke_certificates(BY_PRINCIPAL)
     node.plain = node.http
     response = await node.vault("transit/random", by_token=True)
@@ -74,7 +75,7 @@ async def test_xks_refuses_a_revoked_client_certificate(tmp_path, monkeypatch):
             assert (await started.xks("keys/cards/metadata")).status_code in (401, 403)
 
 
-async def test_idle_connections_and_streams_end(node):  # noqa: F811
+async def test_idle_connections_and_streams_end(node):
     await node.admin.create_key("cards")
     material = node.node.authority.issue(BOB)
     context = ssl.create_default_context(cafile=material.ca)

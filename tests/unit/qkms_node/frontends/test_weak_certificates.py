@@ -5,11 +5,11 @@ from functools import partial
 
 import grpc.aio
 import pytest
-from tests.unit.qkms_dev.cluster.test_layout import written
-from tests.unit.qkms_node.frontends.test_foreign_clients import draw
-from tests.unit.qkms_node.setup.test_join_inherit import render  # noqa: F401
 
 import local_node
+from dev_layout import write_layout
+from grpc_errors import draw
+from inherited_settings import render as render
 from openssl_pki import CA, OpensslPki, rsa_key
 from qkms.pki.development import DevelopmentPki
 from qkms.tls import Chain
@@ -88,12 +88,12 @@ def test_new_cluster_refuses_them_and_passes_that_on_to_nodes_that_join(tmp_path
 
 
 @pytest.mark.parametrize("tls", [{"refuse_weak_certificates": True}, {}])
-def test_joining_node_follows_its_cluster(render, tls):  # noqa: F811
+def test_joining_node_follows_its_cluster(render, tls):
     config, _ = render({"seal": {"mode": "peers"}, "tls": tls}, sent={"replaces": ""})
     assert config.tls.refuse_weak_certificates == bool(tls)
 
 
 def test_development_cluster_refuses_them_unless_an_earlier_release_made_it(tmp_path):
     for overrides, refuses in (({}, True), ({}, True), ({"refuse_weak_certificates": None}, False), ({}, False)):
-        layout = written(tmp_path, {"node": {"tls": overrides}})
+        layout = write_layout(tmp_path, {"node": {"tls": overrides}})
         assert load(layout.config("node-1")).tls.refuse_weak_certificates == refuses

@@ -3,7 +3,6 @@
 from base64 import b64decode
 
 import pytest
-from tests.unit.qkms_node.keys.test_key_vectors import cases
 
 from qkms.crypto.ciphertext import OVERHEAD, Cipher
 from qkms.errors import CiphertextMalformed, CiphertextRejected
@@ -13,6 +12,7 @@ from qkms_node.keys.data import AEADS, ContextKeys
 from qkms_node.keys.errors import InputRefused
 from qkms_node.keys.secret import VersionSecret
 from qkms_node.keys.vault_format import VaultCipher
+from vector_files import cases
 
 ALGORITHMS = {
     "aes128-gcm96": "AES_128_GCM",

@@ -1,9 +1,6 @@
 """The key hierarchy and all sealing, against vectors computed by independent code (tests/vectors)."""
 
-import json
 from collections.abc import Callable
-from pathlib import Path
-from typing import Any
 
 import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -31,15 +28,9 @@ from qkms_node.keys.version import (
     unwrap_version,
     wrap_version,
 )
+from vector_files import Case, cases
 
-Case = dict[str, Any]
 hexed = bytes.fromhex
-
-
-def cases(name: str) -> list[Case]:
-    path = Path(__file__).parents[3] / "vectors" / name
-    found: list[Case] = json.loads(path.read_text())["cases"]
-    return found
 
 
 def mix_and_check(case: Case) -> RootSecret:

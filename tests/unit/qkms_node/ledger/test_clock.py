@@ -2,8 +2,8 @@
 
 import pytest
 from msgspec.structs import replace
-from tests.unit.qkms_node.ledger.roots.test_restore_merges import restore as restore_into
 
+from ledger_restore import restore as restore_into
 from ledger_world import HOUR_MS, NODES, request, seeded
 from qkms.audit import fields_of
 from qkms_node.ledger import commands as c

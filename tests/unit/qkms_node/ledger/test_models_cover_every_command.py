@@ -1,25 +1,24 @@
 """Every command of the ledger is covered by a randomised test against a model."""
 
-from tests.unit.qkms_node.ledger.access.test_model import AccessInAnyOrder
-from tests.unit.qkms_node.ledger.backups.test_model import BackupsInAnyOrder
-from tests.unit.qkms_node.ledger.certificates.test_model import CertificatesInAnyOrder
-from tests.unit.qkms_node.ledger.history.test_model import HistoriesInAnyOrder
-from tests.unit.qkms_node.ledger.issuers.test_model import IssuersInAnyOrder
-from tests.unit.qkms_node.ledger.keys.test_importing import ImportsInAnyOrder
-from tests.unit.qkms_node.ledger.keys.test_lead_time_model import RotationsWithLeadTime
-from tests.unit.qkms_node.ledger.keys.test_model import KeysInAnyOrder
-from tests.unit.qkms_node.ledger.keys.test_partners import TicketsInAnyOrder
-from tests.unit.qkms_node.ledger.keys.test_recovering import RecoveriesInAnyOrder
-from tests.unit.qkms_node.ledger.keys.test_salting import SaltsInAnyOrder
-from tests.unit.qkms_node.ledger.keys.test_transit_model import TransitInAnyOrder
-from tests.unit.qkms_node.ledger.kmip.test_model import ObjectsInAnyOrder
-from tests.unit.qkms_node.ledger.members.test_model import MembersInAnyOrder
-from tests.unit.qkms_node.ledger.roots.test_exposure import ExposuresInAnyOrder
-from tests.unit.qkms_node.ledger.roots.test_model import RootsInAnyOrder
-from tests.unit.qkms_node.ledger.roots.test_restore_model import RestoresInAnyOrder
-from tests.unit.qkms_node.ledger.sessions.test_sae_model import SaeKeysInAnyOrder
-from tests.unit.qkms_node.ledger.sites.test_model import SitesInAnyOrder
-
+from ledger_models.access import AccessInAnyOrder
+from ledger_models.backups import BackupsInAnyOrder
+from ledger_models.certificates import CertificatesInAnyOrder
+from ledger_models.exposures import ExposuresInAnyOrder
+from ledger_models.histories import HistoriesInAnyOrder
+from ledger_models.imports import ImportsInAnyOrder
+from ledger_models.issuers import IssuersInAnyOrder
+from ledger_models.keys import KeysInAnyOrder
+from ledger_models.kmip_objects import ObjectsInAnyOrder
+from ledger_models.lead_time import RotationsWithLeadTime
+from ledger_models.members import MembersInAnyOrder
+from ledger_models.partners import TicketsInAnyOrder
+from ledger_models.recoveries import RecoveriesInAnyOrder
+from ledger_models.restores import RestoresInAnyOrder
+from ledger_models.roots import RootsInAnyOrder
+from ledger_models.sae_keys import SaeKeysInAnyOrder
+from ledger_models.salts import SaltsInAnyOrder
+from ledger_models.sites import SitesInAnyOrder
+from ledger_models.transit import TransitInAnyOrder
 from qkms_node.ledger.commands import COMMANDS
 
 MACHINES = (

@@ -16,8 +16,7 @@ from qkms_node.ledger.apply import apply
 from qkms_node.ledger.commands import decode_command
 from qkms_node.ledger.state import State
 from qkms_node.ledger.store.snapshot import digest
-
-RECORDED = sorted((Path(__file__).parents[3] / "vectors").glob("ledger-*.json.xz"))
+from vector_files import RECORDED
 
 
 def test_there_are_recorded_logs() -> None:

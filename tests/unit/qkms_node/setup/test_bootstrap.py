@@ -6,8 +6,8 @@ from shlex import split
 import pytest
 from click.testing import CliRunner
 from cryptography import x509
-from tests.integration.test_bootstrap import first_port
 
+from init_ports import first_port
 from qkms_client.cli.main import main
 from qkms_client.profile import load_profile
 from qkms_node.assembly.links import link_source

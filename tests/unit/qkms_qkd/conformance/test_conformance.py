@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 from aiohttp import web
-from tests.unit.qkms_qkd.certificates import Leaf
-from tests.unit.qkms_qkd.command_line import run_command
-from tests.unit.qkms_qkd.kme_network import KmeNetwork, qkms_kme
 
 from faulty_kme import FaultyKme, Settings
+from kmes.certificates import Leaf
+from kmes.command_line import run_command
+from kmes.kme_network import KmeNetwork, qkms_kme
 from qkms.tls import server_context
 from qkms.tls.adapter import AdaptedContext
 from qkms_dev.cluster.ports import free_ports

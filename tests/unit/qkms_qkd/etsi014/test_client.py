@@ -3,8 +3,8 @@
 import base64
 
 import pytest
-from tests.unit.qkms_qkd.scripted_kme import IDS, KEYS, ScriptedKme, container, failure
 
+from kmes.scripted_kme import IDS, KEYS, ScriptedKme, container, failure
 from qkms_qkd.http.client import MAX_RESPONSE_BYTES
 
 

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 from aiohttp import web
-from tests.unit.qkms_qkd.certificates import TestAuthority
-from tests.unit.qkms_qkd.scripted_kme import ScriptedKme, failure, link_as, link_to
 
 from forwarding import forwarding
+from kmes.certificates import TestAuthority
+from kmes.scripted_kme import ScriptedKme, failure, link_as, link_to
 from qkms_dev.cluster.ports import free_ports
 from qkms_qkd.etsi014.client import Etsi014Link
 from qkms_qkd.http.connection_faults import diagnose

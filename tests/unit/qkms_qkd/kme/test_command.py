@@ -7,7 +7,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.unit.qkms_qkd.kme_network import KmeNetwork, qkms_kme
+
+from kmes.kme_network import KmeNetwork, qkms_kme
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

@@ -5,8 +5,8 @@ import time
 from pathlib import Path
 
 import pytest
-from tests.unit.qkms_qkd.kme_network import KmeNetwork, eventually
 
+from kmes.kme_network import KmeNetwork, eventually
 from qkms_dev.cluster.waits import patient
 from qkms_qkd.errors import LinkError
 

@@ -6,10 +6,10 @@ from contextlib import asynccontextmanager
 
 import pytest
 from aiohttp import web
-from tests.unit.qkms_qkd.allow_all import AllowAll
-from tests.unit.qkms_qkd.certificates import TestAuthority
-from tests.unit.qkms_qkd.scripted_kme import scripted_kme
 
+from kmes.allow_all import AllowAll
+from kmes.certificates import TestAuthority
+from kmes.scripted_kme import scripted_kme
 from qkms_dev.cluster.waits import patient
 from qkms_qkd.errors import LinkError
 from qkms_qkd.http.tls import TlsFiles

@@ -5,9 +5,9 @@ from contextlib import AsyncExitStack
 
 from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
-from tests.unit.qkms_qkd.allow_all import AllowAll
-from tests.unit.qkms_qkd.scripted_kme import scripted_kme
 
+from kmes.allow_all import AllowAll
+from kmes.scripted_kme import scripted_kme
 from qkms_qkd.http.tls import TlsFiles
 from qkms_qkd.links.factory import LinkOpener, LinkSource
 

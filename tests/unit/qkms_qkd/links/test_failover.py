@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 from aiohttp import web
-from tests.unit.qkms_qkd.allow_all import AllowAll
-from tests.unit.qkms_qkd.certificates import TestAuthority
-from tests.unit.qkms_qkd.kme_network import KmeNetwork
-from tests.unit.qkms_qkd.scripted_kme import IDS, ScriptedKme, container, link_to, scripted_kme
 
+from kmes.allow_all import AllowAll
+from kmes.certificates import TestAuthority
+from kmes.kme_network import KmeNetwork
+from kmes.scripted_kme import IDS, ScriptedKme, container, link_to, scripted_kme
 from qkms_dev.cluster.ports import free_ports
 from qkms_qkd.errors import LinkError
 from qkms_qkd.keyfiles.client import KeyFileLink

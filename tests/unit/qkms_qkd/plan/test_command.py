@@ -5,8 +5,8 @@ import json
 from pathlib import Path
 
 import pytest
-from tests.unit.qkms_qkd.command_line import run_command
 
+from kmes.command_line import run_command
 from qkms_qkd.kme.config.network_loader import load_network
 from qkms_qkd.kme.config.toml_files import SettingsError
 from qkms_qkd.kme.faults import Faults

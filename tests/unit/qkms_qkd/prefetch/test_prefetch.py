@@ -14,17 +14,17 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
-from tests.unit.qkms_qkd.allow_all import AllowAll
-from tests.unit.qkms_qkd.key_encodings import forms
-from tests.unit.qkms_qkd.kme_network import KmeNetwork
 
+from kmes import prefetch_taker
+from kmes.allow_all import AllowAll
+from kmes.key_encodings import forms
+from kmes.kme_network import KmeNetwork
+from kmes.prefetch_taker import KEY, PLACE
 from qkms_qkd.errors import LinkError
 from qkms_qkd.link import LinkStatus, QkdKey
 from qkms_qkd.prefetch.link import PAUSE_S, PrefetchLink, Watermarks
 from qkms_qkd.prefetch.rows import LinkId
 from qkms_qkd.prefetch.store import DATABASE_NAME, PrefetchError, PrefetchStore
-
-from .prefetch_taker import KEY, PLACE
 
 HERE, THERE = "kme-1", "kme-2"
 HOUR_S = 3600.0
@@ -206,7 +206,7 @@ def test_each_kill_loses_at_most_one_key_and_repeats_none(tmp_path: Path) -> Non
 
 def taking(folder: Path, number: int) -> Iterator[str]:
     """The lines of a process that takes keys and is killed after this many; complete lines only."""
-    command = [sys.executable, str(Path(__file__).with_name("prefetch_taker.py")), str(folder)]
+    command = [sys.executable, prefetch_taker.__file__, str(folder)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as taker:
         assert taker.stdout is not None
         try:

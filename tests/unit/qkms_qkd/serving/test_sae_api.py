@@ -7,7 +7,8 @@ from typing import Any
 
 import httpx
 import pytest
-from tests.unit.qkms_qkd.kme_network import KmeNetwork
+
+from kmes.kme_network import KmeNetwork
 
 ENC, DEC = "/api/v1/keys/node-2/enc_keys", "/api/v1/keys/node-1/dec_keys"
 NOT_FOUND = "one or more keys specified are not found on KME"

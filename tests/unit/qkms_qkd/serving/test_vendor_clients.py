@@ -2,9 +2,9 @@
 
 import httpx
 import pytest
-from tests.unit.qkms_qkd.kme_network import KmeNetwork
 
 from key_sizes import check_key_size
+from kmes.kme_network import KmeNetwork
 from qkms_qkd.http.tls import client_context
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]

@@ -4,9 +4,9 @@ TLS."""
 from collections.abc import AsyncIterator
 
 import pytest
-from tests.unit.qkms_qkd.certificates import TestAuthority
-from tests.unit.qkms_qkd.scripted_kme import ScriptedKme, failure
 
+from kmes.certificates import TestAuthority
+from kmes.scripted_kme import ScriptedKme, failure
 from qkms_dev.cluster.waits import patient
 from qkms_qkd.http.tls import TlsFiles
 from qkms_qkd.links.factory import LinkSource, open_link

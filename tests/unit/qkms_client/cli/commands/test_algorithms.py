@@ -14,8 +14,8 @@ from click.testing import CliRunner, Result
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from cryptography.hazmat.primitives.serialization import load_der_public_key, load_pem_public_key
 from structlog.testing import capture_logs
-from tests.unit.qkms_client.conftest import write_profile
 
+from profile_files import write_profile
 from qkms_client.cli import failure
 from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer

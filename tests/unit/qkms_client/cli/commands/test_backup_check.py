@@ -11,8 +11,10 @@ import pytest
 from click.testing import CliRunner
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
-from tests.unit.qkms_client.cli.commands.test_seal_recovery_backup import PASSPHRASE, Line, qkms, server  # noqa: F401
 
+from operator_commands import PASSPHRASE
+from operator_commands import qkms as qkms
+from operator_commands import server as server
 from qkms.crypto.labels import BACKUP_SIGNATURE, lp
 from qkms.errors import BackupRejected
 from qkms.pki.backup_signature import Signer, locate_signature, parse_signature, verify_content, verify_signer
@@ -25,7 +27,7 @@ pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 
 @pytest.fixture
-def saved(qkms, tmp_path):  # noqa: F811
+def saved(qkms, tmp_path):
     qkms("keys", "create", "payments")
     qkms("recovery", "init")
     qkms("backup", "save", str(file := tmp_path / "keys.backup"))
@@ -33,7 +35,7 @@ def saved(qkms, tmp_path):  # noqa: F811
 
 
 @pytest.fixture
-def run(qkms):  # noqa: F811
+def run(qkms):
     return qkms
 
 
@@ -88,7 +90,7 @@ def test_damage_is_found_anywhere(run, saved):
         assert problem in run("backup", "check", str(saved), code=failure.UNTRUSTED).stdout
 
 
-def test_only_a_node_under_the_ca_can_sign(run, saved, server, tmp_path):  # noqa: F811
+def test_only_a_node_under_the_ca_can_sign(run, saved, server, tmp_path):
     service = server.profile("payments")
     sign(saved, service.certificate, service.private_key)
     assert "not by the node 'memory-1'" in run("backup", "check", str(saved), code=failure.UNTRUSTED).stdout

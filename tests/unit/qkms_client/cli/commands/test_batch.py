@@ -15,8 +15,8 @@ import structlog
 from click.testing import CliRunner, Result
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.unit.qkms_client.conftest import write_profile
 
+from profile_files import write_profile
 from qkms.batchable import MAX_BATCH_BYTES, MAX_BATCH_CALLS
 from qkms_client.cli import failure
 from qkms_client.cli.batch_lines import (

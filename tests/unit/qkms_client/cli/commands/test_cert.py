@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from tests.integration.test_bootstrap import first_port
 
+from init_ports import first_port
 from qkms_client.cli.main import main
 from qkms_client.profile import load_profile
 from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster

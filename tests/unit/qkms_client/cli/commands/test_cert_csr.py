@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 from cryptography import x509
-from tests.integration.test_bootstrap import first_port
 
+from init_ports import first_port
 from qkms.tls.pair_files import check_handshake
 from qkms_client.cli.main import main
 from qkms_client.profile import load_profile

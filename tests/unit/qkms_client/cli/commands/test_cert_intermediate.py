@@ -15,9 +15,9 @@ import pytest
 from click.testing import CliRunner
 from cryptography import x509
 from structlog.testing import capture_logs
-from tests.unit.qkms_client.conftest import write_profile
 
 from local_node import ALICE, local_node
+from profile_files import write_profile
 from qkms.pki.authority import Authority, Subject, create_passphrase, read_certificates
 from qkms.pki.chains import to_pem
 from qkms.pki.development import DevelopmentPki, Identity

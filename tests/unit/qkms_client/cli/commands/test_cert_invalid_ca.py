@@ -7,11 +7,10 @@ from pathlib import Path
 import pytest
 import structlog
 from click.testing import CliRunner
-from tests.unit.qkms_client.conftest import write_profile
-from tests.unit.qkms_node.api.test_revocation import is_served
 
 from foreign_ca import HOUR, ForeignCa
 from local_node import ALICE, local_node
+from profile_files import write_profile
 from qkms.pki.authority import Authority, Subject, create_passphrase
 from qkms.pki.chains import to_pem
 from qkms.pki.development import DevelopmentPki
@@ -22,6 +21,7 @@ from qkms_client.transport import renewal
 from qkms_node.cli import recover_admin
 from qkms_node.cli.main import main as qkms_node
 from qkms_node.config.sections import CaSection
+from signing_node import is_served
 
 pytestmark = pytest.mark.node
 

@@ -6,20 +6,21 @@ import json
 import pytest
 import structlog
 from click.testing import CliRunner
-from tests.unit.qkms_client.conftest import write_profile
-from tests.unit.qkms_node.api.test_revocation import identify, is_served, issue, node  # noqa: F401
 
 from local_node import ALICE, BOB
+from profile_files import write_profile
 from qkms_client.cli.commands.access import revocation
 from qkms_client.cli.main import main
 from qkms_node.cli import recover_admin
 from qkms_node.cli.main import main as qkms_node
+from signing_node import identify, is_served, issue
+from signing_node import node as node
 
 pytestmark = pytest.mark.node
 
 
 @pytest.fixture
-def qkms(node, tmp_path, monkeypatch):  # noqa: F811
+def qkms(node, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     environment = {"QKMS_PROFILE": str(write_profile(node.profile(), tmp_path / "profile.toml"))}
     with structlog.testing.capture_logs():  # the node would write into the command's output
@@ -46,7 +47,7 @@ async def test_wrong_usage_revokes_nothing(qkms):
     assert json.loads((await qkms("cert revocations --json")).stdout) == []
 
 
-async def test_dry_run_revocation_and_repetition(qkms, node, tmp_path):  # noqa: F811
+async def test_dry_run_revocation_and_repetition(qkms, node, tmp_path):
     bob = issue(node, BOB, tmp_path / "bob")
     (tmp_path / "both.pem").write_bytes(bob.private_key.read_bytes() + bob.certificate.read_bytes())
     serial = identify(bob.certificate).serial
@@ -61,7 +62,7 @@ async def test_dry_run_revocation_and_repetition(qkms, node, tmp_path):  # noqa:
     assert "no such certificate" in (await qkms("cert revoke --principal typo")).stderr
 
 
-async def test_own_certificate_needs_a_confirmation(qkms, node, monkeypatch):  # noqa: F811
+async def test_own_certificate_needs_a_confirmation(qkms, node, monkeypatch):
     line = f"cert revoke --principal {ALICE.uri}"
     assert "REVOCATION_UNSAFE" in (await qkms(line)).stderr
     monkeypatch.setattr(revocation, "is_interactive", lambda: True)
@@ -72,7 +73,7 @@ async def test_own_certificate_needs_a_confirmation(qkms, node, monkeypatch):  #
     assert not await is_served(node.profile())
 
 
-async def test_recovery_without_a_new_certificate(qkms, node, monkeypatch):  # noqa: F811
+async def test_recovery_without_a_new_certificate(qkms, node, monkeypatch):
     monkeypatch.setattr(recover_admin, "load_config", lambda _: node.config)
 
     def recover(arguments):

@@ -9,13 +9,11 @@ from dataclasses import replace
 import pytest
 import structlog
 from click.testing import CliRunner
-from tests.unit.qkms_client.conftest import write_profile
-from tests.unit.qkms_node.api.test_revocation import is_served, node, renew  # noqa: F401
-from tests.unit.qkms_node.frontends.vault.test_tokens import USE, vault_node
 
 from ledger_world import request
 from local_node import BOB
 from openssl_pki import CA, OpensslPki, Pair, rsa_key
+from profile_files import write_profile
 from qkms.pki.hierarchy import parse_certificates
 from qkms_client import CertificateSelector, errors
 from qkms_client.cli.main import main
@@ -24,6 +22,9 @@ from qkms_node.ledger import commands
 from qkms_node.ledger.certificates.records import CertificateId, Selector, Source
 from qkms_node.ledger.members.cluster_version import SERVICES, SUPPORTED
 from qkms_node.service.access.tokens import generate_token, hash_token, token_id
+from signing_node import is_served, renew
+from signing_node import node as node
+from vault_node import USE, vault_node
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -249,7 +250,7 @@ async def test_copy_of_a_cluster_serial_is_another_certificate(site):
 
 
 @pytest.mark.parametrize("by_file", [True, False])
-async def test_certificate_of_a_company_ca_covers_its_renewals_and_no_twin(node, tmp_path, by_file):  # noqa: F811
+async def test_certificate_of_a_company_ca_covers_its_renewals_and_no_twin(node, tmp_path, by_file):
     pki = OpensslPki(tmp_path / "openssl")
     cas = [pki.make(name, None, CA) for name in ("first", "second")]
     with node.config.tls.ca.open("ab") as trusted:

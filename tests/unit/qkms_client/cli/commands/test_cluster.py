@@ -2,49 +2,26 @@
 
 import asyncio
 import json
-from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
-import structlog
-from click.testing import CliRunner, Result
-from tests.unit.qkms_client.conftest import write_profile
+from click.testing import CliRunner
 
+from cluster_commands import Line
+from cluster_commands import profile as profile
+from cluster_commands import qkms as qkms
+from cluster_commands import server as server
 from local_node import local_node
+from profile_files import write_profile
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms_client import Client
 from qkms_client.cli.main import main
-from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import EnrolSection
 
 pytestmark = pytest.mark.node
-
-Line = Callable[..., Result]
-
-
-@pytest.fixture(scope="module")
-def server() -> Iterator[MemoryServer]:
-    # The node runs in this process, where the commands' output is captured, so its log must not go there.
-    structlog.configure(logger_factory=structlog.ReturnLoggerFactory())
-    with MemoryServer(timeout_s=patient(15)) as running:
-        yield running
-    structlog.reset_defaults()
-
-
-@pytest.fixture
-def profile(server: MemoryServer, tmp_path: Path) -> Path:
-    return write_profile(server.profile("admin"), tmp_path / "profile.toml")
-
-
-@pytest.fixture
-def qkms(profile: Path) -> Line:
-    def run(*arguments: str) -> Result:
-        return CliRunner().invoke(main, ["cluster", *arguments, "--profile", str(profile)])
-
-    return run
 
 
 def test_adding_prints_the_command_to_run_on_the_new_machine(qkms: Line) -> None:

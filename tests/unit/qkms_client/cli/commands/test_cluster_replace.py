@@ -5,8 +5,10 @@ import time
 from types import SimpleNamespace
 
 import pytest
-from tests.unit.qkms_client.cli.commands.test_cluster import profile, qkms, server  # noqa: F401
 
+from cluster_commands import profile as profile
+from cluster_commands import qkms as qkms
+from cluster_commands import server as server
 from qkms_client import Client, errors
 from qkms_dev.cluster.waits import patient
 
@@ -17,12 +19,12 @@ ADDRESSES = ("--raft-address", "127.0.0.4:5", "--rpc-address", "127.0.0.4:6")
 
 
 @pytest.fixture
-def run(qkms):  # noqa: F811
+def run(qkms):
     yield lambda *more: qkms(*REPLACE, *ADDRESSES, "--server", "127.0.0.1:7", *more)
     qkms("remove", "node-4")
 
 
-def test_a_dry_run_changes_nothing(run, qkms):  # noqa: F811
+def test_a_dry_run_changes_nothing(run, qkms):
     assert run("--dry-run").stdout == "next: add node-4 as a learner\n"
     assert "node-4" not in qkms("members").stdout
 
@@ -67,7 +69,7 @@ def test_an_interruption_says_how_to_go_on(run, monkeypatch):
     assert "to go on: run the same command again" in stopped.stderr
 
 
-def test_bad_input_changes_nothing(run, qkms, tmp_path):  # noqa: F811
+def test_bad_input_changes_nothing(run, qkms, tmp_path):
     assert run("--ca", str(tmp_path)).exit_code == 2
     assert run("--host", "127.0.0.4").exit_code == 2
     assert "no node can enrol node-4" in qkms(*REPLACE, *ADDRESSES).stderr

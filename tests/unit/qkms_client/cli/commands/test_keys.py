@@ -17,8 +17,8 @@ from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.keywrap import aes_key_unwrap_with_padding
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
-from tests.unit.qkms_client.conftest import write_profile
 
+from profile_files import write_profile
 from qkms.crypto.wrapping import OAEP_HASHES, Method, WrappingPrivateKey, wrap
 from qkms_client.cli import failure
 from qkms_client.cli.main import main

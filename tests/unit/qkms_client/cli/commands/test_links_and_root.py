@@ -7,10 +7,11 @@ import re
 import grpc
 import pytest
 from click.testing import CliRunner
-from tests.unit.qkms_client.conftest import Refuse, header, write_profile
 
+from profile_files import write_profile
 from qkms.v1 import cluster_pb2, qkd_pb2
 from qkms_client.cli.main import main
+from scripted_nodes import Refuse, header
 
 
 @pytest.fixture

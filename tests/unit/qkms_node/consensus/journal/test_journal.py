@@ -5,8 +5,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.unit.qkms_node.consensus.toy_cluster import LONG_S
 
+from consensus_rigs.toy_cluster import LONG_S
 from qkms_node.consensus.engine import Limits, SyncObjReplica
 from qkms_node.consensus.journal.journal import DurableJournal
 from qkms_node.consensus.journal.listing import list_journal

@@ -5,20 +5,20 @@ import time
 from pathlib import Path
 
 import pytest
-from tests.unit.qkms_node.consensus.raft_world import MakeWorld, World, leader_of
-from tests.unit.qkms_node.consensus.test_simulated_faults import write
 
+from consensus_rigs.raft_world import MakeWorld, RaftWorld, leader_of
+from consensus_rigs.world_steps import write
 from qkms_node.consensus.journal.newcomer import accept_loss
 from qkms_node.consensus.journal.starts import Starts
 
 
-def go_back(world: World, name: str, since: str) -> None:
+def go_back(world: RaftWorld, name: str, since: str) -> None:
     folder = world.nodes[name].folder
     shutil.rmtree(folder)
     shutil.copytree(folder.with_name(since), folder)
 
 
-def keep(world: World, name: str, image: str) -> None:
+def keep(world: RaftWorld, name: str, image: str) -> None:
     folder = world.nodes[name].folder
     shutil.copytree(folder, folder.with_name(image))
 

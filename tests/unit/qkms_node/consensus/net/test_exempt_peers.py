@@ -3,8 +3,8 @@
 from dataclasses import replace
 
 import pytest
-from tests.unit.qkms_node.consensus.net.test_link_keys import ENCRYPTION, World, deliver
 
+from consensus_rigs.keyed_meshes import ENCRYPTION, MeshPair, deliver
 from qkms_node.consensus.model.messages import Probe
 
 REQUIRED = replace(ENCRYPTION, required=True)
@@ -13,7 +13,7 @@ ONE, TWO, THREE = "node-1", "node-2", "node-3"
 
 @pytest.fixture
 def world(authority, three_members):
-    made = World(authority, three_members)
+    made = MeshPair(authority, three_members)
     yield made
     for node in made.nodes.values():
         node.mesh.close()

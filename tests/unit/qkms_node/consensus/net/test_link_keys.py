@@ -1,6 +1,6 @@
 """QKD keys for the traffic between members: agreement, reuse, replacement and requirement, over real TLS."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any
@@ -8,144 +8,26 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.unit.qkms_node.consensus.net.test_mesh import Recorder, run
 
+from consensus_rigs.keyed_meshes import ENCRYPTION, MeshPair, deliver
 from qkms.tls import Session
-from qkms_dev.cluster.waits import patient
 from qkms_node.consensus.model.messages import Forward, Hello, KeyOffer, KeyResponse, Message, Probe
-from qkms_node.consensus.model.settings import Limits, LinkEncryption, Timing
+from qkms_node.consensus.model.settings import Limits, LinkEncryption
 from qkms_node.consensus.net.encrypted_frames import FrameDecryptor, FrameEncryptor
 from qkms_node.consensus.net.frames import ENCRYPTED, FrameReader, FrameRejected, frame, framed
-from qkms_node.consensus.net.mesh import Mesh
-from qkms_node.consensus.net.peer_keys import NOT_YET, PeerKey
 from qkms_node.keys.node_link import LinkCipher
 from qkms_node.keys.secret import QkdSecret
 
-TIMING = Timing(handshake_s=patient(2), reconnect_max_s=0.2, idle_s=patient(2))
-ENCRYPTION = LinkEncryption(retry_min_s=0.05, retry_max_s=0.1)
-
-
-class Quantum:
-    """The QKD links between all members: the named peer can collect each drawn key once."""
-
-    def __init__(self) -> None:
-        self.problem = ""
-        self.lies = False
-        self.late = 0
-        """The number of collections that come too early."""
-        self.can_wait: list[bool] = []
-        self.drawn: list[str] = []
-        self.stored: dict[tuple[str, str, str], bytes] = {}
-
-    def at(self, me: str) -> "Ends":
-        return Ends(self, me)
-
-
-class Ends:
-    """PeerKeys of one member; answers immediately, on the engine's thread."""
-
-    def __init__(self, quantum: Quantum, me: str) -> None:
-        self._quantum, self._me = quantum, me
-
-    def draw(self, peer: str, done: Callable[[PeerKey | str], None], can_wait: bool) -> None:
-        self._quantum.can_wait.append(can_wait)
-        if self._quantum.problem:
-            done(self._quantum.problem)
-            return
-        key_id = f"key-{len(self._quantum.drawn)}"
-        self._quantum.drawn.append(f"{self._me}>{peer}")
-        secret = key_id.encode().ljust(32)
-        self._quantum.stored[self._me, peer, key_id] = secret
-        done(PeerKey(key_id, QkdSecret(secret)))
-
-    def collect(self, peer: str, key_id: str, done: Callable[[QkdSecret | str], None]) -> None:
-        if self._quantum.late:
-            self._quantum.late -= 1
-            done(f"{NOT_YET}no such key")
-            return
-        found = self._quantum.stored.pop((peer, self._me, key_id), None)
-        if found and self._quantum.lies:
-            found = bytes([found[0] ^ 1]) + found[1:]
-        done(QkdSecret(found) if found else "no such key")
-
-
-class Node(Recorder):
-    """A mesh and its reports."""
-
-    def __init__(
-        self, me: str, world: "World", keys: Ends | None, encryption: LinkEncryption, limits: Limits | None
-    ) -> None:
-        self.reports: list[tuple[str, dict[str, Any]]] = []
-        tls = world.authority.node(me)
-        super().__init__(
-            Mesh(
-                me,
-                "dev",
-                tls,
-                TIMING,
-                limits or Limits(),
-                lambda event, **f: self.reports.append((event, f)),
-                keys=keys,
-                encryption=encryption,
-            )
-        )
-        self.mesh.admit(world.members)
-        self.mesh.bind(world.members[me])
-
-    def reported(self, event: str) -> list[dict[str, Any]]:
-        return [fields for name, fields in self.reports if name == event]
-
-
-class World:
-    """Two members and the links between them."""
-
-    def __init__(self, authority: Any, members: dict[str, str]) -> None:
-        self.authority, self.members, self.quantum = authority, dict(list(members.items())[:2]), Quantum()
-        self.nodes: dict[str, Node] = {}
-
-    def start(
-        self, me: str, *, keys: bool = True, encryption: LinkEncryption = ENCRYPTION, limits: Limits | None = None
-    ) -> Node:
-        if me in self.nodes:
-            self.nodes[me].mesh.close()
-        self.nodes[me] = Node(me, self, self.quantum.at(me) if keys else None, encryption, limits)
-        return self.nodes[me]
-
-    def run(self, until: Callable[[], object]) -> None:
-        run(list(self.nodes.values()), until)
-
-    def up(self) -> bool:
-        return all(node.up for node in self.nodes.values())
-
-    def encrypted(self) -> bool:
-        return self.up() and all(node.mesh.encrypted_peers for node in self.nodes.values())
-
-    def cut(self) -> None:
-        """Closes every connection; the members keep running."""
-        one = self.nodes["node-1"]
-        one.mesh.admit({})
-        self.run(lambda: not self.nodes["node-2"].up)
-        one.mesh.admit(self.members)
-
 
 @pytest.fixture
-def world(authority: Any, three_members: dict[str, str]) -> Iterator[World]:
-    made = World(authority, three_members)
+def world(authority: Any, three_members: dict[str, str]) -> Iterator[MeshPair]:
+    made = MeshPair(authority, three_members)
     yield made
     for node in made.nodes.values():
         node.mesh.close()
 
 
-def deliver(world: World, sender: str, receiver: str, number: int) -> None:
-    """Checks that a burst arrives complete and in order."""
-    sent: list[Message] = [Probe(number, seq) for seq in range(200)]
-    world.nodes[receiver].messages.clear()
-    world.nodes[sender].mesh.send(receiver, sent)
-    world.run(lambda: len(world.nodes[receiver].messages) == len(sent))
-    assert [m for _, m in world.nodes[receiver].messages] == sent
-
-
-def test_each_direction_gets_its_own_key(world: World) -> None:
+def test_each_direction_gets_its_own_key(world: MeshPair) -> None:
     one, two = world.start("node-1"), world.start("node-2")
     world.run(world.up)
     deliver(world, "node-1", "node-2", 1)
@@ -157,7 +39,7 @@ def test_each_direction_gets_its_own_key(world: World) -> None:
     assert [len(node.reported("consensus.link_sealed")) for node in (one, two)] == [1, 1]
 
 
-def test_a_reconnection_reuses_keys_and_a_restart_replaces_lost_ones(world: World) -> None:
+def test_a_reconnection_reuses_keys_and_a_restart_replaces_lost_ones(world: MeshPair) -> None:
     world.start("node-1")
     world.start("node-2")
     world.run(world.encrypted)
@@ -176,7 +58,7 @@ def test_a_reconnection_reuses_keys_and_a_restart_replaces_lost_ones(world: Worl
 
 
 @pytest.mark.parametrize(("late_s", "draws"), [(3600, 2), (0, 6)])
-def test_a_key_that_arrives_late_is_offered_again(world: World, late_s: float, draws: int) -> None:
+def test_a_key_that_arrives_late_is_offered_again(world: MeshPair, late_s: float, draws: int) -> None:
     world.quantum.late = 4
     for node in world.members:
         world.start(node, encryption=LinkEncryption(retry_min_s=0.05, retry_max_s=0.1, late_s=late_s))
@@ -185,14 +67,14 @@ def test_a_key_that_arrives_late_is_offered_again(world: World, late_s: float, d
 
 
 @pytest.mark.parametrize("required", [False, True])
-def test_only_a_required_first_key_cannot_wait(world: World, required: bool) -> None:
+def test_only_a_required_first_key_cannot_wait(world: MeshPair, required: bool) -> None:
     world.start("node-1", encryption=LinkEncryption(required=required, rekey_s=0.1))
     world.start("node-2", encryption=LinkEncryption(required=required))
     world.run(lambda: world.encrypted() and len(world.quantum.can_wait) > 3)
     assert world.quantum.can_wait.count(False) == 2 * required
 
 
-def test_a_readmitted_member_gets_a_new_key(world: World) -> None:
+def test_a_readmitted_member_gets_a_new_key(world: MeshPair) -> None:
     world.start("node-1")
     world.start("node-2")
     world.run(world.encrypted)
@@ -202,7 +84,7 @@ def test_a_readmitted_member_gets_a_new_key(world: World) -> None:
 
 
 @pytest.mark.parametrize("bound", [{"rekey_bytes": 5_000}, {"rekey_s": 0.2}], ids=str)
-def test_a_key_is_replaced_in_use(world: World, bound: dict[str, Any]) -> None:
+def test_a_key_is_replaced_in_use(world: MeshPair, bound: dict[str, Any]) -> None:
     encryption = LinkEncryption(retry_min_s=0.05, retry_max_s=0.1, **bound)
     one = world.start("node-1", encryption=encryption)
     world.start("node-2")
@@ -214,7 +96,7 @@ def test_a_key_is_replaced_in_use(world: World, bound: dict[str, Any]) -> None:
     assert one.losses == 0
 
 
-def test_the_old_key_stays_in_use_while_no_new_one_is_available(world: World) -> None:
+def test_the_old_key_stays_in_use_while_no_new_one_is_available(world: MeshPair) -> None:
     one = world.start("node-1", encryption=LinkEncryption(rekey_s=0.1, retry_min_s=0.05, retry_max_s=0.1))
     world.start("node-2")
     world.run(world.encrypted)
@@ -225,7 +107,7 @@ def test_the_old_key_stays_in_use_while_no_new_one_is_available(world: World) ->
     assert one.losses == 0
 
 
-def test_prefer_qkd_uses_tls_alone_until_keys_are_available(world: World) -> None:
+def test_prefer_qkd_uses_tls_alone_until_keys_are_available(world: MeshPair) -> None:
     world.quantum.problem = "the fibre is cut"
     one = world.start("node-1")
     world.start("node-2")
@@ -238,7 +120,7 @@ def test_prefer_qkd_uses_tls_alone_until_keys_are_available(world: World) -> Non
     assert len(one.reported("consensus.link_key_missing")) == 1, "reported once, not with each attempt"
 
 
-def test_a_key_that_differs_between_the_ends_is_not_used(world: World) -> None:
+def test_a_key_that_differs_between_the_ends_is_not_used(world: MeshPair) -> None:
     world.quantum.lies = True
     one = world.start("node-1")
     two = world.start("node-2")
@@ -255,7 +137,7 @@ def test_a_key_that_differs_between_the_ends_is_not_used(world: World) -> None:
     assert one.losses == two.losses == 0
 
 
-def test_a_replacement_that_differs_leaves_the_key_in_use(world: World) -> None:
+def test_a_replacement_that_differs_leaves_the_key_in_use(world: MeshPair) -> None:
     one = world.start("node-1", encryption=LinkEncryption(rekey_s=0.1, retry_min_s=0.05, retry_max_s=0.1))
     world.start("node-2")
     world.run(world.encrypted)
@@ -266,7 +148,7 @@ def test_a_replacement_that_differs_leaves_the_key_in_use(world: World) -> None:
     assert one.losses == 0
 
 
-def test_require_qkd_allows_no_traffic_without_keys(world: World) -> None:
+def test_require_qkd_allows_no_traffic_without_keys(world: MeshPair) -> None:
     world.quantum.problem = "the fibre is cut"
     one = world.start("node-1", encryption=LinkEncryption(required=True, retry_min_s=0.05, retry_max_s=0.1))
     two = world.start("node-2")
@@ -280,14 +162,14 @@ def test_require_qkd_allows_no_traffic_without_keys(world: World) -> None:
     deliver(world, "node-2", "node-1", 2)
 
 
-def test_a_member_without_qkd_is_told_what_to_change(world: World) -> None:
+def test_a_member_without_qkd_is_told_what_to_change(world: MeshPair) -> None:
     world.start("node-1", encryption=LinkEncryption(required=True, retry_min_s=0.05, retry_max_s=0.1))
     two = world.start("node-2", keys=False)
     world.run(lambda: any("prefer_qkd" in f["problem"] for f in two.reported("consensus.stranger_refused")))
     assert not two.up
 
 
-def test_prefer_qkd_works_with_a_peer_without_qkd(world: World) -> None:
+def test_prefer_qkd_works_with_a_peer_without_qkd(world: MeshPair) -> None:
     one = world.start("node-1")
     world.start("node-2", keys=False)
     world.run(lambda: world.up() and one.reported("consensus.link_key_missing"))
@@ -296,7 +178,7 @@ def test_prefer_qkd_works_with_a_peer_without_qkd(world: World) -> None:
     deliver(world, "node-2", "node-1", 2)
 
 
-def test_frames_of_the_maximum_size_can_be_encrypted(world: World) -> None:
+def test_frames_of_the_maximum_size_can_be_encrypted(world: MeshPair) -> None:
     limits = Limits(frame_bytes=300_000)
     world.start("node-1", limits=limits)
     two = world.start("node-2", limits=limits)

@@ -3,8 +3,7 @@
 from contextlib import nullcontext
 from dataclasses import replace
 
-from tests.unit.qkms_node.consensus.net.test_mesh import closing, run, start
-
+from consensus_rigs.meshes import closing, run, start
 from ledger_world import World, request
 from qkms_node.access.revocations import explain_peer_refusal
 from qkms_node.consensus.net import mesh

@@ -1,14 +1,14 @@
 """With clocks that are wrong by years, in either direction, the log's timestamps follow the majority of voters."""
 
 import pytest
-from tests.unit.qkms_node.consensus.raft_world import MakeWorld, World, leader_of
 
+from consensus_rigs.raft_world import MakeWorld, RaftWorld, leader_of
 from qkms_node.consensus.model.messages import Clock
 
 YEARS_MS = 30 * 365 * 86_400_000
 
 
-def stamped(world: World, name: str) -> float:
+def stamped(world: RaftWorld, name: str) -> float:
     """Commits a command; returns the difference between its timestamp and the true time, in seconds."""
     proposal = world.propose(name)
     assert world.run(10, until=lambda: isinstance(proposal.result, bytes))

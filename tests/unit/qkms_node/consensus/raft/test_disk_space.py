@@ -1,12 +1,12 @@
 """Disks that are low on space: the cluster takes writes as long as one voter has enough."""
 
-from tests.unit.qkms_node.consensus.raft_world import MakeWorld, World, leader_of
-from tests.unit.qkms_node.consensus.test_simulated_faults import others, write
+from consensus_rigs.raft_world import MakeWorld, RaftWorld, leader_of
+from consensus_rigs.world_steps import others, write
 
 FULL, SHORT = 999, 3_999  # the floor of these worlds is 1,000 bytes
 
 
-def leads(world: World, name: str) -> bool:
+def leads(world: RaftWorld, name: str) -> bool:
     raft = world.nodes[name].raft
     assert raft is not None
     return all(node.raft is not None and node.raft.core.leader == name for node in world.nodes.values())

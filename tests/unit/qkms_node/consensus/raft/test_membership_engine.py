@@ -3,8 +3,8 @@
 from pathlib import Path
 
 import pytest
-from tests.unit.qkms_node.consensus.raft.test_raft_rules import Member, entry
 
+from consensus_rigs.single_member import Member, entry
 from qkms_node.consensus.model.change_rules import Change
 from qkms_node.consensus.model.configuration import Configuration
 from qkms_node.consensus.model.entries import Entry, encode_configuration

@@ -3,9 +3,9 @@
 from pathlib import Path
 
 import pytest
-from tests.unit.qkms_node.consensus.conftest import Clock
-from tests.unit.qkms_node.consensus.raft.test_raft_rules import Member, entry
 
+from consensus_rigs.engine_clock import EngineClock
+from consensus_rigs.single_member import Member, entry
 from qkms_node.consensus.model.messages import (
     Append,
     AppendResponse,
@@ -63,7 +63,7 @@ def propose(member: Member) -> Proposal:
     return proposal
 
 
-def test_the_commit_index_travels_with_the_next_entries(tmp_path: Path, clock: Clock) -> None:
+def test_the_commit_index_travels_with_the_next_entries(tmp_path: Path, clock: EngineClock) -> None:
     member = leader(tmp_path)
     for _ in range(2):
         propose(member)
@@ -75,7 +75,7 @@ def test_the_commit_index_travels_with_the_next_entries(tmp_path: Path, clock: C
     assert not [m for _, m in member.sent if isinstance(m, Commit)]
 
 
-def test_the_commit_index_is_sent_soon_if_no_entries_follow(tmp_path: Path, clock: Clock) -> None:
+def test_the_commit_index_is_sent_soon_if_no_entries_follow(tmp_path: Path, clock: EngineClock) -> None:
     member = leader(tmp_path)
     propose(member)
     member.raft.tick()
@@ -89,7 +89,9 @@ def test_the_commit_index_is_sent_soon_if_no_entries_follow(tmp_path: Path, cloc
     assert member.raft.tick() > wait
 
 
-def test_a_follower_with_waiting_callers_gets_the_commit_index_immediately(tmp_path: Path, clock: Clock) -> None:
+def test_a_follower_with_waiting_callers_gets_the_commit_index_immediately(
+    tmp_path: Path, clock: EngineClock
+) -> None:
     member = leader(tmp_path)
     member.raft.receive("n3", Forward(1, [b"command"]))
     member.raft.tick()
@@ -98,7 +100,7 @@ def test_a_follower_with_waiting_callers_gets_the_commit_index_immediately(tmp_p
     assert [to for to, m in member.sent if isinstance(m, Commit)] == ["n3"]
 
 
-def test_the_commit_index_arrives_before_the_read_index(tmp_path: Path, clock: Clock) -> None:
+def test_the_commit_index_arrives_before_the_read_index(tmp_path: Path, clock: EngineClock) -> None:
     member = leader(tmp_path)
     propose(member)
     member.raft.tick()
@@ -138,7 +140,7 @@ def test_acknowledged_entries_are_durable(tmp_path: Path, monkeypatch: pytest.Mo
     assert isinstance(member.sent[0][1], AppendResponse)
 
 
-def test_proposals_unanswered_by_a_deposed_leader_end_soon(tmp_path: Path, clock: Clock) -> None:
+def test_proposals_unanswered_by_a_deposed_leader_end_soon(tmp_path: Path, clock: EngineClock) -> None:
     """A leader that is cut off is silent, and its connection counts as lost only much later."""
     member = Member(tmp_path)
     member.raft.receive("n2", Append(3, 1, 1, 0, 1, []))

@@ -1,7 +1,8 @@
 """A leader that chooses its successor skips the excluded members."""
 
 import pytest
-from tests.unit.qkms_node.consensus.raft_world import leader_of
+
+from consensus_rigs.raft_world import leader_of
 
 
 @pytest.mark.parametrize("reason", ["stopping", "disk", "named"])

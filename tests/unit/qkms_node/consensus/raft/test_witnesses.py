@@ -2,8 +2,8 @@
 
 import msgspec
 import pytest
-from tests.unit.qkms_node.consensus.raft_world import leader_of
 
+from consensus_rigs.raft_world import leader_of
 from qkms_node.consensus.model import messages as m
 from qkms_node.consensus.model.change_rules import Change, changed
 from qkms_node.consensus.model.configuration import Configuration, LoggedConfiguration

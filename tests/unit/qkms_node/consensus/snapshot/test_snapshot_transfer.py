@@ -5,11 +5,11 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 
 import pytest
-from tests.unit.qkms_node.consensus.raft.test_raft_rules import Member, entry
-from tests.unit.qkms_node.consensus.raft_world import MakeWorld, World, leader_of
-from tests.unit.qkms_node.consensus.test_simulated_faults import others, term_of, write
-from tests.unit.qkms_node.consensus.world_parts import History, Machine
 
+from consensus_rigs.raft_world import MakeWorld, RaftWorld, leader_of
+from consensus_rigs.single_member import Member, entry
+from consensus_rigs.world_parts import History, Machine
+from consensus_rigs.world_steps import others, term_of, write
 from qkms_node.consensus.model.messages import Append, AppendResponse, SnapshotChunk, SnapshotResponse
 from qkms_node.consensus.model.replica import Role
 from qkms_node.consensus.snapshot import snapshot_store
@@ -201,7 +201,7 @@ def test_parts_of_two_snapshots_are_not_mixed(tmp_path: Path) -> None:
     assert is_whole(store, other)
 
 
-def one_behind(make_world: MakeWorld) -> tuple[World, str]:
+def one_behind(make_world: MakeWorld) -> tuple[RaftWorld, str]:
     """A cluster, and a stopped member that will need a snapshot."""
     world = make_world()
     leader = leader_of(world)

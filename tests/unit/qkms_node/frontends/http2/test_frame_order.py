@@ -10,8 +10,8 @@ import pytest
 from h2 import events
 from h2.connection import H2Connection
 from h2.settings import SettingCodes
-from tests.unit.qkms_node.frontends.http2.test_http2 import Echo, Wire, begun, content, request
 
+from http2_connection import Echo, Wire, begun, content, request
 from qkms_node.frontends.http2 import frames as f
 from qkms_node.frontends.http2.connection import MAX_UNREAD, Connection
 from qkms_node.frontends.http2.sending import message

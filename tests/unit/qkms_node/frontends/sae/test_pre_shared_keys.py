@@ -8,7 +8,6 @@ from subprocess import PIPE
 
 import pytest
 from OpenSSL import SSL
-from tests.unit.qkms_node.frontends.sae.test_api import PAIRS, A, B, http, serving
 
 from qkms.crypto import der
 from qkms.pki.development import DevelopmentPki, Identity
@@ -16,6 +15,7 @@ from qkms.tls import Context, Session, TlsFilesError, server_context
 from qkms.tls.psk import build_psk_context, read_psks
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule
+from sae_node import PAIRS, A, B, http, serving
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

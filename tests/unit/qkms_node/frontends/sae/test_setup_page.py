@@ -11,9 +11,9 @@ import httpx
 import pytest
 from click.testing import CliRunner
 from cryptography.hazmat.primitives import serialization
-from tests.unit.qkms_client.conftest import write_profile
 
 from local_node import local_node
+from profile_files import write_profile
 from qkms.fs.atomic import write_durably
 from qkms.pki.development import Identity
 from qkms_client.cli.main import main

@@ -5,7 +5,6 @@ from base64 import b64decode, b64encode
 from unittest.mock import AsyncMock
 
 import pytest
-from tests.unit.qkms_node.keys.test_key_vectors import cases
 
 from frontend_node import frontend_node
 from local_node import ALICE, ANYTHING, BOB
@@ -15,6 +14,7 @@ from qkms_node.config import sections
 from qkms_node.service.crypto.transit_encryption import MAX_PLAINTEXT_BYTES
 from qkms_node.service.keys.versions import Versions
 from vault_backups import make_backup
+from vector_files import cases
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -6,12 +6,12 @@ import time
 
 import hvac
 import pytest
-from tests.unit.qkms_node.api.test_outdated_ledger import lag
 
 from frontend_node import frontend_node
 from issuers import PRINCIPAL, Issuer
 from ledger_world import request
 from local_node import ALICE
+from outdated_ledger import lag
 from qkms_client import CertificateSelector, Rule
 from qkms_node.config import sections
 from qkms_node.frontends.vault.logins import MAX_BODY

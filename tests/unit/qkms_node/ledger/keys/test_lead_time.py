@@ -3,8 +3,8 @@
 from itertools import pairwise
 
 import pytest
-from tests.unit.qkms_node.service.restore.test_replay import catch_up, save, texts
 
+from audit_replay import catch_up, save, texts
 from lead_time_world import KEY, LEAD_MS, PERIOD_MS, LeadTimeWorld
 from ledger_world import NODES, request
 from qkms_node.keys.grade import Grade

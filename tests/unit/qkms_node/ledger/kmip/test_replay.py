@@ -2,9 +2,9 @@
 
 import pytest
 from msgspec.structs import replace
-from tests.unit.qkms_node.ledger.kmip.test_model import build_record, creation
-from tests.unit.qkms_node.service.restore.test_replay import begin, catch_up, save, texts
 
+from audit_replay import begin, catch_up, save, texts
+from ledger_models.kmip_objects import build_record, creation
 from ledger_world import request
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.kmip.records import Restrictions

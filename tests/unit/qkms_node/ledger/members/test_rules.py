@@ -4,40 +4,22 @@ import hashlib
 
 import pytest
 
-from ledger_world import HOUR_MS, NODES, World, request, seeded, share
+from ledger_world import HOUR_MS, NODES, World, request, share
+from members_world import TOKEN, adding, founder
+from members_world import world as world
 from qkms_node.consensus.model import change_rules
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.members import rules
-from qkms_node.ledger.members.records import MemberRecord, MemberRole
+from qkms_node.ledger.members.records import MemberRole
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.store.snapshot import digest, restore, snapshot
 
-TOKEN = hashlib.sha256(b"token").digest()
 CSR = hashlib.sha256(b"csr").digest()
-
-
-def founder(node_id: str) -> MemberRecord:
-    return MemberRecord(node_id, f"{node_id}:1", f"{node_id}:2", node_id, MemberRole.VOTER)
-
-
-def adding(node_id: str = "node-4", tag: str = "", token: bytes = TOKEN, host: str = "") -> c.AddMember:
-    host = host or node_id
-    return c.AddMember(request(tag), node_id, f"{host}:1", f"{host}:2", host, token, HOUR_MS if token else 0)
 
 
 def redeeming(csr: bytes = CSR, token: bytes = TOKEN, node_id: str = "node-4", tag: str = "") -> c.RedeemToken:
     return c.RedeemToken(request(tag), node_id, token, csr, b"certificate for " + csr[:4])
-
-
-@pytest.fixture
-def world() -> World:
-    """A cluster of three founding members with an active root."""
-    world = seeded()
-    world.do(c.BootstrapMembers(tuple(founder(n) for n in NODES)))
-    for node in NODES:
-        world.do(c.RegisterNode(node, b"m", b"x"))
-    return world
 
 
 def joined(world: World, node_id: str = "node-4") -> None:

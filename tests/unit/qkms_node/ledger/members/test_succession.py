@@ -2,9 +2,10 @@
 
 from msgspec import UNSET
 from msgspec.structs import replace
-from tests.unit.qkms_node.ledger.members.test_rules import adding, world  # noqa: F401
 
 from ledger_world import request
+from members_world import adding
+from members_world import world as world
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.members.cluster_version import RECOVERY, required_version
 from qkms_node.ledger.members.records import MemberRole
@@ -16,14 +17,14 @@ def succeeding(old, new="node-4"):
     return replace(adding(new, token=b""), replaces=old)
 
 
-def test_older_nodes_never_see_a_successor_or_a_former_member(world):  # noqa: F811
+def test_older_nodes_never_see_a_successor_or_a_former_member(world):
     assert (required_version(succeeding("node-1")), required_version(adding())) == (RECOVERY, 1)
     assert b"replaces" not in c.encode_command(adding())
     world.do(c.RemoveMember(request(), "node-1"))
     assert not world.state.former_members
 
 
-def test_a_learner_becomes_a_successor_but_a_voter_does_not(world):  # noqa: F811
+def test_a_learner_becomes_a_successor_but_a_voter_does_not(world):
     world.do(c.RaiseVersion(RECOVERY))
     world.do(adding())
     assert world.do(succeeding("node-9")).code == "MEMBER_NOT_FOUND"
@@ -35,7 +36,7 @@ def test_a_learner_becomes_a_successor_but_a_voter_does_not(world):  # noqa: F81
     assert world.state.members["node-4"].replaces is UNSET, "the new node-1 is another member"
 
 
-def test_a_return_that_was_given_up_can_be_tried_again(world):  # noqa: F811
+def test_a_return_that_was_given_up_can_be_tried_again(world):
     world.do(c.RaiseVersion(RECOVERY))
     world.do(c.RemoveMember(request(), "node-1"))
     world.do(succeeding("node-1", "node-1"))
@@ -43,7 +44,7 @@ def test_a_return_that_was_given_up_can_be_tried_again(world):  # noqa: F811
     assert world.state.former_members["node-1"].member.role is MemberRole.VOTER
 
 
-def test_only_the_last_removed_members_are_kept(world):  # noqa: F811
+def test_only_the_last_removed_members_are_kept(world):
     world.do(c.RaiseVersion(RECOVERY))
     names = [f"spare-{number}" for number in range(MAX_FORMER + 2, 0, -1)]
     for name in names:

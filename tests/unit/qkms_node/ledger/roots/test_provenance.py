@@ -5,12 +5,10 @@ from msgspec.structs import replace
 
 from ledger_world import NODES, World, new, request, seeded, share
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.roots.provenance import MAX_NAME, MAX_RELAYS, Provenance, provenance_of, would_worsen
 from qkms_node.ledger.roots.records import EpochState
-
-KEY = "payments"
+from rewrapping import KEY, rewrap, version
 
 
 def create(world: World, *, refuses: bool = True, versions: int = 1) -> c.Outcome:
@@ -29,17 +27,6 @@ def share_anew(world: World, epoch: int, *relays: str, qkd_key_id: str = "") -> 
     world.do(c.RejectEnvelope(epoch, "node-3", world.state.roots[epoch].shares["node-3"].sealed, "lost"))
     key_id = qkd_key_id or f"again-{world.time_ms}"
     return world.do(c.ReplaceEnvelope(epoch, share("node-3", b"again", key_id, relays)))
-
-
-def rewrap(world: World, number: int = 1) -> bool:
-    """Tries to move a version to the active epoch; returns True if it was moved."""
-    under = world.state.versions[KEY, number].epoch
-    moved = c.RewrapVersions(world.state.active_epoch, (c.Rewrapped(KEY, number, under, b"again"),))
-    return world.do(moved).changed
-
-
-def version(world: World, number: int = 1) -> VersionRecord:
-    return world.state.versions[KEY, number]
 
 
 def held(world: World, epoch: int) -> bool:

@@ -4,7 +4,6 @@ from math import nan
 
 import pytest
 from msgspec.structs import replace
-from tests.unit.qkms_node.ledger.roots.test_provenance import KEY, rewrap, version
 
 from ledger_world import NODES, World, new, request, seeded, share
 from qkms_node.keys.grade import Grade
@@ -18,6 +17,7 @@ from qkms_node.ledger.roots.provenance import (
     would_worsen,
 )
 from qkms_node.ledger.roots.records import QBER_UNREPORTED, EpochState
+from rewrapping import KEY, rewrap, version
 
 LIMIT = 0.03
 

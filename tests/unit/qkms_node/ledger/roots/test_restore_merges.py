@@ -3,12 +3,12 @@
 import pytest
 from msgspec import UNSET
 
+from ledger_restore import restore
 from ledger_world import HOUR_MS, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.certificates.matching import find_revocation
 from qkms_node.ledger.certificates.records import CertificateId, Selector, Source
 from qkms_node.ledger.members.records import MemberRecord, MemberRole
-from qkms_node.ledger.store.snapshot import snapshot
 
 ISSUER = "ab" * 32
 SHOP = CertificateId("f1", "0A", "shop", 5, (ISSUER,))
@@ -19,11 +19,6 @@ def begin(version, name):
     world.do(c.RaiseVersion(version))
     world.do(c.CreateToken(request(), name, "vault", HOUR_MS))
     return world
-
-
-def restore(source, target, now_ms):
-    target.do(c.RestorePart("r", 0, tuple(snapshot(source.state)), {1: b"own"}))
-    assert target.do(c.FinishRestore(request(), "r", 1, "node-1", ("node-1",), True, now_ms)).changed
 
 
 @pytest.mark.parametrize(("version", "tokens"), [(7, {"own"}), (8, {"own", "saved"})])

@@ -5,7 +5,6 @@ import json
 import lzma
 
 import pytest
-from tests.unit.qkms_node.ledger.test_recorded_logs import RECORDED
 
 from ledger_world import World, request, seeded
 from qkms_node.ledger import commands as c
@@ -13,6 +12,7 @@ from qkms_node.ledger.access.records import RuleRecord
 from qkms_node.ledger.apply import apply
 from qkms_node.ledger.state import State
 from qkms_node.ledger.store.references import missing_record
+from vector_files import RECORDED
 
 
 def test_recorded_states_have_no_missing_records() -> None:

@@ -5,8 +5,8 @@ from types import SimpleNamespace as Given
 
 import pytest
 from msgspec.structs import replace
-from tests.unit.qkms_node.ledger.roots.test_exposure import protected
 
+from ledger_models.exposures import protected
 from ledger_world import request
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c

@@ -5,9 +5,9 @@ import time
 
 import pytest
 from prometheus_client import generate_latest
-from tests.unit.qkms_node.api.test_calls import refusal
 
 from eventually import eventually
+from grpc_errors import refusal
 from issuers import DISCOVERY, Issuer, issuer_server, login_node
 from qkms_dev.cluster.waits import patient
 from qkms_node.service.logins import fetching, issuer_keys

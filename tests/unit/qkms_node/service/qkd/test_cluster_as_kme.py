@@ -4,11 +4,11 @@ import time
 from contextlib import AsyncExitStack
 
 import pytest
-from tests.unit.qkms_qkd.allow_all import AllowAll
-from tests.unit.qkms_qkd.certificates import TestAuthority
-from tests.unit.qkms_qkd.scripted_kme import container, scripted_kme
 
 from frontend_node import frontend_node
+from kmes.allow_all import AllowAll
+from kmes.certificates import TestAuthority
+from kmes.scripted_kme import container, scripted_kme
 from local_node import ALICE, BOB
 from qkms_dev.cluster.waits import patient
 from qkms_node.service.qkd.link_policy import LinkPolicy, LinkTerms

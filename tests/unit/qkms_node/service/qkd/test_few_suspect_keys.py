@@ -2,11 +2,11 @@
 
 import time
 
-from tests.unit.qkms_node.service.qkd.test_link_keys import LATER_S, Site
+from monitored_link import LATER_S, MonitoredSite
 
 
 async def test_a_good_key_is_found_behind_a_few_suspect_ones() -> None:
-    site = Site()
+    site = MonitoredSite()
     came_s = await site.attacked()
     fresh = time.time() + LATER_S
     site.store.distilled = [*[came_s] * 5, *[fresh] * 3]

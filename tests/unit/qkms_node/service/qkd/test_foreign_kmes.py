@@ -11,9 +11,9 @@ from enum import IntEnum
 import msgspec
 import pytest
 from aiohttp import web
-from tests.unit.qkms_qkd.certificates import TestAuthority
-from tests.unit.qkms_qkd.scripted_kme import container, scripted_kme
 
+from kmes.certificates import TestAuthority
+from kmes.scripted_kme import container, scripted_kme
 from qkms.v1 import qkd_pb2
 from qkms_node.api.convert import link_messages
 from qkms_node.assembly.links import make_links

@@ -3,12 +3,11 @@
 import asyncio
 import json
 import time
-from collections.abc import Sequence
 
 import pytest
 
 from ledger_world import World, seeded
-from qkms_node.config.qkd import AlarmsSection
+from monitored_link import LATER_S, OLD, MonitoredSite
 from qkms_node.consensus.memory_replica import LocalReplica
 from qkms_node.consensus.net.peer_keys import NOT_YET, PeerKey
 from qkms_node.keys.grade import Grade
@@ -18,90 +17,23 @@ from qkms_node.ledger.roots.records import AlarmKind, AlarmSeverity, alarm_name
 from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.qkd.link_keys import LinkKeySource
-from qkms_node.service.qkd.links import Links
-from qkms_node.service.qkd.monitoring.findings import Thresholds
-from qkms_node.service.qkd.monitoring.monitor import LinkMonitor, collect_metrics
+from qkms_node.service.qkd.monitoring.monitor import collect_metrics
 from qkms_node.service.qkd.monitoring.reporting import PAUSE_S, AlarmReporter
 from qkms_node.service.qkd.monitoring.sample import LinkSample
 from qkms_node.telemetry.links import LinkState
 from qkms_node.telemetry.metrics import Metrics
-from qkms_qkd.admission import AdmissionRules
 from qkms_qkd.errors import LinkError
 from qkms_qkd.etsi014.reading import read_keys
 from qkms_qkd.http.responses import HttpResponse
-from qkms_qkd.link import LinkStatus, QkdKey
 from qkms_qkd.topology import parse_topology
 from qkms_qkd.topology.evaluation import evaluate_topology
 from topologies import edit_example
 
-# Distillation time, an hour ago, from before the first sample.
-OLD = time.time() - 3600
-# How long after an attack good keys are distilled. A KME reports ages, so a pause between a request and its answer
-# widens the time in which a key may have been distilled.
-LATER_S = 60.0
 RISE, MAJOR, CLEARED = AlarmKind.QBER_RISE, AlarmSeverity.MAJOR, AlarmSeverity.CLEARED
 
 
-class Store:
-    """A KME's store for one link, with the age and relays of each key, oldest first."""
-
-    def __init__(self) -> None:
-        self.qber = 0.033
-        self.up = True
-        self.distilled: list[float | None] = []
-        self.relays: tuple[str, ...] = ()
-        self.peer_sae = "peer"
-
-    async def status(self) -> LinkStatus:
-        return LinkStatus("peer", "kme-1", "kme-2", 256, len(self.distilled), 100, 128, qber=self.qber, up=self.up)
-
-    async def draw(self, number: int = 1, size_bits: int = 256) -> list[QkdKey]:
-        if len(self.distilled) < number:
-            raise LinkError("kme-1", "STORE_EXHAUSTED", "has too few")
-        taken, self.distilled = self.distilled[:number], self.distilled[number:]
-        ages = [None if at is None else time.time() - at for at in taken]
-        return [QkdKey(f"k-{at}", bytes(32), age, self.relays) for at, age in zip(taken, ages, strict=True)]
-
-    async def collect(self, key_ids: Sequence[str], size_bits: int = 256) -> list[QkdKey]:
-        return await self.draw(1)
-
-    async def close(self) -> None:
-        pass
-
-
-class Site:
-    """A node with one link whose baseline is known."""
-
-    def __init__(self, min_store: int = 0, clear_after: int = 3, *, allow_relays: bool = False) -> None:
-        self.store = Store()
-        alarms = AlarmsSection(qber_baseline=0.033, clear_after=clear_after)
-        self.monitor = LinkMonitor(Thresholds(alarms, 0.11, min_store), kme_id="kme-1")
-        rules = AdmissionRules(allow_relays=allow_relays)
-        self.links = Links("kme-1", {"peer": self.store}, rules, poll_s=60, monitor=self.monitor)
-
-    async def draw(self) -> str:
-        return (await self.links.draw("peer"))[0]
-
-    async def attacked(self) -> float:
-        """Simulates an attack that begins and ends; returns a time during it."""
-        self.store.distilled = [OLD] * 50
-        await self.links.poll()
-        await asyncio.sleep(0.01)
-        self.store.qber, came_s = 0.057, time.time()
-        await self.links.poll()
-        assert not self.links.usable("peer")
-        assert "QBER_RISE" in self.links.problem("peer")
-        with pytest.raises(LinkError, match="QBER_TOO_HIGH"):
-            await self.draw()
-        self.store.qber = 0.033
-        for _ in range(3):
-            await self.links.poll()
-        assert self.links.usable("peer")
-        return came_s
-
-
 async def test_keys_distilled_during_an_attack_are_discarded() -> None:
-    site = Site()
+    site = MonitoredSite()
     came_s = await site.attacked()
     fresh = time.time() + LATER_S
     site.store.distilled = [OLD, *[came_s] * 40, *[fresh] * 40]
@@ -111,7 +43,7 @@ async def test_keys_distilled_during_an_attack_are_discarded() -> None:
 
 
 async def test_a_store_full_of_suspect_keys_is_emptied_in_bounded_attempts() -> None:
-    site = Site()
+    site = MonitoredSite()
     came_s = await site.attacked()
     site.store.distilled = [came_s] * 1_000
     with pytest.raises(LinkError, match="KEY_SUSPECT"):
@@ -121,7 +53,7 @@ async def test_a_store_full_of_suspect_keys_is_emptied_in_bounded_attempts() -> 
 
 async def test_keys_that_are_too_old_are_discarded() -> None:
     """For example in a store that was full for days, or with a wrong clock at the KME."""
-    site = Site()
+    site = MonitoredSite()
     await site.links.poll()
     fresh = time.time()
     site.store.distilled = [*[time.time() - 2 * 86_400] * 300, *[fresh] * 40]
@@ -137,7 +69,7 @@ async def test_keys_that_are_too_old_are_discarded() -> None:
 async def test_the_stock_of_a_cut_link_lasts_as_long_as_the_planner_says(stored_keys: int) -> None:
     [cut] = evaluate_topology(parse_topology(edit_example("one-link", {"links.0.stored_keys": stored_keys}))).cuts
     assert cut.is_age_limited is (stored_keys == 5_000)
-    site = Site()
+    site = MonitoredSite()
     site.store.up, site.store.qber = False, 0.5
     # At the cut, a key may have been in store for a day.
     last_s = time.time() - cut.stores_last_s - 86_400 + LATER_S
@@ -146,7 +78,7 @@ async def test_the_stock_of_a_cut_link_lasts_as_long_as_the_planner_says(stored_
 
 
 async def test_a_cut_link_supplies_no_key_from_an_attack_or_from_after_the_cut() -> None:
-    site = Site()
+    site = MonitoredSite()
     came_s = await site.attacked()
     site.store.up, site.store.qber = False, 0.5
     site.store.distilled = [came_s, OLD]
@@ -159,12 +91,12 @@ async def test_a_cut_link_supplies_no_key_from_an_attack_or_from_after_the_cut()
 
 async def test_a_missing_key_is_reported_to_the_peer_as_late() -> None:
     collected: asyncio.Queue[object] = asyncio.Queue()
-    LinkKeySource(Site().links).collect("peer", "k", collected.put_nowait)
+    LinkKeySource(MonitoredSite().links).collect("peer", "k", collected.put_nowait)
     assert str(await collected.get()).startswith(NOT_YET)
 
 
 async def test_a_kept_key_serves_the_next_root_once_unless_an_alarm_comes_first() -> None:
-    site = Site()
+    site = MonitoredSite()
     site.store.distilled = [OLD]
     site.links.keep("peer", key := await site.links.draw("peer"))
     with pytest.raises(LinkError, match="STORE_EXHAUSTED"):
@@ -179,7 +111,7 @@ async def test_a_kept_key_serves_the_next_root_once_unless_an_alarm_comes_first(
 
 
 async def test_a_key_drawn_for_one_purpose_is_refused_for_another() -> None:
-    site = Site()
+    site = MonitoredSite()
     site.store.distilled = [OLD, OLD, OLD]
     source = LinkKeySource(site.links)
     drawn: asyncio.Queue[object] = asyncio.Queue()
@@ -193,7 +125,7 @@ async def test_a_key_drawn_for_one_purpose_is_refused_for_another() -> None:
 
 
 async def test_a_peer_does_not_collect_a_suspect_key() -> None:
-    site = Site()
+    site = MonitoredSite()
     came_s = await site.attacked()
     site.store.distilled = [came_s]
     with pytest.raises(LinkError, match="KEY_SUSPECT"):
@@ -201,7 +133,7 @@ async def test_a_peer_does_not_collect_a_suspect_key() -> None:
 
 
 async def test_a_key_of_unknown_age_is_suspect_only_while_the_alarm_is_raised() -> None:
-    site = Site()
+    site = MonitoredSite()
     await site.attacked()
     site.store.distilled = [None]
     assert await site.draw() == "k-None"
@@ -209,7 +141,7 @@ async def test_a_key_of_unknown_age_is_suspect_only_while_the_alarm_is_raised() 
 
 async def test_relayed_keys_are_refused_unless_relays_are_allowed() -> None:
     for allowed in (False, True):
-        site = Site(allow_relays=allowed)
+        site = MonitoredSite(allow_relays=allowed)
         site.store.distilled, site.store.relays = [OLD], ("kme-7",)
         if allowed:
             assert await site.draw() == f"k-{OLD}"
@@ -220,7 +152,7 @@ async def test_relayed_keys_are_refused_unless_relays_are_allowed() -> None:
 
 
 async def test_both_ends_report_the_relays_of_a_key() -> None:
-    site = Site(allow_relays=True)
+    site = MonitoredSite(allow_relays=True)
     site.store.distilled, site.store.relays = [OLD] * 2, ("kme-7", "kme-8")
     drawn = await site.links.draw("peer", lambda _: False)
     collected = await site.links.collect("peer", "k")
@@ -244,7 +176,7 @@ def test_a_malformed_relay_list_counts_as_one_unnamed_relay(relays: str) -> None
 
 
 async def test_min_store_keys_are_left_for_others() -> None:
-    site = Site(min_store=5)
+    site = MonitoredSite(min_store=5)
     site.store.distilled = [OLD] * 6
     assert await site.draw() == f"k-{OLD}"
     with pytest.raises(LinkError, match=r"5 keys .* reserved for others .*STORE_EXHAUSTED"):
@@ -253,7 +185,7 @@ async def test_min_store_keys_are_left_for_others() -> None:
 
 
 async def test_a_scrape_shows_a_link_and_its_alarm() -> None:
-    site = Site()
+    site = MonitoredSite()
     site.store.distilled, site.store.qber = [OLD] * 50, 0.057
     await site.links.poll()
     metrics = Metrics()
@@ -272,7 +204,7 @@ class Reported:
     """A site's alarm reporter with its own ledger."""
 
     def __init__(self) -> None:
-        self.site = Site(clear_after=1)
+        self.site = MonitoredSite(clear_after=1)
         self.now_s = 100.0
         self.store = LedgerStore(asyncio.get_running_loop())
         self.proposer = proposer = Proposer(LocalReplica("node-1", self.store), 1.0)

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from eventually import eventually
+from monitored_link import OLD, Store
 from qkms_node.api.convert import link_messages
 from qkms_node.config.qkd import AlarmsSection
 from qkms_node.config.sections import SealSection
@@ -28,8 +29,6 @@ from qkms_qkd.links.failover import FailoverLink, KmeLink
 from qkms_qkd.prefetch.link import PrefetchLink, Watermarks
 from qkms_qkd.prefetch.rows import LinkId
 from qkms_qkd.prefetch.store import PrefetchStore
-
-from .test_link_keys import OLD, Store
 
 PLACE = LinkId("a", "me", "peer")
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from monitored_link import OLD, Store
 from qkms_node.config.qkd import AlarmsSection
 from qkms_node.service.qkd.links import Links
 from qkms_node.service.qkd.monitoring.findings import Thresholds
@@ -10,8 +11,6 @@ from qkms_qkd.admission import AdmissionRules
 from qkms_qkd.errors import LinkError
 from qkms_qkd.link import LinkStatus
 from qkms_qkd.links.zero_count import ZeroCountLink
-
-from .test_link_keys import OLD, Store
 
 
 class CountsNothing(Store):

@@ -3,8 +3,8 @@
 import random
 
 import pytest
-from tests.unit.qkms_node.service.restore.test_replay import begin, change_key, save
 
+from audit_replay import begin, change_key, save
 from ledger_world import request
 from qkms.audit import Head, fields_of
 from qkms.v1 import cluster_pb2 as pb

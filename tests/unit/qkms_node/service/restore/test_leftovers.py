@@ -1,8 +1,8 @@
 """A restore keeps the root policy and the preferred site, or says that it cannot."""
 
 import pytest
-from tests.unit.qkms_node.service.restore.test_replay import begin, save
 
+from audit_replay import begin, save
 from ledger_world import HOUR_MS, NODES, request
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c

@@ -1,9 +1,9 @@
 """A restore never brings back logins or settings of an issuer that the audit log shows as withdrawn."""
 
 import pytest
-from tests.unit.qkms_node.ledger.issuers.test_model import settings, token_of
-from tests.unit.qkms_node.service.restore.test_replay import begin, catch_up, save, texts
 
+from audit_replay import begin, catch_up, save, texts
+from ledger_models.issuers import settings, token_of
 from ledger_world import HOUR_MS, request
 from qkms_node.ledger import commands as c
 

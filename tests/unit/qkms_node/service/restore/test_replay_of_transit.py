@@ -3,10 +3,10 @@
 import random
 
 import pytest
-from tests.unit.qkms_node.ledger.keys.test_importing import importing
-from tests.unit.qkms_node.ledger.keys.test_transit_model import creation, upgraded
-from tests.unit.qkms_node.service.restore.test_replay import begin, catch_up, save, texts
 
+from audit_replay import begin, catch_up, save, texts
+from ledger_models.imports import importing
+from ledger_models.transit import creation, upgraded
 from ledger_world import request
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.internal import WRAPPING_ML_KEM, WRAPPING_RSA

@@ -1,8 +1,8 @@
 """A restore replays a revocation by issuer and serial, in a form that every member can apply."""
 
 import pytest
-from tests.unit.qkms_node.service.restore.test_replay import begin, save
 
+from audit_replay import begin, save
 from ledger_world import request
 from local_node import config
 from qkms.audit import Head

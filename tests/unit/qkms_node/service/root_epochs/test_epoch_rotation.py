@@ -1,79 +1,33 @@
 """Several nodes: epochs rotate, versions are rewrapped, old roots erased; peers restore lost roots."""
 
-import secrets
-from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
-from tests.unit.qkms_node.service.root_epochs.test_seeding import NODES, Cluster
 
+from epoch_steps import MATERIAL, create, material, propose, rotate, turns, version
 from ledger_world import request
 from qkms.crypto.hybrid_encryption import decrypt_with, encrypt_to
 from qkms.crypto.kem import HybridPrivateKey
 from qkms.crypto.recovery import handover, root_purpose
 from qkms_node.errors import QkmsError
 from qkms_node.keys.grade import Grade
-from qkms_node.keys.secret import VersionSecret
-from qkms_node.keys.version import VersionBinding, unwrap_version, wrap_version
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.ledger.roots.records import EpochState
 from qkms_node.ledger.sessions.records import OfferRecord
 from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.root_epochs import rewrapper
-
-MATERIAL = bytes(range(32))
-
-
-def propose(cluster: Cluster, command: c.AnyCommand) -> c.Outcome:
-    outcome = c.decode_outcome(cluster.store.apply(0, cluster.now_ms, c.encode_command(command)))
-    assert not outcome.code, outcome
-    return outcome
-
-
-def create(cluster: Cluster, key_id: str, *, refuse_relays: bool = False, max_qber: float = 0.0) -> None:
-    """Creates a key with MATERIAL, wrapped by a site that holds the active root."""
-    root = cluster.root(cluster.active)
-    site = next(site for site in cluster.sites.values() if site.roots.holds(root))
-    bound = VersionBinding(key_id, 1, "AES_256_GCM", root.epoch)
-    wrapped = wrap_version(site.roots.kek(root), VersionSecret(MATERIAL), bound, secrets.token_bytes(12))
-    new = c.NewVersion(1, root.epoch, wrapped, b"check")
-    command = c.CreateKey(request(), key_id, "AES_256_GCM", 0, 30_000, {}, new)
-    propose(cluster, replace(command, refuse_relays=refuse_relays, max_qber=max_qber))
-
-
-def version(cluster: Cluster, key_id: str) -> VersionRecord:
-    with cluster.store.view() as state:
-        return state.versions[key_id, 1]
-
-
-def material(cluster: Cluster, node: str, key_id: str) -> bytes:
-    """Returns the material as opened by a node."""
-    record = version(cluster, key_id)
-    kek = cluster.sites[node].roots.kek(cluster.root(record.epoch))
-    bound = VersionBinding(key_id, 1, "AES_256_GCM", record.epoch)
-    return bytes(unwrap_version(kek, record.wrapped, bound).reveal())
-
-
-async def turns(cluster: Cluster, number: int, only: Sequence[str] = NODES, leader: str = "node-1") -> None:
-    for _ in range(number):
-        await cluster.turn(only=only, leader=leader)
+from seeding_cluster import NODES, SeedingCluster
 
 
 def files_named(folder: Path, pattern: str) -> list[Path]:
     return list(folder.rglob(pattern))
 
 
-def rotate(cluster: Cluster) -> None:
-    propose(cluster, c.RequestRoot(request(), cluster.active))
-
-
 async def test_versions_follow_a_new_epoch_and_the_old_root_is_erased_everywhere(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(rewrapper, "BATCH_VERSIONS", 2)
-    cluster = Cluster(tmp_path)
+    cluster = SeedingCluster(tmp_path)
     await turns(cluster, 4)
     for number in range(5):
         create(cluster, f"key-{number}")
@@ -95,7 +49,7 @@ async def test_versions_follow_a_new_epoch_and_the_old_root_is_erased_everywhere
 
 
 async def test_an_epoch_is_kept_until_its_last_session_has_ended(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path)
+    cluster = SeedingCluster(tmp_path)
     await turns(cluster, 4)
     offer = OfferRecord(b"m", b"x", b"n")
     propose(cluster, c.OpenSession(request(), "s", "bob", 1, offer, 0, 3_600_000))
@@ -108,7 +62,7 @@ async def test_an_epoch_is_kept_until_its_last_session_has_ended(tmp_path: Path)
 
 
 async def test_a_version_is_never_rewrapped_under_a_lower_grade(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path, "prefer_qkd")
+    cluster = SeedingCluster(tmp_path, "prefer_qkd")
     await turns(cluster, 4)
     create(cluster, "payments")
     cluster.fibre.down = {"node-1"}
@@ -125,7 +79,7 @@ async def test_a_version_is_never_rewrapped_under_a_lower_grade(tmp_path: Path) 
 
 
 async def test_a_version_that_cannot_be_unwrapped_is_left_and_reported(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path)
+    cluster = SeedingCluster(tmp_path)
     await turns(cluster, 4)
     create(cluster, "sound")
     propose(
@@ -140,7 +94,7 @@ async def test_a_version_that_cannot_be_unwrapped_is_left_and_reported(tmp_path:
 
 
 async def test_an_epoch_is_replaced_when_its_period_ends(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path, rotation_period_ms=60_000)
+    cluster = SeedingCluster(tmp_path, rotation_period_ms=60_000)
     await turns(cluster, 4)
     assert cluster.active == 1
     await turns(cluster, 20)
@@ -155,7 +109,7 @@ async def test_an_epoch_is_replaced_when_its_period_ends(tmp_path: Path) -> None
 @pytest.mark.parametrize("down", [("node-1",), ("node-2", "node-3"), NODES], ids=["leader", "others", "all"])
 @pytest.mark.parametrize("mode", ["keyfile", "passphrase", "peers"])
 async def test_roots_survive_every_restart_in_every_mode(tmp_path: Path, mode: str, down: tuple[str, ...]) -> None:
-    cluster = Cluster(tmp_path, seal_mode=mode)
+    cluster = SeedingCluster(tmp_path, seal_mode=mode)
     await turns(cluster, 4)
     create(cluster, "payments")
     cluster.restart(*down)
@@ -172,7 +126,7 @@ async def test_roots_survive_every_restart_in_every_mode(tmp_path: Path, mode: s
 
 @pytest.mark.parametrize("leader", ["node-1", "node-2"], ids=["not the leader", "the leader itself"])
 async def test_peers_send_a_restarted_node_the_root_under_a_new_qkd_key(tmp_path: Path, leader: str) -> None:
-    cluster = Cluster(tmp_path, seal_mode="peers")
+    cluster = SeedingCluster(tmp_path, seal_mode="peers")
     await turns(cluster, 4)
     create(cluster, "payments")
     drawn = len(cluster.fibre.keys)
@@ -187,7 +141,7 @@ async def test_peers_send_a_restarted_node_the_root_under_a_new_qkd_key(tmp_path
 
 
 async def test_mode_peers_needs_recovery_after_all_nodes_were_down(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path, seal_mode="peers")
+    cluster = SeedingCluster(tmp_path, seal_mode="peers")
     await turns(cluster, 4)
     create(cluster, "payments")
     private = HybridPrivateKey.generate()
@@ -221,7 +175,7 @@ async def test_mode_peers_needs_recovery_after_all_nodes_were_down(tmp_path: Pat
 
 
 async def test_an_epoch_is_not_activated_before_it_is_sealed_to_the_recovery_key(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path)
+    cluster = SeedingCluster(tmp_path)
     await turns(cluster, 4)
     private = HybridPrivateKey.generate()
     propose(cluster, c.SetRecovery(request(), "00" * 8, "", 2, 3, private.public.mlkem, private.public.x25519))

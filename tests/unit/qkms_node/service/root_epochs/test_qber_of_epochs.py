@@ -3,26 +3,18 @@
 from pathlib import Path
 
 import pytest
-from tests.unit.qkms_node.service.root_epochs.test_epoch_rotation import (
-    MATERIAL,
-    create,
-    material,
-    rotate,
-    turns,
-    version,
-)
-from tests.unit.qkms_node.service.root_epochs.test_relayed_epochs import lose_store
-from tests.unit.qkms_node.service.root_epochs.test_seeding import NODES, Cluster
 
+from epoch_steps import MATERIAL, create, lose_store, material, rotate, turns, version
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger.roots.records import QBER_UNREPORTED, EpochState
+from seeding_cluster import NODES, SeedingCluster
 
 
 @pytest.mark.parametrize(("reported", "noted"), [(0.021, 0.021), (None, QBER_UNREPORTED)])
 async def test_an_epoch_records_the_qber_of_its_links(
     tmp_path: Path, reported: float | None, noted: float
 ) -> None:
-    cluster = Cluster(tmp_path)
+    cluster = SeedingCluster(tmp_path)
     cluster.fibre.qber = reported
     await turns(cluster, 4)
     root = cluster.root(1)
@@ -37,13 +29,13 @@ async def test_an_epoch_records_the_qber_of_its_links(
 
 
 async def test_an_epoch_without_qkd_has_no_qber(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path, "pqc_only")
+    cluster = SeedingCluster(tmp_path, "pqc_only")
     await turns(cluster, 4)
     assert (cluster.root(1).grade, cluster.root(1).qber) == (Grade.PQC, 0)
 
 
 async def test_a_version_waits_for_an_epoch_within_its_keys_qber_bound(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path)
+    cluster = SeedingCluster(tmp_path)
     cluster.fibre.qber = 0.01
     await turns(cluster, 4)
     create(cluster, "bound", max_qber=0.02)
@@ -65,7 +57,7 @@ async def test_a_version_waits_for_an_epoch_within_its_keys_qber_bound(tmp_path:
 async def test_a_lost_root_is_sent_over_a_worse_link_only_if_every_key_accepts_it(
     tmp_path: Path, max_qber: float
 ) -> None:
-    cluster = Cluster(tmp_path)
+    cluster = SeedingCluster(tmp_path)
     cluster.fibre.qber = 0.01
     await turns(cluster, 4)
     create(cluster, "payments", max_qber=max_qber)

@@ -22,6 +22,7 @@ from qkms_client.formats.backup_file import open_backup, read_info, verify
 from qkms_client.types import EpochState, NodeStatus
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import SealSection
+from root_waits import recoverable
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -38,13 +39,6 @@ async def settled(kms: AsyncClient, epoch: int = 1) -> NodeStatus:
         active = root is not None and root.epoch >= epoch and root.state is EpochState.ACTIVE
         if active and not status.seeding and len(status.epoch_uses) == 1:
             return status
-        await asyncio.sleep(0.02)
-
-
-async def recoverable(kms: AsyncClient) -> tuple[int, ...]:
-    while True:
-        if epochs := (await kms.get_recovery()).epochs:
-            return epochs
         await asyncio.sleep(0.02)
 
 

@@ -4,33 +4,20 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
-from tests.unit.qkms_node.service.root_epochs.test_epoch_rotation import (
-    MATERIAL,
-    create,
-    material,
-    propose,
-    rotate,
-    turns,
-    version,
-)
-from tests.unit.qkms_node.service.root_epochs.test_seeding import NODES, Cluster
 
+from epoch_steps import MATERIAL, create, lose_store, material, propose, rotate, turns, version
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.roots.records import EpochState
 from qkms_node.service.root_epochs import rewrapper
+from seeding_cluster import NODES, SeedingCluster
 
 RELAYS = ("kme-9", "kme-7")
 NAMED = ("kme-7", "kme-9")
 
 
-def lose_store(cluster: Cluster, node: str) -> None:
-    (cluster.folder / node / "roots.sealed").unlink()
-    cluster.restart(node)
-
-
 async def test_an_epoch_names_the_relays_its_keys_passed(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path)
+    cluster = SeedingCluster(tmp_path)
     cluster.fibre.relays = RELAYS
     await turns(cluster, 4)
     root = cluster.root(1)
@@ -43,7 +30,7 @@ async def test_an_epoch_names_the_relays_its_keys_passed(tmp_path: Path) -> None
 
 
 async def test_relays_reported_only_at_the_other_end_are_recorded(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path)
+    cluster = SeedingCluster(tmp_path)
     cluster.fibre.relays, cluster.fibre.untold = RELAYS, {"node-1"}
     await turns(cluster, 3)
     aborted = cluster.root(1)
@@ -55,7 +42,7 @@ async def test_relays_reported_only_at_the_other_end_are_recorded(tmp_path: Path
 
 
 async def test_a_version_whose_key_refuses_relays_waits_for_an_epoch_without_any(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path)
+    cluster = SeedingCluster(tmp_path)
     await turns(cluster, 4)
     create(cluster, "direct", refuse_relays=True)
     create(cluster, "any")
@@ -81,7 +68,7 @@ async def test_a_version_whose_key_refuses_relays_waits_for_an_epoch_without_any
 async def test_a_lost_root_is_sent_over_relays_only_if_every_key_accepts_them(
     tmp_path: Path, refuses: bool
 ) -> None:
-    cluster = Cluster(tmp_path)
+    cluster = SeedingCluster(tmp_path)
     await turns(cluster, 4)
     create(cluster, "payments", refuse_relays=refuses)
     cluster.fibre.relays = RELAYS
@@ -105,7 +92,7 @@ async def test_a_lost_root_is_sent_over_relays_only_if_every_key_accepts_them(
 
 
 async def test_versions_under_an_old_epoch_do_not_keep_a_node_from_the_new_root(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path)
+    cluster = SeedingCluster(tmp_path)
     await turns(cluster, 4)
     create(cluster, "payments", refuse_relays=True)
     cluster.fibre.relays = RELAYS
@@ -117,7 +104,7 @@ async def test_versions_under_an_old_epoch_do_not_keep_a_node_from_the_new_root(
     assert (site.roots.holds(cluster.root(2)), site.roots.holds(cluster.root(1))) == (True, False)
 
 
-def pass_relays(cluster: Cluster, epoch: int) -> None:
+def pass_relays(cluster: SeedingCluster, epoch: int) -> None:
     """Adds a root envelope sent over relays, proposed before any key refused them."""
     share = cluster.root(epoch).shares["node-3"]
     propose(cluster, c.RejectEnvelope(epoch, "node-3", share.sealed, "lost"))
@@ -127,7 +114,7 @@ def pass_relays(cluster: Cluster, epoch: int) -> None:
 
 
 async def test_a_lost_root_is_sent_over_relays_if_its_epoch_already_names_some(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path)
+    cluster = SeedingCluster(tmp_path)
     await turns(cluster, 4)
     create(cluster, "payments", refuse_relays=True)
     pass_relays(cluster, 1)
@@ -143,7 +130,7 @@ async def test_relays_added_during_rewrapping_stop_it_before_anything_is_written
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(rewrapper, "BATCH_VERSIONS", 1)
-    cluster = Cluster(tmp_path)
+    cluster = SeedingCluster(tmp_path)
     await turns(cluster, 4)
     for number in range(4):
         create(cluster, f"key-{number}", refuse_relays=True)

@@ -2,15 +2,14 @@
 
 from pathlib import Path
 
-from tests.unit.qkms_node.service.root_epochs.test_seeding import Cluster
-
 from qkms_node.keys.grade import Grade
+from seeding_cluster import SeedingCluster
 
 
 async def test_a_request_is_answered_from_the_current_state_of_the_stores(
     tmp_path: Path,
 ) -> None:
-    cluster = Cluster(tmp_path)
+    cluster = SeedingCluster(tmp_path)
     cluster.set_root(on_exhaustion="refuse")
     for _ in range(4):
         await cluster.turn()

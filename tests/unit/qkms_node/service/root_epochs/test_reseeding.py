@@ -1,10 +1,10 @@
 """A root below the policy is replaced without a request, and so is an envelope whose QKD key was lost."""
 
 import pytest
-from tests.unit.qkms_node.service.root_epochs.test_seeding import NODES, Cluster
 
 from qkms_node.keys.grade import Grade
 from qkms_node.telemetry.state import RootPolicyState
+from seeding_cluster import NODES, SeedingCluster
 
 
 async def run(cluster, turns):
@@ -18,7 +18,7 @@ def scrape(seeder):
 
 
 async def stage_second_epoch(folder):
-    cluster = Cluster(folder)
+    cluster = SeedingCluster(folder)
     await run(cluster, 4)
     await cluster.ask(1)
     await cluster.turn()
@@ -28,7 +28,7 @@ async def stage_second_epoch(folder):
 @pytest.mark.parametrize("policy", ["require_qkd", "prefer_qkd"])
 @pytest.mark.parametrize("last", ["node-1", "node-3"])
 async def test_root_is_reseeded_once_the_last_kme_works(policy, last, tmp_path):
-    cluster = Cluster(tmp_path, "pqc_only")
+    cluster = SeedingCluster(tmp_path, "pqc_only")
     await run(cluster, 8)
     [hint] = cluster.sites[last].seeder.warnings
     assert "pqc_only ignores the KME" in hint
@@ -50,7 +50,7 @@ async def test_root_is_reseeded_once_the_last_kme_works(policy, last, tmp_path):
 
 
 async def test_reseeding_waits_for_a_silent_voter_until_the_timeout(tmp_path):
-    cluster = Cluster(tmp_path, "pqc_only")
+    cluster = SeedingCluster(tmp_path, "pqc_only")
     await run(cluster, 4)
     cluster.set_root(policy="require_qkd", resume_after_ms=0)
     for active in (1, 2):

@@ -1,14 +1,12 @@
 """A PKCS #11 token that hangs blocks neither calls, nor sealing, nor the end of the node."""
 
 import asyncio
-from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from tests.unit.qkms_node.service.root_store.test_seal_modes import settled
 
-import softhsm
 from eventually import eventually
+from hanging_token import token as token
 from local_node import local_node
 from qkms_client import AsyncClient
 from qkms_client import errors as e
@@ -17,36 +15,13 @@ from qkms_dev.cluster.driver import Cluster
 from qkms_dev.cluster.layout import open_layout
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from qkms_dev.cluster.world import world_of
-from qkms_node.config.sections import SealSection
 from qkms_node.keys.secret import RootSecret
 from qkms_node.service.root_store.roots import RootStore, RootStoreError
 from qkms_node.service.root_store.seals import hsm
 from qkms_node.service.root_store.seals.factory import SealFactory
+from root_waits import settled
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
-
-
-@dataclass
-class Token:
-    folder: Path
-    section: SealSection
-
-    def hang(self):
-        (self.folder / "hung").unlink(missing_ok=True)
-        (self.folder / "hang").touch()
-
-    def recover(self):
-        (self.folder / "hang").unlink(missing_ok=True)
-
-    def wait_hung(self):
-        """Returns the process that hangs in a call."""
-
-        def probe():
-            if not (self.folder / "hung").exists():
-                raise NotYet("no call has reached the token")
-            return int((self.folder / "hung").read_text())
-
-        return wait_for("a call to hang", probe, 30)
 
 
 def wait_ended(pid):
@@ -59,23 +34,6 @@ def wait_ended(pid):
             raise NotYet("it runs")
 
     wait_for("the token's process to end", probe, 30)
-
-
-@pytest.fixture
-def token(tmp_path, monkeypatch):
-    folder = tmp_path / "token"
-    folder.mkdir()
-    module = softhsm.hanging(folder)
-    if module is None:
-        pytest.skip("needs SoftHSM2 and a C compiler: run `make test-tools` as root")
-    for name, value in softhsm.make_token(folder, "qkms").items():
-        monkeypatch.setenv(name, value)
-    pin = folder / "pin"
-    pin.write_bytes(softhsm.PIN)
-    pin.chmod(0o600)
-    made = Token(folder, SealSection(mode="pkcs11", module=module, token_label="qkms", secret_file=pin))
-    yield made
-    made.recover()
 
 
 async def test_node_serves_and_seals_while_a_write_hangs(tmp_path, token, monkeypatch):

@@ -9,24 +9,24 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from tests.unit.qkms_client.cli.test_secrets import BINARY, TEXT_FILES, TYPED
-from tests.unit.qkms_client.conftest import write_profile
 
 import softhsm
 from local_node import local_node
+from profile_files import write_profile
 from qkms.fs.passphrases import list_unseal_attempts
 from qkms.pki.development import Identity
 from qkms_chaos.canary import search_tree
 from qkms_client import AsyncClient
 from qkms_client import errors as e
 from qkms_client.cli.main import main
-from qkms_client.types import NodeStatus
 from qkms_dev.cluster.waits import patient
 from qkms_node.cli.unseal import UnsealFailed, unseal
 from qkms_node.config.sections import SealSection
 from qkms_node.service.root_store.roots import RootStore, RootStoreError
 from qkms_node.service.root_store.seals.factory import SealFactory
 from qkms_node.service.root_store.seals.passphrase import read_header
+from root_waits import settled
+from saved_passphrases import BINARY, TEXT_FILES, TYPED
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -75,14 +75,6 @@ def mode(request: pytest.FixtureRequest, tmp_path: Path) -> Mode:
         mode="pkcs11", module=module, token_label="qkms", key_label=secrets.token_hex(4), secret_file=by_file
     )
     return Mode(section, b"" if by_file else softhsm.PIN, b"87654320")
-
-
-async def settled(kms: AsyncClient) -> NodeStatus:
-    """Returns the status once a root is active and open."""
-    while True:
-        status = await kms.status("node-1")
-        if status.root is not None and status.root.epoch in status.open_epochs and not status.seeding:
-            return status
 
 
 async def opened(kms: AsyncClient, mode: Mode) -> None:

@@ -10,13 +10,12 @@ from contextlib import suppress
 import click
 import pytest
 from msgspec.structs import replace
-from tests.unit.qkms_client.conftest import write_profile
-from tests.unit.qkms_node.service.root_store.test_hung_token import token  # noqa: F401
-from tests.unit.qkms_node.service.root_store.test_seal_modes import settled
 
 import softhsm
 from eventually import eventually
+from hanging_token import token as token
 from local_node import local_node
+from profile_files import write_profile
 from qkms_client import AsyncClient
 from qkms_client import errors as e
 from qkms_client.cli import secrets
@@ -27,6 +26,7 @@ from qkms_node.service.root_store import token_watch
 from qkms_node.service.root_store.roots import RootStore, RootStoreError
 from qkms_node.service.root_store.seals import hsm as token_seal
 from qkms_node.service.root_store.seals.factory import SealFactory
+from root_waits import settled
 
 pytestmark = pytest.mark.slow
 

@@ -8,8 +8,8 @@ from xml.etree import ElementTree
 
 import pytest
 from matplotlib.image import imread
-from tests.unit.qkms_qkd.command_line import run_command
 
+from kmes.command_line import run_command
 from qkms_qkd.bb84.physics.attacks import NoAttack
 from qkms_qkd.bb84.physics.setup import Setup
 from qkms_qkd.bb84.simulate.benchmark import measure

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import httpx
 import pytest
-from tests.unit.qkms_qkd.certificates import Leaf, TestAuthority
-from tests.unit.qkms_qkd.kme_network import KmeNetwork
 
+from kmes.certificates import Leaf, TestAuthority
+from kmes.kme_network import KmeNetwork
 from qkms_dev.cluster.waits import patient
 from qkms_qkd.errors import LinkError
 from qkms_qkd.etsi014.client import Etsi014Link

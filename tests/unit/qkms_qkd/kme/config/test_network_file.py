@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.unit.qkms_qkd.certificates import TestAuthority
-from tests.unit.qkms_qkd.kme_network import eventually, qkms_kme
 
+from kmes.certificates import TestAuthority
+from kmes.kme_network import eventually, qkms_kme
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
 from qkms_qkd.errors import LinkError

@@ -6,9 +6,9 @@ from pathlib import Path
 import httpx
 import pytest
 from msgspec.structs import replace
-from tests.unit.qkms_qkd.certificates import TestAuthority
-from tests.unit.qkms_qkd.kme_network import KmeNetwork, eventually
 
+from kmes.certificates import TestAuthority
+from kmes.kme_network import KmeNetwork, eventually
 from qkms_qkd.kme.config.network_file import parse_network
 from qkms_qkd.kme.config.resolution import resolve_settings, resolve_trust_domain
 from qkms_qkd.kme.config.settings import DATABASE_NAME, TlsSection

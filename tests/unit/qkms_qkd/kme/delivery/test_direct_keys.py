@@ -3,8 +3,8 @@
 import asyncio
 
 import pytest
-from tests.unit.qkms_qkd.kme_network import KmeNetwork
 
+from kmes.kme_network import KmeNetwork
 from qkms_qkd.errors import LinkError
 from qkms_qkd.etsi014.client import Etsi014Link
 from qkms_qkd.link import QkdKey

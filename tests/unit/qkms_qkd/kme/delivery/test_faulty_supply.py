@@ -4,8 +4,8 @@ import time
 from collections.abc import Iterator
 
 import pytest
-from tests.unit.qkms_qkd.kme_network import KmeNetwork, eventually
 
+from kmes.kme_network import KmeNetwork, eventually
 from qkms_qkd.errors import LinkError
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]

@@ -1,7 +1,8 @@
 """Faults of a running link, set from either end: their effect on the status and on keys."""
 
 import pytest
-from tests.unit.qkms_qkd.kme_network import KmeNetwork, eventually
+
+from kmes.kme_network import KmeNetwork, eventually
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

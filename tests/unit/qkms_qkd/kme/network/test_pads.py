@@ -5,8 +5,8 @@ import random
 from contextlib import suppress
 
 import pytest
-from tests.unit.qkms_qkd.kme_network import KmeNetwork
 
+from kmes.kme_network import KmeNetwork
 from qkms_dev.cluster.waits import patient
 from qkms_qkd.errors import LinkError
 from qkms_qkd.kme.config.settings import read_settings

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from tests.unit.qkms_qkd.kme_network import KmeNetwork
 
+from kmes.kme_network import KmeNetwork
 from qkms_qkd.errors import LinkError
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]

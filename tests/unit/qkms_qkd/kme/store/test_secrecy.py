@@ -7,9 +7,9 @@ import stat
 from pathlib import Path
 
 import pytest
-from tests.unit.qkms_qkd.key_encodings import forms
-from tests.unit.qkms_qkd.kme_network import KmeNetwork, eventually
 
+from kmes.key_encodings import forms
+from kmes.kme_network import KmeNetwork, eventually
 from qkms_qkd.link import QkdKey
 from qkms_qkd.storage import KeyWrapError, WrappingKey, load_wrapping_key
 

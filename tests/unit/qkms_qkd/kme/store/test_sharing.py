@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.unit.qkms_qkd.kme_network import KmeNetwork
 
+from kmes.kme_network import KmeNetwork
 from qkms_qkd.kme.config.network_sections import QuotaSection
 from qkms_qkd.kme.delivery.direct_keys import DirectKeys
 from qkms_qkd.kme.link.channel import ChannelError

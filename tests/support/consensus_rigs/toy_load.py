@@ -4,8 +4,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Awaitable
 
-from tests.unit.qkms_node.consensus.toy_cluster import Refused, ToyCluster
-
+from consensus_rigs.toy_cluster import Refused, ToyCluster
 from eventually import eventually
 from qkms_dev.cluster.waits import patient
 

@@ -12,8 +12,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, TypeVar
 
-from tests.unit.qkms_node.consensus.world_parts import TINY, Call, History, Machine, Node
-
+from consensus_rigs.world_parts import TINY, Call, History, Machine, SimulatedMember
 from qkms_node.consensus.journal.journal import DurableJournal
 from qkms_node.consensus.model.messages import Append, Message, SnapshotChunk
 from qkms_node.consensus.model.replica import OutcomeUnknown, Role
@@ -25,10 +24,10 @@ from qkms_node.consensus.raft.snapshots import Pause
 from qkms_node.consensus.snapshot.snapshot_store import SnapshotStore
 
 T = TypeVar("T")
-MakeWorld = Callable[..., "World"]
+MakeWorld = Callable[..., "RaftWorld"]
 
 
-class World:
+class RaftWorld:
     """A simulated cluster. `run` advances time; the other methods cause faults or send requests."""
 
     def __init__(self, folder: Path, seed: int, set_clock: Callable[[float], None], nodes: int = 3) -> None:
@@ -39,7 +38,7 @@ class World:
         self._set_clock = set_clock
         set_clock(self.now)
         self.history = History()
-        self.nodes = {f"n{i}": Node(f"n{i}", folder / f"n{i}") for i in range(1, nodes + 1)}
+        self.nodes = {f"n{i}": SimulatedMember(f"n{i}", folder / f"n{i}") for i in range(1, nodes + 1)}
         self.cuts: set[frozenset[str]] = set()
         self._torn: set[frozenset[str]] = set()
         self._wires: dict[tuple[str, str], deque[tuple[float, int, Message]]] = {}
@@ -164,10 +163,10 @@ class World:
             if node.next_tick <= self.now:
                 self._tick(node)
 
-    def _running(self) -> list[Node]:
+    def _running(self) -> list[SimulatedMember]:
         return [n for n in self.nodes.values() if n.raft is not None and n.sleeps_until <= self.now]
 
-    def _tick(self, node: Node) -> None:
+    def _tick(self, node: SimulatedMember) -> None:
         raft = node.raft
         assert raft is not None
         for at, done in [*node.background]:
@@ -179,7 +178,7 @@ class World:
         if raft.core.role is Role.LEADER:
             assert self._leaders.setdefault(raft.core.term, node.id) == node.id, "two leaders in a term"
 
-    def _collect(self, node: Node) -> None:
+    def _collect(self, node: SimulatedMember) -> None:
         raft = node.raft
         assert raft is not None
         for proposal in raft.proposals.ended:
@@ -297,7 +296,7 @@ class World:
 class _Wire:
     """One member's network."""
 
-    def __init__(self, world: World, me: str) -> None:
+    def __init__(self, world: RaftWorld, me: str) -> None:
         self._world = world
         self._me = me
 
@@ -311,7 +310,7 @@ class _Wire:
         """Does nothing: every member is admitted."""
 
 
-def leader_of(world: World) -> str:
+def leader_of(world: RaftWorld) -> str:
     """Waits until all running members follow one leader and its first entries are committed."""
 
     def found() -> str | None:

@@ -4,27 +4,26 @@ import os
 import re
 import shlex
 import subprocess
-import sys
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
-from tests.integration.test_bootstrap import first_port
 
 import unhurried
+from init_ports import first_port
+from installed_programs import BIN
 from qkms_client import Client
 from qkms_client.errors import QkmsError
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 
-BIN = Path(sys.executable).parent
 NODES = ("node-1", "node-2", "node-3")
 
 
 @dataclass
-class Site:
+class TypedSite:
     """A cluster created by `qkms-node init`, with one folder for each machine."""
 
     folder: Path
@@ -81,8 +80,8 @@ class Site:
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[Site]:
-    site = Site(tmp_path)
+def site(tmp_path: Path) -> Iterator[TypedSite]:
+    site = TypedSite(tmp_path)
     members = " ".join(f"--node {node}=127.0.0.1:{first_port()}" for node in NODES)
     site.typed(f"qkms-node init --cluster example {members}")
     unhurried.slow_elections(tmp_path / "example")

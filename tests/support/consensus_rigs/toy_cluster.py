@@ -4,6 +4,7 @@ import asyncio
 import json
 import os
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -211,3 +212,14 @@ class ToyCluster:
     async def close(self) -> None:
         for member in self.alive:
             await member.kill()
+
+
+MakeCluster = Callable[..., ToyCluster]
+
+
+ALWAYS_COMPACTING = {
+    "snapshot_after_entries": 20,
+    "keep_entries": 5,
+    "snapshot_chunk_bytes": 4000,
+    "segment_bytes": 8000,
+}

@@ -17,11 +17,10 @@ from typing import Any
 
 import httpx
 
+from kmes.certificates import Leaf, TestAuthority
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from qkms_qkd.etsi014.client import Etsi014Link
-
-from .certificates import Leaf, TestAuthority
 
 DEADLINE_S = 60.0
 SCRIPT = Path(__file__).with_name("kme_host.py")

@@ -72,7 +72,7 @@ class Machine:
 
 
 @dataclass
-class Node:
+class SimulatedMember:
     """One member. `next_tick`: when it runs next. `sleeps_until`: end of a pause."""
 
     id: str

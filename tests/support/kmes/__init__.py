@@ -1,0 +1,1 @@
+"""KMEs for tests of the QKD adapter: real processes, scripted servers, and their certificates."""

@@ -1,0 +1,48 @@
+"""Backup reports in any order, against a model of the newest one."""
+
+from hypothesis import strategies as st
+from hypothesis.stateful import invariant, rule
+
+from ledger_machine import LedgerMachine
+from qkms.audit import fields_of
+from qkms_node.ledger import commands as c
+from qkms_node.ledger.backups.rules import find_last_backup_ms
+from qkms_node.ledger.history.records import HistoryCause
+
+REQUEST = c.Request("a-request", bytes(32), "cron")
+
+
+def report(key, history, create_ms, number):
+    return c.ReportBackup(REQUEST, "n1", key, history, create_ms, number.to_bytes(32))
+
+
+class BackupsInAnyOrder(LedgerMachine):
+    """The newest backup is that of the current history with the latest time, which is never in the future."""
+
+    COMMANDS = frozenset({c.ReportBackup, c.StartHistory})
+
+    def __init__(self):
+        super().__init__()
+        self.last_ms = self.count = 0
+
+    @rule(key=st.sampled_from(("", "a", "b")), offset_ms=st.integers(-900, 900), is_current=st.booleans())
+    def back_up(self, key, offset_ms, is_current):
+        self.count += 1
+        now_ms, history = self.pass_time(100), self.world.state.history_id + (not is_current)
+        command = report(key, history, now_ms + offset_ms, self.count)
+        self.do(command, changes=is_current)
+        if is_current:
+            self.last_ms = max(self.last_ms, now_ms + min(0, offset_ms))
+            record = fields_of(self.world.state.audit[-1])
+            assert (record["method"], record["principal"]) == ("report_backup", "cron")
+
+    @rule()
+    def start_history(self):
+        self.count += 1
+        request = c.Request(f"history-{self.count}", bytes(32), "operator")
+        self.do(c.StartHistory(request, "n1", HistoryCause.CONTINUED_ALONE, self.world.time_ms))
+        self.last_ms = 0
+
+    @invariant()
+    def knows_the_newest(self):
+        assert find_last_backup_ms(self.world.state) == self.last_ms

@@ -1,0 +1,107 @@
+"""Certificates are issued, renewed, reported and revoked in any order, and a model says which are valid."""
+
+from dataclasses import dataclass
+
+from hypothesis import strategies as st
+from hypothesis.stateful import invariant, precondition, rule
+
+from ledger_machine import LedgerMachine
+from ledger_world import request
+from qkms.serials import build_serial, format_serial
+from qkms_node.ledger import commands as c
+from qkms_node.ledger.certificates.matching import find_revocation
+from qkms_node.ledger.certificates.records import CertificateId, Selector, Source
+
+ROOT = "0" * 64
+PRINCIPALS = st.sampled_from(("alice", "bob"))
+INTERMEDIATES = st.sampled_from(("1" * 64, "2" * 64))
+LIFETIME_MS = 1_000
+
+
+@dataclass
+class Issued:
+    id: CertificateId
+    family: int
+    expire_ms: int
+    is_known: bool = False
+
+
+class CertificatesInAnyOrder(LedgerMachine):
+    COMMANDS = frozenset({c.RevokeCertificates, c.RecordCertificates, c.CreateToken, c.AdvanceTime})
+
+    def __init__(self):
+        super().__init__()
+        self.issued = []
+        self.families, self.issuers, self.cutoffs = set(), set(), {}
+        self.logins = {}
+
+    def add(self, principal, family, first_issue_ms, issuer):
+        number = len(self.issued)
+        serial = format_serial(build_serial(family.to_bytes(6), first_issue_ms, number.to_bytes(5)))
+        certificate = CertificateId(f"{number:064x}", serial, principal, first_issue_ms, (issuer, ROOT))
+        self.issued.append(Issued(certificate, family, self.world.time_ms + LIFETIME_MS))
+
+    def is_revoked(self, one):
+        is_old = one.id.first_issue_ms < self.cutoffs.get(one.id.principal, 0)
+        return is_old or one.family in self.families or one.id.issuers[0] in self.issuers
+
+    def revoke(self, selector, changes):
+        self.do(c.RevokeCertificates(request(), selector), changes=changes)
+
+    @rule(principal=PRINCIPALS, issuer=INTERMEDIATES)
+    def issue(self, principal, issuer):
+        self.add(principal, len(self.issued), self.world.time_ms, issuer)
+
+    @rule(data=st.data(), issuer=INTERMEDIATES)
+    @precondition(lambda self: self.issued)
+    def renew(self, data, issuer):
+        old = data.draw(st.sampled_from(self.issued))
+        self.add(old.id.principal, old.family, old.id.first_issue_ms, issuer)
+
+    @rule(data=st.data())
+    @precondition(lambda self: self.issued)
+    def report(self, data):
+        one = data.draw(st.sampled_from(self.issued))
+        reported = c.ReportedCertificate(one.id, one.expire_ms, Source.FIRST_USE)
+        self.do(c.RecordCertificates("node-1", (reported,)), changes=False)
+        one.is_known = True
+        valid = {each.id.fingerprint for each in self.issued if each.expire_ms > self.world.time_ms}
+        assert set(self.world.state.certificates) == valid & {e.id.fingerprint for e in self.issued if e.is_known}
+
+    @rule(data=st.data())
+    @precondition(lambda self: self.issued)
+    def log_in(self, data):
+        one, name = data.draw(st.sampled_from(self.issued)), f"{len(self.logins):032x}"
+        principal = one.id.principal
+        command = c.CreateToken(request(principal=principal), name, principal, 10**9, certificate=one.id)
+        if self.do(command, "PERMISSION_DENIED" if self.is_revoked(one) else "").changed:
+            self.logins[name] = one
+
+    @rule(data=st.data())
+    @precondition(lambda self: self.issued)
+    def revoke_by_serial(self, data):
+        one = data.draw(st.sampled_from(self.issued))
+        self.revoke(Selector(serial=one.id.serial), one.family not in self.families)
+        self.families.add(one.family)
+
+    @rule(principal=PRINCIPALS, ago_ms=st.sampled_from((0, 1, 400)))
+    def revoke_by_principal(self, principal, ago_ms):
+        cutoff, earlier = self.world.time_ms - ago_ms, self.cutoffs.get(principal, 0)
+        self.revoke(Selector(principal=principal, issued_before_ms=cutoff), cutoff > earlier)
+        self.cutoffs[principal] = max(cutoff, earlier)
+
+    @rule()
+    def revoke_by_issuer(self):
+        self.revoke(Selector(issuer="1" * 64), not self.issuers)
+        self.issuers.add("1" * 64)
+
+    @rule(later_ms=st.sampled_from((1, 400, LIFETIME_MS)))
+    def wait(self, later_ms):
+        self.pass_time(later_ms)
+
+    @invariant()
+    def agrees_with_the_model(self):
+        state = self.world.state
+        for one in self.issued:
+            assert (find_revocation(state, one.id) is not None) == self.is_revoked(one), one
+        assert set(state.tokens) == {name for name, one in self.logins.items() if not self.is_revoked(one)}
