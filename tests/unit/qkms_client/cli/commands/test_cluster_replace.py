@@ -31,8 +31,12 @@ def test_a_dry_run_changes_nothing(run, qkms):
 
 def test_a_timeout_names_the_step_and_a_further_run_keeps_the_token(run):
     late = run("--json", "--timeout", str(patient(1)))
-    added, *_, waiting = map(json.loads, late.stdout.splitlines())
-    assert (late.exit_code, added["action"], waiting["action"]) == (4, "ADD", "WAIT")
+    added, *later = map(json.loads, late.stdout.splitlines())
+    assert (late.exit_code, added["action"]) == (4, "ADD")
+    # The leader's next round finds that Raft refuses the learner, and the wait then names that reason.
+    waiting = ("WAIT", "node-4 to join and start")
+    refused = ("WAIT", f"{waiting[1]} (refused: this node runs in memory; no other member can join it)")
+    assert [(step["action"], step["description"]) for step in later] in ([waiting], [waiting, refused], [refused])
     assert added["invitation"]["member"]["replaces"] == "memory-1"
     assert "out of time at the step: waiting for node-4 to join and start" in late.stderr
     assert "add --new-token" in late.stderr
