@@ -5,6 +5,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+from clocks import ManualClock
 from qkms_client import Client
 from qkms_client.agent.agent import Agent
 from qkms_client.agent.rotation import AgreedKey, Tunnel
@@ -61,21 +62,11 @@ class Memory(Target):
         return self.lost
 
 
-class Clock:
-    """The clock shared by both ends of a tunnel."""
-
-    def __init__(self) -> None:
-        self.now_s = 1_000.0
-
-    def __call__(self) -> float:
-        return self.now_s
-
-
 class End:
     """One agent on its own thread. `patience_s`: how long it waits for the other end, on an idle machine."""
 
     def __init__(
-        self, server: MemoryServer, name: str, tunnel: str, target: Any, clock: Clock, patience_s: float
+        self, server: MemoryServer, name: str, tunnel: str, target: Any, clock: ManualClock, patience_s: float
     ) -> None:
         self.events: list[tuple[str, dict[str, Any]]] = []
         self.target = target

@@ -4,13 +4,13 @@ import asyncio
 import subprocess
 import sys
 from contextlib import asynccontextmanager
-from datetime import UTC, datetime
 from pathlib import Path
 
 import tomli_w
 from msgspec.structs import replace
 
 import local_node as support
+from clocks import ShiftedClock
 from eventually import eventually
 from qkms.fs.segment_files import read_segment
 from qkms_client import AsyncClient
@@ -25,23 +25,13 @@ async def until(condition):
     await eventually(lambda: asyncio.sleep(0, condition()))
 
 
-class Clock:
-    """The clock of the backups, which a test can put ahead."""
-
-    def __init__(self):
-        self.ahead_ms = 0
-
-    def __call__(self):
-        return int(datetime.now(UTC).timestamp() * 1000) + self.ahead_ms
-
-
-class Site:
+class BackupSite:
     """A backup folder, and a node that uses it."""
 
     def __init__(self, home, monkeypatch):
-        self.home, self.folder, self.clock, self._monkeypatch = home, home / "backups", Clock(), monkeypatch
+        self.home, self.folder, self.clock, self._monkeypatch = home, home / "backups", ShiftedClock(), monkeypatch
         self.folder.mkdir()
-        monkeypatch.setattr(background, "now_ms", self.clock)
+        monkeypatch.setattr(background, "now_ms", self.clock.now_ms)
         for module, name in ((schedule, "POLL_S"), (schedule, "RETRY_S"), (audit_copy, "PERIOD_S")):
             monkeypatch.setattr(module, name, 0.02)
         monkeypatch.setattr(continuous, "PERIOD_S", 0.02)
@@ -77,7 +67,7 @@ class Site:
         return made
 
     async def pass_interval(self):
-        self.clock.ahead_ms += HOUR_MS
+        self.clock.ahead_s += HOUR_MS / 1000
 
     async def wait_for_passes(self):
         """Returns when the schedule has made three more steps."""

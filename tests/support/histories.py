@@ -4,7 +4,7 @@ import itertools
 import random
 from dataclasses import dataclass, field
 
-from ledger_world import NODES, World, new, request, seeded
+from ledger_world import NODES, LedgerWorld, new, request, seeded
 from qkms_chaos.checking.history import Op, Outcome, Value
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.usage import Use, version_for
@@ -17,10 +17,10 @@ Answer = dict[str, Value]
 
 
 @dataclass
-class Cluster:
+class OneKeyCluster:
     """One key in a ledger; `do` returns outcome, answer and reason as a client records them."""
 
-    world: World = field(default_factory=seeded)
+    world: LedgerWorld = field(default_factory=seeded)
 
     @property
     def newest(self) -> int:
@@ -104,9 +104,9 @@ class Planned:
     known: bool = True
 
 
-def answered(planned: list[Planned], cluster: Cluster | None = None) -> list[Op]:
+def answered(planned: list[Planned], cluster: OneKeyCluster | None = None) -> list[Op]:
     """The client records when each operation takes effect at its point."""
-    cluster = cluster or Cluster()
+    cluster = cluster or OneKeyCluster()
     found: dict[int, tuple[Outcome, Answer, str]] = {}
     for number, one in sorted(enumerate(planned), key=lambda item: item[1].point or 0.0):
         if one.point is not None:
@@ -142,7 +142,7 @@ def busy_key(seed: int, operations: int, clients: int, unknown: float) -> list[O
     Most rotations expect the current primary version. A change without an answer may take effect long after its
     call.
     """
-    rng, ids, cluster = random.Random(seed), itertools.count(), Cluster()
+    rng, ids, cluster = random.Random(seed), itertools.count(), OneKeyCluster()
     ops = answered([Planned("setup", "create", {"request_id": "create"}, 0.0, 0.01, 0.02)], cluster)
     free = [(rng.uniform(0.05, 0.1), f"c{n}") for n in range(clients)]
     planned = []

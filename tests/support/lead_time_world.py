@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from ledger_world import NODES, World, new, request
+from ledger_world import NODES, LedgerWorld, new, request
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.numbers import next_number
@@ -16,7 +16,7 @@ LEAD_MS, PERIOD_MS = 600_000, 3_600_000
 
 
 @dataclass
-class LeadTimeWorld(World):
+class LeadTimeWorld(LedgerWorld):
     @classmethod
     def begin(cls, grade=Grade.QKD_PQC, **settings):
         world = cls()

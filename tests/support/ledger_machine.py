@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, precondition, rule, run_state_machine_as_test
 from msgspec.structs import replace
 
-from ledger_world import World, seeded
+from ledger_world import LedgerWorld, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.apply import apply
 from qkms_node.ledger.store.snapshot import digest, restore, snapshot
@@ -35,11 +35,11 @@ class LedgerMachine(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.world: World = self.beginning()
+        self.world: LedgerWorld = self.beginning()
         self.twin = restore(list(snapshot(self.world.state)))
         self.answered: list[tuple[c.AnyCommand, c.Outcome]] = []
 
-    def beginning(self) -> World:
+    def beginning(self) -> LedgerWorld:
         """The ledger before the first command."""
         return seeded()
 

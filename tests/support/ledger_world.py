@@ -37,7 +37,7 @@ def share(
 
 
 @dataclass
-class World:
+class LedgerWorld:
     """A state and a clock."""
 
     state: State = field(default_factory=State)
@@ -113,8 +113,8 @@ class World:
         return self.do(c.ActivateVersion(request(), key_id, number, expected), later_ms)
 
 
-def seeded() -> World:
+def seeded() -> LedgerWorld:
     """A world in which root epoch 1 is active."""
-    world = World()
+    world = LedgerWorld()
     world.root(1)
     return world

@@ -4,7 +4,7 @@ import hashlib
 
 import pytest
 
-from ledger_world import HOUR_MS, NODES, World, request, seeded
+from ledger_world import HOUR_MS, NODES, LedgerWorld, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.members.records import MemberRecord, MemberRole
 
@@ -21,7 +21,7 @@ def adding(node_id: str = "node-4", tag: str = "", token: bytes = TOKEN, host: s
 
 
 @pytest.fixture
-def world() -> World:
+def world() -> LedgerWorld:
     """A cluster of three founding members with an active root."""
     world = seeded()
     world.do(c.BootstrapMembers(tuple(founder(n) for n in NODES)))

@@ -1,6 +1,6 @@
 """A ledger with sites, and short forms of the commands on it."""
 
-from ledger_world import World, request
+from ledger_world import LedgerWorld, request
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.members.cluster_version import SITES
@@ -12,7 +12,7 @@ from qkms_node.ledger.sites.topology import get_declaration, read_topology
 
 def found(*nodes, witnesses=(), version=SITES):
     """A cluster whose members have registered, except the witnesses."""
-    world = World()
+    world = LedgerWorld()
     members = (MemberRecord(n, f"{n}:1", f"{n}:2", n, MemberRole.VOTER) for n in (*nodes, *witnesses))
     world.do(c.BootstrapMembers(tuple(members)))
     world.do(c.RaiseVersion(version))

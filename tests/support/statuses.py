@@ -26,7 +26,7 @@ STATES = (*RESPONDING, "behind nat", "behind nat, lagging", "down", "frozen")
 
 
 @dataclass(frozen=True)
-class Node:
+class DescribedNode:
     id: str
     site: str = "a"
     kind: str = "voter"

@@ -5,7 +5,7 @@ from datetime import timedelta
 from qkms_client.verdict.credentials import Caller, Certificate
 from qkms_client.verdict.findings import CRITICAL, WARNINGS
 from qkms_client.verdict.judge import judge
-from statuses import NOW, Node, change, respond
+from statuses import NOW, DescribedNode, change, respond
 
 DAY = timedelta(days=1)
 OWN_CA = Certificate("CN=example CA", NOW - DAY, NOW + 3_650 * DAY)
@@ -13,7 +13,9 @@ CALLER = Caller(cas=(OWN_CA,))
 
 
 def three(*states):
-    return respond([Node(f"n{i}", "abc"[i - 1], state=state) for i, state in enumerate(states or ["up"] * 3, 1)])
+    return respond(
+        [DescribedNode(f"n{i}", "abc"[i - 1], state=state) for i, state in enumerate(states or ["up"] * 3, 1)]
+    )
 
 
 def everywhere(responses, **fields):

@@ -26,8 +26,8 @@ Entry = tuple[int, bytes, str]  # time, command, and both names of what happened
 LOGS: list[list[Entry]] = []
 
 
-def do(world: ledger_world.World, command: c.AnyCommand, later_ms: int = 1) -> c.Outcome:
-    """As World.do, and keeps the command."""
+def do(world: ledger_world.LedgerWorld, command: c.AnyCommand, later_ms: int = 1) -> c.Outcome:
+    """As LedgerWorld.do, and keeps the command."""
     if not hasattr(world, "log"):
         world.log = []
         LOGS.append(world.log)
@@ -49,7 +49,7 @@ def replayed(log: list[Entry]) -> str | None:
 
 
 def pytest_configure() -> None:
-    ledger_world.World.do = do
+    ledger_world.LedgerWorld.do = do
 
 
 def pytest_sessionfinish(session: pytest.Session) -> None:

@@ -5,7 +5,7 @@ from hypothesis.stateful import invariant, precondition, rule
 from msgspec import UNSET
 
 from ledger_machine import LedgerMachine
-from ledger_world import NODES, World, request, share
+from ledger_world import NODES, LedgerWorld, request, share
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.members.cluster_version import RELEASE_0_4
@@ -22,7 +22,7 @@ def setting(set_id: str, expected: str = "", epoch: int = 0) -> c.SetRecovery:
     return c.SetRecovery(request(), set_id, expected, 2, 3, b"m", b"x", wrap(epoch) if epoch else UNSET)
 
 
-def protected() -> World:
+def protected() -> LedgerWorld:
     """The set s1 has its secret under epoch 1, which was seeded at cluster version 12."""
     world = found(*NODES, version=RELEASE_0_4)
     world.root(1)
@@ -47,7 +47,7 @@ class ExposuresInAnyOrder(LedgerMachine):
         self.under = [1]
         self.known: set[int] = set()
 
-    def beginning(self) -> World:
+    def beginning(self) -> LedgerWorld:
         return protected()
 
     def is_safe(self) -> bool:

@@ -7,7 +7,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from msgspec.structs import replace
 
 from key_model import STALENESS_MS, Key
-from ledger_world import NODES, World, request, seeded
+from ledger_world import NODES, LedgerWorld, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.usage import Use, version_for
 from qkms_node.ledger.members.cluster_version import RELEASE_0_3
@@ -36,7 +36,7 @@ class KeysInAnyOrder(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.world: World = seeded()
+        self.world: LedgerWorld = seeded()
         self.keys: dict[str, Key] = {}
         self.deleted: set[str] = set()
         self.materials = itertools.count(1)

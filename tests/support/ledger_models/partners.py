@@ -5,7 +5,7 @@ from hypothesis.stateful import invariant, precondition, rule
 from msgspec.structs import replace
 
 from ledger_machine import LedgerMachine
-from ledger_world import NODES, World, new, request
+from ledger_world import NODES, LedgerWorld, new, request
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.history.records import HistoryCause
@@ -17,7 +17,7 @@ KEY = "shared"
 
 
 def begin(grade=Grade.QKD_PQC, **settings):
-    world = World()
+    world = LedgerWorld()
     world.root(1, grade)
     world.do(c.RaiseVersion(RELEASE_0_5))
     for key_id in (KEY, "other"):

@@ -4,7 +4,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import invariant, rule
 
 from ledger_machine import ANY_TIME, LedgerMachine
-from ledger_world import World, new, request, seeded
+from ledger_world import LedgerWorld, new, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.store.snapshot import snapshot
 
@@ -36,7 +36,7 @@ class RestoresInAnyOrder(LedgerMachine):
         self.keys: set[str] = set()
         self.had_keys = False
 
-    def beginning(self) -> World:
+    def beginning(self) -> LedgerWorld:
         return seeded()
 
     @rule(

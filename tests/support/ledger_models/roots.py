@@ -7,7 +7,7 @@ from hypothesis.stateful import initialize, invariant, rule
 from msgspec.structs import replace
 
 from ledger_machine import ANY_TIME, LedgerMachine
-from ledger_world import NODES, World, new, request, share
+from ledger_world import NODES, LedgerWorld, new, request, share
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 
@@ -83,8 +83,8 @@ class RootsInAnyOrder(LedgerMachine):
         self.seen: dict[str, float] = {}
         self.recovery = ""
 
-    def beginning(self) -> World:
-        return World()
+    def beginning(self) -> LedgerWorld:
+        return LedgerWorld()
 
     @initialize()
     def begin(self) -> None:

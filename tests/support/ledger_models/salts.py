@@ -5,7 +5,7 @@ from hypothesis.stateful import invariant, precondition, rule
 from msgspec.structs import replace
 
 from ledger_machine import LedgerMachine
-from ledger_world import NODES, World, request
+from ledger_world import NODES, LedgerWorld, request
 from qkms_node.keys.grade import Grade
 from qkms_node.keys.origin import Format, Origin
 from qkms_node.keys.salt import WRAPPED_SALT_BYTES, is_salted
@@ -29,7 +29,7 @@ def importing(**more):
 
 
 def imported():
-    world = World()
+    world = LedgerWorld()
     world.root(1, Grade.PQC)
     world.do(c.RaiseVersion(RELEASE_0_5))
     assert world.do(importing()).changed

@@ -6,7 +6,8 @@ from datetime import timedelta
 
 import pytest
 
-from agent_ends import Clock, End, Memory, until
+from agent_ends import End, Memory, until
+from clocks import ManualClock
 from data_loss import LosableServer
 from qkms_client import EventType, errors, linearizable
 from qkms_client.agent import agent
@@ -89,7 +90,7 @@ def test_agents_begin_a_rotation_again_whose_session_was_lost(server, monkeypatc
             server.lose_data()
             server.restore(server.backup)
 
-    clock = Clock()  # It stands still, so no later rotation helps.
+    clock = ManualClock()  # It stands still, so no later rotation helps.
     with (
         End(server, "a", "t", Memory(), clock, 20) as a,
         End(server, "b", "t", Memory(on_install=lose_once), clock, 20) as b,
@@ -102,7 +103,7 @@ def test_a_running_agent_meets_a_restarted_one_at_the_first_attempt_again(server
     """The restarted end finds the first attempt lost and offers it, while the other awaited the second."""
     monkeypatch.setattr(agent, "POLL_S", 0.05)
     monkeypatch.setattr(agent, "IDLE_POLL_S", 0.1)
-    clock = Clock()
+    clock = ManualClock()
     with End(server, "b", "t", Memory(), clock, 20) as b:
         with End(server, "a", "t", Memory(), clock, 20) as a:
             until(lambda: a.target.keys)

@@ -10,7 +10,8 @@ from typing import Any
 
 import pytest
 
-from agent_ends import JOINING, OFFERING, PERIOD_S, Clock, End, Memory, until
+from agent_ends import JOINING, OFFERING, PERIOD_S, End, Memory, until
+from clocks import ManualClock
 from older_ends import OlderEnd
 from qkms_client.agent import agent, installer
 from qkms_client.agent.events import Reporter
@@ -47,12 +48,12 @@ def _poll_often(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def clock() -> Clock:
-    return Clock()
+def clock() -> ManualClock:
+    return ManualClock()
 
 
 @pytest.fixture
-def end(server: MemoryServer, request: pytest.FixtureRequest, clock: Clock) -> Callable[..., End]:
+def end(server: MemoryServer, request: pytest.FixtureRequest, clock: ManualClock) -> Callable[..., End]:
     """Creates the ends of a tunnel unique to this test."""
     tunnel = request.node.name
 
@@ -62,7 +63,7 @@ def end(server: MemoryServer, request: pytest.FixtureRequest, clock: Clock) -> C
     return make
 
 
-def test_only_the_offering_agent_can_open_a_tunnels_session(server: MemoryServer, clock: Clock) -> None:
+def test_only_the_offering_agent_can_open_a_tunnels_session(server: MemoryServer, clock: ManualClock) -> None:
     turn = Turn(rotation_at(clock(), PERIOD_S) + 1)
     identifier = session_id(Tunnel("a-b", JOINING, OFFERING), turn)
     with server.client("mallory") as mallory, pytest.raises(InvalidField, match="reserved for another initiator"):
@@ -80,7 +81,7 @@ def test_only_the_offering_agent_can_open_a_tunnels_session(server: MemoryServer
 
 @pytest.mark.parametrize("new", ["a", "b"])
 def test_an_agent_of_an_older_release_is_reported_and_gets_no_key(
-    server: MemoryServer, end: Callable[..., End], clock: Clock, request: pytest.FixtureRequest, new: str
+    server: MemoryServer, end: Callable[..., End], clock: ManualClock, request: pytest.FixtureRequest, new: str
 ) -> None:
     own, peer = (OFFERING, JOINING) if new == "a" else (JOINING, OFFERING)
     turn = Turn(rotation_at(clock(), PERIOD_S))
@@ -104,7 +105,7 @@ def test_both_ends_install_the_same_key_the_joining_one_first(end: Callable[...,
     assert a.target.keys[0].key.hex() not in repr(a.target.keys) + repr(a.events)
 
 
-def test_each_rotation_has_a_new_key(end: Callable[..., End], clock: Clock) -> None:
+def test_each_rotation_has_a_new_key(end: Callable[..., End], clock: ManualClock) -> None:
     with end("a", Memory()) as a, end("b", Memory()) as b:
         for rotations in (1, 2, 3):
             until(lambda wanted=rotations: len(a.target.keys) == wanted)
@@ -187,7 +188,7 @@ def test_an_idle_end_stops_at_once(end: Callable[..., End]) -> None:
     assert b.in_step
 
 
-def test_an_overdue_offer_is_reported_once_per_rotation(end: Callable[..., End], clock: Clock) -> None:
+def test_an_overdue_offer_is_reported_once_per_rotation(end: Callable[..., End], clock: ManualClock) -> None:
     late = f"no offer from {OFFERING}"
     with end("b", Memory(), patience_s=0.2) as b:
         for rotations in (1, 2):
@@ -198,7 +199,9 @@ def test_an_overdue_offer_is_reported_once_per_rotation(end: Callable[..., End],
     assert {fields["code"] for fields in b.said("waiting")} == {"SESSION_NOT_ESTABLISHED"}
 
 
-def test_a_restarted_end_waits_quietly_while_the_other_has_the_key(end: Callable[..., End], clock: Clock) -> None:
+def test_a_restarted_end_waits_quietly_while_the_other_has_the_key(
+    end: Callable[..., End], clock: ManualClock
+) -> None:
     with end("a", Memory()) as a:
         with end("b", Memory()):
             until(lambda: a.target.keys)

@@ -12,6 +12,7 @@ import grpc
 import pytest
 from click.testing import CliRunner
 
+from clocks import ShiftedClock
 from data_loss import LosableServer
 from qkms.kubernetes import kms_pb2 as pb
 from qkms.kubernetes import kms_pb2_grpc
@@ -52,15 +53,6 @@ def time_to_answer(monkeypatch):
     monkeypatch.setattr(wrapping_keys, "FALLBACK_S", patient(10))
 
 
-class Clock:
-    """The current time, moved on by tests."""
-
-    later_s = 0.0
-
-    def __call__(self):
-        return time.time() + self.later_s
-
-
 def sealed(keys, plaintext=b"seed"):
     ciphertext, used = keys.encrypt(plaintext)
     return ciphertext, used.wrapped
@@ -90,14 +82,14 @@ def test_running_and_starting_plugins_follow_a_rotation_at_once(kms):
 
 
 def test_encrypt_agrees_with_the_status_before_it(kms):
-    clock = Clock()
+    clock = ShiftedClock()
     keys = start(kms, clock)
     assert keys.announce() == ("", f"{kms.name}/1")
     kms.rotate_key(kms.name)
-    clock.later_s = -60  # however slow the machine is
+    clock.ahead_s = -60  # however slow the machine is
     keys.check()
     assert keys.encrypt(b"seed")[1].key_id == f"{kms.name}/1"
-    clock.later_s = 60
+    clock.ahead_s = 60
     assert keys.encrypt(b"seed")[1].key_id == f"{kms.name}/2"
 
 
@@ -153,13 +145,13 @@ def outage(server, kms):
 
 
 def test_an_outage_is_bridged_for_a_limited_time(server, kms):
-    clock, events = Clock(), []
+    clock, events = ShiftedClock(), []
     keys = start(kms, clock, report=lambda event, **_: events.append(event))
     stored = sealed(keys)
     with outage(server, kms):
         assert keys.decrypt(*sealed(keys)) == keys.decrypt(*stored) == b"seed"
         keys.check()
-        clock.later_s = HOUR_S + 60
+        clock.ahead_s = HOUR_S + 60
         assert keys.announce()[1] == "", "with a key_id, an API server would write forever"
         with pytest.raises(NotReady, match="no contact"):
             keys.encrypt(b"seed")

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from qkms_client import BackupStatus, MemberRole, errors
 from qkms_client.verdict.credentials import Caller, Certificate
 from qkms_client.verdict.judge import Level, is_unsettled, judge
-from statuses import NOW, RESPONDING, STATES, Node, change, has_majority, respond
+from statuses import NOW, RESPONDING, STATES, DescribedNode, change, has_majority, respond
 from verdicts import CALLER, DAY, OWN_CA, at, everywhere, names, three
 
 
@@ -21,8 +21,8 @@ def clusters(draw):
     states = st.sampled_from(["up"] * 20 + list(STATES))
     drawn = draw(st.lists(st.tuples(st.sampled_from("abcde"), kinds, states), max_size=8))
     # Only a leader that responds can report that a node behind NAT lags.
-    first = Node("n", draw(st.sampled_from("ab")), state=draw(st.sampled_from(RESPONDING[:4])))
-    return [first, *(Node(f"n{i}", *each) for i, each in enumerate(drawn))]
+    first = DescribedNode("n", draw(st.sampled_from("ab")), state=draw(st.sampled_from(RESPONDING[:4])))
+    return [first, *(DescribedNode(f"n{i}", *each) for i, each in enumerate(drawn))]
 
 
 def count_by_trying(nodes, groups):
@@ -120,14 +120,14 @@ def test_no_response_is_unknown():
 
 
 def test_a_member_that_has_not_joined_is_not_down():
-    responses = respond([Node("n1"), Node("n2", kind="learner", state="down")])
+    responses = respond([DescribedNode("n1"), DescribedNode("n2", kind="learner", state="down")])
     first, second = responses["n1"].members
     invited = replace(second, joined=False, acting_role=MemberRole.UNSPECIFIED)
     assert names(at("n1", responses, members=(first, invited))) == ["member-pending"]
 
 
 def test_a_removed_node_counts_for_nothing():
-    old = respond([Node("n1", state="down"), Node("old")])["old"]
+    old = respond([DescribedNode("n1", state="down"), DescribedNode("old")])["old"]
     assert names(three() | {"old": old}) == ["not-a-member"]
     assert names(three() | {"old": errors.Unavailable("no response")}) == []
 
@@ -140,14 +140,16 @@ def test_nodes_of_an_earlier_history_are_critical_unless_they_catch_up():
 
 
 def test_nobody_is_told_to_erase_the_only_ledger():
-    empty = change(respond([Node("n1")])["n1"], revision=0, leader_id="")
-    witness = respond([Node("n1", state="down"), Node("w", kind="witness")])["w"]
+    empty = change(respond([DescribedNode("n1")])["n1"], revision=0, leader_id="")
+    witness = respond([DescribedNode("n1", state="down"), DescribedNode("w", kind="witness")])["w"]
     for history in (0, 10**15):
         assert names({"n1": empty, "w": change(witness, history=history)}) == ["no-quorum"]
 
 
 def test_a_witness_alone_promises_no_reads():
-    responses = respond([Node("n1", state="down"), Node("n2", state="down"), Node("w", kind="witness")])
+    responses = respond(
+        [DescribedNode("n1", state="down"), DescribedNode("n2", state="down"), DescribedNode("w", kind="witness")]
+    )
     assert judge(responses, NOW, CALLER).findings[0].message.endswith("A witness serves no reads")
 
 

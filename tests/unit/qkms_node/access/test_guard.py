@@ -5,7 +5,8 @@ from contextlib import contextmanager
 
 import pytest
 
-from ledger_world import World, request, seeded
+from clocks import ManualClock
+from ledger_world import LedgerWorld, request, seeded
 from qkms_node.access.guard import Guard
 from qkms_node.access.policy import Call, Reason
 from qkms_node.audit.trail import NotedDecision, Trail, trail
@@ -16,25 +17,17 @@ from qkms_node.ledger.access.records import RuleRecord
 from qkms_node.ledger.state import State
 
 
-class Clock:
-    """A clock in seconds that the test advances."""
-
-    def __init__(self) -> None:
-        self.now = 0.0
-
-    def __call__(self) -> float:
-        return self.now
-
-
-def guard_of(world: World, *rules: Rule, admins: tuple[str, ...] = (), clock: Clock | None = None) -> Guard:
+def guard_of(
+    world: LedgerWorld, *rules: Rule, admins: tuple[str, ...] = (), clock: ManualClock | None = None
+) -> Guard:
     @contextmanager
     def view() -> Iterator[State]:
         yield world.state
 
-    return Guard(rules, admins, view, clock or Clock())
+    return Guard(rules, admins, view, clock or ManualClock())
 
 
-def give(world: World, *rules: RuleRecord, to: str = "alice", name: str = "p") -> None:
+def give(world: LedgerWorld, *rules: RuleRecord, to: str = "alice", name: str = "p") -> None:
     assert world.do(c.CreatePolicy(request(), name, "", rules)).changed
     assert world.do(c.CreateRole(request(), name, "", (to,), (name,))).changed
 
@@ -94,26 +87,26 @@ def test_the_grade_is_that_of_the_given_or_the_primary_version() -> None:
 
 
 def test_a_rate_limit_refills_and_is_separate_for_each_principal() -> None:
-    world, clock = seeded(), Clock()
+    world, clock = seeded(), ManualClock()
     guard = guard_of(world, clock=clock)
     give(world, RuleRecord(("keys.get",), per_minute=60, burst=2), to="*")
     assert [code_of(guard, "alice", "keys.get", "k") for _ in range(3)] == ["", "", "RATE_LIMITED"]
     guard.still("alice", "keys.get", "k")
     assert code_of(guard, "bob", "keys.get", "k") == ""
-    clock.now += 0.5
+    clock.now_s += 0.5
     with pytest.raises(QkmsError) as caught:
         guard.require("alice", "keys.get", "k")
     assert caught.value.retry_after_s == pytest.approx(0.5)
-    clock.now += 0.5
+    clock.now_s += 0.5
     assert code_of(guard, "alice", "keys.get", "k") == ""
-    clock.now += 3600
+    clock.now_s += 3600
     assert [code_of(guard, "alice", "keys.get", "k") for _ in range(3)] == ["", "", "RATE_LIMITED"]
     give(world, RuleRecord(("keys.get",)), name="unlimited")
     assert code_of(guard, "alice", "keys.get", "k") == "", "adding an allow never narrows access"
 
 
 def test_grantees_share_the_rate_limit_of_their_grantor() -> None:
-    world, clock = seeded(), Clock()
+    world, clock = seeded(), ManualClock()
     guard = guard_of(world, clock=clock)
     give(world, RuleRecord(("crypto.*",), per_minute=60, burst=3), to="alice")
     for grantee in ("bob", "carol"):

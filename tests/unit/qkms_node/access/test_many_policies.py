@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from ledger_world import World, request, seeded
+from ledger_world import LedgerWorld, request, seeded
 from qkms_node.access import rule_warnings, rules
 from qkms_node.access.guard import Guard
 from qkms_node.access.policy import Call, explain
@@ -33,7 +33,7 @@ INEFFECTIVE = RuleRecord(("crypto.decrypt",), ("keys/payments",))
 
 
 def with_services(count, version=RELEASE_0_4):
-    world = World()
+    world = LedgerWorld()
     world.do(c.RaiseVersion(version))
     for number in range(count):
         name = f"s{number}"

@@ -2,7 +2,7 @@
 
 from contextlib import nullcontext
 
-from ledger_world import World, request
+from ledger_world import LedgerWorld, request
 from qkms_node.access import rule_warnings
 from qkms_node.access.guard import Guard
 from qkms_node.access.rule_warnings import MAX_WARNINGS, RuleWarnings, check_configured
@@ -22,7 +22,7 @@ def test_configured_rules_are_named_by_field():
 
 
 def test_stored_rules_are_reported_until_corrected():
-    world = World()
+    world = LedgerWorld()
     warnings = RuleWarnings((), (), lambda: nullcontext(world.state))
     assert not warnings.collect()
     world.do(c.CreatePolicy(request(), "p", "", (INEFFECTIVE,)))
@@ -39,7 +39,7 @@ def test_stored_rules_are_reported_until_corrected():
 
 
 def test_warnings_are_bounded_and_a_policy_is_checked_once(monkeypatch):
-    world = World()
+    world = LedgerWorld()
     warnings = RuleWarnings((), (), lambda: nullcontext(world.state))
     world.do(c.CreatePolicy(request(), "p", "", (INEFFECTIVE,) * (MAX_WARNINGS + 3)))
     first = warnings.collect()

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from ledger_world import World, seeded
+from ledger_world import LedgerWorld, seeded
 from qkms.audit import MUTATIONS_GENESIS, Head, check_chain, head_of, number_of
 from qkms_node.audit.segments import lines_after, segments
 from qkms_node.audit.spool import STEM, Spool
@@ -20,7 +20,7 @@ def short_window(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(audit, "AUDIT_HISTORY", 20)
 
 
-def window_of(world: World) -> Window:
+def window_of(world: LedgerWorld) -> Window:
     state = world.state
     base = Head(state.audit_length - len(state.audit), state.audit_base)
     return Window(base, list(state.audit), Head(state.audit_length, state.audit_head))
@@ -30,7 +30,7 @@ def texts(folder: Path, after: int, window: Window) -> list[bytes]:
     return [line.text for line in mutation_lines(folder, after, window)]
 
 
-def grow(world: World, spool: Spool, count: int) -> None:
+def grow(world: LedgerWorld, spool: Spool, count: int) -> None:
     for _ in range(count):
         world.create(f"k{world.state.audit_length}")
         spool.follow(world.state)

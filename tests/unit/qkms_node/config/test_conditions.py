@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 from issuers import signing_sections
-from ledger_world import World, request
+from ledger_world import LedgerWorld, request
 from local_node import local_node
 from qkms.pki.development import DevelopmentPki, is_development_ca
 from qkms_client import AsyncClient
@@ -135,7 +135,7 @@ def test_a_learned_baseline_is_named(home):
 
 
 def test_reserved_permissions_of_others_are_reported_until_denied():
-    world, service = World(), "spiffe://example/service/*"
+    world, service = LedgerWorld(), "spiffe://example/service/*"
     configured = [
         Rule(principals=("spiffe://example/operator/*", "root", "spiffe://spire/*"), actions=("*",)),
         Rule(principals=("job",), actions=("backup.save_to_recovery_key",)),

@@ -5,7 +5,7 @@ import heapq
 import msgspec
 import pytest
 
-from ledger_world import HOUR_MS, NODES, World, new, request, seeded
+from ledger_world import HOUR_MS, NODES, LedgerWorld, new, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.ledger.sessions.records import OfferRecord
@@ -62,7 +62,7 @@ HISTORIES = {
 }
 
 
-def run(version, commands) -> World:
+def run(version, commands) -> LedgerWorld:
     world = seeded()
     world.do(c.RaiseVersion(version))
     world.do(c.BootstrapMembers(tuple(MemberRecord(n, f"{n}:1", f"{n}:2", n, MemberRole.VOTER) for n in NODES)))

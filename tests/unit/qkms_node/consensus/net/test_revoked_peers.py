@@ -4,7 +4,7 @@ from contextlib import nullcontext
 from dataclasses import replace
 
 from consensus_rigs.meshes import closing, run, start
-from ledger_world import World, request
+from ledger_world import LedgerWorld, request
 from qkms_node.access.revocations import explain_peer_refusal
 from qkms_node.consensus.net import mesh
 from qkms_node.ledger import commands as c
@@ -18,7 +18,7 @@ YEAR_2200_MS = 7_258_118_400_000
 def connect(authority, members, monkeypatch):
     """Returns a ledger, node-1, which follows it, its reports, and node-2."""
     monkeypatch.setattr(mesh, "_TRUST_CHECK_S", 0)
-    world = World(time_ms=YEAR_2200_MS)
+    world = LedgerWorld(time_ms=YEAR_2200_MS)
     world.do(c.BootstrapMembers(tuple(MemberRecord(n, n, n, n, MemberRole.VOTER) for n in members)))
     world.do(c.RaiseVersion(RECOVERY))
 

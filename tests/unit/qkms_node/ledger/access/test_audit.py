@@ -2,7 +2,7 @@
 
 import pytest
 
-from ledger_world import World, request, seeded
+from ledger_world import LedgerWorld, request, seeded
 from qkms.audit import MUTATIONS_GENESIS, Head, check_chain, fields_of
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.access import audit
@@ -10,7 +10,7 @@ from qkms_node.ledger.access.records import AnchorRecord
 from qkms_node.ledger.store.snapshot import digest, restore, snapshot
 
 
-def records(world: World) -> list[dict[str, object]]:
+def records(world: LedgerWorld) -> list[dict[str, object]]:
     return [fields_of(line) for line in world.state.audit]
 
 

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ledger_world import World, request, seeded
+from ledger_world import LedgerWorld, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.access import rules
 from qkms_node.ledger.access.patterns import matches
@@ -20,11 +20,11 @@ from qkms_node.ledger.store.snapshot import digest, restore, snapshot
 RULE = RuleRecord(("crypto.*",))
 
 
-def policy(world: World, name: str = "p", tag: str = "") -> c.Outcome:
+def policy(world: LedgerWorld, name: str = "p", tag: str = "") -> c.Outcome:
     return world.do(c.CreatePolicy(request(tag), name, "", (RULE,)))
 
 
-def open_session(world: World, session_id: str, principal: str = "alice") -> c.Outcome:
+def open_session(world: LedgerWorld, session_id: str, principal: str = "alice") -> c.Outcome:
     offer = OfferRecord(b"m", b"x", b"n")
     return world.do(c.OpenSession(request(principal=principal), session_id, "bob", 1, offer, 0, 60_000))
 

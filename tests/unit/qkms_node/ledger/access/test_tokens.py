@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from ledger_world import HOUR_MS, World, request
+from ledger_world import HOUR_MS, LedgerWorld, request
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.access import tokens
 from qkms_node.ledger.access.records import TokenOptions
@@ -12,17 +12,17 @@ from qkms_node.ledger.members.cluster_version import required_version
 from qkms_node.ledger.store.snapshot import digest, restore, snapshot
 
 
-def at_version(version: int) -> World:
-    world = World()
+def at_version(version: int) -> LedgerWorld:
+    world = LedgerWorld()
     world.do(c.RaiseVersion(version))
     return world
 
 
-def log_in(world: World, token_id: str, principal: str = "bob", ttl_ms: int = HOUR_MS) -> c.Outcome:
+def log_in(world: LedgerWorld, token_id: str, principal: str = "bob", ttl_ms: int = HOUR_MS) -> c.Outcome:
     return world.do(c.CreateToken(request(principal=principal), token_id, principal, ttl_ms))
 
 
-def issue(world: World, token_id: str, principal: str = "bob", **limits: int) -> c.Outcome:
+def issue(world: LedgerWorld, token_id: str, principal: str = "bob", **limits: int) -> c.Outcome:
     return world.do(c.CreateToken(request(principal="admin"), token_id, principal, 1_000, **limits))
 
 
@@ -89,7 +89,7 @@ def test_at_the_total_limit_the_principal_with_most_logins_gives_way() -> None:
     world = at_version(6)
     for token_id in ("carol-0", "dave-0", "bob-0", "bob-1", "bob-2"):
         log_in(world, token_id, token_id[:-2])
-    restarted = World(restore(snapshot(world.state)), world.time_ms)
+    restarted = LedgerWorld(restore(snapshot(world.state)), world.time_ms)
     logins = [c.CreateToken(request(principal=name), name, name, HOUR_MS) for name in ("erin", "frank", "grace")]
     for command in logins[:2]:
         assert world.do(command).changed

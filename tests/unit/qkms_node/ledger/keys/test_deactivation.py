@@ -2,7 +2,7 @@
 
 import pytest
 
-from ledger_world import HOUR_MS, World, new, request, seeded
+from ledger_world import HOUR_MS, LedgerWorld, new, request, seeded
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.records import VersionState
@@ -13,7 +13,7 @@ from qkms_node.ledger.state import Refusal
 from qkms_node.ledger.store.snapshot import restore, snapshot
 
 
-def deactivate(world: World) -> c.Outcome:
+def deactivate(world: LedgerWorld) -> c.Outcome:
     return world.do(c.DeactivateVersion(request(), "payments", 1))
 
 
@@ -48,7 +48,7 @@ def test_no_sequence_of_steps_reactivates(position: int) -> None:
 
 
 def test_automatic_rotation_stops_until_a_manual_one() -> None:
-    world = World()
+    world = LedgerWorld()
     world.root(1, Grade.PQC)
     world.create()
     world.do(c.UpdateKey(request(), "payments", c.KeyChanges(rotation_period_ms=10, prefer_qkd=True)))

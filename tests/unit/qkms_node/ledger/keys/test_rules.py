@@ -2,7 +2,7 @@
 
 import pytest
 
-from ledger_world import HOUR_MS, World, new, request, seeded
+from ledger_world import HOUR_MS, LedgerWorld, new, request, seeded
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.records import VersionState
@@ -10,13 +10,13 @@ from qkms_node.ledger.records import EventType
 from qkms_node.ledger.store.snapshot import digest
 
 
-def states(world: World, key_id: str = "payments") -> list[VersionState]:
+def states(world: LedgerWorld, key_id: str = "payments") -> list[VersionState]:
     count = world.state.keys[key_id].version_count
     return [world.state.versions[key_id, n].state for n in range(1, count + 1)]
 
 
 def test_creating_a_key_requires_an_active_root() -> None:
-    outcome = World().create()
+    outcome = LedgerWorld().create()
     assert outcome.code == "PROPOSAL_STALE"
 
 
@@ -77,7 +77,7 @@ def test_material_wrapped_under_an_old_epoch_is_refused_as_stale() -> None:
 
 
 def test_a_required_grade_is_enforced() -> None:
-    world = World()
+    world = LedgerWorld()
     world.root(1, Grade.PQC)
     outcome = world.create(required=Grade.QKD_PQC)
     assert outcome.code == "GRADE_TOO_LOW"

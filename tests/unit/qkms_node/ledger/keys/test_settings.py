@@ -2,7 +2,7 @@
 
 import pytest
 
-from ledger_world import HOUR_MS, NODES, World, new, request, seeded
+from ledger_world import HOUR_MS, NODES, LedgerWorld, new, request, seeded
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.records import VersionState
@@ -12,23 +12,23 @@ from qkms_node.ledger.state import Refusal
 from qkms_node.ledger.store.snapshot import digest, restore, snapshot
 
 
-def update(world: World, expected_revision: int = 0, **changes: object) -> c.Outcome:
+def update(world: LedgerWorld, expected_revision: int = 0, **changes: object) -> c.Outcome:
     return world.do(c.UpdateKey(request(), "payments", c.KeyChanges(**changes), expected_revision))
 
 
-def created() -> World:
+def created() -> LedgerWorld:
     world = seeded()
     world.create()
     return world
 
 
-def due_rotation(world: World, tag: str = "", due_ms: int = 0) -> c.Outcome:
+def due_rotation(world: LedgerWorld, tag: str = "", due_ms: int = 0) -> c.Outcome:
     key = world.state.keys["payments"]
     due_ms = due_ms or world.state.rotation_due["payments"]
     return world.do(c.RotateKey(request(tag), "payments", key.primary, new(key.version_count + 1), due_ms))
 
 
-def refusal(world: World, number: int | None, use: Use) -> str:
+def refusal(world: LedgerWorld, number: int | None, use: Use) -> str:
     try:
         version_for(world.state, "payments", number, use)
     except Refusal as refused:
@@ -74,7 +74,7 @@ def test_a_minimum_version_above_the_primary_is_refused(bound: str) -> None:
 
 
 def test_a_grade_above_that_of_the_primary_version_cannot_be_required() -> None:
-    world = World()
+    world = LedgerWorld()
     world.root(1, Grade.PQC)
     world.create()
     assert update(world, required_grade=Grade.QKD_PQC).code == "GRADE_TOO_LOW"
@@ -296,7 +296,7 @@ def test_a_later_rotation_ends_the_wait_for_confirmations(voters: tuple[str, ...
     assert not world.state.unconfirmed
 
 
-def without_qkd(prefer_qkd: bool = True) -> World:
+def without_qkd(prefer_qkd: bool = True) -> LedgerWorld:
     """A world with a key that was created after the root fell back from QKD."""
     world = seeded()
     world.root(2, Grade.PQC, fallback="kme-2 is down")
@@ -305,7 +305,7 @@ def without_qkd(prefer_qkd: bool = True) -> World:
     return world
 
 
-def rotation_for_qkd(world: World, tag: str = "", epoch: int = 0) -> c.Outcome:
+def rotation_for_qkd(world: LedgerWorld, tag: str = "", epoch: int = 0) -> c.Outcome:
     key = world.state.keys["payments"]
     drawn = new(key.version_count + 1, epoch or world.state.active_epoch)
     return world.do(c.RotateKey(request(tag), "payments", 1, drawn, for_qkd=True))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ledger_world import HOUR_MS, NODES, World, new, request, seeded
+from ledger_world import HOUR_MS, NODES, LedgerWorld, new, request, seeded
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.records import VersionState
@@ -15,25 +15,25 @@ from qkms_node.ledger.store.snapshot import digest, restore, snapshot
 STALENESS_MS = 30_000
 
 
-def staged() -> World:
+def staged() -> LedgerWorld:
     world = seeded()
     world.create()
     assert world.stage_version().changed
     return world
 
 
-def validated() -> World:
+def validated() -> LedgerWorld:
     world = staged()
     world.witness(2, *NODES[:2])
     assert world.validate(2).changed
     return world
 
 
-def imported(world: World, import_id: str = "i1", ttl_ms: int = HOUR_MS) -> c.Outcome:
+def imported(world: LedgerWorld, import_id: str = "i1", ttl_ms: int = HOUR_MS) -> c.Outcome:
     return world.do(c.OpenImport(request(), "payments", import_id, 2, b"public", 1, b"sealed", ttl_ms))
 
 
-def bring_in(world: World, import_id: str = "i1", tag: str = "") -> c.Outcome:
+def bring_in(world: LedgerWorld, import_id: str = "i1", tag: str = "") -> c.Outcome:
     version = world.state.keys["payments"].version_count + 1
     return world.do(c.ImportVersion(request(tag), "payments", import_id, new(version), NODES))
 
@@ -243,7 +243,7 @@ def test_a_compromised_staged_version_is_no_longer_staged() -> None:
     assert world.activate(2, 1).code == "ILLEGAL_TRANSITION"
 
 
-def fallen_back() -> World:
+def fallen_back() -> LedgerWorld:
     """A world with a key whose primary version has grade QKD_PQC, and a version staged under grade PQC."""
     world = seeded()
     world.create()

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from ledger_world import HOUR_MS, World, request, seeded
+from ledger_world import HOUR_MS, LedgerWorld, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.records import VersionState as S
 from qkms_node.ledger.keys.transitions import DECRYPTS, ENCRYPTS, VERSION_TRANSITIONS, Step, next_state
@@ -26,7 +26,7 @@ COMMANDS: dict[Step, type[c.Mutation]] = {
 }
 
 
-def with_version_in(state: S) -> tuple[World, int]:
+def with_version_in(state: S) -> tuple[LedgerWorld, int]:
     """A key with an active primary version and another version in `state`, reached only by commands."""
     world = seeded()
     world.create()

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from ledger_world import World, new, request, seeded
+from ledger_world import LedgerWorld, new, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.store.snapshot import digest, restore, snapshot
 
@@ -14,7 +14,7 @@ CREATE = c.CreateKey(request("context"), "payments", "AES_256_GCM", 0, 30_000, {
 SETTINGS = [("required_context", ("tenant",), ()), ("allow_leases", True, False)]
 
 
-def update(world: World, *names: str) -> c.Outcome:
+def update(world: LedgerWorld, *names: str) -> c.Outcome:
     return world.do(c.UpdateKey(request(), "payments", c.KeyChanges(required_context=names)))
 
 

@@ -4,7 +4,7 @@ import hashlib
 
 import pytest
 
-from ledger_world import HOUR_MS, NODES, World, request, share
+from ledger_world import HOUR_MS, NODES, LedgerWorld, request, share
 from members_world import TOKEN, adding, founder
 from members_world import world as world
 from qkms_node.consensus.model import change_rules
@@ -22,12 +22,12 @@ def redeeming(csr: bytes = CSR, token: bytes = TOKEN, node_id: str = "node-4", t
     return c.RedeemToken(request(tag), node_id, token, csr, b"certificate for " + csr[:4])
 
 
-def joined(world: World, node_id: str = "node-4") -> None:
+def joined(world: LedgerWorld, node_id: str = "node-4") -> None:
     world.do(adding(node_id))
     world.do(c.RegisterNode(node_id, b"m", b"x"))
 
 
-def test_founding_members_are_recorded_only_once(world: World) -> None:
+def test_founding_members_are_recorded_only_once(world: LedgerWorld) -> None:
     assert not world.do(c.BootstrapMembers((founder("other"),))).changed
     assert set(world.state.members) == set(NODES)
 
@@ -35,10 +35,10 @@ def test_founding_members_are_recorded_only_once(world: World) -> None:
 def test_founding_members_are_recorded_before_others_can_be_added() -> None:
     """Otherwise the leader would treat the single record as complete, and remove all other members."""
     for command in (adding(), c.RemoveMember(request(), "node-1")):
-        assert World().do(command).code == "NOT_FOUNDED"
+        assert LedgerWorld().do(command).code == "NOT_FOUNDED"
 
 
-def test_repeated_and_reordered_requests_add_a_member_once(world: World) -> None:
+def test_repeated_and_reordered_requests_add_a_member_once(world: LedgerWorld) -> None:
     first = world.do(adding(tag="a"))
     assert (first.changed, first.member and first.member.role) == (True, MemberRole.LEARNER)
     world.do(c.RemoveMember(request(), "node-4"))
@@ -47,13 +47,13 @@ def test_repeated_and_reordered_requests_add_a_member_once(world: World) -> None
     assert "node-4" not in world.state.members
 
 
-def test_a_member_may_be_recorded_without_a_token(world: World) -> None:
+def test_a_member_may_be_recorded_without_a_token(world: LedgerWorld) -> None:
     assert world.do(adding(token=b"")).changed
     assert world.do(adding(token=b"")).note == "already a member"
     assert not world.state.join_tokens
 
 
-def test_adding_a_member_again_only_replaces_its_token(world: World) -> None:
+def test_adding_a_member_again_only_replaces_its_token(world: LedgerWorld) -> None:
     world.do(adding())
     before = world.state.members
     assert world.do(adding(token=bytes(32))).changed
@@ -73,13 +73,13 @@ def test_adding_a_member_again_only_replaces_its_token(world: World) -> None:
         (c.TransferLeadership(request(), "node-9", "node-1"), "MEMBER_NOT_FOUND"),
     ],
 )
-def test_invalid_changes_are_refused(world: World, command: c.AnyCommand, code: str) -> None:
+def test_invalid_changes_are_refused(world: LedgerWorld, command: c.AnyCommand, code: str) -> None:
     before = digest(world.state)
     assert world.do(command).code == code
     assert digest(world.state) == before
 
 
-def test_only_a_learner_that_has_joined_is_promoted(world: World) -> None:
+def test_only_a_learner_that_has_joined_is_promoted(world: LedgerWorld) -> None:
     world.do(adding())
     assert world.do(c.PromoteMember(request(), "node-4")).code == "MEMBER_NOT_READY"
     world.do(c.RegisterNode("node-4", b"m", b"x"))
@@ -88,7 +88,7 @@ def test_only_a_learner_that_has_joined_is_promoted(world: World) -> None:
     assert world.state.events[-1].type is EventType.MEMBER_CHANGED
 
 
-def test_limits_match_the_raft_engine(world: World) -> None:
+def test_limits_match_the_raft_engine(world: LedgerWorld) -> None:
     assert (rules.MAX_VOTERS, rules.MAX_MEMBERS) == (
         change_rules.MAX_VOTERS,
         change_rules.MAX_MEMBERS,
@@ -100,7 +100,7 @@ def test_limits_match_the_raft_engine(world: World) -> None:
     assert world.do(adding("one-more")).code == "MEMBER_LIMIT"
 
 
-def test_the_last_voter_cannot_be_removed(world: World) -> None:
+def test_the_last_voter_cannot_be_removed(world: LedgerWorld) -> None:
     joined(world)
     for node in NODES[1:]:
         assert world.do(c.RemoveMember(request(), node)).changed
@@ -108,7 +108,7 @@ def test_the_last_voter_cannot_be_removed(world: World) -> None:
     assert world.do(c.TransferLeadership(request(), "", "node-1")).code == "LAST_VOTER"
 
 
-def test_removing_a_member_requests_a_new_root(world: World) -> None:
+def test_removing_a_member_requests_a_new_root(world: LedgerWorld) -> None:
     world.do(adding("node-4"))
     assert world.do(c.RemoveMember(request(), "node-4")).changed
     needed = [world.state.root_needed]
@@ -120,12 +120,12 @@ def test_removing_a_member_requests_a_new_root(world: World) -> None:
     assert world.do(c.RegisterNode("node-3", b"m", b"x")).code == "NOT_A_MEMBER"
 
 
-def test_an_epoch_seeded_for_a_removed_voter_is_refused(world: World) -> None:
+def test_an_epoch_seeded_for_a_removed_voter_is_refused(world: LedgerWorld) -> None:
     world.do(c.RemoveMember(request(), "node-3"))
     assert world.stage(2).code == "EPOCH_CONFLICT"
 
 
-def test_an_epoch_staged_before_a_removal_does_not_count_as_the_new_one(world: World) -> None:
+def test_an_epoch_staged_before_a_removal_does_not_count_as_the_new_one(world: LedgerWorld) -> None:
     assert world.stage(2).changed
     world.do(c.RemoveMember(request(), "node-3"))
     world.confirm(2, "node-1", "node-2")
@@ -133,7 +133,7 @@ def test_an_epoch_staged_before_a_removal_does_not_count_as_the_new_one(world: W
     assert world.state.root_needed
 
 
-def test_a_later_member_confirms_an_epoch_with_its_own_envelope(world: World) -> None:
+def test_a_later_member_confirms_an_epoch_with_its_own_envelope(world: LedgerWorld) -> None:
     joined(world)
     assert world.confirm(1, "node-4")[0].code == "NOT_A_VOTER"
     assert world.do(c.ReplaceEnvelope(1, share("node-4", qkd_key_id="q-later"))).changed
@@ -142,7 +142,7 @@ def test_a_later_member_confirms_an_epoch_with_its_own_envelope(world: World) ->
     assert world.state.roots[1].grade is Grade.QKD_PQC
 
 
-def test_a_leadership_transfer_is_kept_until_it_is_settled(world: World) -> None:
+def test_a_leadership_transfer_is_kept_until_it_is_settled(world: LedgerWorld) -> None:
     asked = world.do(c.TransferLeadership(request("t"), "node-2", "node-1"))
     assert asked.changed
     assert world.do(c.TransferLeadership(request("t"), "node-2", "node-1")).replayed
@@ -155,7 +155,7 @@ def test_a_leadership_transfer_is_kept_until_it_is_settled(world: World) -> None
     assert world.do(c.TransferLeadership(request(), "node-4", "node-1")).code == "MEMBER_NOT_READY"
 
 
-def test_a_token_yields_one_certificate_for_one_request(world: World) -> None:
+def test_a_token_yields_one_certificate_for_one_request(world: LedgerWorld) -> None:
     world.do(adding())
     first = world.do(redeeming(tag="r"))
     assert first.certificate == b"certificate for " + CSR[:4]
@@ -165,7 +165,7 @@ def test_a_token_yields_one_certificate_for_one_request(world: World) -> None:
     assert world.do(redeeming(csr=bytes(32))).code == "JOIN_TOKEN_USED"
 
 
-def test_a_token_is_bound_to_one_node_and_expires(world: World) -> None:
+def test_a_token_is_bound_to_one_node_and_expires(world: LedgerWorld) -> None:
     world.do(adding())
     joined(world, "node-5")
     assert world.do(redeeming(node_id="node-5", token=CSR)).code == "JOIN_TOKEN_INVALID"
@@ -175,14 +175,14 @@ def test_a_token_is_bound_to_one_node_and_expires(world: World) -> None:
     assert world.state.join_tokens == {}
 
 
-def test_a_newer_token_is_not_dropped_with_an_older_one(world: World) -> None:
+def test_a_newer_token_is_not_dropped_with_an_older_one(world: LedgerWorld) -> None:
     world.do(adding())
     world.do(adding(token=bytes(32)), later_ms=HOUR_MS)
     world.do(c.AdvanceTime(), later_ms=24 * HOUR_MS)
     assert world.state.join_tokens["node-4"].token_hash == bytes(32)
 
 
-def test_snapshots_contain_members_tokens_and_transfers(world: World) -> None:
+def test_snapshots_contain_members_tokens_and_transfers(world: LedgerWorld) -> None:
     world.do(adding())
     world.do(c.TransferLeadership(request(), "", "node-1"))
     again = restore(snapshot(world.state))

@@ -4,7 +4,7 @@ import pytest
 
 from ledger_machine import MANY, run
 from ledger_models.exposures import ExposuresInAnyOrder, protected, setting
-from ledger_world import NODES, World, request, seeded
+from ledger_world import NODES, LedgerWorld, request, seeded
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.history.records import HistoryCause
@@ -58,7 +58,7 @@ def test_a_secret_under_another_root_with_the_same_number_is_refused() -> None:
     assert world.do(other).code == "EPOCH_CONFLICT"
 
 
-def protected_sites() -> World:
+def protected_sites() -> LedgerWorld:
     """Like `protected`, with a1 and a2 in the site a, and b1 in b."""
     world = found("a1", "a2", "b1", version=RELEASE_0_4)
     world.do(declare(world, {"a": "a1 a2", "b": "b1"}, links=(link("a", "b"),)))

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from ledger_world import NODES, World, request
+from ledger_world import NODES, LedgerWorld, request
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.members.cluster_version import RELEASE_0_5
@@ -48,7 +48,7 @@ def rotate(world, grade):
     ],
 )
 def test_protection_is_that_of_the_weakest_root(before_import, before_upgrade, later, epoch, protection):
-    world = World()
+    world = LedgerWorld()
     for grade in before_import:
         add_root(world, grade)
     import_key(world)
@@ -63,7 +63,7 @@ def test_protection_is_that_of_the_weakest_root(before_import, before_upgrade, l
 
 @pytest.mark.parametrize(("grade", "code"), [(QKD, ""), (PQC, "GRADE_TOO_LOW")])
 def test_a_backup_gives_no_import_to_a_weaker_root(grade, code):
-    saved, world = World(), World()
+    saved, world = LedgerWorld(), LedgerWorld()
     for each, root in ((saved, QKD), (world, grade)):
         add_root(each, root)
         upgrade(each)

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from ledger_world import NODES, World, new, request, seeded, share
+from ledger_world import NODES, LedgerWorld, new, request, seeded, share
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.roots.provenance import MAX_NAME, MAX_RELAYS, Provenance, provenance_of, would_worsen
@@ -11,32 +11,32 @@ from qkms_node.ledger.roots.records import EpochState
 from rewrapping import KEY, rewrap, version
 
 
-def create(world: World, *, refuses: bool = True, versions: int = 1) -> c.Outcome:
+def create(world: LedgerWorld, *, refuses: bool = True, versions: int = 1) -> c.Outcome:
     """Creates a key with version 1, or without a version."""
     drawn = new(1, world.state.active_epoch) if versions else None
     command = c.CreateKey(request(), KEY, "AES_256_GCM", 0, 30_000, {}, drawn)
     return world.do(replace(command, refuse_relays=refuses))
 
 
-def let_refuse(world: World, refuses: bool = True) -> c.Outcome:
+def let_refuse(world: LedgerWorld, refuses: bool = True) -> c.Outcome:
     return world.do(c.UpdateKey(request(), KEY, c.KeyChanges(refuse_relays=refuses)))
 
 
-def share_anew(world: World, epoch: int, *relays: str, qkd_key_id: str = "") -> c.Outcome:
+def share_anew(world: LedgerWorld, epoch: int, *relays: str, qkd_key_id: str = "") -> c.Outcome:
     """Replaces the envelope of a node that lost its root; the new one uses a QKD key with these relays."""
     world.do(c.RejectEnvelope(epoch, "node-3", world.state.roots[epoch].shares["node-3"].sealed, "lost"))
     key_id = qkd_key_id or f"again-{world.time_ms}"
     return world.do(c.ReplaceEnvelope(epoch, share("node-3", b"again", key_id, relays)))
 
 
-def held(world: World, epoch: int) -> bool:
+def held(world: LedgerWorld, epoch: int) -> bool:
     state = world.state
     importing = frozenset(key_id for key_id, w in state.wrappings.items() if w.epoch == epoch)
     now, then = Provenance(False, 0.0), Provenance(True, 0.0)
     return would_worsen(epoch, now, then, state.keys.capture(), state.versions.capture(), importing)
 
 
-def told(world: World) -> list[tuple[str, int]]:
+def told(world: LedgerWorld) -> list[tuple[str, int]]:
     return [(e.name, e.state) for e in world.state.events if e.type is EventType.ROOT_RELAYED]
 
 
@@ -164,7 +164,7 @@ def test_refuse_relays_cannot_be_set_while_the_active_epoch_has_relays() -> None
 
 
 def test_refuse_relays_can_be_set_without_any_epoch() -> None:
-    world = World()
+    world = LedgerWorld()
     assert create(world, refuses=False, versions=0).changed
     assert let_refuse(world).changed
 

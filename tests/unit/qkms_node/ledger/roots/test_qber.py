@@ -5,7 +5,7 @@ from math import nan
 import pytest
 from msgspec.structs import replace
 
-from ledger_world import NODES, World, new, request, seeded, share
+from ledger_world import NODES, LedgerWorld, new, request, seeded, share
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.records import EventType
@@ -22,28 +22,28 @@ from rewrapping import KEY, rewrap, version
 LIMIT = 0.03
 
 
-def create(world: World, max_qber: float = LIMIT, *, key_id: str = KEY, versions: int = 1) -> c.Outcome:
+def create(world: LedgerWorld, max_qber: float = LIMIT, *, key_id: str = KEY, versions: int = 1) -> c.Outcome:
     """Creates a key with version 1, or without a version."""
     drawn = new(1, world.state.active_epoch) if versions else None
     command = c.CreateKey(request(), key_id, "AES_256_GCM", 0, 30_000, {}, drawn)
     return world.do(replace(command, max_qber=max_qber))
 
 
-def allow(world: World, max_qber: float) -> c.Outcome:
+def allow(world: LedgerWorld, max_qber: float) -> c.Outcome:
     return world.do(c.UpdateKey(request(), KEY, c.KeyChanges(max_qber=max_qber)))
 
 
-def share_anew(world: World, epoch: int, qber: float) -> c.Outcome:
+def share_anew(world: LedgerWorld, epoch: int, qber: float) -> c.Outcome:
     """Replaces the envelope of a node that lost its root; the new QKD key comes from a link with this QBER."""
     world.do(c.RejectEnvelope(epoch, "node-3", world.state.roots[epoch].shares["node-3"].sealed, "lost"))
     return world.do(c.ReplaceEnvelope(epoch, share("node-3", b"again", f"again-{world.time_ms}", qber=qber)))
 
 
-def seen(world: World, number: int = 1) -> float:
+def seen(world: LedgerWorld, number: int = 1) -> float:
     return provenance_of(world.state, version(world, number)).qber
 
 
-def told(world: World) -> list[tuple[str, int]]:
+def told(world: LedgerWorld) -> list[tuple[str, int]]:
     return [(e.name, e.state) for e in world.state.events if e.type is EventType.ROOT_QBER_RAISED]
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ledger_world import NODES, World, request, seeded
+from ledger_world import NODES, LedgerWorld, request, seeded
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.members.cluster_version import required_version
@@ -21,7 +21,7 @@ def moved(key_id: str = "payments", from_epoch: int = 1, version: int = 1) -> c.
     return c.Rewrapped(key_id, version, from_epoch, b"rewrapped")
 
 
-def two_epochs(grade: Grade = Grade.QKD_PQC) -> World:
+def two_epochs(grade: Grade = Grade.QKD_PQC) -> LedgerWorld:
     """A world with a key under epoch 1, while epoch 2 is active."""
     world = seeded()
     world.create()
@@ -29,14 +29,14 @@ def two_epochs(grade: Grade = Grade.QKD_PQC) -> World:
     return world
 
 
-def refused(world: World, command: c.AnyCommand, code: str) -> None:
+def refused(world: LedgerWorld, command: c.AnyCommand, code: str) -> None:
     before = digest(world.state)
     outcome = world.do(command)
     assert (outcome.code, outcome.changed) == (code, False)
     assert digest(world.state) == before
 
 
-def set_recovery(world: World, set_id: str = SET, expected: str = "") -> c.Outcome:
+def set_recovery(world: LedgerWorld, set_id: str = SET, expected: str = "") -> c.Outcome:
     return world.do(c.SetRecovery(request(), set_id, expected, 2, 3, b"m", b"x"))
 
 

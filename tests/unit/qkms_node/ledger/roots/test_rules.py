@@ -2,7 +2,7 @@
 
 import pytest
 
-from ledger_world import NODES, World, request, seeded, share
+from ledger_world import NODES, LedgerWorld, request, seeded, share
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.records import EventType
@@ -11,7 +11,7 @@ from qkms_node.ledger.store.snapshot import digest, restore, snapshot
 
 
 def test_an_epoch_is_activated_by_a_quorum_of_confirmations() -> None:
-    world = World()
+    world = LedgerWorld()
     world.stage(1)
     assert world.do(c.ActivateRoot(1)).code == "NOT_CONFIRMED"
     world.confirm(1, "node-1")
@@ -24,7 +24,7 @@ def test_an_epoch_is_activated_by_a_quorum_of_confirmations() -> None:
 
 @pytest.mark.parametrize("again", ["stage", "confirm", "activate"])
 def test_repeating_any_step_changes_nothing(again: str) -> None:
-    world = World()
+    world = LedgerWorld()
     world.stage(1, ids=("q1",))
     world.confirm(1, *NODES)
     world.do(c.ActivateRoot(1))
@@ -47,7 +47,7 @@ def test_a_late_confirmation_of_an_active_epoch_counts() -> None:
 
 
 def test_a_redelivered_qkd_key_cannot_seed_a_second_epoch() -> None:
-    world = World()
+    world = LedgerWorld()
     world.stage(1, ids=("q1",))
     world.do(c.AbortRoot(1, "test"))
     outcome = world.stage(2, ids=("q1",))
@@ -57,7 +57,7 @@ def test_a_redelivered_qkd_key_cannot_seed_a_second_epoch() -> None:
 
 
 def test_the_number_of_an_aborted_epoch_is_not_reused() -> None:
-    world = World()
+    world = LedgerWorld()
     world.stage(1)
     world.do(c.AbortRoot(1, "no quorum"))
     assert world.do(c.AbortRoot(1, "again")).note == "already aborted"
@@ -88,7 +88,7 @@ def test_activation_retires_the_previous_epoch_and_settles_the_request() -> None
 
 
 def test_confirmations_require_the_right_commitment_and_a_known_node() -> None:
-    world = World()
+    world = LedgerWorld()
     world.stage(1)
     assert world.do(c.ConfirmRoot(1, "node-2", b"other")).code == "COMMITMENT_MISMATCH"
     assert world.do(c.ConfirmRoot(1, "node-9", b"commitment-1")).code == "NOT_A_VOTER"
@@ -97,7 +97,7 @@ def test_confirmations_require_the_right_commitment_and_a_known_node() -> None:
 
 
 def test_a_rejected_envelope_blocks_activation_until_confirmed() -> None:
-    world = World()
+    world = LedgerWorld()
     world.stage(1)
     world.confirm(1, "node-1", "node-2")
     assert world.do(c.RejectEnvelope(1, "node-3", b"sealed", "wrong key from KME kme-3")).changed
@@ -120,7 +120,7 @@ def test_an_envelope_is_replaced_only_if_needed() -> None:
 
 
 def test_an_envelope_without_a_qkd_key_can_be_replaced() -> None:
-    world = World()
+    world = LedgerWorld()
     world.root(1, grade=Grade.PQC)
     world.do(c.RejectEnvelope(1, "node-3", b"sealed", "lost"))
     assert world.do(c.ReplaceEnvelope(1, share("node-3", b"fresh"))).changed
@@ -134,14 +134,14 @@ def test_a_node_that_lost_its_root_is_no_longer_counted_as_confirmed() -> None:
 
 
 def test_registration_is_idempotent() -> None:
-    world = World()
+    world = LedgerWorld()
     assert world.do(c.RegisterNode("node-1", b"m", b"x")).changed
     assert world.do(c.RegisterNode("node-1", b"m", b"x")).note == "already registered"
     assert world.do(c.RegisterNode("node-1", b"m2", b"x")).changed
 
 
 def test_an_envelope_below_the_grade_of_its_epoch_is_refused() -> None:
-    world = World()
+    world = LedgerWorld()
     bare = c.StageRoot(1, 0, Grade.QKD_PQC, "node-1", b"commitment-1", ("q1",), NODES, {"node-2": share("node-2")})
     assert world.do(bare).code == "SHARE_BELOW_GRADE"
     foreign = {"node-2": share("node-2", qkd_key_id="q9")}
@@ -152,7 +152,7 @@ def test_an_envelope_below_the_grade_of_its_epoch_is_refused() -> None:
     assert world.do(c.ReplaceEnvelope(1, share("node-3", b"fresh"))).code == "SHARE_BELOW_GRADE"
 
 
-def refused(world: World) -> list[str]:
+def refused(world: LedgerWorld) -> list[str]:
     return [event.name for event in world.state.events if event.type is EventType.ROOT_REFUSED]
 
 

@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from ledger_world import HOUR_MS, World, request, seeded
+from ledger_world import HOUR_MS, LedgerWorld, request, seeded
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.sessions.records import AnswerRecord, OfferRecord, SessionState
@@ -14,19 +14,21 @@ OFFER = OfferRecord(b"m", b"x", b"n")
 ANSWER = AnswerRecord(b"ct", b"x", b"n")
 
 
-def opened(world: World, principal: str = "alice", offer: OfferRecord = OFFER, required: int = 0) -> c.Outcome:
+def opened(
+    world: LedgerWorld, principal: str = "alice", offer: OfferRecord = OFFER, required: int = 0
+) -> c.Outcome:
     return world.do(c.OpenSession(request(principal=principal), "s1", "bob", 1, offer, required, HOUR_MS))
 
 
-def answered(world: World, principal: str = "bob", answer: AnswerRecord = ANSWER) -> c.Outcome:
+def answered(world: LedgerWorld, principal: str = "bob", answer: AnswerRecord = ANSWER) -> c.Outcome:
     return world.do(c.AnswerSession(request(principal=principal), "s1", answer))
 
 
-def confirmed(world: World, principal: str, tag: bytes) -> c.Outcome:
+def confirmed(world: LedgerWorld, principal: str, tag: bytes) -> c.Outcome:
     return world.do(c.ConfirmSession(request(principal=principal), "s1", tag))
 
 
-def without_memory(world: World) -> bytes:
+def without_memory(world: LedgerWorld) -> bytes:
     """The digest of the state without its remembered requests."""
     state = restore(snapshot(world.state))
     state.requests.clear()
@@ -105,7 +107,7 @@ def test_a_closed_session_stays_closed_at_its_expiry() -> None:
 
 @pytest.mark.parametrize("grade", [Grade.QKD, Grade.QKD_PQC])
 def test_a_required_grade_is_enforced(grade: Grade) -> None:
-    world = World()
+    world = LedgerWorld()
     assert opened(world).code == "ROOT_NOT_READY"
     world.root(1, Grade.PQC)
     assert opened(world, required=grade).code == "GRADE_TOO_LOW"

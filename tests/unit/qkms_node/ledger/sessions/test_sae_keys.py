@@ -4,7 +4,7 @@ import uuid
 
 import pytest
 
-from ledger_world import HOUR_MS, World, request, seeded
+from ledger_world import HOUR_MS, LedgerWorld, request, seeded
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.sessions.sae_keys import TOMBSTONE_MS, waiting_keys
@@ -18,7 +18,7 @@ def key_id(number: int) -> str:
 
 
 def draw(
-    world: World,
+    world: LedgerWorld,
     *numbers: int,
     slaves: tuple[str, ...] = (B,),
     most: int = 100,
@@ -31,7 +31,7 @@ def draw(
     return world.do(c.DrawSaeKeys(request(tag), A, slaves, 256, epoch, keys, most, ttl_ms))
 
 
-def collect(world: World, *numbers: int, slave: str = B, master: str = A, tag: str = "") -> c.Outcome:
+def collect(world: LedgerWorld, *numbers: int, slave: str = B, master: str = A, tag: str = "") -> c.Outcome:
     ids = tuple(key_id(number) for number in numbers)
     return world.do(c.CollectSaeKeys(request(tag), master, slave, ids))
 
@@ -144,7 +144,7 @@ def test_a_draw_requires_the_active_epoch_and_new_key_ids() -> None:
     assert draw(world, 1, slaves=(C,)).code == "SAE_KEY_EXISTS"
     world.root(2)
     assert draw(world, 2, epoch=1).code == "EPOCH_CONFLICT"
-    assert draw(World(), 1, epoch=1).code == "ROOT_NOT_READY"
+    assert draw(LedgerWorld(), 1, epoch=1).code == "ROOT_NOT_READY"
 
 
 def test_an_uncollected_key_keeps_its_epoch_in_use() -> None:
@@ -178,14 +178,14 @@ def test_sae_keys_are_not_restored_from_a_backup() -> None:
     old = seeded()
     old.create()
     draw(old, 1)
-    fresh = World()
+    fresh = LedgerWorld()
     fresh.do(c.RestorePart("restore", 0, tuple(snapshot(old.state)), {1: b"new commitment"}))
     restored = fresh.do(c.FinishRestore(request(), "restore", 1, "node-1", ("node-1",), False))
     assert restored.changed
     assert "payments" in fresh.state.keys
     assert not fresh.state.sae_keys
     assert collect(fresh, 1).code == "SAE_KEY_NOT_FOUND"
-    assert World(restore(snapshot(fresh.state))).state == fresh.state
+    assert LedgerWorld(restore(snapshot(fresh.state))).state == fresh.state
 
 
 def test_a_cluster_with_sae_keys_refuses_a_restore() -> None:

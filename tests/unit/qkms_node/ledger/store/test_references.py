@@ -6,7 +6,7 @@ import lzma
 
 import pytest
 
-from ledger_world import World, request, seeded
+from ledger_world import LedgerWorld, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.access.records import RuleRecord
 from qkms_node.ledger.apply import apply
@@ -24,7 +24,7 @@ def test_recorded_states_have_no_missing_records() -> None:
 
 
 @pytest.fixture
-def world() -> World:
+def world() -> LedgerWorld:
     world = seeded()
     world.create("payments")
     world.rotate(1)
@@ -42,7 +42,7 @@ def world() -> World:
         ("policies", "p", "policies/p, which roles/r has"),
     ],
 )
-def test_a_missing_record_is_described(world: World, table: str, key: object, said: str) -> None:
+def test_a_missing_record_is_described(world: LedgerWorld, table: str, key: object, said: str) -> None:
     assert missing_record(world.state) == ""
     del getattr(world.state, table)[key]
     assert said in missing_record(world.state)

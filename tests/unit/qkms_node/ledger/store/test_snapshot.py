@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ledger_world import HOUR_MS, NODES, World, new, request, seeded
+from ledger_world import HOUR_MS, NODES, LedgerWorld, new, request, seeded
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.sessions.records import AnswerRecord, OfferRecord
@@ -22,7 +22,7 @@ ANSWER = AnswerRecord(b"ct", b"x", b"n")
 Act = tuple[int, str, int]
 
 
-def act(world: World, kind: int, name: str, number: int) -> None:
+def act(world: LedgerWorld, kind: int, name: str, number: int) -> None:
     """One random command; about half of them are refused."""
     tag = f"{kind} {name} {number}"
     key = world.state.keys.get(name)
@@ -63,7 +63,7 @@ def act(world: World, kind: int, name: str, number: int) -> None:
 ACTS = st.lists(st.tuples(st.integers(0, 21), st.sampled_from("abc"), st.integers(1, 3)), max_size=60)
 
 
-def acted(acts: list[Act]) -> World:
+def acted(acts: list[Act]) -> LedgerWorld:
     world = seeded()
     for one in acts:
         act(world, *one)
@@ -85,7 +85,7 @@ def sum_of(state: State) -> Sum:
 @pytest.mark.slow
 def test_a_restored_state_is_equal_and_stays_equal(acts: list[Act]) -> None:
     world = acted(acts)
-    restored = World(restore(snapshot(world.state)), world.time_ms)
+    restored = LedgerWorld(restore(snapshot(world.state)), world.time_ms)
     assert restored.state == world.state
     assert digest(restored.state) == digest(world.state)
     assert list(restored.state.requests) == list(world.state.requests)

@@ -4,7 +4,7 @@ from contextlib import nullcontext
 
 import pytest
 
-from ledger_world import World, request, seeded
+from ledger_world import LedgerWorld, request, seeded
 from qkms_node.access.guard import Guard
 from qkms_node.errors import QkmsError
 from qkms_node.ledger import commands as c
@@ -18,7 +18,7 @@ RULE = RuleRecord(("keys.get",))
 class Catching(Freshness):
     """Replaces the wait: commands from other nodes arrive during it."""
 
-    def __init__(self, world: World, *arriving: c.AnyCommand) -> None:
+    def __init__(self, world: LedgerWorld, *arriving: c.AnyCommand) -> None:
         self._world = world
         self._arriving = arriving
 
@@ -28,7 +28,7 @@ class Catching(Freshness):
         return wanted
 
 
-def allowed() -> tuple[World, Guard]:
+def allowed() -> tuple[LedgerWorld, Guard]:
     world = seeded()
     assert world.do(c.CreatePolicy(request(), "p", "", (RULE,))).changed
     assert world.do(c.CreateRole(request(), "r", "", ("alice",), ("p",))).changed

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from ledger_world import World, seeded
+from ledger_world import LedgerWorld, seeded
 from qkms.audit import AuditBroken, Head, append, calls_genesis
 from qkms.v1 import audit_pb2 as pb
 from qkms_node.api.handlers.audit import record
@@ -126,7 +126,7 @@ def test_a_last_line_with_too_high_a_number_is_not_treated_as_a_crash(tmp_path: 
 
 
 @pytest.fixture
-def spooled(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> tuple[World, Window]:
+def spooled(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> tuple[LedgerWorld, Window]:
     monkeypatch.setattr(audit, "AUDIT_HISTORY", 20)
     world, spool = seeded(), Spool(tmp_path, 4_096, batch=8)
     spool.start()
@@ -146,7 +146,7 @@ def places(records: Sequence[pb.AuditRecord]) -> list[int]:
 @pytest.mark.parametrize("number", [b"7", b"39", b"4000", b"9" * 5_000])
 @pytest.mark.parametrize("place", ["first", "middle", "last of the files alone", "in the window"])
 def test_a_mutation_with_a_false_number_is_reported_and_the_others_returned(
-    tmp_path: Path, spooled: tuple[World, Window], place: str, number: bytes
+    tmp_path: Path, spooled: tuple[LedgerWorld, Window], place: str, number: bytes
 ) -> None:
     _, window = spooled
     base = window.base.length

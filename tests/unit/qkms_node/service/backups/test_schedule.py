@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from backup_site import HOUR_MS, Site, until
+from backup_site import BackupSite, until
 from qkms.audit import MUTATIONS_GENESIS, Head, check_chain, fields_of, number_of
 from qkms.fs.parts import parse_part
 from qkms.pki.backup_signature import locate_signature
@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 @pytest.fixture
 def site(tmp_path, monkeypatch):
-    return Site(tmp_path, monkeypatch)
+    return BackupSite(tmp_path, monkeypatch)
 
 
 def read(path):
@@ -103,7 +103,7 @@ async def test_neither_a_restored_nor_another_cluster_deletes_the_backups(site):
 async def test_a_deleted_backup_is_made_again_once_and_then_reported(site):
     async with site.run():
         first = await site.start()
-        site.clock.ahead_ms += 1_000
+        site.clock.ahead_s += 1
         first.unlink()
         await until(site.list)
         await site.wait_for_passes()
@@ -130,12 +130,12 @@ async def test_a_node_waits_for_another_that_is_writing_but_not_for_one_that_cra
 
 async def test_a_clock_that_was_ahead_stops_no_backups(site):
     async with site.run(keep=1):
-        site.clock.ahead_ms = 1000 * HOUR_MS
+        site.clock.ahead_s = 1000 * 3_600
         await site.start()
         assert (await site.kms.status()).backup.last_time < datetime.now(UTC) + timedelta(hours=1)
 
         async def correct():
-            site.clock.ahead_ms = 0
+            site.clock.ahead_s = 0
 
         made = await site.wait_for_backup(correct)
         assert site.list() == [made]

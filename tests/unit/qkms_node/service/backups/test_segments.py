@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from backup_site import Site, until
+from backup_site import BackupSite, until
 from qkms.fs.parts import parse_part
 from qkms.fs.segment_files import read_segment
 from qkms_client.formats.backup_file import read_info
@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 @pytest.fixture
 def site(tmp_path, monkeypatch):
-    return Site(tmp_path, monkeypatch)
+    return BackupSite(tmp_path, monkeypatch)
 
 
 def read_epoch(path):

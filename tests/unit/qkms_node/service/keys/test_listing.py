@@ -2,7 +2,7 @@
 
 import pytest
 
-from ledger_world import World, request, seeded
+from ledger_world import LedgerWorld, request, seeded
 from qkms.v1 import key_pb2 as pb
 from qkms_node.api.convert import paging
 from qkms_node.errors import InvalidField
@@ -13,14 +13,14 @@ from qkms_node.service.keys.listing import KeyFilter, scan
 EVERYTHING = KeyFilter()
 
 
-def with_keys(*names: str) -> World:
+def with_keys(*names: str) -> LedgerWorld:
     world = seeded()
     for name in names:
         world.create(name)
     return world
 
 
-def page(world: World, passing: KeyFilter = EVERYTHING, after: str = "", limit: int = 10) -> list[str]:
+def page(world: LedgerWorld, passing: KeyFilter = EVERYTHING, after: str = "", limit: int = 10) -> list[str]:
     return [k.key_id for k in scan(world.state, passing, after, limit).keys]
 
 

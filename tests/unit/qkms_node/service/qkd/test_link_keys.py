@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from ledger_world import World, seeded
+from ledger_world import LedgerWorld, seeded
 from monitored_link import LATER_S, OLD, MonitoredSite
 from qkms_node.consensus.memory_replica import LocalReplica
 from qkms_node.consensus.net.peer_keys import NOT_YET, PeerKey
@@ -248,7 +248,7 @@ async def test_warnings_are_not_reported_to_the_cluster() -> None:
     assert world.site.monitor.raised != []
 
 
-def report(world: World, severity: AlarmSeverity, node: str = "node-1") -> c.Outcome:
+def report(world: LedgerWorld, severity: AlarmSeverity, node: str = "node-1") -> c.Outcome:
     return world.do(c.ReportLinkAlarm(node, "node-2", RISE, severity))
 
 
@@ -286,7 +286,7 @@ def test_only_a_first_epoch_that_fell_back_reports_a_fallback_and_its_reason() -
         ("kme-1 is down", [(changes[0], "rootEpochs/1"), (changes[1], "rootEpochs/3")]),
         ("", []),
     ):
-        world = World()
+        world = LedgerWorld()
         for epoch in (1, 2):
             world.root(epoch, Grade.PQC, fallback=why)
             assert world.state.roots[epoch].fallback == why

@@ -10,7 +10,7 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from backup_site import Site, until
+from backup_site import BackupSite, until
 from ledger_world import request
 from qkms.fs.segment_files import read_segment
 from qkms.pki.backup_signature import locate_signature
@@ -31,7 +31,7 @@ pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 @pytest.fixture
 def site(tmp_path, monkeypatch):
-    return Site(tmp_path, monkeypatch)
+    return BackupSite(tmp_path, monkeypatch)
 
 
 async def create(site, *names):
@@ -188,7 +188,7 @@ async def test_the_backup_that_reaches_furthest_is_chosen(site):
 
 
 async def test_check_fails_whenever_a_restore_would_lack_changes_or_is_old(site):
-    site.clock.ahead_ms = -7_200_000
+    site.clock.ahead_s = -7_200
     async with site.run():
         first = await site.start()
         await create(site, "a", "b", "c")

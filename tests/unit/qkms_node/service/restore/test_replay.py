@@ -7,7 +7,7 @@ import pytest
 
 from audit_replay import begin, catch_up, change_key, save, texts
 from ledger_models.exposures import protected, setting
-from ledger_world import HOUR_MS, World, request
+from ledger_world import HOUR_MS, LedgerWorld, request
 from qkms.audit import AuditBroken, Head, append, fields_of
 from qkms_node.access.policy import Call, decide
 from qkms_node.access.rules import compile_rules
@@ -278,7 +278,7 @@ def test_unknown_method_is_left_to_the_operator():
 
 
 def test_log_must_continue_the_backup():
-    world, other = begin(), World()
+    world, other = begin(), LedgerWorld()
     other.time_ms += 1
     other.root(1)
     other.do(c.RaiseVersion(8))

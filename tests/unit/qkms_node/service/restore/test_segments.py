@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from backup_site import Site
+from backup_site import BackupSite
 from local_node import local_node
 from qkms.crypto import segment
 from qkms.fs.parts import parse_part
@@ -24,7 +24,7 @@ KEYS = ("a", "b", "c")
 
 @pytest.fixture
 def site(tmp_path, monkeypatch):
-    return Site(tmp_path, monkeypatch)
+    return BackupSite(tmp_path, monkeypatch)
 
 
 async def fill(site, names=KEYS):
