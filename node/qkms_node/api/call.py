@@ -3,7 +3,7 @@
 import asyncio
 import re
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Generic
 
 from qkms_node.api.caller import ANONYMOUS, Caller
@@ -61,6 +61,8 @@ class Call(Trail, Generic[Request, Response]):
     slot: Budget | None = None
     held_bytes = 0
     is_work = False
+    followers: Sequence["Call[Any, Any]"] = ()
+    """The later items of its run (`api.runs`). They are audited, counted and delivered with it."""
 
     def __init__(
         self, caller: Caller, operation: Operation[Request, Response], request: Request, size: int = 0
@@ -128,6 +130,14 @@ class Call(Trail, Generic[Request, Response]):
             if count:
                 record[name] = count
         return record
+
+    def build_records(self, time_ms: int, code: str) -> list[dict[str, Any]]:
+        """The audit records of the call and its followers. They differ only in the ids that the caller gave."""
+        first = self.build_record(time_ms, code)
+        if not (self.followers and _DESCRIBED[type(self.request)][1]):
+            return [first] * (1 + len(self.followers))
+        ids = [follower.read_request_id() for follower in self.followers]
+        return [first] + [first if each == first["request_id"] else first | {"request_id": each} for each in ids]
 
 
 def read_left_site(caller: Caller, text: str) -> str:

@@ -46,6 +46,9 @@ class Operation(Generic[Request, Response]):
     """The method in audit records, metrics and logs. Several operations may be forms of one method."""
     cost: Callable[[Any], int] | None = None
     """Estimates the bytes of a response that can be much larger than its request."""
+    forms_runs: bool = False
+    """Whether like items of a batch may share a call (`api.runs`): the handler has no effect, and its audit
+    record follows from its admission to a key and its request id."""
     urgent: bool = False
     """Whether the operation withdraws access or reports status, so that a busy node must serve it."""
     audited: Audited = Audited.BEFORE_RESPONSE
@@ -62,6 +65,7 @@ class Operation(Generic[Request, Response]):
 class _Options(TypedDict, total=False):
     name: str
     cost: Callable[[Any], int]
+    forms_runs: bool
     urgent: bool
     audited: Audited
     administers: bool

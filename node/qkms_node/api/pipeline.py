@@ -10,7 +10,7 @@ a task, and all calls that end in one turn of the event loop share one write of 
 import asyncio
 import time
 import uuid
-from collections.abc import AsyncGenerator, Awaitable, Callable, Hashable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import aclosing, contextmanager, suppress
 from contextvars import copy_context
 from functools import partial
@@ -26,9 +26,10 @@ from qkms_node.api.convert.fields import duration_text
 from qkms_node.api.limiter import Limiter
 from qkms_node.api.operations import Audited, Operation, Request, Response
 from qkms_node.api.reporting import Reporter
+from qkms_node.api.runs import answer_followers, can_lead
 from qkms_node.api.turns import Account, choose_account
 from qkms_node.audit.call_log import CallLog
-from qkms_node.audit.trail import NotedDecision, trail
+from qkms_node.audit.trail import Barrier, NotedDecision, trail
 from qkms_node.errors import QkmsError, Unidentified, detach, discard_outcome, fault
 from qkms_node.service.cluster.supersession import Supersession
 from qkms_node.service.ledger.refusals import RefusalCheck, is_revisable
@@ -40,6 +41,8 @@ log = structlog.get_logger(__name__)
 
 QUEUED_ITEMS = 16
 """How many items of a batch wait in the work queue at once."""
+BARRIER_WAIT_S = 1.0
+"""How long a batch pauses for its first read barrier, which then serves all its items."""
 WITNESS_RETRY_S = 2.0
 """The longest time for which a client lets a node keep it away."""
 
@@ -99,11 +102,7 @@ class Pipeline:
         try:
             call.begun_s = time.perf_counter()
             self._reporter.in_flight += 1
-            if (shared := call.admissions) is None:
-                self._admit(call)
-            elif call.error is not None or shared.get(call.operation) != revision:
-                self._admit(call)
-                shared[call.operation] = revision
+            self._admit(call)
             if not call.operation.is_async and not self._is_tracing:
                 call.response = call.operation.handler(call.caller, call.request)
                 self._require_authorized(call)
@@ -116,7 +115,6 @@ class Pipeline:
             interruption = detach(error)  # type: ignore[assignment]
         finally:
             trail.reset(context)
-            call.admissions = None
         call.task = self._loop.create_task(self._continue(call, interruption, revision))
         call.task.add_done_callback(partial(self._task_ended, call))
         return None
@@ -154,9 +152,9 @@ class Pipeline:
             first.refuse(error)
             await self.run(first)  # audits the refusal, and raises it
 
-        def count_down(_: AnyCall) -> None:
+        def count_down(call: AnyCall) -> None:
             nonlocal left
-            left -= 1
+            left -= 1 + len(call.followers)
             if not left and not delivered.done():
                 delivered.set_result(None)
 
@@ -237,21 +235,29 @@ class Pipeline:
 
     async def _submit_items(self, calls: Sequence[AnyCall], done: Callable[[AnyCall], None]) -> None:
         queued: set[asyncio.Task[None]] = set()
-        admissions: dict[Hashable, Any] = {}  # all items have one caller
+        barrier, has_waited, position = Barrier(), False, 0
         begun_s, waited_s = self._loop.time(), 0.0
-        for call in calls:
-            call.is_item, call.bytes, call.admissions = True, 0, admissions
+        while position < len(calls):
+            call, is_unchanged = calls[position], self._refusals.watch()
+            call.is_item, call.bytes, call.barrier = True, 0, barrier
             if waited_s and call.timeout_s is not None:  # or slow items could outlast the batch's own deadline
                 call.timeout_s = max(0.0, call.timeout_s - waited_s)
             self.submit(call, done)
+            position += 1
+            if can_lead(call):
+                later = map(calls.__getitem__, range(position, len(calls)))
+                call.followers = answer_followers(call, later, is_unchanged, self._turns.is_over)
+                self._reporter.in_flight += len(call.followers)
+                position += len(call.followers)
+            elif call.task is not None and barrier.is_asked_for and not has_waited:
+                await asyncio.wait([call.task], timeout=BARRIER_WAIT_S)
+                has_waited, waited_s = True, self._loop.time() - begun_s
             if call.task is not None and (call.is_work or self._is_tracing):
                 queued.add(call.task)
             if len(queued) >= QUEUED_ITEMS:
-                admissions.clear()
                 _, queued = await asyncio.wait(queued, return_when=asyncio.FIRST_COMPLETED)
                 waited_s = self._loop.time() - begun_s
             elif self._turns.is_over():
-                admissions.clear()
                 await asyncio.sleep(0)
 
     def _admit(self, call: AnyCall) -> None:
@@ -385,11 +391,11 @@ class Pipeline:
             audited, code = call.operation.audited, "OK" if call.error is None else call.error.code
             if audited is Audited.BEFORE_RESPONSE:
                 waiting.append(call)
-                records.append(call.build_record(now_ms, code))
+                records += call.build_records(now_ms, code)
                 continue
             others.append(call)
             if audited is Audited.IF_POSSIBLE or call.error is not None:
-                self._audit.write([call.build_record(now_ms, code)], wait=False)
+                self._audit.write(call.build_records(now_ms, code), wait=False)
         if (written := self._audit.write(records)) is None:
             others += waiting
         else:
@@ -401,6 +407,9 @@ class Pipeline:
         for call in calls:
             if isinstance(audit_failure, QkmsError):
                 call.error = _unaudited(call, audit_failure)
+                for follower in call.followers:
+                    follower.error = call.error
+                    del follower.response
             if call.error is not None:
                 call.error.metadata |= self._hint(call.error)
                 vars(call).pop("response", None)  # one that is withheld
@@ -411,6 +420,8 @@ class Pipeline:
                 self._release(call)
             call.done(call)
             del call.done, call.request  # `done` may hold the call's task, whose context holds the call
+            if call.barrier is not None:
+                call.followers, call.admission = (), None
 
     def _release(self, call: AnyCall) -> None:
         if call.slot is not None:

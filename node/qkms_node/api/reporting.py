@@ -45,14 +45,15 @@ class Reporter:
         metrics.calls_in_flight.set_function(lambda: self.in_flight)
 
     def report(self, calls: Sequence[Call[Any, Any]]) -> None:
-        """Counts each call, and writes its log line."""
-        self.in_flight -= len(calls)
-        now_s, lines = time.perf_counter(), []
-        new_ids = os.urandom(TRACE_ID_BYTES * len(calls)).hex(" ", TRACE_ID_BYTES).split()
+        """Counts each call and its followers, and writes their log lines."""
+        now_s, lines, total = time.perf_counter(), list[str](), sum([1 + len(call.followers) for call in calls])
+        self.in_flight -= total
+        new_ids = os.urandom(TRACE_ID_BYTES * total).hex(" ", TRACE_ID_BYTES).split()
         durations: defaultdict[tuple[str, str, int], list[float]] = defaultdict(list)
-        for call, new_id in zip(calls, new_ids, strict=True):
+        for call in calls:
+            count = 1 + len(call.followers)
             if call.left_site and call.operation.name not in _BATCHES:  # their items count
-                self._metrics.cross_site_calls.inc()
+                self._metrics.cross_site_calls.inc(count)
             if call.error is not None:
                 code, level = call.error.code, 0
             elif call.operation.audited is Audited.REFUSALS:
@@ -61,9 +62,11 @@ class Reporter:
                 header = getattr(getattr(call, "response", None), "header", None)
                 code, level = "OK", 0 if header is None else header.consistency
             seconds = now_s - call.begun_s
-            durations[call.operation.name, code, level].append(seconds)
+            durations[call.operation.name, code, level] += [seconds] * count
             if self._logs and (self._logs_served or call.error is not None):
-                lines.append(self._format(call, code, seconds * 1000, new_id))
+                given = call.trace_id or (call.traceparent and read_trace_id(call.traceparent))
+                trace_ids = [given] * count if given else new_ids[len(lines) : len(lines) + count]
+                lines += self._format(call, code, seconds * 1000, trace_ids)
         for (method, code, level), each in durations.items():
             self._metrics.calls_ended(method, code, _LEVELS[level], each)
         if lines and self._logger is not None:
@@ -71,19 +74,17 @@ class Reporter:
             end = f'"level": "info", "timestamp": "{now}"}}'
             self._logger.info(f"{end}\n".join(lines) + end)
 
-    def _format(self, call: Call[Any, Any], code: str, ms: float, new_id: str) -> str:
-        """Returns the line without its end, or logs it."""
-        trace_id = call.trace_id or (call.traceparent and read_trace_id(call.traceparent)) or new_id
+    def _format(self, call: Call[Any, Any], code: str, ms: float, trace_ids: list[str]) -> list[str]:
+        """Returns a line without its end for each trace id. Without the node's own logger, also logs them."""
         method, principal = call.operation.name, call.caller.principal
         request_id = call.read_request_id() if call.operation.writes else ""
         if self._logger is None:
-            ids = {"trace_id": trace_id} | ({"request_id": request_id} if request_id else {})
-            log.info("rpc.call", method=method, principal=principal, code=code, ms=round(ms, 2), **ids)
-            return ""
-        line = (
-            f'{_begin(method, principal, code)}, "ms": {ms:.2f}, "event": "rpc.call", "trace_id": "{trace_id}", '
-        )
-        return f'{line}"request_id": "{request_id}", ' if request_id else line
+            for trace_id in trace_ids:
+                ids = {"trace_id": trace_id} | ({"request_id": request_id} if request_id else {})
+                log.info("rpc.call", method=method, principal=principal, code=code, ms=round(ms, 2), **ids)
+        before = f'{_begin(method, principal, code)}, "ms": {ms:.2f}, "event": "rpc.call", "trace_id": "'
+        after = f'", "request_id": "{request_id}", ' if request_id else '", '
+        return [f"{before}{trace_id}{after}" for trace_id in trace_ids]
 
 
 @lru_cache(maxsize=4_096)

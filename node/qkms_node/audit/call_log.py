@@ -201,7 +201,12 @@ class CallLog:
             self._loop.call_soon_threadsafe(_resolve, waiters, self.failure)
 
     def _append(self, records: Sequence[Record]) -> None:
-        lines, head = extend(self.files.head, [self._node + _encode(fields) for fields in records])
+        encoded, previous, text = [], None, b""
+        for record in records:
+            if record is not previous:  # the items of a run have one record, many times
+                previous, text = record, self._node + _encode(record)
+            encoded.append(text)
+        lines, head = extend(self.files.head, encoded)
         begun = time.perf_counter()
         self.files.write(lines, head)
         self._sync_s = time.perf_counter() - begun

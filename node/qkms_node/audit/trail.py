@@ -7,6 +7,7 @@ call inherit it. Outside a call there is no trail, and nothing is recorded.
 from asyncio import Future
 from collections.abc import Callable, Collection, Hashable, Mapping
 from contextvars import ContextVar
+from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 MAX_DECISIONS = 64
@@ -20,6 +21,18 @@ class NotedDecision(NamedTuple):
     key_id: str
     allowed: bool
     rule: str
+
+
+@dataclass(slots=True)
+class Barrier:
+    """Shared by the items of a batch. They came together, so a read barrier that one has passed serves all."""
+
+    is_asked_for: bool = False
+    is_passed: bool = False
+
+
+class Unlike(Exception):
+    """An item needs something that the first item of its run did not."""
 
 
 class Trail:
@@ -49,15 +62,27 @@ class Trail:
     """Set by the guard if a decision depends on a key's creator; decides again before a read is answered."""
     results: "dict[Hashable, Future[Any]] | None" = None
     """What the call has waited for (`service.work.waiting`)."""
-    admissions: "dict[Hashable, Any] | None" = None
-    """Shared by the items of a batch that run without a suspension between them (`service.crypto.admission`)."""
+    barrier: Barrier | None = None
+    """Of the batch that the call belongs to."""
+    admission: tuple[Hashable, Any] | None = None
+    """The question and answer that admitted an item of a batch, while that is its only decision."""
+    is_followed = False
+    """Whether later items of the batch now use this trail (`api.runs`). They may add nothing to it."""
+    was_asked = False
+    """Whether the latest of them has asked for the admission."""
 
     def __init__(self) -> None:
         self.decisions: list[NotedDecision] = []
         """At most 64, or 256 with denials."""
 
     def note(self, decision: NotedDecision, context_keys: Collection[str] = ()) -> None:
-        """Adds a decision unless it repeats an earlier one."""
+        """Adds a decision unless it repeats an earlier one. Raises Unlike."""
+        if self.admission is not None and not (
+            decision in self.decisions and {*context_keys} <= {*self.context_keys}
+        ):
+            if self.is_followed:
+                raise Unlike
+            self.admission = None
         if context_keys:
             self.context_keys = {*self.context_keys, *context_keys}
         decisions = self.decisions

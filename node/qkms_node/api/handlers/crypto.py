@@ -50,7 +50,7 @@ class CryptoHandlers(Handlers):
         self._leasing = leasing
         self._headers = headers
 
-    @read("crypto.encrypt")
+    @read("crypto.encrypt", forms_runs=True)
     def Encrypt(self, caller: Caller, request: pb.EncryptRequest) -> pb.EncryptResponse:
         ciphertext, version, effective = self._encryption.encrypt(
             caller.principal,
@@ -67,7 +67,7 @@ class CryptoHandlers(Handlers):
             grade=_grade(version),
         )
 
-    @read("crypto.decrypt")
+    @read("crypto.decrypt", forms_runs=True)
     def Decrypt(self, caller: Caller, request: pb.DecryptRequest) -> pb.DecryptResponse:
         plaintext, version, effective = self._encryption.decrypt(
             caller.principal,
@@ -82,7 +82,7 @@ class CryptoHandlers(Handlers):
             header=self._headers.make(effective), plaintext=plaintext, version=version.version
         )
 
-    @read("crypto.rewrap")
+    @read("crypto.rewrap", forms_runs=True)
     def Rewrap(self, caller: Caller, request: pb.RewrapRequest) -> pb.RewrapResponse:
         ciphertext, source, version, effective = self._encryption.rewrap(
             caller.principal,
@@ -100,7 +100,7 @@ class CryptoHandlers(Handlers):
             grade=_grade(version),
         )
 
-    @read("crypto.data_key")
+    @read("crypto.data_key", forms_runs=True)
     def GenerateDataKey(self, caller: Caller, request: pb.GenerateDataKeyRequest) -> pb.GenerateDataKeyResponse:
         plaintext, ciphertext, version, effective = self._encryption.data_key(
             caller.principal,
@@ -155,7 +155,7 @@ class CryptoHandlers(Handlers):
         response.lifetime.FromMilliseconds(lease.lifetime_ms)
         return response
 
-    @read("crypto.mac")
+    @read("crypto.mac", forms_runs=True)
     def Mac(self, caller: Caller, request: pb.MacRequest) -> pb.MacResponse:
         if request.all_versions:
             return self._mac_all(caller, request)
@@ -184,7 +184,7 @@ class CryptoHandlers(Handlers):
             macs=macs,
         )
 
-    @read("crypto.verify_mac")
+    @read("crypto.verify_mac", forms_runs=True)
     def VerifyMac(self, caller: Caller, request: pb.VerifyMacRequest) -> pb.VerifyMacResponse:
         valid, version, effective = self._macs.verify(
             caller.principal,

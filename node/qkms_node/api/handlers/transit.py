@@ -61,13 +61,13 @@ class TransitHandlers(Handlers):
         self._signing = signing
         self._exportable = exportable
 
-    @read("crypto.mac", name="CryptoService/Mac")
+    @read("crypto.mac", name="CryptoService/Mac", forms_runs=True)
     def mac(self, caller: Caller, request: Message) -> tuple[bytes, int]:
         return self._macs.mac_transit(
             *_select(caller, request), request.data, request.hash_name, request.former_hash
         )
 
-    @read("crypto.verify_mac", name="CryptoService/VerifyMac")
+    @read("crypto.verify_mac", name="CryptoService/VerifyMac", forms_runs=True)
     def verify_mac(self, caller: Caller, request: Message) -> bool:
         return self._macs.verify_transit(*_select(caller, request), request.data, request.proof, request.hash_name)
 

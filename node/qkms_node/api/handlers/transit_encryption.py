@@ -6,7 +6,6 @@ from qkms_node.api.caller import Caller
 from qkms_node.api.convert import fields
 from qkms_node.api.operations import Handlers, read
 from qkms_node.errors import InvalidField
-from qkms_node.service.crypto.transit_encryption import Barrier as Barrier
 from qkms_node.service.crypto.transit_encryption import Item as Item
 from qkms_node.service.crypto.transit_encryption import Result as Result
 from qkms_node.service.crypto.transit_encryption import TransitEncryption
@@ -17,13 +16,12 @@ MAX_CONTEXT_BYTES = 32_766
 
 @dataclass(slots=True, repr=False)
 class ItemRequest:
-    """`data`: a plaintext or ciphertext. `size`: of a data key, in bytes. `barrier`: of a rewrap."""
+    """`data`: a plaintext or ciphertext. `size`: of a data key, in bytes."""
 
     name: str
     item: Item
     data: bytes = b""
     size: int = 0
-    barrier: Barrier | None = None
 
 
 def _estimate(request: ItemRequest) -> int:
@@ -36,20 +34,19 @@ class TransitEncryptionHandlers(Handlers):
     def __init__(self, encryption: TransitEncryption) -> None:
         self._encryption = encryption
 
-    @read("crypto.encrypt", name="CryptoService/Encrypt", cost=_estimate)
+    @read("crypto.encrypt", name="CryptoService/Encrypt", cost=_estimate, forms_runs=True)
     def encrypt(self, caller: Caller, request: ItemRequest) -> Result:
         return self._encryption.encrypt_item(caller.principal, _check(request), request.data, request.item)
 
-    @read("crypto.decrypt", name="CryptoService/Decrypt", cost=_estimate)
+    @read("crypto.decrypt", name="CryptoService/Decrypt", cost=_estimate, forms_runs=True)
     def decrypt(self, caller: Caller, request: ItemRequest) -> Result:
         return self._encryption.decrypt_item(caller.principal, _check(request), request.data, request.item)
 
-    @read("crypto.rewrap", name="CryptoService/Rewrap", cost=_estimate)
+    @read("crypto.rewrap", name="CryptoService/Rewrap", cost=_estimate, forms_runs=True)
     def rewrap(self, caller: Caller, request: ItemRequest) -> Result:
-        barrier = request.barrier or Barrier()
-        return self._encryption.rewrap_item(caller.principal, _check(request), request.data, request.item, barrier)
+        return self._encryption.rewrap_item(caller.principal, _check(request), request.data, request.item)
 
-    @read("crypto.data_key", name="CryptoService/GenerateDataKey")
+    @read("crypto.data_key", name="CryptoService/GenerateDataKey", forms_runs=True)
     def generate_data_key(self, caller: Caller, request: ItemRequest) -> Result:
         return self._encryption.generate_item(caller.principal, _check(request), request.size, request.item)
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from qkms_node.api.handlers.transit_encryption import Barrier, Item, ItemRequest, Result
+from qkms_node.api.handlers.transit_encryption import Item, ItemRequest, Result
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.frontends.vault import fields
 from qkms_node.frontends.vault.fields import Body
@@ -64,17 +64,8 @@ async def decrypt(call: VaultRequest) -> Envelope:
 async def rewrap(call: VaultRequest) -> Envelope:
     """Encrypts again, with the latest version unless the request names another."""
     _check_contexts(call, _REWRAPPED)
-    operation, barrier, decode = call.api.transit_encryption.rewrap, Barrier(), _decode_ciphertexts(call)
-
-    def decode_sharing(item: Body) -> ItemRequest:
-        request = decode(item)
-        request.barrier = barrier
-        return request
-
-    encode = partial(_encode_ciphertext, call)
-    return _REWRAPPED.respond(
-        call, await _REWRAPPED.call_each(call, operation, decode_sharing, encode, first_alone=True)
-    )
+    operation, encode = call.api.transit_encryption.rewrap, partial(_encode_ciphertext, call)
+    return await _REWRAPPED.serve(call, operation, _decode_ciphertexts(call), encode)
 
 
 async def generate_data_key(call: VaultRequest) -> Envelope:

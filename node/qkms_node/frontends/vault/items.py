@@ -71,10 +71,8 @@ class Items:
         operation: Operation[Request, Response],
         decode: Callable[[Body], Request],
         encode: Callable[[Response], dict[str, Any]],
-        *,
-        first_alone: bool = False,
     ) -> Results:
-        """The first half of `serve`. `first_alone`: the first item waits for something on behalf of all."""
+        """The first half of `serve`."""
         fields.integer(call.body, PARTIAL_STATUS)  # a wrong value must fail before the work
         calls: list[Call[Any, Response]] = []
         for item in self.read(call):
@@ -84,8 +82,7 @@ class Items:
             except QkmsError as error:
                 calls.append(Call(call.caller, operation, None))
                 calls[-1].refuse(error)
-        for group in (calls[:1], calls[1:]) if first_alone and len(calls) > 1 else (calls,):
-            await call.api.pipeline.run_all(group)
+        await call.api.pipeline.run_all(calls)
         return [each.error or encode(each.take_response()) for each in calls]
 
     def respond(self, call: VaultRequest, results: Results) -> Envelope:

@@ -3,9 +3,7 @@
 The use cases of this package are synchronous, and wait through `service.work.waiting`. A call that has waited runs
 again, so the guard decides on the state that the call is answered from.
 
-Items of a batch that ask the same question share the first one's answer, until the batch suspends or the ledger
-changes. Each still notes the decision for its own audit record. A decision with a rate limit, or one that
-depends on the key's creator, is not shared.
+In a run of like items (`api.runs`), those that ask the first one's question get its answer.
 """
 
 import asyncio
@@ -14,12 +12,12 @@ from functools import partial
 from typing import TypeVar
 
 from qkms_node.access.guard import Guard
-from qkms_node.audit.trail import trail
+from qkms_node.audit.trail import Barrier, Unlike, trail
 from qkms_node.errors import QkmsError
 from qkms_node.keys.scheme import Scheme
 from qkms_node.service.access.authorization import EXACT
 from qkms_node.service.keys.versions import Selection, Usable, Versions
-from qkms_node.service.ledger.freshness import Consistency
+from qkms_node.service.ledger.freshness import LINEARIZABLE, Consistency
 from qkms_node.service.work.queue import WorkQueue
 from qkms_node.service.work.waiting import wait_for
 
@@ -49,35 +47,47 @@ class KeyUseCases:
         `wanted` None means the key's own staleness bound. Raises QkmsError PERMISSION_DENIED, RATE_LIMITED, and
         the errors of waiting for freshness.
         """
-        selection, call = self._versions.select(key_id, number), trail.get()
-        if call is None or (shared := call.admissions) is None or call.decisions:
-            return selection, self._check(principal, action, selection, wanted, context, implied_by)
+        call = trail.get()
+        if call is None or call.barrier is None:
+            return self._check(principal, action, key_id, number, wanted, context, implied_by)
         question = (principal, action, key_id, number, wanted, implied_by, *context)
-        if (known := shared.get(question)) is not None and known[0] is selection:
-            call.note(known[2], context)
-            return selection, known[1]
-        effective = self._check(principal, action, selection, wanted, context, implied_by)
-        if not call.charged and call.confirm is None:
-            shared[question] = selection, effective, call.decisions[0]
-        return selection, effective
+        if call.is_followed:
+            if call.admission is None or call.admission[0] != question:
+                raise Unlike
+            call.was_asked = True
+            shared: tuple[Selection, Consistency] = call.admission[1]
+            return shared
+        is_first = not call.decisions
+        answer = self._check(principal, action, key_id, number, wanted, context, implied_by, call.barrier)
+        call.admission = (question, answer) if is_first else None
+        return answer
 
     def _check(
         self,
         principal: str,
         action: str,
-        selection: Selection,
+        key_id: str,
+        number: int,
         wanted: Consistency | None,
         context: Collection[str],
         implied_by: str,
-    ) -> Consistency:
-        key_id, number = selection.key_id, selection.number
+        barrier: Barrier | None = None,
+    ) -> tuple[Selection, Consistency]:
+        selection = self._versions.select(key_id, number)
         try:
             self._guard.require(principal, action, key_id, context, selection.grade, implied_by, selection.key)
         except QkmsError as error:
             if error.code == "PERMISSION_DENIED" and wanted is not None and wanted.level in EXACT:
                 self._wait_until_fresh(key_id, number, wanted)  # this node may lack a new permission
             raise
-        return self._versions.is_fresh(selection, wanted) or self._wait_until_fresh(key_id, number, wanted)
+        if barrier is None or wanted != LINEARIZABLE:
+            fresh = self._versions.is_fresh(selection, wanted)
+            return selection, fresh or self._wait_until_fresh(key_id, number, wanted)
+        if not (barrier.is_passed and self._versions.is_fresh(selection, None)):
+            barrier.is_asked_for = True
+            self._wait_until_fresh(key_id, number, wanted)
+            barrier.is_passed = True
+        return selection, LINEARIZABLE
 
     def _wait_until_fresh(
         self, key_id: str, number: int, wanted: Consistency | None, step: str = "fresh"

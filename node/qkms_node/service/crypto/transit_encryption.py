@@ -65,13 +65,6 @@ class Result:
     ignored_padding: bool
 
 
-@dataclass(slots=True)
-class Barrier:
-    """Shared by the items of one request. Once one has passed a read barrier, the ledger is current for all."""
-
-    is_passed: bool = False
-
-
 class TransitEncryption(Encryption):
     """Methods raise QkmsError."""
 
@@ -94,14 +87,13 @@ class TransitEncryption(Encryption):
         used, context, plaintext = self._read(principal, "crypto.decrypt", key_id, ciphertext, item)
         return _build_result(used, item, context, plaintext)
 
-    def rewrap_item(self, principal: str, key_id: str, ciphertext: bytes, item: Item, barrier: Barrier) -> Result:
+    def rewrap_item(self, principal: str, key_id: str, ciphertext: bytes, item: Item) -> Result:
         """Rewraps; a ciphertext that is under the target version already is returned unchanged.
 
         Only a quorum knows the primary version, and the caller will retire those below it.
         """
-        wanted = None if item.target or barrier.is_passed else LINEARIZABLE
+        wanted = None if item.target else LINEARIZABLE
         source, bound, plaintext = self._read(principal, "crypto.rewrap", key_id, ciphertext, item, wanted)
-        barrier.is_passed |= wanted is not None
         selection = self._versions.select(key_id, item.target)
         if selection.default is None:  # this node may not know the version yet
             self._wait_until_fresh(key_id, item.target, None, step="target")

@@ -43,6 +43,11 @@ class RefusalCheck:
         """The revision of the ledger now."""
         return self._store.revision
 
+    def watch(self) -> Callable[[], bool]:
+        """Returns a function that tells whether the ledger is still as it is now."""
+        store, applied = self._store, self._store.applied
+        return lambda: store.applied == applied
+
     async def run(self, call: Callable[[], Awaitable[_Result]], revision: int | None = None) -> _Result:
         """Returns the result of `call`, which runs again if an outdated ledger refused it. Raises QkmsError.
 

@@ -1,0 +1,302 @@
+"""Like items of a batch run in one pass, and still get the result and audit record of a single call."""
+
+import base64
+import errno
+import json
+import random
+from collections import Counter
+from dataclasses import replace
+from functools import partial
+from types import SimpleNamespace
+
+import pytest
+from msgspec import structs
+
+from frontend_node import frontend_node
+from local_node import BOB
+from qkms.v1 import crypto_pb2 as pb
+from qkms.v1 import crypto_pb2_grpc
+from qkms_client import RateLimit, Rule
+from qkms_node.access.guard import Guard
+from qkms_node.api import pipeline, turns
+from qkms_node.api.call import Call
+from qkms_node.api.caller import Caller
+from qkms_node.audit import refusals
+from qkms_node.audit.chain_files import ChainFiles
+from qkms_node.audit.trail import NotedDecision, Trail, Unlike
+from qkms_node.config import sections
+from qkms_node.errors import InvalidField
+from qkms_node.service.crypto.encryption import Encryption
+
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
+CALLER = Caller("rpc", BOB.uri)
+RULES = [
+    Rule(("crypto.*",), keys=("open", "mac", "missing")),
+    Rule(("crypto.*",), keys=("own",), own_keys=True, creators=("*/alice",)),
+    Rule(("crypto.encrypt",), keys=("bound",), context_keys=("tenant",)),
+    Rule(("crypto.*",), keys=("limited",), rate_limit=RateLimit(per_minute=1, burst=3)),
+]
+
+
+@pytest.fixture
+async def node(tmp_path, monkeypatch):
+    monkeypatch.setattr(turns, "TURN_S", 3600.0)  # a batch runs in one step
+    async with frontend_node(tmp_path, (sections.Rule(principals=("*/alice",), actions=("*",)),)) as started:
+        for key in ("open", "bound", "own", "limited", "denied"):
+            await started.admin.create_key(key)
+        await started.admin.create_key("mac", algorithm="HMAC_SHA256")
+        await started.admin.create_policy("bob", RULES)
+        await started.admin.create_role("bob", principals=[BOB.uri], policies=["bob"])
+        started.api = started.node.node._listeners.api
+        yield started
+
+
+def encrypt(node, key, caller=CALLER, **context):
+    return Call(caller, node.api.crypto.Encrypt, pb.EncryptRequest(name=f"keys/{key}", context=context))
+
+
+async def run(node, calls):
+    await node.api.pipeline.run_all(calls)
+    return [call.error.code if call.error else "OK" for call in calls]
+
+
+def after_first_item(monkeypatch, change):
+    pending, write = [change], Encryption._encrypt
+
+    def encrypt_and_change(*arguments):
+        ciphertext = write(*arguments)
+        if pending:
+            pending.pop()()
+        return ciphertext
+
+    monkeypatch.setattr(Encryption, "_encrypt", encrypt_and_change)
+
+
+KEYS = "open", "bound", "own", "denied", "missing", "mac"
+CONTEXTS = {}, {"tenant": "a"}, {"tenant": "b"}, {"tenant": "a", "other": "b"}, {"context": "YQ=="}
+
+
+def draw_runs(dice, choices, count):
+    """Each item differs from the one before in few fields, or none, so that runs form and end in every way."""
+    item = {name: dice.choice(values) for name, values in choices.items()}
+    for _ in range(count):
+        item = {n: dice.choice(choices[n]) if dice.random() < 0.07 else value for n, value in item.items()}
+        yield SimpleNamespace(**item, data=dice.randbytes(3), is_bad=dice.random() < 0.1)
+
+
+async def make_ciphertexts(node):
+    """By key, version and the number of the context."""
+    made = {}
+    for version in (1, 2):
+        for key in ("open", "bound", "own"):
+            for number, context in enumerate(CONTEXTS):
+                made[key, version, number] = (await node.admin.encrypt(key, b"old", context=context)).ciphertext
+            if version == 1:
+                await node.admin.rotate_key(key)
+    return made
+
+
+async def observe(node, send):
+    """What `send` returns, and the audit records and counts that it causes. Their order is not promised."""
+    metrics = node.api.pipeline._reporter._metrics
+    before, counted = len(node.records()), Counter(metrics.call_counts)
+    results = await send()
+    records = [{**each, "n": 0, "time_ms": 0, "h": "", "address": ""} for each in node.records()[before:]]
+    records = sorted(json.dumps(each) for each in records if each["method"] != "CryptoService/Batch")
+    assert node.api.pipeline._reporter.in_flight == 0
+    return results, records, Counter(metrics.call_counts) - counted
+
+
+@pytest.fixture
+def followers(monkeypatch):
+    """Counts the items that joined a run, by method."""
+    counts, answer = Counter(), pipeline.answer_followers
+
+    def count(first, *arguments):
+        found = answer(first, *arguments)
+        counts[first.operation.name.partition("/")[2]] += len(found)
+        return found
+
+    monkeypatch.setattr(pipeline, "answer_followers", count)
+    monkeypatch.setattr(refusals, "ONE_BY_ONE", 10_000)
+    return counts
+
+
+async def test_random_batches_have_the_results_and_records_of_single_calls(node, followers):
+    made, stub = await make_ciphertexts(node), crypto_pb2_grpc.CryptoServiceStub(node.rpc)
+    tag = (await stub.Mac(pb.MacRequest(name="keys/mac", data=b"x"))).mac
+
+    def build(item):
+        name, context = f"keys/{item.key}", CONTEXTS[item.context]
+        ciphertext = made.get((item.key, item.version, item.context), b"") + b"!" * item.is_bad
+        bound = {"name": name, "context": {"": "x"} if item.is_bad and item.field != "decrypt" else context}
+        of_mac, mac = "keys/mac" if item.context else name, tag[item.is_bad :]
+        return item.field, {
+            "encrypt": pb.EncryptRequest(**bound, plaintext=item.data, correlation_id=item.id),
+            "decrypt": pb.DecryptRequest(**bound, ciphertext=ciphertext, correlation_id=item.id),
+            "rewrap": pb.RewrapRequest(name=name, context=context, ciphertext=ciphertext),
+            "generate_data_key": pb.GenerateDataKeyRequest(**bound),
+            "mac": pb.MacRequest(name=of_mac, data=item.data, all_versions=item.is_bad),
+            "verify_mac": pb.VerifyMacRequest(name=of_mac, version=item.version, data=b"x", mac=mac),
+        }[item.field]
+
+    async def describe(request, answer):
+        """Without what is random, but with what it decrypts to."""
+        if answer.HasField("status"):
+            return answer.status.code, answer.status.message
+        response = getattr(answer, answer.WhichOneof("answer"))
+        level = response.header.consistency
+        response.ClearField("header")
+        if ciphertext := getattr(response, "ciphertext", b""):
+            opened = await node.admin.decrypt(request.name[5:], ciphertext, context=dict(request.context))
+            response.ciphertext = opened.plaintext
+            if isinstance(response, pb.GenerateDataKeyResponse):
+                assert response.plaintext == opened.plaintext
+                response.plaintext = response.ciphertext = b""
+        return level, response
+
+    choices = {
+        "field": ["encrypt", "decrypt", "rewrap", "generate_data_key", "mac", "verify_mac"],
+        "key": ["open", "open", "bound", *KEYS],
+        "context": range(len(CONTEXTS)),
+        "version": [1, 1, 2],
+        "id": ["", "a", "b"],
+    }
+    for seed in range(4):
+        dice = random.Random(seed)
+        items = [build(item) for _ in range(10) for item in draw_runs(dice, choices, 20)]
+
+        async def send(size, items=items):
+            answers = []
+            for at in range(0, len(items), size):
+                calls = [pb.CryptoCall(**{field: request}) for field, request in items[at : at + size]]
+                answers += (await stub.Batch(pb.BatchRequest(calls=calls))).answers
+            return answers
+
+        seen = []
+        for size in (1, 200):
+            answers, records, counts = await observe(node, partial(send, size))
+            counts["OK"] -= 200 // size  # the batches themselves
+            described = [await describe(item[1], answer) for item, answer in zip(items, answers, strict=True)]
+            assert len(records) == counts.total() == 200
+            seen.append((described, records, counts))
+        require_equal(*seen)
+    assert set(+followers) == {"Encrypt", "Decrypt", "Rewrap", "GenerateDataKey", "Mac", "VerifyMac"}
+
+
+@pytest.mark.parametrize("path", ["encrypt", "decrypt", "rewrap", "hmac"])
+async def test_random_batches_of_vaults_api_have_the_results_and_records_of_single_items(node, followers, path):
+    made = await make_ciphertexts(node)
+
+    def build(item):
+        context = CONTEXTS[item.context].get("context", "")
+        ciphertext = encode(made["open", item.version, item.context] + b"!" * item.is_bad)
+        if path == "hmac":
+            return {"input": "?" if item.is_bad else encode(item.data)}
+        if path == "encrypt":
+            plaintext = "?" if item.is_bad else encode(item.data)
+            return {"plaintext": plaintext, "context": context, "key_version": item.target}
+        target = {"key_version": item.target} if path == "rewrap" else {}
+        return {"ciphertext": f"vault:v{item.version}:{ciphertext}", "context": context, **target}
+
+    choices = {"context": [0, 4], "version": [1, 2], "target": [0, 0, 1, 2, 3]}
+    items = [build(item) for item in draw_runs(random.Random(path), choices, 120)]
+
+    async def send(size):
+        results = []
+        for at in range(0, len(items), size):
+            response = await node.vault(f"transit/{path}/open", batch_input=items[at : at + size])
+            results += response.json()["data"]["batch_results"]
+        return results
+
+    seen = []
+    for size in (1, 120):
+        results, *rest = await observe(node, partial(send, size))
+        for item, result in zip(items, results, strict=True):
+            if "ciphertext" in result:
+                opened = await node.transit(
+                    "decrypt/open", ciphertext=result["ciphertext"], context=item["context"]
+                )
+                result["ciphertext"] = opened["plaintext"]
+        seen.append((results, *rest))
+    require_equal(*seen)
+    assert followers.total() > 20
+
+
+def require_equal(alone, batched):
+    """Item by item: pytest takes minutes to show how two long lists differ."""
+    for first, second in zip(alone[0] + alone[1], batched[0] + batched[1], strict=True):
+        assert first == second
+    assert alone[2] == batched[2]
+
+
+def encode(data):
+    return base64.b64encode(data).decode()
+
+
+async def test_alike_items_ask_the_guard_once_and_have_a_record_each(node, monkeypatch):
+    asked, require = [], Guard.require
+    monkeypatch.setattr(Guard, "require", lambda *call: asked.append(call[1]) or require(*call))
+    assert await run(node, [encrypt(node, "bound", tenant=str(n)) for n in range(20)]) == ["OK"] * 20
+    assert asked.count(BOB.uri) == 1
+    records = [record for record in node.records() if record.get("resource") == "keys/bound"][-20:]
+    assert [(each["context_keys"], each["decisions"][0][:3]) for each in records] == [
+        (["tenant"], ["crypto.encrypt", "bound", True])
+    ] * 20
+
+
+async def test_each_item_counts_against_a_rate_limit(node):
+    assert Counter(await run(node, [encrypt(node, "limited") for _ in range(8)])) == {"OK": 3, "RATE_LIMITED": 5}
+
+
+async def test_a_change_of_the_ledger_reaches_the_next_item(node, monkeypatch):
+    store = node.node.node.base.store
+
+    def disable():
+        with store.view() as state:
+            state.keys["open"] = structs.replace(state.keys["open"], disabled=True)
+            store._applied += 1
+
+    after_first_item(monkeypatch, disable)
+    assert await run(node, [encrypt(node, "open") for _ in range(3)]) == ["OK", "KEY_DISABLED", "KEY_DISABLED"]
+
+
+async def test_nothing_is_shared_across_a_suspension(node, monkeypatch):
+    caller = replace(CALLER)
+    monkeypatch.setattr(turns.Turns, "is_over", lambda _: True)
+    after_first_item(monkeypatch, lambda: object.__setattr__(caller, "expires_s", 0.0))
+    assert await run(node, [encrypt(node, "open", caller) for _ in range(2)]) == ["OK", "PERMISSION_DENIED"]
+
+
+async def test_an_item_that_was_refused_when_it_was_decoded_does_not_run(node):
+    calls = [encrypt(node, "open") for _ in range(3)]
+    calls[1].refuse(InvalidField("plaintext", "is missing"))
+    assert await run(node, calls) == ["OK", "INVALID_FIELD", "OK"]
+
+
+async def test_no_item_of_a_run_is_answered_without_its_audit_record(node, monkeypatch):
+    def fail(*_):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(ChainFiles, "write", fail)
+    calls = [encrypt(node, "open") for _ in range(5)]
+    assert await run(node, calls) == ["AUDIT_UNAVAILABLE"] * 5
+    assert not any(hasattr(call, "response") for call in calls)
+
+
+def test_a_trail_with_a_further_decision_neither_leads_nor_follows():
+    first, other = NotedDecision("crypto.rewrap", "k", True, "a"), NotedDecision("crypto.rewrap", "k", True, "b")
+    for further in ((other,), (first, ["tenant"])):
+        call = Trail()
+        call.note(first)
+        call.admission = admission = "question", "answer"
+        call.note(first)
+        assert call.admission is admission
+        call.is_followed = True
+        with pytest.raises(Unlike):
+            call.note(*further)
+        assert (call.decisions, call.context_keys) == ([first], ())
+        call.is_followed = False
+        call.note(*further)
+        assert call.admission is None
