@@ -16,7 +16,7 @@ from qkms_node.ledger.certificates.records import CertificateId
 from qkms_node.ledger.certificates.revocations import add_revocation
 from qkms_node.ledger.keys.internal import count_keys
 from qkms_node.ledger.keys.records import VersionState
-from qkms_node.ledger.members.cluster_version import RECOVERY, RELEASE_0_3, RELEASE_0_4
+from qkms_node.ledger.members.cluster_version import RECOVERY, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5
 from qkms_node.ledger.roots.recovery import present_set
 from qkms_node.ledger.sites.topology import Topology
 from qkms_node.ledger.state import Refusal, State
@@ -73,6 +73,11 @@ def plan_restore(
     if unknown := skipped - {each.n for each in records if until_ms is not None and each.time_ms >= until_ms}:
         raise rejected(f"record {min(unknown)} cannot be skipped: a dry run does not list it after the given time")
     findings, later = replay_until(backup, records, until_ms, skipped, target.now_ms)
+    if target.version < RELEASE_0_5 and any(key.partner_id for key in backup.keys.values()):
+        raise rejected(
+            f"the audit log shows a key that is shared with a partner, which needs cluster version {RELEASE_0_5}, "
+            f"and this cluster has {target.version}; upgrade every member, then start the restore again"
+        )
     if target.version < RELEASE_0_3:
         _widen_revocations(backup, findings)
     if target.version >= RECOVERY:

@@ -3,7 +3,7 @@
 A rotation cannot be replayed, because its material is lost. It still ends the old primary version, which later
 records rely on: a version is destroyed only after it was replaced. So a lost rotation deactivates the old version.
 If the key was still encrypting at the end, the restore rotates it again, and a healthy old version serves
-until then.
+until then. A key that is shared with a partner stays shared, and only its operator can give it a new version.
 """
 
 from contextlib import suppress
@@ -38,7 +38,7 @@ UNKNOWN_GRACE_MS = 30 * 86_400_000
 """From the restore on, for a destruction whose record does not state its grace period."""
 
 _NOBODY = c.Request("", b"", "")
-_ADDS_VERSION = frozenset({"rotate_key", "stage_version", "import_version", "import_key"})
+_ADDS_VERSION = frozenset({"rotate_key", "stage_version", "stage_partner_version", "import_version", "import_key"})
 _OF_VERSIONS = frozenset(
     {f"{verb}_version" for verb in ("activate", "abort", "reject", "deactivate", "disable", "enable")}
     | {"compromise_version", "destroy_version", "restore_version", versions.DESTROY}
@@ -60,6 +60,7 @@ class _Detail(msgspec.Struct):
     allow_plaintext_backup: bool = False
     min_available: Number = 0
     delete_ms: Number = 0
+    partner: str = ""
 
 
 @dataclass
@@ -75,11 +76,11 @@ class _Trace:
     """By number: when the version was created."""
     generated: set[int] = field(default_factory=set)
     """The lost versions that were staged with the cluster's own material."""
+    shared: dict[int, str] = field(default_factory=dict)
+    """By number: the partner who has a lost version too."""
     lost_primary: int = 0
     was_rotated: bool = False
     """Whether the lost primary version came from a plain rotation, which the restore can repeat."""
-    is_unexplained: bool = False
-    """Whether the lost primary version came from a command that is not replayed, as a partner's does."""
     may_stand_in: bool = False
     """Whether only a lost rotation has deactivated the old primary version."""
     stops: set[str] = field(default_factory=set)
@@ -324,6 +325,8 @@ class KeyReplay:
             rules.drop_wrapping(self._state, trace.key.key_id)
         elif record.method == "stage_version":
             trace.generated.add(trace.highest)
+        elif record.method == "stage_partner_version":
+            trace.shared[trace.highest] = detail.partner
         elif record.method in ("rotate_key", "import_key"):
             self._lose_primary(trace, trace.highest, was_rotated=record.method == "rotate_key")
 
@@ -334,8 +337,8 @@ class KeyReplay:
         if record.method == "activate_version":
             is_repeatable = bool(key.lead_time_ms) and record.version in trace.generated
             self._lose_primary(trace, record.version, was_rotated=is_repeatable)
-            trace.is_unexplained = record.version not in trace.lost
-            trace.lost.setdefault(record.version, record.time_ms)
+            if partner_id := trace.shared.get(record.version):
+                self._keep_shared(trace, partner_id)
         elif record.method in ("abort_version", versions.DESTROY):
             trace.lost.pop(record.version, None)
         elif record.version != trace.lost_primary or record.method == "reject_version":
@@ -345,11 +348,18 @@ class KeyReplay:
         else:
             trace.stops.add(record.method)
 
+    def _keep_shared(self, trace: _Trace, partner_id: str) -> None:
+        """The partner could not decrypt what a local version encrypts, so none stands in, and none can be made."""
+        state, key = self._state, self._state.keys[trace.key.key_id]
+        primary = state.versions.get((key.key_id, key.primary))
+        trace.may_stand_in = trace.may_stand_in and primary is not None and primary.partner is not None
+        shared = replace(key, partner_id=partner_id, requested_ms=UNSET)
+        rules.touch(state, rules.with_next_rotation(state, shared))
+
     def _lose_primary(self, trace: _Trace, number: int, *, was_rotated: bool) -> None:
         key = self._state.keys[trace.key.key_id]
         trace.may_stand_in = trace.may_stand_in if trace.lost_primary else not key.deactivate_ms
         trace.lost_primary, trace.was_rotated, trace.stops = number, was_rotated, set()
-        trace.is_unexplained = False
         if key.primary and self._state.versions[key.key_id, key.primary].state is not VersionState.DESTROYED:
             self._note(trace, key.primary)
             versions.end_use(self._state, key, self._state.versions[key.key_id, key.primary], revokes=False)
@@ -367,8 +377,6 @@ class KeyReplay:
         """For a key that was encrypting with a lost version."""
         state, key = self._state, self._state.keys[trace.key.key_id]
         primary = state.versions.get((key.key_id, key.primary))
-        if trace.is_unexplained and not (primary and primary.partner):
-            trace.may_stand_in = False  # a partner could not decrypt what a local version encrypts
         if primary is not None and trace.may_stand_in and _can_stand_in(state, key, primary):
             key = rules.with_next_rotation(state, replace(key, deactivate_ms=UNSET))
             versions.store(state, key, replace(primary, state=VersionState.ACTIVE))
@@ -379,13 +387,7 @@ class KeyReplay:
         elif trace.was_rotated and not key.disabled:
             findings.rotations[key.key_id] = key.primary
         else:
-            advice = advise_new_version(key)
-            if trace.is_unexplained and not key.partner_id:
-                advice = (
-                    "if it was shared with a partner, do not rotate the key: tell the partner, and draw a new "
-                    f"one with `qkms keys stage {key.key_id} --partner ID`. Otherwise {advice}"
-                )
-            text = f"its primary version is lost; {advice}"
+            text = f"its primary version is lost; {advise_new_version(key)}"
             findings.unapplied.append(Finding(f"keys/{key.key_id}", text, trace.lost.get(trace.lost_primary, 0)))
 
 

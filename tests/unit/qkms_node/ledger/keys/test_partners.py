@@ -99,8 +99,8 @@ def test_no_local_version_stands_in_for_a_shared_one_that_a_restore_loses(before
     world.state, findings = catch_up(backup, world)
 
     assert list(texts(findings.lost)) == [f"keys/{KEY}/versions/{lost}"]
-    partner = "bank" if before == "shared version" else "ID"
-    assert f"qkms keys stage {KEY} --partner {partner}" in texts(findings.unapplied)[f"keys/{KEY}"]
+    assert f"qkms keys stage {KEY} --partner bank" in texts(findings.unapplied)[f"keys/{KEY}"]
+    assert "is shared with the partner bank" in world.rotate(world.state.keys[KEY].primary, key_id=KEY).message
     assert not findings.rotations
     if before == "shared version":
         assert version_for(world.state, KEY, 1, Use.PROTECT)

@@ -1,0 +1,34 @@
+"""A key that the audit log shows to be shared is restored only where it can stay shared."""
+
+import pytest
+
+from audit_replay import save
+from ledger_models.partners import KEY, begin, offer
+from ledger_world import NODES
+from local_node import config
+from qkms.audit import Head
+from qkms.pki.development import DevelopmentPki, Identity
+from qkms.v1 import cluster_pb2 as pb
+from qkms_node.errors import QkmsError
+from qkms_node.ledger.members.cluster_version import RELEASE_0_4
+from qkms_node.ledger.sites.topology import read_topology
+from qkms_node.service.restore.plan import Target, plan_restore
+from qkms_node.service.restore.replay.records import Tail
+from qkms_node.service.restore.replay.run import is_relevant
+
+
+def test_a_cluster_of_an_earlier_version_refuses_it(tmp_path):
+    world = begin()
+    backup = save(world)
+    number = world.do(offer(world, "k1")).version.version
+    world.witness(number, *NODES, key_id=KEY)
+    world.validate(number, KEY)
+    world.activate(number, 0, KEY)
+    tail = Tail(Head(backup.audit_length, backup.audit_head), is_relevant)
+    tail.extend(world.state.audit)
+    settings = config(tmp_path, DevelopmentPki(tmp_path).issue(Identity("node", "node-1")), ())
+    target = Target(
+        settings, "operator", world.time_ms, RELEASE_0_4, "", 100, (), ("node-1",), read_topology(backup)
+    )
+    with pytest.raises(QkmsError, match=r"shared with a partner.*upgrade every member"):
+        plan_restore(backup, pb.BackupHeader(), target, tail, 0, pb.RestoreOptions(), b"")
