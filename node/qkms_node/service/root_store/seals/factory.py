@@ -8,6 +8,7 @@ from typing import TypeVar
 
 from qkms.errors import InvalidInput
 from qkms.fs.blocking import read_descriptor
+from qkms.fs.bounded import read_file
 from qkms.fs.passphrases import (
     MAX_SEAL_INPUT_BYTES,
     list_unseal_attempts,
@@ -163,7 +164,7 @@ class SealFactory:
 def _from_file(path: Path) -> bytes:
     try:
         exposed = describe_exposure(path)
-        secret = path.read_bytes()
+        secret = read_file(path)
     except OSError as error:
         raise SealError(
             f"seal.secret_file {describe_secret_file(path)}: cannot read the secret: {error.strerror}"

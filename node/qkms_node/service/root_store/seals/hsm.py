@@ -24,7 +24,7 @@ from qkms.fs.atomic import replace_durably
 from qkms_node.keys.local import LocalSealRejected, seal_local, unseal_local
 from qkms_node.keys.secret import LocalSealKey
 from qkms_node.service.root_store.seals import token_session
-from qkms_node.service.root_store.seals.seal import SealError, SealRejected, SessionLost
+from qkms_node.service.root_store.seals.seal import PinUnanswered, SealError, SealRejected, SessionLost
 from qkms_node.service.work.process import Worker
 
 FORMAT = b"\x03"
@@ -82,20 +82,30 @@ class TokenSeal:
             raise SealError(f"cannot start a process for {self._where}: {type(error).__name__}") from None
         unused: Worker | None = worker
         try:
-            worker.send(token_session.log_in, (*self._names, pin, aad, self._sample, self._key_id))
-            self._wait(worker)
-            value, failure = worker.receive()
-            if failure is not None:
-                raise failure
+            self._ask(worker, token_session.find_token, *self._names, aad)
+            self._ask(worker, token_session.log_in, pin, silence=PinUnanswered)
+            value = self._ask(worker, token_session.choose_key, self._sample, self._key_id)
             with self._lock:
                 self._require_open()
                 unused, self._worker, self._overdue = self._worker, worker, False
                 self._sample, self._key_id = value
-        except (OSError, EOFError):
-            raise SealError(f"the library of {self._where} has crashed at the login; check the token") from None
         finally:
             if unused is not None:
                 threading.Thread(target=unused.close, name="qkms-reaper", daemon=True).start()
+
+    def _ask(
+        self, worker: Worker, step: Callable[..., Any], *args: object, silence: type[SealError] = SealError
+    ) -> Any:
+        """Runs one step of a login. Raises `silence` if its outcome is unknown."""
+        try:
+            worker.send(step, args)
+            self._wait(worker, silence)
+            value, failure = worker.receive()
+        except (OSError, EOFError):
+            raise silence(f"the library of {self._where} has crashed at the login; check the token") from None
+        if failure is not None:
+            raise failure
+        return value
 
     def seal(self, payload: bytes) -> bytes:
         """See Seal.seal."""
@@ -149,14 +159,14 @@ class TokenSeal:
             raise error
         return value
 
-    def _wait(self, worker: Worker) -> None:
+    def _wait(self, worker: Worker, silence: type[SealError] = SealError) -> None:
         deadline = time.monotonic() + TIMEOUT_S
         while True:
             self._require_open()
             if worker.responded(POLL_S):
                 return
             if time.monotonic() >= deadline:
-                raise SealError(self._describe_silence())
+                raise silence(self._describe_silence())
 
     def _describe_silence(self) -> str:
         return f"{self._where} has not responded for {TIMEOUT_S:g} s; check the token and its connection"

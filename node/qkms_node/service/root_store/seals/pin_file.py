@@ -1,5 +1,7 @@
 """Keeps a node from sending a rejected PIN again, because tokens lock after a few wrong attempts.
 
+A PIN that got no answer counts as rejected, unless the token has accepted it since the node started.
+
 The file `pin.rejected` in the data folder identifies the PIN file by its inode and time of modification. It holds
 nothing derived from the content: a digest of a mistyped PIN would let its reader guess the right one offline.
 """
@@ -10,9 +12,10 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from qkms.fs.atomic import remove_durably, replace_durably
-from qkms_node.service.root_store.seals.seal import PinRejected
+from qkms_node.service.root_store.seals.seal import PinRejected, PinUnanswered
 
 FILE_NAME = "pin.rejected"
+_UNANSWERED = b"unanswered\n"
 
 
 class PinFile:
@@ -23,7 +26,7 @@ class PinFile:
         self._token = token
         self._record = folder / FILE_NAME if folder else None
         self._lock = threading.Lock()
-        self._rejected = b""
+        self._rejected = self._accepted = b""
         if self._record is not None:
             with suppress(FileNotFoundError):
                 self._rejected = self._record.read_bytes()
@@ -35,11 +38,19 @@ class PinFile:
             version = self._identify()
             if version and version == self._rejected:
                 raise self._explain(f"{self._token} rejected the PIN")
+            if version and version + _UNANSWERED == self._rejected:
+                raise self._explain_silence(f"{self._token} has not answered the PIN")
             try:
                 yield
+            except PinUnanswered as error:
+                if version == self._accepted:
+                    raise
+                self._remember(version + _UNANSWERED)
+                raise self._explain_silence(str(error)) from None
             except PinRejected as error:
                 self._remember(version)
                 raise self._explain(str(error)) from None
+            self._accepted = version
             if self._rejected:
                 self._remember(b"")
 
@@ -62,3 +73,9 @@ class PinFile:
 
     def _explain(self, problem: str) -> PinRejected:
         return PinRejected(f"{problem}; correct seal.secret_file, which the node tries again only once it changes")
+
+    def _explain_silence(self, problem: str) -> PinRejected:
+        return PinRejected(
+            f"{problem}. The PIN may be wrong, so the node does not send it again; once the token responds, "
+            "correct or touch seal.secret_file"
+        )

@@ -29,6 +29,10 @@ class PinRejected(SealRejected):
     """A token has refused the login. Sending the same PIN again may lock its user."""
 
 
+class PinUnanswered(SealError):
+    """A token got the PIN, and has not answered. It may have counted a wrong attempt."""
+
+
 class SessionLost(SealError):
     """A token no longer works in the session that was opened; a new login may help."""
 

@@ -27,16 +27,22 @@ WRAPPED_BYTES = IV_BYTES + KEY_BYTES + TAG_BYTES
 _session: "_Session"
 
 
-def log_in(
-    module: Path, token_label: str, key_label: str, pin: bytes, aad: bytes, sample: bytes | None, key_id: bytes
-) -> tuple[bytes, bytes]:
-    """Opens the session of this process, until it exits. Raises PinRejected, or another SealError.
-
-    `sample`: something that the key has wrapped; None for a new store. `key_id`: its CKA_ID, if known. Returns
-    both for the chosen key.
-    """
+def find_token(module: Path, token_label: str, key_label: str, aad: bytes) -> None:
+    """Loads the library. Raises SealError."""
     global _session
-    _session = _Session(module, token_label, key_label, pin, aad)
+    _session = _Session(module, token_label, key_label, aad)
+
+
+def log_in(pin: bytes) -> None:
+    """Opens the session of this process, until it exits. Raises PinRejected, or another SealError."""
+    _session.open(pin)
+
+
+def choose_key(sample: bytes | None, key_id: bytes) -> tuple[bytes, bytes]:
+    """`sample`: something that the key has wrapped; None for a new store. `key_id`: its CKA_ID, if known.
+
+    Returns both for the chosen key. Raises SealError.
+    """
     key_id = _session.choose_key(sample, key_id)
     return _session.probe(), key_id  # detects an unsuitable token now, not at the first root
 
@@ -65,20 +71,26 @@ def rejection(where: str, error: Exception) -> SealRejected:
 
 
 class _Session:
-    def __init__(self, module: Path, token_label: str, key_label: str, pin: bytes, aad: bytes) -> None:
+    def __init__(self, module: Path, token_label: str, key_label: str, aad: bytes) -> None:
         self._aad = aad
         self._label = key_label
         self.where = describe(module, token_label)
         try:
-            token = pkcs11.lib(str(module)).get_token(token_label=token_label)
-            self._session = token.open(rw=True, user_pin=pin.decode())
+            self._token = pkcs11.lib(str(module)).get_token(token_label=token_label)
+        except (pkcs11.PKCS11Error, UnicodeDecodeError, RuntimeError) as error:
+            raise _login_error(self.where, error) from None
+
+    def open(self, pin: bytes) -> None:
+        """See `log_in`."""
+        try:
+            self._session = self._token.open(rw=True, user_pin=pin.decode())
         except (pkcs11.PKCS11Error, UnicodeDecodeError, RuntimeError) as error:
             # Report only the kind of error: the library's message might repeat the PIN.
             raise _login_error(self.where, error) from None
         atexit.register(self._close)
 
     def choose_key(self, sample: bytes | None, key_id: bytes) -> bytes:
-        """See `log_in`."""
+        """See the function `choose_key`."""
         labelled = self._search(label=self._label)
         if sample is None:
             self._key = min(labelled, key=_read_id) if labelled else self._create_key()

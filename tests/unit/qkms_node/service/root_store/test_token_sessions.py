@@ -26,6 +26,7 @@ from qkms_node.service.root_store import token_watch
 from qkms_node.service.root_store.roots import RootStore, RootStoreError
 from qkms_node.service.root_store.seals import hsm as token_seal
 from qkms_node.service.root_store.seals.factory import SealFactory
+from qkms_node.service.root_store.seals.seal import PinUnanswered, SealError
 from root_waits import settled
 
 pytestmark = pytest.mark.slow
@@ -157,6 +158,41 @@ async def test_wrong_pin_file_is_sent_once_across_restarts(tmp_path, hsm, monkey
         await restarted.check_token()
         assert restarted.sealed, "only an operator undoes an operator's seal"
         assert not (node.config.node.data_dir / "pin.rejected").exists()
+
+
+def shorten_wait_for_the_pin(monkeypatch):
+    """Only that wait: a busy machine may take long to load the library."""
+    wait = token_seal.TokenSeal._wait
+
+    def wait_briefly(seal, worker, silence=SealError):
+        with monkeypatch.context() as patch:
+            if silence is not SealError and (seal._names[0].parent / "hang").exists():
+                patch.setattr(token_seal, "TIMEOUT_S", 0.1)
+            wait(seal, worker, silence)
+
+    monkeypatch.setattr(token_seal.TokenSeal, "_wait", wait_briefly)
+
+
+async def test_unanswered_pin_is_sent_again_only_if_the_token_has_accepted_it(tmp_path, hsm, monkeypatch):
+    shorten_wait_for_the_pin(monkeypatch)
+    hsm.hang()
+    assert "does not send it again" in open_store(tmp_path, hsm.section).reason
+    hsm.recover()
+    roots = open_store(tmp_path, hsm.section)
+    await roots.check_token()
+    assert roots.sealed
+    assert "has not answered the PIN" in roots.reason
+
+    hsm.section.secret_file.touch()
+    await roots.check_token()
+    assert not roots.sealed
+
+    hsm.hang()
+    with pytest.raises(PinUnanswered):
+        roots._factory.use_pin(b"", roots._seal.log_in)
+    hsm.recover()
+    roots._factory.use_pin(b"", roots._seal.log_in)
+    roots.wipe()
 
 
 async def test_store_logs_in_again_after_a_call_that_never_returns(tmp_path, hsm, monkeypatch):
