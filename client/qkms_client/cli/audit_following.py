@@ -19,6 +19,7 @@ import click
 
 from qkms.cli.signals import set_on_signals
 from qkms.fs.atomic import replace_durably
+from qkms.fs.bounded import read_file
 from qkms_client.cli.output import print_lines
 from qkms_client.errors import HistoryCompacted, ProfileInvalid, Retryable
 from qkms_client.flows.audit_backwards import position_of
@@ -187,7 +188,7 @@ def _load(file: Path | None, chain: str) -> Cursor:
     if file is None or not file.exists():
         return Cursor(chain)
     try:
-        cursor = _parse(file.read_bytes())
+        cursor = _parse(read_file(file))
     except (ValueError, TypeError, AttributeError, RecursionError):
         raise click.UsageError(f"{file} is not a cursor; name another file") from None
     if cursor.chain != chain:

@@ -18,6 +18,7 @@ from cryptography import x509
 from qkms.access_patterns import PARTNERS
 from qkms.addresses import split_address
 from qkms.crypto.unreadable import UNREADABLE
+from qkms.fs.bounded import read_file
 from qkms.fs.lock import is_locked
 from qkms.fs.pem import read_pem
 from qkms.fs.permissions import describe_exposure
@@ -222,7 +223,7 @@ def _pair_errors(where: str, certificate: Path | None, private_key: Path | None)
     if certificate is None or private_key is None:
         return
     try:
-        check_pair(certificate.read_bytes(), private_key.read_bytes())
+        check_pair(read_file(certificate), read_file(private_key))
     except PairInvalid as error:
         file = certificate if error.field == "certificate" else private_key
         yield f"{where}.{error.field}: {file} {error.problem}"

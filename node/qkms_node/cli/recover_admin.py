@@ -19,6 +19,7 @@ import tomli_w
 
 from qkms.cli.times import TimeType
 from qkms.fs.atomic import replace_durably, write_durably
+from qkms.fs.bounded import read_file
 from qkms.fs.pem import read_pem
 from qkms.pki.authority import Authority, Subject
 from qkms.pki.chains import to_pem
@@ -124,7 +125,7 @@ def _select_ca(issuer: Path | None, keep: datetime | None) -> pb.CertificateSele
             raise click.UsageError("--keep-known-before needs --revoke-issuer")
         return None
     try:
-        named = select_ca(issuer.read_bytes())
+        named = select_ca(read_file(issuer))
     except (OSError, FileRefused) as error:
         problem = f"({error.strerror})" if isinstance(error, OSError) else f"of one CA: it {error}"
         raise click.UsageError(f"--revoke-issuer: {issuer} is not a readable PEM certificate {problem}") from None

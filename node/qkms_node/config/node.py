@@ -13,6 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from qkms.access_patterns import PARTNERS
+from qkms.fs.bounded import read_file
 from qkms.fs.paths import configured_path
 from qkms.fs.redaction import redact
 from qkms.fs.text import to_utf8
@@ -114,7 +115,7 @@ def load(path: Path) -> Config:
 def decode(path: Path, base: Path) -> Config:
     """Reads `path` with paths relative to `base`, and checks only the types. Raises ConfigError."""
     try:
-        text = to_utf8(path.read_bytes())
+        text = to_utf8(read_file(path))
     except OSError as error:
         raise ConfigError(f"{path}: cannot be read: {error.strerror}") from error
     except UnicodeDecodeError as error:

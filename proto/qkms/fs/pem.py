@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
+from qkms.fs.bounded import read_file
 from qkms.fs.text import keep_ascii
 
 
@@ -43,15 +44,20 @@ def is_pem(content: bytes) -> bool:
     return b"-----BEGIN " in keep_ascii(content)
 
 
+def read_source(source: PemSource) -> bytes:
+    """The content as it is, within the limit for inputs. Raises OSError."""
+    return read_file(source) if isinstance(source, Path) else source.read_bytes()
+
+
 def read_pem(source: PemSource) -> bytes:
     """Reads and normalizes certificates or a key. Raises OSError."""
-    return normalize_pem(source.read_bytes())
+    return normalize_pem(read_source(source))
 
 
 @contextmanager
 def as_file(source: PemSource) -> Iterator[Path]:
     """Yields a file with the normalized content, because OpenSSL's loaders take paths."""
-    content = source.read_bytes()
+    content = read_source(source)
     normalized = normalize_pem(content)
     if isinstance(source, Path) and normalized == content:
         yield source

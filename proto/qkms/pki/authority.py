@@ -27,6 +27,7 @@ from cryptography.x509.oid import NameOID
 
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.atomic import replace_durably, write_durably
+from qkms.fs.bounded import read_file
 from qkms.fs.passphrases import list_candidates
 from qkms.fs.pem import normalize_pem, read_pem
 from qkms.fs.permissions import describe_exposure
@@ -320,7 +321,7 @@ def save_encrypted(key: ec.EllipticCurvePrivateKey, path: Path, passphrase: Path
 def _read_passphrases(path: Path) -> list[bytes]:
     try:
         exposed = describe_exposure(path)
-        candidates = list_candidates(path.read_bytes())
+        candidates = list_candidates(read_file(path))
     except OSError as error:
         name = path if path.name == PASSPHRASE else describe_secret_file(path)
         raise AuthorityUnusable(f"passphrase file {name}: cannot be read: {error.strerror}") from None

@@ -19,6 +19,7 @@ from cryptography.hazmat.bindings.openssl.binding import Binding
 from OpenSSL import SSL
 
 from qkms.crypto import der
+from qkms.fs.bounded import read_file
 from qkms.fs.pem import PemText, as_file
 from qkms.fs.permissions import describe_exposure
 from qkms.fs.text import decode
@@ -52,7 +53,7 @@ _LINE = re.compile(r"(?P<identity>[!-~]{1,128}):(?P<key>(?:[0-9a-fA-F]{2}){16,25
 def read_psks(path: Path) -> dict[str, bytes]:
     """Reads lines of IDENTITY:HEX, as GnuTLS and stunnel do; a missing file has none. Raises TlsFilesError."""
     try:
-        exposed, content = describe_exposure(path), path.read_bytes()
+        exposed, content = describe_exposure(path), read_file(path)
     except FileNotFoundError:
         return {}
     except OSError as error:

@@ -16,7 +16,7 @@ from qkms.cli.parameters import STREAM, DiskPath, Duration, describe_input
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.atomic import replace_durably, write_durably
 from qkms.fs.bounded import read_file
-from qkms.fs.pem import PemSource, normalize_pem, read_pem
+from qkms.fs.pem import PemSource, normalize_pem, read_pem, read_source
 from qkms.pki.authority import BUNDLE, AuthorityUnusable, Subject, create_successor
 from qkms.pki.chains import to_pem
 from qkms.pki.intermediates import add_intermediates
@@ -275,11 +275,11 @@ def _show(settings: Settings, rows: Iterable[_Row | None]) -> None:
 
 def _row(file: PemSource) -> _Row | None:
     """None for a file that holds no certificate."""
-    return _describe(str(file), file.read_bytes())
+    return _describe(str(file), read_source(file))
 
 
 def _of_node(profile: Profile, address: str) -> _Row | None:
-    ca, timeout = profile.ca.read_bytes(), profile.attempt_timeout_s
+    ca, timeout = read_source(profile.ca), profile.attempt_timeout_s
     try:
         shown = node_certificate(address, ca, profile.certificate, profile.private_key, timeout, profile.proxy)
     except NotANode as error:

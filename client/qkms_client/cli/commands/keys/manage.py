@@ -8,6 +8,7 @@ from uuid import UUID
 import click
 
 from qkms.cli.parameters import DiskPath, Duration
+from qkms.fs.bounded import read_file
 from qkms_client.cli import options
 from qkms_client.cli.commands.keys.gradual import rotate_gradually
 from qkms_client.cli.commands.keys.retire import warn_about_data_at_rest
@@ -308,7 +309,7 @@ def watch(settings: Settings, key: str | None, count: int | None, token_file: Pa
 def resume_token(path: Path) -> str:
     """Reads the resume token that an earlier watch stored. Raises click.UsageError."""
     try:
-        return path.read_text(encoding="ascii").strip()
+        return read_file(path).decode("ascii").strip()
     except (OSError, UnicodeDecodeError) as error:
         why = error.strerror if isinstance(error, OSError) else "it has no resume token"
         raise click.UsageError(f"{path}: cannot be read: {why}; remove it to start with new events") from None
