@@ -24,6 +24,7 @@ import random
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from typing import Generic, NoReturn
 
 from google.protobuf.message import Message
 
@@ -255,120 +256,226 @@ def call(
         only, now = yield from locate(rules, only, now, allowed / 2)
     else:
         now = yield from race(rules, now, allowed / 4)
-    last: QkmsError = DeadlineExceeded("the time limit is too short for any attempt")
+    attempts = _Call(rules, method, request, consistency, only, hurried, once, allowed, deadline, now)
+    return (yield from attempts.run())
+
+
+@dataclass(slots=True)
+class _Attempt:
+    """One attempt at one node. `is_shortened`: it gets less than the usual time, because others can be asked."""
+
+    send: Send
+    is_shortened: bool
+    begun: float
+    took: float = 0.0
+    ended_early: bool = False
+    """Whether it ran into the shortened time limit, which says little about the node."""
+
+
+@dataclass(slots=True)
+class _Call(Generic[Request, Response]):
+    """The attempts of one call. The first fields are as in `call`; `allowed` is its time limit."""
+
+    rules: Rules
+    method: Method[Request, Response]
+    request: Request
+    consistency: Consistency | None
+    only: str | None
+    hurried: bool
+    once: float
+    allowed: float
+    deadline: float
+    now: float
+
+    attempts: int = 0
+    timeouts: int = 0
+    slowest: float = 0.0
+    is_unknown: bool = False
+    """Whether an attempt at a mutation may have taken effect."""
+    last: QkmsError | None = None
     reported: QkmsError | None = None
-    nodes = len(rules.router.list_candidates()) if only is None else 1
-    # Only what the client saw before the call: responses to concurrent calls may come in any order.
-    seen = RevisionToken(rules.token.revision)
-    attempts, slow, slowest, unknown, fail_fast = 0, 0, 0.0, False, nodes > 1
+    """The error to raise in place of `last`: a node's response explains more than another node's silence."""
     refused: Identity | None = None
-    while True:
-        if attempts and rules.login is not None:
-            try:
-                now = yield from log_in(rules, now, deadline, refused)
-            except QkmsError as error:
-                reported, error.request_id = error, last.request_id
-                if refused is not None:  # the certificate may be revoked, which is more than an outage
-                    error.metadata = {**error.metadata, UNAUTHENTICATED: "true"}
+    """The login that a node did not accept."""
+    nodes: int = field(init=False)
+    fails_fast: bool = field(init=False)
+    home: Home = field(init=False)
+    """That of the present attempt: the profile may change while the call waits."""
+    seen: RevisionToken = field(init=False)
+    """Only what the client saw before the call: responses to concurrent calls may come in any order."""
+
+    def __post_init__(self) -> None:
+        self.nodes = len(self.rules.router.list_candidates()) if self.only is None else 1
+        self.fails_fast = self.nodes > 1
+        self.seen = RevisionToken(self.rules.token.revision)
+
+    def run(self) -> Flow[Response]:
+        """Tries nodes until one serves the call. Raises QkmsError."""
+        rules = self.rules
+        while not self.attempts or (yield from self._log_in_again()):
+            identity = rules.login.identity if rules.login is not None else None
+            among = yield from self._list_nodes()
+            if not among:
+                self.reported = OutsideSite(self.home.explain_refusal())
                 break
-        identity = rules.login.identity if rules.login is not None else None
-        home, among = rules.home, rules.list_candidates(method, now) if only is None else (only,)
-        if method.secret and only is None and home.start_lookup(among, now):
-            now = yield from _look_up_members(rules, min(rules.attempt_timeout, (deadline - now) / 2))
-            among = rules.list_candidates(method, now)
-        if not among:
-            reported = OutsideSite(home.explain_refusal())
-            break
-        if method.secret and not home.may_leave:
-            nodes = len(among)
-        elif method.secret and home.site and only is None:
-            nodes = max(nodes, len(among))
-        choice = rules.router.choose(now, mutation=method.mutation, among=among)
-        if attempts and choice.wait > 0:
-            now = (yield Pause(max(0.0, min(choice.wait, (deadline - now) / 2)))).time
+            choice = rules.router.choose(self.now, mutation=self.method.mutation, among=among)
+            if self.attempts and choice.wait > 0:
+                self.now = (yield Pause(max(0.0, min(choice.wait, (self.deadline - self.now) / 2)))).time
+            if not self._has_time():
+                break
+            attempt = self._plan(choice.endpoint, has_others=len(among) > 1)
+            event = yield from self._send(attempt)
+            if event is None:
+                continue
+            outcome = self._judge(attempt, event)
+            if not isinstance(outcome, QkmsError):
+                return outcome
+            self._record_failure(attempt, outcome)
+            if not self._may_retry(attempt, outcome, identity):
+                break
+        self._give_up()
+
+    def _log_in_again(self) -> Flow[bool]:
+        """Returns False if the client needs a new login, and gets none."""
+        try:
+            self.now = yield from log_in(self.rules, self.now, self.deadline, self.refused)
+        except QkmsError as error:
+            self.reported, error.request_id = error, self.last.request_id if self.last else None
+            if self.refused is not None:  # the certificate may be revoked, which is more than an outage
+                error.metadata = {**error.metadata, UNAUTHENTICATED: "true"}
+            return False
+        return True
+
+    def _list_nodes(self) -> Flow[Sequence[str]]:
+        """Returns the nodes that may get the next attempt. A secret may need the sites of the members first."""
+        rules, method, only = self.rules, self.method, self.only
+        home = self.home = rules.home
+        among = rules.list_candidates(method, self.now) if only is None else (only,)
+        if not method.secret:
+            return among
+        if only is None and home.start_lookup(among, self.now):
+            timeout = min(rules.attempt_timeout, (self.deadline - self.now) / 2)
+            self.now = yield from _look_up_members(rules, timeout)
+            among = rules.list_candidates(method, self.now)
+        if not home.may_leave:
+            self.nodes = len(among)
+        elif home.site and only is None:
+            self.nodes = max(self.nodes, len(among))
+        return among
+
+    def _has_time(self) -> bool:
         needed = MIN_ATTEMPT_S
-        if attempts and method.mutation and not unknown:
-            needed = max(needed, min(MIN_RETRY_S, allowed / 4), 2 * slowest)
-        if deadline - now < needed:
-            break
-        attempts += 1
-        left = (deadline - now) / 2 if attempts < nodes else deadline - now
-        limit = min(left, rules.attempt_timeout * 2 ** (slow // nodes))
-        is_hasty = fail_fast and len(among) > 1
-        failover_timeout = rules.pace.failover_timeout(method) if rules.pace and is_hasty else limit
-        connect = max(CONNECT_S, limit * CONNECT_SHARE) if nodes > 1 or hurried else limit
-        send = Send(choice.endpoint, method, request, once or min(limit, failover_timeout), connect)
+        if self.attempts and self.method.mutation and not self.is_unknown:
+            needed = max(needed, min(MIN_RETRY_S, self.allowed / 4), 2 * self.slowest)
+        return self.deadline - self.now >= needed
+
+    def _plan(self, endpoint: str, *, has_others: bool) -> _Attempt:
+        """Sets the time limits of the next attempt."""
+        rules, left = self.rules, self.deadline - self.now
+        share = left / 2 if self.attempts + 1 < self.nodes else left
+        limit = min(share, rules.attempt_timeout * 2 ** (self.timeouts // self.nodes))
+        is_hasty = self.fails_fast and has_others
+        failover_timeout = rules.pace.failover_timeout(self.method) if rules.pace and is_hasty else limit
+        connect = max(CONNECT_S, limit * CONNECT_SHARE) if self.nodes > 1 or self.hurried else limit
+        send = Send(endpoint, self.method, self.request, self.once or min(limit, failover_timeout), connect)
+        return _Attempt(send, is_shortened=failover_timeout < limit, begun=self.now)
+
+    def _send(self, attempt: _Attempt) -> Flow[Event | None]:
+        """Returns None, and counts no attempt, if the node turns out to be the wrong one for a secret."""
+        rules, send, is_named = self.rules, attempt.send, self.only is not None
         # Nodes of the old history may run on, and would apply a mutation.
-        current = rules.token.current if method.mutation and only is None else None
-        history = current is not None and choice.endpoint not in current
-        event = yield from _check_and_send(rules, send, now, history=history, is_named=only is not None)
+        current = rules.token.current if self.method.mutation and not is_named else None
+        history = current is not None and send.endpoint not in current
+        event = yield from _check_and_send(rules, send, self.now, history=history, is_named=is_named)
         if event is None:
-            attempts, now = attempts - 1, (yield Pause(0)).time
-            continue
-        begun, now = now, event.time
-        took, early = now - begun, failover_timeout < limit and isinstance(event.error, DeadlineExceeded)
-        slowest = max(slowest, took)
-        if event.error is None:
-            result = _response(event, method)
-            header = _header(result)
-            if rules.is_witness(choice.endpoint):
-                _attribute_to_witness(rules, choice.endpoint, result)
-            if method.name == "RestoreBackup" and header.history > rules.token.history:
-                rules.enter_history(header.history)  # its caller begins the history, and needs no warning
-            if only is None and header.revision < rules.token.history and not rules.saw(choice.endpoint, header):
-                last = explain_earlier_history(choice.endpoint, rules.token.history)
-                unknown = unknown or method.mutation
-            elif not seen.too_old(header.revision, consistency, method.fresh):
-                slowness = rules.pace.record(method, took) if rules.pace else 1.0
-                rules.served(choice.endpoint, header, begun, now, slowness)
-                if method.secret:
-                    home.record_service(choice.endpoint)
-                return result
-            else:
-                last = RevisionNotReached(
-                    f"{choice.endpoint} responded from revision {header.revision}, "
-                    f"older than {seen.revision}, which this client has seen"
-                )
-        else:
-            last = unless_outdated(event.error, seen.revision if consistency is None else rules.token.history)
-            last = unless_emptied(last, seen.revision) if only is None else last
-        rules.failed(choice.endpoint, now, last, begun=begun, early=early)
-        if method.secret and not early:
-            _record_outcome(home, choice.endpoint, last, begun, now)
-        last.request_id = getattr(request, "request_id", None) or None
-        timed_out = isinstance(last, DeadlineExceeded) or (isinstance(last, NotSent) and took >= connect)
-        slow += timed_out and not early
-        fail_fast = fail_fast and not early
-        if (not isinstance(last, _NO_RESPONSE) or isinstance(last, Rejected)) and not _is_from_witness(last):
-            reported = last
-        if isinstance(last, CertificateUnusable) or (nodes == 1 and _is_from_witness(last)):
-            break
+            self.now = (yield Pause(0)).time
+            return None
+        self.attempts += 1
+        self.now, attempt.took = event.time, event.time - attempt.begun
+        self.slowest = max(self.slowest, attempt.took)
+        attempt.ended_early = attempt.is_shortened and isinstance(event.error, DeadlineExceeded)
+        return event
+
+    def _judge(self, attempt: _Attempt, event: Event) -> Response | QkmsError:
+        """Returns the response, or why the attempt has failed. A response that goes back in time is a failure."""
+        rules, method, seen, endpoint = self.rules, self.method, self.seen, attempt.send.endpoint
+        if event.error is not None:
+            error = unless_outdated(
+                event.error, seen.revision if self.consistency is None else rules.token.history
+            )
+            return unless_emptied(error, seen.revision) if self.only is None else error
+        result = _response(event, method)
+        header = _header(result)
+        if rules.is_witness(endpoint):
+            _attribute_to_witness(rules, endpoint, result)
+        if method.name == "RestoreBackup" and header.history > rules.token.history:
+            rules.enter_history(header.history)  # its caller begins the history, and needs no warning
+        if self.only is None and header.revision < rules.token.history and not rules.saw(endpoint, header):
+            self.is_unknown = self.is_unknown or method.mutation
+            return explain_earlier_history(endpoint, rules.token.history)
+        if seen.too_old(header.revision, self.consistency, method.fresh):
+            return RevisionNotReached(
+                f"{endpoint} responded from revision {header.revision}, "
+                f"older than {seen.revision}, which this client has seen"
+            )
+        slowness = rules.pace.record(method, attempt.took) if rules.pace else 1.0
+        rules.served(endpoint, header, attempt.begun, self.now, slowness)
+        if method.secret:
+            self.home.record_service(endpoint)
+        return result
+
+    def _record_failure(self, attempt: _Attempt, error: QkmsError) -> None:
+        endpoint, early = attempt.send.endpoint, attempt.ended_early
+        self.last = error
+        self.rules.failed(endpoint, self.now, error, begun=attempt.begun, early=early)
+        if self.method.secret and not early:
+            _record_outcome(self.home, endpoint, error, attempt.begun, self.now)
+        error.request_id = getattr(self.request, "request_id", None) or None
+        self.timeouts += _is_timeout(attempt, error) and not early
+        self.fails_fast = self.fails_fast and not early
+        if (not isinstance(error, _NO_RESPONSE) or isinstance(error, Rejected)) and not _is_from_witness(error):
+            self.reported = error
+
+    def _may_retry(self, attempt: _Attempt, error: QkmsError, identity: Identity | None) -> bool:
+        """Raises the error if it settles the call. `identity`: the login with which the attempt was made."""
+        name = self.method.name
+        if isinstance(error, CertificateUnusable) or (self.nodes == 1 and _is_from_witness(error)):
+            return False
         # The first refused connection may be that of a channel from before the node's restart.
-        if hurried and isinstance(last, NotSent) and (timed_out or attempts > 1):
-            break
-        if identity is not None and refused is None and UNAUTHENTICATED in last.metadata:
-            refused, reported = identity, None
-            continue
-        if once and verdict(last) is Verdict.UNKNOWN:
-            raise build_unanswered(method.name, last) from last
-        if once and not isinstance(last, (NotSent, *_BUSY)):
-            raise unless_too_old(last, method.name, request)
-        match verdict(last):
+        if self.hurried and isinstance(error, NotSent) and (_is_timeout(attempt, error) or self.attempts > 1):
+            return False
+        if identity is not None and self.refused is None and UNAUTHENTICATED in error.metadata:
+            self.refused, self.reported = identity, None
+            return True
+        if self.once and verdict(error) is Verdict.UNKNOWN:
+            raise build_unanswered(name, error) from error
+        if self.once and not isinstance(error, (NotSent, *_BUSY)):
+            raise unless_too_old(error, name, self.request)
+        match verdict(error):
             case Verdict.REFUSED:
-                if unknown and not settles(last):
-                    break
-                raise unless_too_old(last, method.name, request)
+                if self.is_unknown and not settles(error):
+                    return False
+                raise unless_too_old(error, name, self.request)
             case Verdict.UNKNOWN:
-                unknown = unknown or method.mutation
+                self.is_unknown = self.is_unknown or self.method.mutation
             case Verdict.NOT_APPLIED:
                 pass
-    # A node's response explains more than another node's silence.
-    final = last if reported is None else reported
-    if unknown:
-        raise build_outcome_unknown(final.request_id or "", method.name, final) from final
-    if method.secret and not rules.home.may_leave and rules.home.site and only is None and attempts:
-        _explain_staying(final, rules.home.site)
-    raise unless_too_old(final, method.name, request)
+        return True
+
+    def _give_up(self) -> NoReturn:
+        method, home = self.method, self.rules.home
+        final = self.reported or self.last or DeadlineExceeded("the time limit is too short for any attempt")
+        if self.is_unknown:
+            raise build_outcome_unknown(final.request_id or "", method.name, final) from final
+        if method.secret and not home.may_leave and home.site and self.only is None and self.attempts:
+            _explain_staying(final, home.site)
+        raise unless_too_old(final, method.name, self.request)
+
+
+def _is_timeout(attempt: _Attempt, error: QkmsError) -> bool:
+    """Whether the attempt used up its time, for a response or for a connection."""
+    waited = isinstance(error, NotSent) and attempt.took >= attempt.send.connect
+    return waited or isinstance(error, DeadlineExceeded)
 
 
 def _attribute_to_witness(rules: Rules, name: str, response: Message) -> None:
