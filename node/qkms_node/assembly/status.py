@@ -9,8 +9,8 @@ from qkms_node.access.weak_certificates import WeakCertificates
 from qkms_node.assembly.background import Background
 from qkms_node.assembly.conditions import Conditions
 from qkms_node.assembly.foundation import Foundation
+from qkms_node.config.expiring_files import list_expiring_files
 from qkms_node.config.trust_domains import find_bundle_errors, find_bundle_warnings
-from qkms_node.pki.expiry import list_expiring_files
 from qkms_node.service.audit.archiving import Archiver
 from qkms_node.service.cluster.status import Diagnostics, StatusReporter, list_rewinds
 from qkms_node.service.logins.unsafe_issuers import UnsafeIssuers

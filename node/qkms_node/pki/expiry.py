@@ -1,6 +1,5 @@
-"""Announces the end of the certificates in files that no node renews: of listeners, for KMEs, and of other CAs."""
+"""Reads when the certificates in a file expire, and says it in words."""
 
-from collections.abc import Iterator
 from datetime import datetime, timedelta
 from functools import lru_cache
 from pathlib import Path
@@ -8,33 +7,12 @@ from pathlib import Path
 from cryptography import x509
 
 from qkms.crypto.unreadable import UNREADABLE
-from qkms.findings import Report
-from qkms.fs.atomic import Stamp, stamp
+from qkms.fs.atomic import Stamp
 from qkms.fs.pem import read_pem
 from qkms.pki.authority import is_node_intermediate
-from qkms.pki.renewal import is_expiring, needs_notice
-from qkms_node.config.certificate_files import list_certificate_files
-from qkms_node.config.node import Config
 from qkms_qkd.http.tls import read_ca
 
 Validity = tuple[datetime, datetime]
-
-
-def list_expiring_files(config: Config, now: datetime) -> Iterator[Report]:
-    """Leaves out the node's own certificate and CAs, and what `KmeCertificates` reports."""
-    files = {path: use for (use, _), path in list_certificate_files(config).items()}
-    files |= {domain.ca: "ca" for domain in config.tls.trust_domains}
-    for path, use in files.items():
-        if path in (config.tls.certificate, config.tls.ca):
-            continue
-        validities, is_ca = _read_validities(path, stamp(path)), use.endswith("ca")
-        # A bundle may keep CAs that expired long ago.
-        current = [each for each in validities if each[1] > now] if is_ca else []
-        for begin, end in sorted(current or validities, key=lambda each: each[1]):
-            if needs_notice(begin, end, now) and not (use == "kme" and is_expiring(begin, end, now)):
-                code, what = ("ca-expiring", "a CA") if is_ca else ("certificate-expiring", "the certificate")
-                yield Report(code, describe_end(f"{what} in {path}", end, now))
-                break
 
 
 def describe_end(what: str, end: datetime, now: datetime) -> str:
@@ -44,7 +22,7 @@ def describe_end(what: str, end: datetime, now: datetime) -> str:
 
 
 @lru_cache(maxsize=64)
-def _read_validities(path: Path, _: Stamp) -> list[Validity]:
+def read_validities(path: Path, _: Stamp) -> list[Validity]:
     """Whoever uses an unreadable file reports that."""
     try:
         found = x509.load_pem_x509_certificates(read_pem(read_ca(path)))

@@ -199,7 +199,7 @@ DECODERS = (
     Decoder(
         "certificate file whose expiry is announced",
         ("qkms_node.pki.expiry",),
-        file(STARTS / "listener.pem", lambda: expiry._read_validities.__wrapped__(STARTS / "listener.pem", ())),
+        file(STARTS / "listener.pem", lambda: expiry.read_validities.__wrapped__(STARTS / "listener.pem", ())),
         LEAF.certificate.read_bytes(),
     ),
     Decoder(

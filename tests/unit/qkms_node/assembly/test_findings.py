@@ -8,8 +8,8 @@ from msgspec.structs import replace
 
 from local_node import local_node
 from qkms_client import AsyncClient
+from qkms_node.config.expiring_files import list_expiring_files
 from qkms_node.config.qkd import QkdSection
-from qkms_node.pki.expiry import list_expiring_files
 from qkms_node.service.qkd.link_findings import list_link_findings
 from vendor_pki import Vendor
 
