@@ -67,6 +67,8 @@ def vary(request: Request) -> Iterator[Request]:
 
 
 _ENCRYPT = pb.EncryptRequest(name="keys/aes", plaintext=DATA)
+_CONTEXTS = [secrets.token_hex(12) for _ in range(BATCH_ITEMS)]
+"""Every batch has the same ones: neither server keeps the key of a context beyond the next item."""
 
 WORK = {
     "encrypt": Work("encrypt", "encrypt/aes", {"plaintext": _BASE64}, "Encrypt", _ENCRYPT, len(DATA)),
@@ -99,6 +101,22 @@ WORK = {
         {"batch_input": [{"plaintext": _BASE64}] * BATCH_ITEMS},
         "Batch",
         pb.BatchRequest(calls=[pb.CryptoCall(encrypt=_ENCRYPT)] * BATCH_ITEMS),
+        BATCH_ITEMS * (len(DATA) + 28),
+        BATCH_ITEMS,
+    ),
+    "batch-context": Work(
+        f"batch of {BATCH_ITEMS}, new contexts",
+        "encrypt/derived",
+        {"batch_input": [{"plaintext": _BASE64, "context": context} for context in _CONTEXTS]},
+        "Batch",
+        pb.BatchRequest(
+            calls=[
+                pb.CryptoCall(
+                    encrypt=pb.EncryptRequest(name="keys/derived", plaintext=DATA, context={"record": each})
+                )
+                for each in _CONTEXTS
+            ]
+        ),
         BATCH_ITEMS * (len(DATA) + 28),
         BATCH_ITEMS,
     ),
