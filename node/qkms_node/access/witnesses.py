@@ -10,7 +10,6 @@ from qkms_node.errors import QkmsError
 RULE = "witness"
 """Stands in place of a rule in the audit record of a refusal."""
 ACTIONS = frozenset({"certificates.renew", "cluster.endpoints"})
-METHODS = frozenset({"EnrolService/RenewCertificate", "ClusterService/ListEndpoints"})
 
 
 def confine_witness(action: str, explanation: Explanation) -> Explanation:

@@ -289,7 +289,7 @@ class Pipeline:
         name = caller.principal
         if caller.certificate_id is not None and caller.certificate_id.principal != name:
             name = name if self._is_witness(name) else caller.certificate_id.principal
-        if self._is_witness(name) and operation.name not in witnesses.METHODS:
+        if self._is_witness(name) and not operation.for_witnesses:
             call.note(NotedDecision(next(iter(operation.actions), ""), "", False, witnesses.RULE))
             call.error = witnesses.refuse_witness(name, operation.name)
             raise call.error
@@ -466,7 +466,7 @@ def _is_about_the_cluster(operation: Operation[Any, Any]) -> bool:
 
 def _outlasts_supersession(operation: Operation[Any, Any]) -> bool:
     """Whether an operation is needed to save the keys and the audit log of a cluster that was given up."""
-    return operation.at_witness or operation.name in ("ClusterService/Backup", "ClusterService/ListEndpoints")
+    return operation.at_witness or operation.when_superseded
 
 
 def _refuse_as_witness(node_id: str) -> QkmsError:

@@ -2,6 +2,8 @@
 
 from collections.abc import Iterable
 
+from qkms_node.ledger.commands import select_methods
+from qkms_node.ledger.facts import Restore
 from qkms_node.ledger.state import Refusal, State
 from qkms_node.service.restore.replay.access import AccessReplay
 from qkms_node.service.restore.replay.credentials import CredentialReplay
@@ -11,24 +13,12 @@ from qkms_node.service.restore.replay.keys import KeyReplay
 from qkms_node.service.restore.replay.mounts import MountReplay
 from qkms_node.service.restore.replay.records import Mutation
 
-WITHOUT_EFFECT = frozenset(
-    {
-        # The new cluster has its own members, sites, links and audit keys.
-        *("add_member", "promote_member", "remove_member", "found_members", "redeem_token", "forget_token"),
-        *("transfer_leadership", "settle_handover", "raise_version", "register_node", "start_history"),
-        *("declare_topology", "bootstrap_topology", "report_attachment", "report_link_alarm", "report_settings"),
-        *("register_audit_key", "anchor_audit", "report_backup", "record_certificates", "restore_part"),
-        # It seeds a new root.
-        *("request_root", "stage_root", "confirm_root", "record_direct_hop", "reject_share", "replace_share"),
-        *("activate_root", "refuse_root", "forget_epochs", "abort_root", "rewrap_versions", "destroy_root"),
-        *("seal_to_recovery", "rewrap_secret", "qkd_fell_back", "qkd_resumed", "root_relayed", "root_qber_raised"),
-        # These end by themselves, or lead to a step that is replayed.
-        *("open_session", "answer_session", "confirm_session", "expire_session", "forget_session"),
-        *("draw_sae_keys", "collect_sae_keys", "expire_sae_key", "forget_sae_key", "advance_time"),
-        *("open_import", "expire_import", "confirm_version", "settle_version", "validate_version", "rotate"),
-        "salt_versions",  # the restored cluster repeats it
-    }
-)
+WITHOUT_EFFECT = select_methods(Restore.IGNORED, Restore.LISTED) | {
+    # Records that no command writes: of changes to roots, and of scheduled actions.
+    *("qkd_fell_back", "qkd_resumed", "root_relayed", "root_qber_raised"),
+    *("forget_token", "expire_session", "forget_session", "expire_sae_key", "forget_sae_key"),
+    *("expire_import", "rotate"),
+}
 """The methods that mean nothing for a restored cluster. One that is neither here nor replayed is reported."""
 TENANT_METHODS = frozenset({"create_tenant", "update_tenant", "delete_tenant"})
 SUBJECTS = (KeyReplay, MountReplay, AccessReplay, IssuerReplay, CredentialReplay)
