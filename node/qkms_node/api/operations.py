@@ -48,7 +48,7 @@ class Operation(Generic[Request, Response]):
     """Estimates the bytes of a response that can be much larger than its request."""
     forms_runs: bool = False
     """Whether like items of a batch may share a call (`api.runs`): the handler has no effect, and its audit
-    record follows from its admission to a key and its request id."""
+    record follows from its shared steps and its request id."""
     urgent: bool = False
     """Whether the operation withdraws access or reports status, so that a busy node must serve it."""
     audited: Audited = Audited.BEFORE_RESPONSE

@@ -240,6 +240,7 @@ class Pipeline:
         while position < len(calls):
             call, is_unchanged = calls[position], self._refusals.watch()
             call.is_item, call.bytes, call.barrier = True, 0, barrier
+            call.shared_steps = () if call.operation.forms_runs else None
             if waited_s and call.timeout_s is not None:  # or slow items could outlast the batch's own deadline
                 call.timeout_s = max(0.0, call.timeout_s - waited_s)
             self.submit(call, done)
@@ -421,7 +422,7 @@ class Pipeline:
             call.done(call)
             del call.done, call.request  # `done` may hold the call's task, whose context holds the call
             if call.barrier is not None:
-                call.followers, call.admission = (), None
+                call.followers, call.shared_steps = (), None
 
     def _release(self, call: AnyCall) -> None:
         if call.slot is not None:

@@ -64,25 +64,27 @@ class Trail:
     """What the call has waited for (`service.work.waiting`)."""
     barrier: Barrier | None = None
     """Of the batch that the call belongs to."""
-    admission: tuple[Hashable, Any] | None = None
-    """The question and answer that admitted an item of a batch, while that is its only decision."""
+    shared_steps: tuple[tuple[object, object, Any], ...] | None = None
+    """The function, arguments and result of each (`service.work.sharing`). None: the call cannot lead a run."""
     is_followed = False
     """Whether later items of the batch now use this trail (`api.runs`). They may add nothing to it."""
-    was_asked = False
-    """Whether the latest of them has asked for the admission."""
+    repeated_steps = 0
+    """How many of the shared steps the latest of them has asked for."""
 
     def __init__(self) -> None:
         self.decisions: list[NotedDecision] = []
         """At most 64, or 256 with denials."""
 
+    def stand_alone(self) -> None:
+        """The call needs something for itself, outside a shared step. Raises Unlike if it is part of a run."""
+        if self.is_followed:
+            raise Unlike
+        self.shared_steps = None
+
     def note(self, decision: NotedDecision, context_keys: Collection[str] = ()) -> None:
         """Adds a decision unless it repeats an earlier one. Raises Unlike."""
-        if self.admission is not None and not (
-            decision in self.decisions and {*context_keys} <= {*self.context_keys}
-        ):
-            if self.is_followed:
-                raise Unlike
-            self.admission = None
+        if self.shared_steps is not None:
+            self.stand_alone()
         if context_keys:
             self.context_keys = {*self.context_keys, *context_keys}
         decisions = self.decisions

@@ -67,14 +67,11 @@ class BatchHandlers(Handlers):
                 room -= call.cost
         await self._pipeline.run_all([call for _, call in items], holds_slot=True)
         response = pb.BatchResponse(header=self._headers.make(STALE_OK))
-        room = MAX_ANSWER_BYTES
+        add = response.answers.add
         for field, call in items:
-            answer = response.answers.add()
-            _fill(answer, field, call)
-            if (size := answer.ByteSize()) > room:
-                answer.status.CopyFrom(status_message(_full()))
-            else:
-                room -= size
+            _fill(add(), field, call)
+        if response.ByteSize() > MAX_ANSWER_BYTES:
+            _trim(response)
         return response
 
     @read()
@@ -177,6 +174,16 @@ def _fill(answer: pb.CryptoAnswer, field: str, call: AnyCall) -> None:
         answer.status.CopyFrom(status_message(call.error))
     else:
         getattr(answer, BY_FIELD[field].answer_field).CopyFrom(call.take_response())
+
+
+def _trim(response: pb.BatchResponse) -> None:
+    """Replaces the answers that do not fit."""
+    room = MAX_ANSWER_BYTES
+    for answer in response.answers:
+        if (size := answer.ByteSize()) > room:
+            answer.status.CopyFrom(status_message(_full()))
+        else:
+            room -= size
 
 
 def _full() -> QkmsError:

@@ -61,7 +61,7 @@ class CryptoHandlers(Handlers):
             _wanted(request),
         )
         return pb.EncryptResponse(
-            header=self._headers.make(effective),
+            header=self._headers.make_for_run(effective),
             ciphertext=ciphertext,
             version=version.version,
             grade=_grade(version),
@@ -79,7 +79,7 @@ class CryptoHandlers(Handlers):
             _wanted(request),
         )
         return pb.DecryptResponse(
-            header=self._headers.make(effective), plaintext=plaintext, version=version.version
+            header=self._headers.make_for_run(effective), plaintext=plaintext, version=version.version
         )
 
     @read("crypto.rewrap", forms_runs=True)
@@ -93,7 +93,7 @@ class CryptoHandlers(Handlers):
             _wanted(request),
         )
         return pb.RewrapResponse(
-            header=self._headers.make(effective),
+            header=self._headers.make_for_run(effective),
             ciphertext=ciphertext,
             version=version.version,
             source_version=source,
@@ -109,7 +109,7 @@ class CryptoHandlers(Handlers):
             _wanted(request),
         )
         return pb.GenerateDataKeyResponse(
-            header=self._headers.make(effective),
+            header=self._headers.make_for_run(effective),
             plaintext=b"" if request.without_plaintext else plaintext,
             ciphertext=ciphertext,
             version=version.version,
@@ -167,7 +167,7 @@ class CryptoHandlers(Handlers):
             _wanted(request),
         )
         return pb.MacResponse(
-            header=self._headers.make(effective), mac=mac, version=version.version, grade=_grade(version)
+            header=self._headers.make_for_run(effective), mac=mac, version=version.version, grade=_grade(version)
         )
 
     def _mac_all(self, caller: Caller, request: pb.MacRequest) -> pb.MacResponse:
@@ -177,7 +177,7 @@ class CryptoHandlers(Handlers):
         found, effective = self._macs.mac_all(caller.principal, key_id, data, _wanted(request))
         macs = [pb.VersionMac(mac=mac, version=version.version, grade=_grade(version)) for mac, version in found]
         return pb.MacResponse(
-            header=self._headers.make(effective),
+            header=self._headers.make_for_run(effective),
             mac=macs[0].mac,
             version=macs[0].version,
             grade=macs[0].grade,
@@ -194,7 +194,9 @@ class CryptoHandlers(Handlers):
             fields.ciphertext("mac", request.mac),
             _wanted(request),
         )
-        return pb.VerifyMacResponse(header=self._headers.make(effective), valid=valid, version=version.version)
+        return pb.VerifyMacResponse(
+            header=self._headers.make_for_run(effective), valid=valid, version=version.version
+        )
 
     @read("crypto.sign")
     def Sign(self, caller: Caller, request: pb.SignRequest) -> pb.SignResponse:

@@ -108,7 +108,7 @@ def encode_base64(value: bytes) -> str:
 
 def encode_versioned(version: int, value: bytes) -> str:
     """Prefixes a ciphertext, signature or MAC with its key version."""
-    return f"{MARK}{version}:{binascii.b2a_base64(value, newline=False).decode()}"
+    return f"{MARK}{version}:{msgspec.to_builtins(value)}"  # in base64
 
 
 def split_versioned(name: str, value: str) -> tuple[int, str]:
@@ -130,5 +130,5 @@ def decode_versioned(name: str, value: str) -> tuple[int, bytes]:
 
 def context(body: Body) -> dict[str, str]:
     """Reads `context` as the one pair of a native context."""
-    value = read_bytes(body, "context")
+    value = "context" in body and read_bytes(body, "context")
     return {"context": encode_base64(value)} if value else {}

@@ -3,7 +3,7 @@
 The use cases of this package are synchronous, and wait through `service.work.waiting`. A call that has waited runs
 again, so the guard decides on the state that the call is answered from.
 
-In a run of like items (`api.runs`), those that ask the first one's question get its answer.
+In a run of like items (`api.runs`), only the first one is admitted here, and the others get its answer.
 """
 
 import asyncio
@@ -12,13 +12,14 @@ from functools import partial
 from typing import TypeVar
 
 from qkms_node.access.guard import Guard
-from qkms_node.audit.trail import Barrier, Unlike, trail
+from qkms_node.audit.trail import trail
 from qkms_node.errors import QkmsError
 from qkms_node.keys.scheme import Scheme
 from qkms_node.service.access.authorization import EXACT
 from qkms_node.service.keys.versions import Selection, Usable, Versions
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Consistency
 from qkms_node.service.work.queue import WorkQueue
+from qkms_node.service.work.sharing import shared
 from qkms_node.service.work.waiting import wait_for
 
 T = TypeVar("T")
@@ -47,21 +48,9 @@ class KeyUseCases:
         `wanted` None means the key's own staleness bound. Raises QkmsError PERMISSION_DENIED, RATE_LIMITED, and
         the errors of waiting for freshness.
         """
-        call = trail.get()
-        if call is None or call.barrier is None:
-            return self._check(principal, action, key_id, number, wanted, context, implied_by)
-        question = (principal, action, key_id, number, wanted, implied_by, *context)
-        if call.is_followed:
-            if call.admission is None or call.admission[0] != question:
-                raise Unlike
-            call.was_asked = True
-            shared: tuple[Selection, Consistency] = call.admission[1]
-            return shared
-        is_first = not call.decisions
-        answer = self._check(principal, action, key_id, number, wanted, context, implied_by, call.barrier)
-        call.admission = (question, answer) if is_first else None
-        return answer
+        return self._check(principal, action, key_id, number, wanted, tuple(context), implied_by)
 
+    @shared
     def _check(
         self,
         principal: str,
@@ -69,9 +58,8 @@ class KeyUseCases:
         key_id: str,
         number: int,
         wanted: Consistency | None,
-        context: Collection[str],
+        context: tuple[str, ...],
         implied_by: str,
-        barrier: Barrier | None = None,
     ) -> tuple[Selection, Consistency]:
         selection = self._versions.select(key_id, number)
         try:
@@ -80,7 +68,7 @@ class KeyUseCases:
             if error.code == "PERMISSION_DENIED" and wanted is not None and wanted.level in EXACT:
                 self._wait_until_fresh(key_id, number, wanted)  # this node may lack a new permission
             raise
-        if barrier is None or wanted != LINEARIZABLE:
+        if wanted != LINEARIZABLE or (call := trail.get()) is None or (barrier := call.barrier) is None:
             fresh = self._versions.is_fresh(selection, wanted)
             return selection, fresh or self._wait_until_fresh(key_id, number, wanted)
         if not (barrier.is_passed and self._versions.is_fresh(selection, None)):
@@ -88,6 +76,13 @@ class KeyUseCases:
             self._wait_until_fresh(key_id, number, wanted)
             barrier.is_passed = True
         return selection, LINEARIZABLE
+
+    @shared
+    def _require_still(
+        self, principal: str, action: str, key_id: str, context: tuple[str, ...], grade: int
+    ) -> None:
+        """Decides again for another version or context, and takes no second token."""
+        self._guard.still(principal, action, key_id, context, grade)
 
     def _wait_until_fresh(
         self, key_id: str, number: int, wanted: Consistency | None, step: str = "fresh"

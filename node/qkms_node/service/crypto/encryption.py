@@ -6,8 +6,8 @@ RSA-OAEP and Vault's format in the request, if it is ACTIVE or DEACTIVATED.
 
 import os
 import time
-from collections.abc import Collection, Iterator, Mapping
-from functools import cached_property
+from collections.abc import Callable, Collection, Iterator, Mapping
+from functools import cached_property, partial
 
 from qkms.crypto import limits
 from qkms.crypto.ciphertext import RANDOM_BYTES, ciphertext_version
@@ -27,8 +27,9 @@ from qkms_node.service.crypto.formats import (
     is_derived,
     require_native,
 )
-from qkms_node.service.keys.versions import Usable
+from qkms_node.service.keys.versions import Selection, Usable
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Consistency
+from qkms_node.service.work.sharing import shared
 
 MAX_BYTES = limits.MAX_DATA_BYTES
 DATA_KEY_BYTES = 32
@@ -36,6 +37,8 @@ NONCES_AT_ONCE, NONCES_S = 64, 0.004
 REWRAP_ADVICE = "; decrypt the data and encrypt it again with a context"
 
 Context = Mapping[str, str]
+Write = Callable[[bytes, Context, bytes], bytes]
+"""Encrypts a plaintext with its context and additional authenticated data."""
 
 
 class Encryption(KeyUseCases):
@@ -58,12 +61,17 @@ class Encryption(KeyUseCases):
         selection, effective = self._admit(principal, "crypto.encrypt", key_id, 0, wanted, context)
         if len(plaintext) > MAX_BYTES:
             raise refuse_size(len(plaintext), MAX_BYTES)
+        write, version = self._prepare_to_encrypt(selection, tuple(context))
+        return write(plaintext, context, aad), version, effective
+
+    @shared
+    def _prepare_to_encrypt(self, selection: Selection, context: tuple[str, ...]) -> tuple[Write, VersionRecord]:
         used = self._versions.to_protect(selection, ENCRYPTION, "encrypt")
         require_context(used, context)
-        if used.key.algorithm in SYMMETRIC:
-            require_native(used, "encrypt")
-            return self._encrypt(used, plaintext, context, aad), used.version, effective
-        return self._encrypt_to_public_key(used, plaintext, context, aad), used.version, effective
+        if used.key.algorithm not in SYMMETRIC:
+            return partial(self._encrypt_to_public_key, used), used.version
+        require_native(used, "encrypt")
+        return self._build_writer(used), used.version
 
     def decrypt(
         self,
@@ -125,9 +133,9 @@ class Encryption(KeyUseCases):
         target = self._versions.to_protect(self._versions.select(key_id), SYMMETRIC, "rewrap")
         require_native(target, "rewrap")
         require_context(target, context, REWRAP_ADVICE)
-        self._guard.still(principal, "crypto.rewrap", key_id, context, int(target.version.grade))
+        self._require_still(principal, "crypto.rewrap", key_id, tuple(context), int(target.version.grade))
         if target.version.version != number:
-            ciphertext = self._encrypt(target, plaintext, context, aad)
+            ciphertext = self._build_writer(target)(plaintext, context, aad)
         return ciphertext, number, target.version, effective
 
     def data_key(
@@ -139,7 +147,7 @@ class Encryption(KeyUseCases):
         require_native(used, "generate data key")
         require_context(used, context)
         plaintext = os.urandom(DATA_KEY_BYTES)
-        return plaintext, self._encrypt(used, plaintext, context, b""), used.version, effective
+        return plaintext, self._build_writer(used)(plaintext, context, b""), used.version, effective
 
     def derive(
         self, principal: str, key_id: str, number: int, context: Context, length: int, wanted: Consistency | None
@@ -166,10 +174,17 @@ class Encryption(KeyUseCases):
             raise InvalidField("length", f"is {length}; it must be 1 to {MAX_BYTES}")
         return os.urandom(length)
 
-    def _encrypt(self, used: Usable[Scheme], plaintext: bytes, context: Context, aad: bytes) -> bytes:
-        cipher = used.derived.cipher(context)
-        r = cipher.derive_r(plaintext, aad) if is_convergent(used.key) else next(self._nonces)
-        return cipher.encrypt(used.version.version, plaintext, aad, r)
+    def _build_writer(self, used: Usable[Scheme]) -> Write:
+        """Encrypts in the native format."""
+        find_cipher, number, nonces = used.derived.cipher, used.version.version, self._nonces
+        is_random = not is_convergent(used.key)
+
+        def write(plaintext: bytes, context: Context, aad: bytes) -> bytes:
+            cipher = find_cipher(context)
+            r = next(nonces) if is_random else cipher.derive_r(plaintext, aad)
+            return cipher.encrypt(number, plaintext, aad, r)
+
+        return write
 
     @staticmethod
     def _encrypt_to_public_key(used: Usable[Scheme], plaintext: bytes, context: Context, aad: bytes) -> bytes:
@@ -184,7 +199,7 @@ class Encryption(KeyUseCases):
         return _draw_nonces()
 
 
-def require_context(used: Usable[Scheme], context: Mapping[str, str], advice: str = "") -> None:
+def require_context(used: Usable[Scheme], context: Collection[str], advice: str = "") -> None:
     """Checks for the context that the key requires. Not for decryption: older data may lack it."""
     if (used.key.required_context or used.key.transit) and (missing := missing_pairs(used.key, context)):
         names = ", ".join(map(repr, missing))

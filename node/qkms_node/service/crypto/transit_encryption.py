@@ -6,6 +6,7 @@ Vault's format encrypt, RSA keys rewrap and generate data keys, and the limits a
 
 import os
 from dataclasses import dataclass
+from functools import partial
 
 from qkms.errors import CiphertextMalformed, CiphertextRejected
 from qkms_node.errors import InvalidField
@@ -22,6 +23,7 @@ from qkms_node.service.crypto.encryption import (
     REWRAP_ADVICE,
     Context,
     Encryption,
+    Write,
     refuse_ciphertext,
     refuse_size,
     require_context,
@@ -30,6 +32,7 @@ from qkms_node.service.crypto.encryption import (
 )
 from qkms_node.service.keys.versions import Selection, Usable
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Consistency
+from qkms_node.service.work.sharing import shared
 
 MAX_PLAINTEXT_BYTES = 2 << 20
 _EARLIER_CONTEXT_CHARACTERS = 256
@@ -72,15 +75,15 @@ class TransitEncryption(Encryption):
         """Encrypts."""
         if len(plaintext) > MAX_PLAINTEXT_BYTES:
             raise refuse_size(len(plaintext), MAX_PLAINTEXT_BYTES)
-        used, context = self._admit_to_encrypt(principal, "crypto.encrypt", key_id, item)
-        return _build_result(used, item, context, ciphertext=self._write(used, plaintext, context, item.aad))
+        return self._encrypt_item(principal, "crypto.encrypt", "", key_id, plaintext, item)
 
     def generate_item(self, principal: str, key_id: str, size: int, item: Item) -> Result:
         """Generates a data key. For sizes that CryptoService does not offer, `crypto.encrypt` suffices as well."""
         implied_by = "" if size == DATA_KEY_BYTES else "crypto.encrypt"
-        used, context = self._admit_to_encrypt(principal, "crypto.data_key", key_id, item, implied_by)
         plaintext = os.urandom(size)
-        return _build_result(used, item, context, plaintext, self._write(used, plaintext, context, item.aad))
+        result = self._encrypt_item(principal, "crypto.data_key", implied_by, key_id, plaintext, item)
+        result.plaintext = plaintext
+        return result
 
     def decrypt_item(self, principal: str, key_id: str, ciphertext: bytes, item: Item) -> Result:
         """Decrypts."""
@@ -99,31 +102,55 @@ class TransitEncryption(Encryption):
             self._wait_until_fresh(key_id, item.target, None, step="target")
         # Data that is bound to its context stays so.
         context = bound or _choose_context(selection, item.context)
-        self._guard.still(principal, "crypto.rewrap", key_id, context, selection.grade)
+        self._require_still(principal, "crypto.rewrap", key_id, tuple(context), selection.grade)
         target = self._versions.to_protect_with(selection, ENCRYPTION, "rewrap")
         require_context(target, context, REWRAP_ADVICE)
         if target.version.version == source.version.version:
             return _build_result(target, item, bound, ciphertext=ciphertext)
-        return _build_result(target, item, context, ciphertext=self._write(target, plaintext, context, item.aad))
+        ciphertext = self._choose_writer(target)(plaintext, context, item.aad)
+        return _build_result(target, item, context, ciphertext=ciphertext)
 
+    def _encrypt_item(
+        self, principal: str, action: str, implied_by: str, key_id: str, plaintext: bytes, item: Item
+    ) -> Result:
+        used, binds, write = self._admit_to_encrypt(
+            principal, action, implied_by, key_id, item.target, tuple(item.context), bool(item.aad)
+        )
+        context = item.context if binds else {}
+        return _build_result(used, item, context, b"", write(plaintext, context, item.aad))
+
+    @shared
     def _admit_to_encrypt(
-        self, principal: str, action: str, key_id: str, item: Item, implied_by: str = ""
-    ) -> tuple[Usable[Scheme], Context]:
-        context = item.context and _choose_context(self._versions.select(key_id, item.target), item.context)
-        selection, _ = self._admit(principal, action, key_id, item.target, None, context, implied_by)
+        self,
+        principal: str,
+        action: str,
+        implied_by: str,
+        key_id: str,
+        number: int,
+        context: tuple[str, ...],
+        has_aad: bool,
+    ) -> tuple[Usable[Scheme], bool, Write]:
+        """Also returns whether the ciphertext is bound to the context, and the function that makes it."""
+        if context and not _binds_context(self._versions.select(key_id, number)):
+            context = ()
+        selection, _ = self._admit(principal, action, key_id, number, None, context, implied_by)
         used = self._versions.to_protect_with(selection, ENCRYPTION, "encrypt")
-        if item.aad:
+        if has_aad:
             _require_aad_support(used.key)
         require_context(used, context)
-        return used, context
+        return used, bool(context), self._choose_writer(used)
 
-    def _write(self, used: Usable[Scheme], plaintext: bytes, context: Context, aad: bytes) -> bytes:
+    def _choose_writer(self, used: Usable[Scheme]) -> Write:
         if used.key.algorithm in PUBLIC_KEY_ENCRYPTION:
-            return self._encrypt_to_public_key(used, plaintext, context, aad)
-        if not formats.has_vault_format(used.version):
-            if context or len(plaintext) > MAX_BYTES:
-                self._require_readable(plaintext, context)
-            return self._encrypt(used, plaintext, context, aad)
+            return partial(self._encrypt_to_public_key, used)
+        if formats.has_vault_format(used.version):
+            return partial(self._write_vault_format, used)
+        write = self._build_writer(used)
+        return (
+            write if self._versions.read_cluster_version() >= INTEGRATIONS else partial(self._write_short, write)
+        )
+
+    def _write_vault_format(self, used: Usable[Scheme], plaintext: bytes, context: Context, aad: bytes) -> bytes:
         cipher = formats.build_vault_cipher(used, context)
         if not formats.is_convergent(used.key):
             return cipher.encrypt(plaintext, aad, next(self._nonces)[:NONCE_BYTES])
@@ -168,32 +195,35 @@ class TransitEncryption(Encryption):
         except (CiphertextMalformed, CiphertextRejected) as error:
             raise refuse_ciphertext(error) from error
 
-    def _require_readable(self, plaintext: bytes, context: Context) -> None:
+    def _write_short(self, write: Write, plaintext: bytes, context: Context, aad: bytes) -> bytes:
         """Refuses during a rolling upgrade what earlier nodes would refuse to decrypt."""
         is_long = len(context.get(formats.VAULT_PAIR, "")) > _EARLIER_CONTEXT_CHARACTERS
-        if (is_long or len(plaintext) > MAX_BYTES) and (
-            now := self._versions.read_cluster_version()
-        ) < INTEGRATIONS:
+        if is_long or len(plaintext) > MAX_BYTES:
             raise InvalidField(
                 "context" if is_long else "plaintext",
-                f"is so long that it needs cluster version {INTEGRATIONS}, and the cluster has {now}; "
-                "upgrade every node first",
+                f"is so long that it needs cluster version {INTEGRATIONS}, and the cluster has "
+                f"{self._versions.read_cluster_version()}; upgrade every node first",
                 code="INVALID_FIELD" if is_long else "PLAINTEXT_TOO_LARGE",
             )
+        return write(plaintext, context, aad)
 
 
 def _choose_context(selection: Selection, given: Context) -> Context:
-    """Drops the context of a key from Vault, whose data was made without it; policies then do not count it.
+    return given if given and _binds_context(selection) else {}
+
+
+def _binds_context(selection: Selection) -> bool:
+    """Not so a key from Vault, whose data was made without a context; policies then do not count it.
 
     All other keys bind it, and so do derived keys and the native versions of keys that require it.
     """
     key, version = selection.key, selection.version
-    if not given or key is None or formats.is_derived(key):
-        return given
+    if key is None or formats.is_derived(key):
+        return True
     if version is not None and formats.has_vault_format(version):
-        return {}
+        return False
     is_from_vault = key.transit and (key.transit.moved or key.transit.imported)
-    return {} if is_from_vault and formats.VAULT_PAIR not in (key.required_context or ()) else given
+    return not is_from_vault or formats.VAULT_PAIR in (key.required_context or ())
 
 
 def _require_aad_support(key: KeyRecord) -> None:

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable, Hashable
 from typing import Any, TypeVar
 
-from qkms_node.audit.trail import Unlike, trail
+from qkms_node.audit.trail import trail
 
 T = TypeVar("T")
 
@@ -29,9 +29,7 @@ def wait_for(step: Hashable, start: Callable[[], T | asyncio.Future[T]], *, is_w
     """
     call = trail.get()
     assert call is not None, "only calls in the pipeline can wait"
-    if call.is_followed:
-        raise Unlike
-    call.admission = None  # so that no later item tries to follow it
+    call.stand_alone()
     if call.results is not None and step in call.results:
         result: T = call.results[step].result()
         return result

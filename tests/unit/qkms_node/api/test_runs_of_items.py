@@ -5,6 +5,7 @@ import errno
 import json
 import random
 from collections import Counter
+from contextvars import copy_context
 from dataclasses import replace
 from functools import partial
 from types import SimpleNamespace
@@ -14,6 +15,7 @@ from msgspec import structs
 
 from frontend_node import frontend_node
 from local_node import BOB
+from qkms.crypto.ciphertext import Cipher
 from qkms.v1 import crypto_pb2 as pb
 from qkms.v1 import crypto_pb2_grpc
 from qkms_client import RateLimit, Rule
@@ -23,10 +25,10 @@ from qkms_node.api.call import Call
 from qkms_node.api.caller import Caller
 from qkms_node.audit import refusals
 from qkms_node.audit.chain_files import ChainFiles
-from qkms_node.audit.trail import NotedDecision, Trail, Unlike
+from qkms_node.audit.trail import NotedDecision, Trail, Unlike, trail
 from qkms_node.config import sections
-from qkms_node.errors import InvalidField
-from qkms_node.service.crypto.encryption import Encryption
+from qkms_node.errors import InvalidField, Unidentified
+from qkms_node.service.work.sharing import shared
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -62,7 +64,7 @@ async def run(node, calls):
 
 
 def after_first_item(monkeypatch, change):
-    pending, write = [change], Encryption._encrypt
+    pending, write = [change], Cipher.encrypt
 
     def encrypt_and_change(*arguments):
         ciphertext = write(*arguments)
@@ -70,7 +72,7 @@ def after_first_item(monkeypatch, change):
             pending.pop()()
         return ciphertext
 
-    monkeypatch.setattr(Encryption, "_encrypt", encrypt_and_change)
+    monkeypatch.setattr(Cipher, "encrypt", encrypt_and_change)
 
 
 KEYS = "open", "bound", "own", "denied", "missing", "mac"
@@ -285,18 +287,39 @@ async def test_no_item_of_a_run_is_answered_without_its_audit_record(node, monke
     assert not any(hasattr(call, "response") for call in calls)
 
 
-def test_a_trail_with_a_further_decision_neither_leads_nor_follows():
-    first, other = NotedDecision("crypto.rewrap", "k", True, "a"), NotedDecision("crypto.rewrap", "k", True, "b")
-    for further in ((other,), (first, ["tenant"])):
-        call = Trail()
-        call.note(first)
-        call.admission = admission = "question", "answer"
-        call.note(first)
-        assert call.admission is admission
+def test_a_decision_outside_a_shared_step_neither_leads_nor_follows():
+    decision, call = NotedDecision("crypto.decrypt", "k", True, "rule"), Trail()
+    admit = shared(lambda key: call.note(decision) or object())
+
+    def check():
+        trail.set(call)
+        call.shared_steps = ()
+        answer = admit("k")
         call.is_followed = True
-        with pytest.raises(Unlike):
-            call.note(*further)
-        assert (call.decisions, call.context_keys) == ([first], ())
+        for unlike in (lambda: admit("other"), lambda: call.note(decision, ["tenant"])):
+            with pytest.raises(Unlike):
+                unlike()
+        assert admit("k") is answer
+        assert (call.decisions, call.context_keys) == ([decision], ())
         call.is_followed = False
-        call.note(*further)
-        assert call.admission is None
+        call.note(decision, ["tenant"])
+        assert call.shared_steps is None
+
+    copy_context().run(check)
+
+
+async def test_a_revoked_certificate_stops_a_running_batch(node, monkeypatch):
+    """The ledger applies commands on another thread, so one may arrive between any two items."""
+    store, revoked = node.node.node.base.store, []
+
+    def revoke():
+        revoked.append(True)
+        store._applied += 1
+
+    def require_valid(_):
+        if revoked:
+            raise Unidentified("the certificate is revoked")
+
+    monkeypatch.setattr(node.api.pipeline._revocations, "require_valid", require_valid)
+    after_first_item(monkeypatch, revoke)
+    assert await run(node, [encrypt(node, "open") for _ in range(4)]) == ["OK"] + ["PERMISSION_DENIED"] * 3
