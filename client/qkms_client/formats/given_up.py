@@ -13,7 +13,7 @@ from qkms.audit import fields_of, number_of
 MAX_NAMED = 20
 _WITHDRAWALS = (
     *("revoke_", "compromise_", "destroy_", "disable_", "deactivate_", "delete_", "discard_", "close_", "remove_"),
-    *("update_", "change_", "create_policy", "create_role", "set_recovery"),
+    *("update_", "change_", "configure_", "expose_", "create_policy", "create_role", "set_recovery"),
 )
 
 

@@ -39,5 +39,4 @@ def test_the_client_names_given_up_records_that_may_have_kept_somebody_out():
     """The client cannot import the ledger, so it recognizes them by the beginning of their names."""
     methods = select_methods(Restore.DEFENCE, Restore.MAY_RESTRICT)
     lines = {method: json.dumps({"n": 1, "method": method}).encode() for method in methods}
-    unnamed = {method for method, line in lines.items() if not list(describe_given_up([line]))}
-    assert unnamed <= {"configure_key", "expose_roots"}
+    assert [method for method, line in lines.items() if not list(describe_given_up([line]))] == []
