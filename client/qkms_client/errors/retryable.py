@@ -33,7 +33,7 @@ class RootNotReady(Retryable):
     """No root epoch is active yet, or this node has not unwrapped it."""
 
     default_reason = "ROOT_NOT_READY"
-    advice = "qkms status shows which nodes have the root, and what its seeding is waiting for"
+    advice = "qkms status shows which nodes serve keys, and why the others do not"
 
 
 class TooStale(Retryable):

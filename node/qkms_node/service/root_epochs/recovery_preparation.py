@@ -112,7 +112,7 @@ def _describe_lack(state: State, waiting: str) -> str:
     if not exposure.is_recorded(state):
         return f"{_UNPROTECTED}, because not every node runs 0.4.0; with QKD, replace the set after the upgrade"
     if not exposure.find_safe_epoch(state):
-        return f"{_UNPROTECTED}, because {why}; replace the set once QKD links work"
+        return f"{_UNPROTECTED}, because {why}; if you use QKD, replace the set once its links work"
     if not _is_ready(state):
         return f"{why}, so whoever knew it can learn the recovery secret; replace the set once QKD links work"
     return ""
