@@ -18,6 +18,7 @@ from typing import Any
 import structlog
 
 from qkms_node.consensus.engine import Limits, SyncObjReplica, Timing, Tls
+from qkms_node.consensus.model.entries import EntryUnreadable
 from qkms_node.consensus.model.replica import ConsensusError
 
 FILLERS = 64
@@ -41,6 +42,8 @@ class Tally:
         name = head.decode()
         if name == "fault":
             raise RuntimeError("a defect in the state machine")
+        if name == "novelty":
+            raise EntryUnreadable("upgrade this node")
         if name.startswith("kept"):
             self.kept[name] = ballast
         self.counts[name] = self.counts.get(name, 0) + 1

@@ -5,7 +5,7 @@ tick and stops the node. Entries are applied in time slices, so that a long back
 answering its leader.
 """
 
-from qkms_node.consensus.model.entries import decode_batch
+from qkms_node.consensus.model.entries import EntryUnreadable, decode_batch
 from qkms_node.consensus.model.replica import StateMachine
 from qkms_node.consensus.raft.core import Core
 from qkms_node.consensus.raft.proposals import Proposals
@@ -51,6 +51,8 @@ class Application:
             self.time_ms, commands = batch
             try:
                 answers = [self._machine.apply(index, self.time_ms, one) for one in commands]
+            except EntryUnreadable:
+                raise
             except Exception as error:
                 raise ApplyFailed(
                     f"entry {index}: {type(error).__name__} while applying a committed command"

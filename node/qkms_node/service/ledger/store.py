@@ -15,10 +15,19 @@ from pathlib import Path
 from types import TracebackType
 
 from qkms_node.audit.spool import Spool
+from qkms_node.consensus.model.entries import EntryUnreadable
 from qkms_node.errors import QkmsError
 from qkms_node.ledger.apply import apply
 from qkms_node.ledger.backups.frames import begin_frame
-from qkms_node.ledger.commands import AnyCommand, ClientCommand, Mutation, Outcome, decode_command, encode_outcome
+from qkms_node.ledger.commands import (
+    AnyCommand,
+    ClientCommand,
+    Mutation,
+    Outcome,
+    UnknownCommand,
+    decode_command,
+    encode_outcome,
+)
 from qkms_node.ledger.records import RequestRecord
 from qkms_node.ledger.state import REQUEST_MEMORY_MS, Refusal, State
 from qkms_node.ledger.store.queues import Keep, Queue, in_memory
@@ -102,8 +111,13 @@ class LedgerStore:
         self.scheduled = PrincipalUsage()
 
     def apply(self, index: int, time_ms: int, command: bytes) -> bytes:
-        """Applies one committed command and returns the encoded outcome."""
-        decoded = decode_command(command)
+        """Applies one committed command and returns the encoded outcome. Raises EntryUnreadable."""
+        try:
+            return self._apply(index, time_ms, decode_command(command))
+        except UnknownCommand as error:
+            raise EntryUnreadable(f"entry {index}: {error}") from error
+
+    def _apply(self, index: int, time_ms: int, decoded: AnyCommand) -> bytes:
         with self._lock:
             outcome = apply(self._state, decoded, time_ms)
             self._count(decoded, outcome)

@@ -54,15 +54,19 @@ async def a_restart_continues_where_it_ended(cluster: ToyCluster) -> None:
     assert (after["digest"], after["term"] > before["term"]) == (before["digest"], True)
 
 
-async def test_an_exception_in_apply_stops_the_member(make_cluster: MakeCluster) -> None:
+@pytest.mark.parametrize(
+    ("command", "expected", "reason"),
+    [("fault", "APPLY_FAILED", "RuntimeError"), ("novelty", "ENTRY_UNREADABLE", "upgrade this node")],
+)
+async def test_an_exception_in_apply_stops_the_member(make_cluster, command, expected, reason):
     """Defect O: an exception in `apply` is not retried."""
     # A successor would commit the command first and stop. The old leader alone could never commit it.
     cluster = make_cluster(timing=unhurried.TIMING)
     await cluster.start()
     leader = await cluster.leader()
-    assert await code_of(leader.propose("fault")) in {"OUTCOME_UNKNOWN", "GONE"}
+    assert await code_of(leader.propose(command)) in {"OUTCOME_UNKNOWN", "GONE"}
     code, text = await leader.fatal
-    assert (code, "RuntimeError" in text) == ("APPLY_FAILED", True)
+    assert (code, reason in text) == (expected, True)
     assert await code_of(leader.propose("after")) == "NOT_COMMITTED"
     assert await code_of(leader.barrier()) == "NO_QUORUM"
 

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from qkms_node.consensus.memory_replica import LocalReplica
+from qkms_node.consensus.model.entries import EntryUnreadable
 from qkms_node.consensus.model.replica import ReplicaStatus
 from qkms_node.errors import QkmsError
 from qkms_node.ledger import commands as c
@@ -83,7 +84,7 @@ async def test_a_node_stops_where_the_cluster_has_left_its_release_behind() -> N
     raised = c.RaiseVersion(SUPPORTED)
     assert (await world.proposer.execute(raised)).changed
     assert not (await world.proposer.execute(raised)).changed
-    with pytest.raises(c.UnknownCommand, match="upgrade this node"):
+    with pytest.raises(EntryUnreadable, match="upgrade this node"):
         await world.proposer.execute(c.RaiseVersion(SUPPORTED + 1))
     with world.store.view() as state:
         state.cluster_versions[SUPPORTED + 1] = 0
