@@ -15,6 +15,7 @@ from qkms_node.api.operations import Audited, Handlers, read
 from qkms_node.config.node import Config
 from qkms_node.config.shared import describe_shared
 from qkms_node.ledger.history.records import HistoryRecord
+from qkms_node.ledger.members.cluster_version import RELEASE_0_5
 from qkms_node.service.cluster.roster import Roster
 from qkms_node.service.cluster.status import StatusReporter
 from qkms_node.service.ledger.freshness import STALE_OK
@@ -52,7 +53,12 @@ class StatusHandlers(Handlers):
     @read("cluster.status", urgent=True, audited=Audited.IF_POSSIBLE)
     async def GetStatus(self, caller: Caller, request: pb.GetStatusRequest) -> pb.GetStatusResponse:
         view = self._status.report(caller.principal)
-        config = self._config
+        config, partners = self._config, self._read_partners()
+        if view.cluster_version < RELEASE_0_5:
+            partners = {
+                name: problem or "shared keys need release 0.5.0 on every node"
+                for name, problem in partners.items()
+            }
         status = pb.NodeStatus(
             node_id=config.node.id,
             cluster_id=config.cluster.id,
@@ -82,7 +88,7 @@ class StatusHandlers(Handlers):
             crypto_address=config.rpc.crypto_listen or "",
             signs=view.signs,
             call_counts=self._call_counts,
-            partner_links=self._read_partners(),
+            partner_links=partners,
             encryptor_keys=view.encryptor_keys,
             backup=_convert_backups(self._read_backups()),
             exposure=pb.Exposure(
