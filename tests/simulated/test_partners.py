@@ -15,7 +15,7 @@ from qkms_chaos.simulation.cluster.configuration import OPERATOR, PASSPHRASE
 from qkms_chaos.simulation.cluster.pki import open_pki
 from qkms_chaos.simulation.cluster.qkd.network import QkdNetwork, QkdPlan
 from qkms_chaos.simulation.cluster.qkd.plan import build_url
-from qkms_chaos.simulation.cluster.qkd.site import DEAD, REDELIVER
+from qkms_chaos.simulation.cluster.qkd.site import DEAD, REDELIVER, WRONG_KEY
 from qkms_client import Rule, errors
 from qkms_node.assembly.links import link_source
 from qkms_node.config.partners import PartnerSection
@@ -111,6 +111,21 @@ async def test_a_ticket_that_is_repeated_late_altered_or_for_another_key_changes
     async with partner.refused(errors.TicketRejected, "it is late"):
         await partner.stage(late)
     assert [each.version for each in await sim.operator.list_versions(KEY)] == [1, 7]
+
+
+@simulated(policy="pqc_only")
+async def test_a_key_that_failed_its_ticket_is_not_staged_by_its_bare_key_id(sim, monkeypatch):
+    partner = await connect(sim)
+    monkeypatch.setattr(sim.runtime, "breach", lambda *_: None)  # the invariants assume honest KMEs
+    ticket = await partner.draw(1)
+    async with partner.network.hold(WRONG_KEY, "ours"), partner.refused(errors.TicketRejected, "does not match"):
+        await partner.stage(ticket)
+    for text, key_id in ((partner.key.key_id, KEY), (partner.key.key_id.upper(), "other")):
+        async with partner.refused(errors.TicketRejected, "did not match an earlier ticket"):
+            await partner.stage(text, key_id)
+    await partner.draw(1)
+    await partner.stage(partner.key.key_id)
+    await partner.activate(1, partner.key.key)
 
 
 @simulated(policy="pqc_only")

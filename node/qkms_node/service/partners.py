@@ -114,7 +114,7 @@ class PartnerStaging:
             raise
 
         async def propose() -> StagePartnerVersion:
-            return self._complete(draft, algorithm, ticket, key)
+            return self._complete(link, draft, algorithm, ticket, key)
 
         outcome = await self._materials.submit(propose, request)
         link.release(name)
@@ -129,7 +129,7 @@ class PartnerStaging:
             return find_staged(state, draft.key_id, draft.partner.partner_id, ticket.qkd_key_id)
 
     def _complete(
-        self, draft: StagePartnerVersion, algorithm: str, ticket: Ticket, key: AdmittedKey
+        self, link: PartnerLink, draft: StagePartnerVersion, algorithm: str, ticket: Ticket, key: AdmittedKey
     ) -> StagePartnerVersion:
         key_id = draft.key_id
         with self._store.view() as state:
@@ -137,7 +137,10 @@ class PartnerStaging:
         with VersionSecret(key.secret.reveal()) as material:
             text = write_ticket(material, key_id, algorithm, number, key.key_id)
             if ticket.text and not is_same(text, ticket.text):
+                link.dispute(ticket.qkd_key_id)
                 raise _refuse_check(ticket)
+            if not ticket.text and link.is_disputed(ticket.qkd_key_id):
+                raise _refuse_unchecked(ticket)
             wrap = self._factory.wrap_imported if grade is Grade.IMPORTED else self._factory.wrap
             new = wrap(material, key_id, number, algorithm)
         return replace(
@@ -189,4 +192,12 @@ def _refuse_check(ticket: Ticket) -> QkmsError:
         "TICKET_REJECTED",
         f"QKD key {ticket.qkd_key_id} does not match the ticket: it is forged, or the KMEs have delivered "
         "different keys; compare it with the partner's, and if it is right, let the partner abort and draw again",
+    )
+
+
+def _refuse_unchecked(ticket: Ticket) -> QkmsError:
+    return QkmsError(
+        "TICKET_REJECTED",
+        f"QKD key {ticket.qkd_key_id} did not match an earlier ticket, so the partner may have a different key; "
+        "give the partner's whole ticket, or let the partner abort and draw again",
     )
