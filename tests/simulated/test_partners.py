@@ -153,6 +153,14 @@ async def test_a_retried_draw_gives_the_same_ticket(sim, protocol):
     await partner.activate(1, key.key)
 
 
+@pytest.mark.parametrize(("protocol", "other"), [("etsi014", "SKIP"), ("skip", "ETSI GS QKD 014")])
+@simulated(policy="pqc_only")
+async def test_a_key_id_of_the_other_protocol_is_explained(sim, protocol, other):
+    partner = await connect(sim, protocol)
+    async with partner.refused(errors.TicketRejected, f"looks like one of {other}"):
+        await partner.stage(uuid4().hex if other == "SKIP" else str(uuid4()))
+
+
 @simulated(policy="pqc_only")
 async def test_a_collected_key_outlives_a_lost_quorum(sim):
     partner = await connect(sim)

@@ -1,6 +1,7 @@
 """The QKD link to one partner, and the keys that it has delivered but the ledger does not have yet."""
 
 import asyncio
+import re
 from collections import deque
 from collections.abc import Callable
 
@@ -14,6 +15,11 @@ from qkms_qkd.errors import NOT_ARRIVED, LinkError
 
 HELD_S = 600.0
 MAX_HELD = 256
+_FOREIGN_IDS = {
+    "etsi014": ("SKIP", re.compile(r"[0-9a-f]{32}")),
+    "skip": ("ETSI GS QKD 014", re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")),
+}
+"""By this end's protocol: the other protocol, and the form of its key_IDs."""
 
 
 class PartnerLink:
@@ -115,12 +121,19 @@ class PartnerLink:
 
     def _explain(self, error: LinkError, qkd_key_id: str) -> QkmsError:
         if qkd_key_id and error.code in NOT_ARRIVED:
-            return QkmsError(
-                "TICKET_REJECTED",
-                f"KME {error.kme} does not deliver key {qkd_key_id} from {self.peer} ({error.message}). If it was "
+            problem = f"KME {error.kme} does not deliver key {qkd_key_id} from {self.peer} ({error.message}). "
+            foreign = _FOREIGN_IDS.get(self.section.protocol)
+            if foreign and foreign[1].fullmatch(qkd_key_id.lower()):
+                problem += (
+                    f"The key_ID looks like one of {foreign[0]}, but this end uses {self.section.protocol}, and "
+                    "both sides need the same protocol. If they have it, and the key was "
+                )
+            else:
+                problem += "If it was "
+            advice = (
                 "drawn a moment ago, retry; otherwise it has expired or was collected, and the partner must abort "
-                "its version and draw again",
-                link_error=error.code,
+                "its version and draw again"
             )
+            return QkmsError("TICKET_REJECTED", problem + advice, link_error=error.code)
         message = f"nothing was staged, because the link to {self.peer} is unusable: {error.message}"
         return QkmsError("LINK_UNUSABLE", message, link_error=error.code)
