@@ -119,7 +119,10 @@ class KeyHandlers(Handlers):
     async def RotateKey(self, caller: Caller, request: pb.RotateKeyRequest) -> pb.RotateKeyResponse:
         key_id = fields.key_name("name", request.name)
         if not request.expected_primary_version:
-            raise InvalidField("expected_primary_version", "is required; set the current primary version")
+            raise InvalidField(
+                "expected_primary_version",
+                "is required; set the current primary version. If the key has none, stage and activate one",
+            )
         with self._repeats.recognise(caller.principal, request, "expected_primary_version", list_primaries):
             outcome = await self._keys.rotate(
                 mutation_request(caller.principal, request),

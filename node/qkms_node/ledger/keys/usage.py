@@ -42,7 +42,8 @@ def version_for(state: State, key_id: str, number: int | None, use: Use) -> tupl
     key = state.key(key_id)
     require_enabled(key)
     if number is None and not key.primary:
-        raise Refusal("NO_PRIMARY_VERSION", f"keys/{key_id} has no active version yet; stage or import one")
+        advice = _advise_partner(key) or "stage or import one"
+        raise Refusal("NO_PRIMARY_VERSION", f"keys/{key_id} has no active version yet; {advice}")
     version = state.version(key_id, key.primary if number is None else number)
     _require_state(key, version, use)
     require_recent(key, version, use)
@@ -125,6 +126,15 @@ def require_demands_met(state: State, key: KeyRecord, version: VersionRecord) ->
     require_version(state, name, version, requirements_of(key))
 
 
+def _advise_partner(key: KeyRecord) -> str:
+    """How a shared key gets a primary version; empty for any other key."""
+    if not key.partner_id:
+        return ""
+    if key.staged:
+        return f"validate and activate version {key.staged}"
+    return f"draw a version with `qkms keys stage {key.key_id} --partner {key.partner_id}`, and activate it"
+
+
 def _require_state(key: KeyRecord, version: VersionRecord, use: Use) -> None:
     if version.state in (ENCRYPTS if use is Use.PROTECT else DECRYPTS):
         return
@@ -137,9 +147,10 @@ def _require_state(key: KeyRecord, version: VersionRecord, use: Use) -> None:
         case VersionState.DEACTIVATED if version.version != key.primary:
             require_primary(key, version.version)
         case VersionState.DEACTIVATED:
+            advice = _advise_partner(key) or "rotate the key, or use another"
             raise Refusal(
                 "VERSION_DISABLED",
-                f"{name} is DEACTIVATED: it only decrypts and verifies; rotate the key, or use another",
+                f"{name} is DEACTIVATED: it only decrypts and verifies; {advice}",
                 state=version.state.name,
             )
         case VersionState.COMPROMISED:

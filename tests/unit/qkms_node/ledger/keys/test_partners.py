@@ -54,6 +54,17 @@ def test_the_settings_of_the_key_apply(settings, code):
     assert world.do(offer(world, "k1", relayed=True, qber=0.03)).code == code
 
 
+def test_a_shared_key_that_cannot_encrypt_advises_a_shared_version():
+    world = begin()
+    share(world)
+    world.do(c.DeactivateVersion(request(), KEY, 1))
+    with pytest.raises(Refusal, match=f"keys stage {KEY} --partner"):
+        version_for(world.state, KEY, None, Use.PROTECT)
+    world.do(offer(world, "k2"))
+    with pytest.raises(Refusal, match="activate version 2"):
+        version_for(world.state, KEY, None, Use.PROTECT)
+
+
 def test_a_shared_key_gets_no_version_that_the_partner_lacks():
     world = begin()
     share(world)
