@@ -11,6 +11,7 @@ from qkms_chaos.simulation.cluster.qkd.network import QkdPlan
 from qkms_chaos.simulation.cluster.qkd.site import DEAD, EXHAUSTED, REDELIVER, WRONG_KEY
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_chaos.simulation.cluster.workload.encryptors import Encryptors, serve_encryptors
+from qkms_client.verdict.sites import describe_encryptor_keys
 from qkms_node.errors import QkmsError
 from qkms_node.ledger.members.cluster_version import RELEASE_0_4
 from qkms_node.service.encryptors.collector import Collector
@@ -64,7 +65,12 @@ async def test_one_of_two_nodes_delivers_and_every_qkd_key_is_erased(sim, plan):
     await asyncio.sleep(1)
     assert count_held(one) == count_held(two) == 0
     await pairs.collect(east, WEST, EAST, (await draw(pairs, one, WEST, EAST))[0])
-    assert (await sim.operator.status(east.name)).encryptor_keys == {"fresh": 1, "fallback": 0, "refused": 0}
+    assert (await sim.operator.status(east.name)).encryptor_keys == {
+        "fresh": 1,
+        "fallback": 0,
+        "refused": 0,
+        "mismatch": 0,
+    }
     await pairs.steal()
 
 
@@ -154,7 +160,10 @@ async def test_the_status_names_qkd_keys_that_differ(sim, monkeypatch):
     monkeypatch.setattr(sim.runtime, "breach", lambda invariant, _: breaches.add(invariant))
     async with sim.qkd.hold(WRONG_KEY, "west"):
         key_id, _ = await draw(pairs, east)
-        assert (await refusal(pairs.collect(one, EAST, WEST, key_id))).code == "SAE_KEY_ELSEWHERE"
+        for _ in range(2):
+            assert (await refusal(pairs.collect(one, EAST, WEST, key_id))).code == "SAE_KEY_ELSEWHERE"
+    status = await sim.operator.status(one.name)
+    assert "; 1 could not be collected" in describe_encryptor_keys({one.name: status})
     [message] = await list_findings(sim, one, "encryptors-without-qkd")
     assert "differs between node-3 and node-1" in message
     assert breaches <= {"qkd-key-once"}, "only the invariant that assumes honest KMEs"

@@ -207,7 +207,8 @@ class NodeStatus:
     `partner_links`: by partner, why no key can be drawn from its link; empty if one can.
     `exposure`: None before release 0.4.0. `findings`: from then on, the `warnings` with their codes, and more.
     `configured_access`: None before release 0.5.0, and unless the caller may `policies.list`.
-    `encryptor_keys`: the keys for encryptors in two sites since `start_time`, as fresh, fallback or refused.
+    `encryptor_keys`: the keys for encryptors in two sites since `start_time`, as fresh, fallback or refused;
+    mismatch counts the fresh keys that could not be collected because the KMEs delivered different keys.
     """
 
     node_id: str

@@ -24,10 +24,12 @@ def list_unserved_sites(found: Survey) -> list[str]:
 def describe_encryptor_keys(responses: Responses) -> str:
     """Says how many keys for encryptors in two sites were fresh; empty if no node has such encryptors."""
     counts = [each.encryptor_keys for each in responses.values() if isinstance(each, NodeStatus)]
-    fresh, fallback, refused = (
-        sum(each.get(name, 0) for each in counts) for name in ("fresh", "fallback", "refused")
+    fresh, fallback, refused, mismatch = (
+        sum(each.get(name, 0) for each in counts) for name in ("fresh", "fallback", "refused", "mismatch")
     )
     text = f"{fresh:,} fresh, {fallback:,} under the root alone, {refused:,} refused, since the nodes started"
+    if mismatch:
+        text += f"; {mismatch:,} could not be collected, because the KMEs delivered different keys"
     return text if any(counts) else ""
 
 

@@ -14,7 +14,10 @@ class EncryptorState(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """Yields the metrics of one scrape."""
-        what = "Keys that encryptors in two sites asked this node for, by result: fresh, fallback, refused."
+        what = (
+            "Keys that encryptors in two sites asked this node for, by result: fresh, fallback or refused for a "
+            "draw; mismatch for a fresh key that was not collected because the KMEs delivered different keys."
+        )
         keys = CounterMetricFamily("qkms_sae_keys_between_sites", what, labels=("result",))
         for result, count in sorted(self._counts.items()):
             keys.add_metric((result,), count)

@@ -884,7 +884,8 @@ class NodeStatus(_message.Message):
     @_builtins.property
     def encryptor_keys(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """Keys that pairs of encryptors in two sites have asked this node for since `start_time`, by result: fresh,
-        fallback or refused. Empty without `northbound.sites`.
+        fallback or refused; and mismatch, for fresh keys that the KMEs made undeliverable by giving different keys.
+        Empty without `northbound.sites`.
         """
 
     def __init__(

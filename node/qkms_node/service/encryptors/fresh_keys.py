@@ -7,7 +7,7 @@ under the root alone, and report that.
 import asyncio
 import secrets
 import time
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import combinations
@@ -53,7 +53,7 @@ class Freshener:
 
 class FreshKeys:
     """`sites`: `northbound.sites`. `counts`: the keys that this node has drawn for pairs in two sites, as
-    fresh, fallback or refused."""
+    fresh, fallback or refused; and as mismatch, the fresh keys that it could not open because the KMEs differ."""
 
     def __init__(
         self,
@@ -75,7 +75,9 @@ class FreshKeys:
         self._collector = collector
         self._get_policy = get_policy
         self._last_failure = self._last_mismatch = float("-inf"), ""
-        self.counts = Counter(dict.fromkeys(("fresh", "fallback", "refused") if sites else (), 0))
+        self._mismatched: deque[str] = deque(maxlen=1000)
+        """The latest keys that did not open, so that an encryptor's retries count once."""
+        self.counts = Counter(dict.fromkeys(("fresh", "fallback", "refused", "mismatch") if sites else (), 0))
 
     def find_far_site(self, master: str, slaves: Sequence[str]) -> str:
         """The slaves' site, if the keys are to be fresh; otherwise empty. Raises QkmsError for a bad request."""
@@ -140,6 +142,7 @@ class FreshKeys:
         if not (fresh := record.fresh):
             self._require_slaves_site(record, slave)
             return b""
+        last_resort = "retry, or let the master draw another key"
         if (share := find_share(record, self._node_id)) is None:
             problem = "it was not among the nodes that the key was drawn for"
         elif isinstance(key := await self._collector.wait_for_key(record, LATE_S), str):
@@ -149,10 +152,13 @@ class FreshKeys:
                 bound = ShareBinding(record.key_id, share.qkd_key_id, fresh.drawer, self._node_id)
                 return unwrap_share(key, share.wrapped, bound)
             except WrapRejected as error:
-                problem = str(error)
+                problem, last_resort = str(error), "let the master draw another key, and check the KMEs"
                 self._last_mismatch = time.monotonic(), problem
+                if record.key_id not in self._mismatched:
+                    self._mismatched.append(record.key_id)
+                    self.counts["mismatch"] += 1
         others = ", ".join(each.node_id for each in fresh.shares if each.node_id != self._node_id)
-        advice = f"collect it at {others}" if others else "retry, or let the master draw another key"
+        advice = f"collect it at {others}" if others else last_resort
         message = f"{self._node_id} lacks the QKD key for saeKeys/{record.key_id}: {problem}; {advice}"
         raise QkmsError("SAE_KEY_ELSEWHERE", message, RETRY_AFTER_S)
 
