@@ -131,8 +131,8 @@ def _advise_partner(key: KeyRecord) -> str:
     if not key.partner_id:
         return ""
     if key.staged:
-        return f"validate and activate version {key.staged}"
-    return f"draw a version with `qkms keys stage {key.key_id} --partner {key.partner_id}`, and activate it"
+        return f"activate version {key.staged}, after validating it"
+    return f"run `qkms keys stage {key.key_id} --partner {key.partner_id}`, and activate that version"
 
 
 def _require_state(key: KeyRecord, version: VersionRecord, use: Use) -> None:
