@@ -267,7 +267,8 @@ def destroy(
     delay = None if grace is None else timedelta(seconds=grace)
     with settings.client() as client:
         done = client.destroy_version(key, version, grace=delay, request_id=request_id)
-        warn_about_data_at_rest(client, done, "nothing has checked whether the version is still needed")
+        if grace != 0:  # or it is too late for the advice
+            warn_about_data_at_rest(client, done, "nothing has checked whether the version is still needed")
     show_versions(settings, [done], single=True)
 
 

@@ -79,7 +79,7 @@ def warn_about_data_at_rest(client: "Client", version: KeyVersion, reason: str) 
     if algorithm in SYMMETRIC:
         warn(
             f"{reason}: whatever version {number} has encrypted is lost when it is destroyed, backups too. To "
-            f"count sealed files: qkms inspect-file FOLDER; to save them: {steps}; qkms rewrap-file {key} FOLDER"
+            f"count such files: qkms inspect-file FOLDER; to save them: {steps}; qkms rewrap-file {key} FOLDER"
         )
     else:
         warn(f"{reason}: once version {number} is destroyed, {_describe_loss(algorithm)}. To keep it: {steps}")

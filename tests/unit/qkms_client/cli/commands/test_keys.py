@@ -142,7 +142,7 @@ def test_a_key_is_disabled_enabled_and_deleted(qkms: Run, key: str) -> None:
     assert "DISABLED" in qkms("disable", key).output
     assert "ENABLED" in qkms("enable", key).output
     assert "SUSPENDED" in qkms("disable", key, "1").output
-    qkms("destroy", key, "1", "--grace", "0")
+    assert "keys restore" not in qkms("destroy", key, "1", "--grace", "0").output
     assert "DELETED" in qkms("delete", key).output
     assert key in qkms("list", "--state", "deleted", "--prefix", key).output
     assert key not in qkms("list").output
