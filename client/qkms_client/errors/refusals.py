@@ -68,7 +68,7 @@ class VersionLost(VersionNotFound):
     """The version was made after the backup that was restored, or only lost nodes held it, if it ever existed."""
 
     default_reason = "VERSION_LOST"
-    advice = "restore a later backup into another cluster, and decrypt the data there"
+    advice = "bring it back with qkms backup recover, from the backup folder or a later backup"
 
 
 class SessionNotFound(QkmsError):
