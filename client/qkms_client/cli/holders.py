@@ -1,9 +1,11 @@
 """Chooses the nodes for commands that visit them all."""
 
+from contextlib import suppress
+
 from qkms_client.cli.output import warn
 from qkms_client.errors import DeadlineExceeded, QkmsError, Unavailable
 from qkms_client.sync.client import Client
-from qkms_client.types import Grade
+from qkms_client.types import Grade, Member
 
 
 def list_holders(client: Client, timeout: float | None) -> list[str]:
@@ -14,6 +16,23 @@ def list_holders(client: Client, timeout: float | None) -> list[str]:
         return list(client.endpoints)
     witnesses, nodes = {member.id for member in members if member.witness}, client.list_nodes(timeout=timeout)
     return [node for node in nodes if node not in witnesses] or nodes
+
+
+def list_omitted(client: Client, nodes: list[str], timeout: float | None) -> list[Member]:
+    """Returns the members, without witnesses, that none of `nodes` stands for; none if no node names the members.
+
+    `list_holders` omits those that a pinned profile lacks, and those outside the profile that have not joined.
+    """
+    limit = timeout or client.profile.attempt_timeout_s
+    try:
+        members = client.status(timeout=limit).members
+    except QkmsError:
+        return []
+    omitted = {member.id: member for member in members if not member.witness and member.id not in nodes}
+    for alias in set(nodes) - {member.id for member in members} if omitted else ():
+        with suppress(QkmsError):
+            omitted.pop(client.status(alias, timeout=limit).node_id, None)
+    return list(omitted.values())
 
 
 def is_out_of_reach(client: Client, node: str, response: object) -> bool:

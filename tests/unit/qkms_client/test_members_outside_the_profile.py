@@ -85,6 +85,19 @@ async def test_an_unreachable_member_fails_a_command_only_if_the_profile_has_it(
     assert (list(json.loads(done.stdout)), cluster.total(method)) == (["node-1", "node-2"], 2)
 
 
+@pytest.mark.parametrize("command", ["seal", "unseal"])
+@pytest.mark.parametrize("name", ["node-1", "alias"])
+async def test_all_names_the_members_that_a_pinned_profile_leaves_out(cluster, connected, tmp_path, command, name):
+    endpoints = {name: cluster.endpoints["node-1"], "node-2": cluster.endpoints["node-2"]}
+    path = write_profile(replace(cluster.profile(), endpoints=endpoints), tmp_path / "profile.toml")
+    path.write_text("pin_endpoints = true\n" + path.read_text())
+    done = await asyncio.to_thread(CliRunner().invoke, main, ["--profile", str(path), command, "--all"])
+    assert done.exit_code == (2 if command == "seal" else 0), done.output
+    [line] = [line for line in done.output.splitlines() if "pin_endpoints" in line]
+    assert "node-3 " in line
+    assert cluster.total(f"ClusterService/{command.title()}") == 2
+
+
 async def test_a_named_member_that_is_unreachable_fails_the_command(cluster, connected, tmp_path):
     path = write_profile(select(cluster, "node-1"), tmp_path / "profile.toml")
     await cluster.stop("node-3")

@@ -11,14 +11,21 @@ from qkms.fs.passphrases import (
 )
 from qkms_client.cli import options, secrets
 from qkms_client.cli.failure import exit_code
-from qkms_client.cli.holders import drop_unreachable, is_out_of_reach, list_holders, warn_out_of_reach
+from qkms_client.cli.holders import (
+    drop_unreachable,
+    is_out_of_reach,
+    list_holders,
+    list_omitted,
+    warn_out_of_reach,
+)
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import plain, print_json, table
-from qkms_client.errors import OutcomeUnknown, QkmsError, SealUnusable, UnsealRejected
+from qkms_client.cli.output import plain, print_json, table, warn
+from qkms_client.errors import OutcomeUnknown, ProfileInvalid, QkmsError, SealUnusable, UnsealRejected
 from qkms_client.sync.client import Client
 from qkms_client.types import SealStatus
 
 Response = SealStatus | QkmsError
+_PINNED = "your profile has pin_endpoints and lacks it; put its address there, or use another profile"
 
 
 @click.command()
@@ -39,15 +46,20 @@ def seal(settings: Settings, node: str | None, everywhere: bool, even_if_last: b
     The node stays sealed across restarts until you unseal it. It keeps replicating, and refuses calls that
     need a key with SEALED. Sealing needs no quorum.
 
-    With --all, a member that your profile lacks and that does not respond causes only a warning.
+    With --all, a member that your profile lacks and that does not respond causes only a warning. A profile
+    with pin_endpoints must list every member, or the command seals those that it lists, and fails.
     """
     with settings.client() as client:
         responses: dict[str, Response] = {}
-        for each in _nodes(settings, client, node, everywhere):
+        nodes = _nodes(settings, client, node, everywhere)
+        for each in nodes:
             try:
                 responses[each] = client.seal(each, even_if_last=even_if_last, timeout=_limit(settings, client))
             except QkmsError as error:
                 responses[each] = error
+        if everywhere and client.profile.pin_endpoints:  # otherwise, only members without a root are omitted
+            for member in list_omitted(client, nodes, settings.timeout):
+                responses[member.id] = ProfileInvalid(f"{member.id} MAY STILL SERVE KEYS: {_PINNED}")
     missed = [
         each for each, response in responses.items() if everywhere and is_out_of_reach(client, each, response)
     ]
@@ -77,6 +89,7 @@ def unseal(settings: Settings, node: str | None, everywhere: bool, secret_file: 
     with settings.client() as client:
         nodes = _nodes(settings, client, node, everywhere)
         if everywhere:
+            _warn_not_unsealed(client, nodes, settings.timeout)
             nodes = drop_unreachable(client, nodes, settings.timeout, "may still be sealed")
         seals = _fetch_seals(client, nodes, _limit(settings, client))
         content = _read_secret(seals.values(), secret_file)
@@ -96,6 +109,14 @@ def _nodes(settings: Settings, client: Client, node: str | None, everywhere: boo
     if (node is None) != everywhere:
         raise click.UsageError("give either --node NODE or --all")
     return [node] if node is not None else list_holders(client, settings.timeout)
+
+
+def _warn_not_unsealed(client: Client, nodes: list[str], timeout: float | None) -> None:
+    for member in list_omitted(client, nodes, timeout):
+        if client.profile.pin_endpoints:
+            warn(f"{member.id} may still be sealed: {_PINNED}")
+        elif not member.joined:  # a new node joins only once it is unsealed
+            warn(f"{member.id} may still be sealed: it has not joined yet; run qkms unseal --node {member.id}")
 
 
 def _limit(settings: Settings, client: Client) -> float:
