@@ -92,8 +92,8 @@ async def test_all_names_the_members_that_a_pinned_profile_leaves_out(cluster, c
     path = write_profile(replace(cluster.profile(), endpoints=endpoints), tmp_path / "profile.toml")
     path.write_text("pin_endpoints = true\n" + path.read_text())
     done = await asyncio.to_thread(CliRunner().invoke, main, ["--profile", str(path), command, "--all"])
-    assert done.exit_code == (2 if command == "seal" else 0), done.output
-    [line] = [line for line in done.output.splitlines() if "pin_endpoints" in line]
+    assert done.exit_code == 0, done.output
+    [line] = [line for line in done.stderr.splitlines() if "pin_endpoints" in line]
     assert "node-3 " in line
     assert cluster.total(f"ClusterService/{command.title()}") == 2
 

@@ -20,7 +20,7 @@ from qkms_client.cli.holders import (
 )
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import plain, print_json, table, warn
-from qkms_client.errors import OutcomeUnknown, ProfileInvalid, QkmsError, SealUnusable, UnsealRejected
+from qkms_client.errors import OutcomeUnknown, QkmsError, SealUnusable, UnsealRejected
 from qkms_client.sync.client import Client
 from qkms_client.types import SealStatus
 
@@ -47,7 +47,7 @@ def seal(settings: Settings, node: str | None, everywhere: bool, even_if_last: b
     need a key with SEALED. Sealing needs no quorum.
 
     With --all, a member that your profile lacks and that does not respond causes only a warning. A profile
-    with pin_endpoints must list every member, or the command seals those that it lists, and fails.
+    with pin_endpoints limits the command to its own nodes, with a warning for each other member.
     """
     with settings.client() as client:
         responses: dict[str, Response] = {}
@@ -59,7 +59,7 @@ def seal(settings: Settings, node: str | None, everywhere: bool, even_if_last: b
                 responses[each] = error
         if everywhere and client.profile.pin_endpoints:  # otherwise, only members without a root are omitted
             for member in list_omitted(client, nodes, settings.timeout):
-                responses[member.id] = ProfileInvalid(f"{member.id} MAY STILL SERVE KEYS: {_PINNED}")
+                warn(f"{member.id} MAY STILL SERVE KEYS: {_PINNED}")
     missed = [
         each for each, response in responses.items() if everywhere and is_out_of_reach(client, each, response)
     ]
