@@ -32,6 +32,7 @@ class FolderIdentity:
         self._memory = node.data_dir / "folders" / hashlib.sha256(os.fsencode(self._path)).hexdigest()[:16]
         self._new_id = secrets.token_bytes(_ID_BYTES)
         self._mark: Path | None = None
+        self._was_mount_point = False
         self._adopting = threading.Lock()
 
     def require(self) -> None:
@@ -55,6 +56,11 @@ class FolderIdentity:
 
     def _adopt(self) -> Path:
         self._path.stat()
+        if os.path.ismount(self._path):
+            self._was_mount_point = True
+        elif self._was_mount_point:  # the operator repairs a mount on which the mark could not be written
+            problem = "its disk was unmounted; mount it again, or restart the node to use the folder as it is"
+            raise FolderUnknown(errno.ENODEV, problem, str(self._path))
         write_temporary(mark := self._locate_mark(self._new_id), b"")
         sync_folder(self._path)
         self._memory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
