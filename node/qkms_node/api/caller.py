@@ -1,5 +1,6 @@
 """The caller of a request, as its frontend has authenticated it."""
 
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from math import inf
@@ -39,6 +40,8 @@ class Caller:
     """`issuers/ID` or `trustDomains/NAME`, if the credential derives from a platform identity."""
     address: str = ""
     """The IP address of the connection's other end, which may be a proxy."""
+    require_token: Callable[[], None] | None = None
+    """For a caller with a token: raises QkmsError once that has ended. One request may make many calls."""
 
     def describe_expiry(self) -> str:
         """Tells a caller whose credential has expired what to do."""

@@ -130,6 +130,8 @@ class Foundation:
                 command = replace(command, request=replace(command.request, owned=owned))
             if isinstance(call := trail.get(), Call):
                 self.revocations.require_valid(call.caller.certificate_id)
+                if call.caller.require_token is not None:
+                    call.caller.require_token()
         self.versions.check(command)
         return self.capacity.check(command)
 

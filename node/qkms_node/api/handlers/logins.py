@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass, replace
 from datetime import timedelta
+from functools import partial
 from math import inf
 from weakref import WeakKeyDictionary
 
@@ -105,6 +106,7 @@ class LoginHandlers(Handlers):
             expires_s=token.expire_ms / 1000,
             issuer="",
             platform=token.platform,
+            require_token=partial(self._tokens.require_valid, token),
         )
         self._callers[peer] = token, caller
         return caller

@@ -23,7 +23,7 @@ from qkms_node.access.guard import Guard
 from qkms_node.access.identity import ExternalNames
 from qkms_node.access.trust_domains import TRUST_DOMAINS
 from qkms_node.audit.trail import trail
-from qkms_node.errors import InvalidField, QkmsError
+from qkms_node.errors import InvalidField, QkmsError, Unidentified
 from qkms_node.ledger.access.records import TokenRecord
 from qkms_node.ledger.access.tokens import expiry_after, find_token, is_live, list_lineage
 from qkms_node.ledger.certificates.matching import find_revocation
@@ -210,6 +210,16 @@ class Tokens:
 
         Raises QkmsError TOO_STALE if this node cannot tell, because it may have missed a revocation.
         """
+        return self._find_valid(token_id(hash_token(token)))
+
+    def require_valid(self, token: TokenRecord) -> None:
+        """Raises Unidentified if a token that `find_valid` has returned has ended since; QkmsError TOO_STALE."""
+        current = self._find_valid(token.token_id)
+        if current is None or current.principal != token.principal:
+            # Vault Agent and Vault Proxy log in again on the first two words.
+            raise Unidentified(f"invalid token: tokens/{token.token_id} ended during this request; log in again")
+
+    def _find_valid(self, name: str) -> TokenRecord | None:
         if not self._freshness.within(self._freshness.bound_s):
             raise QkmsError(
                 "TOO_STALE",
@@ -217,7 +227,7 @@ class Tokens:
                 1.0,
             )
         with self._store.view() as state:
-            record = state.tokens.get(token_id(hash_token(token)))
+            record = state.tokens.get(name)
             if record is None or self._is_revoked(state, record) or not is_live(state, record, self._now_ms()):
                 return None
             if self._has_lost_name(state, record):

@@ -16,6 +16,7 @@ from qkms_client import Rule as PolicyRule
 from qkms_node.config.sections import LimitsSection
 from qkms_node.ledger.access import tokens as token_rules
 from qkms_node.service.access.tokens import Tokens
+from qkms_node.service.keys.transit import TransitKeys
 from vault_node import CAROL, LOGIN, LOOKUP, RENEW, REVOKE, USE, vault_node
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
@@ -146,6 +147,20 @@ async def test_denied_caller_can_only_revoke(vault):
     assert not (await vault.sdk.explain_policy(BOB.uri, "auth.login")).allowed
     assert await vault.status(REVOKE, token) == 204
     assert await vault.status(LOOKUP, token) == 403
+
+
+async def test_token_that_ends_during_a_request_changes_nothing(tmp_path, monkeypatch):
+    async with vault_node(tmp_path) as vault:
+        await vault.sdk.create_key("payments")
+        issued, rotate = await vault.sdk.create_token(ALICE.uri, ttl=HOUR), TransitKeys.rotate
+
+        async def revoke_and_rotate(*arguments, **options):
+            await vault.sdk.revoke_token(issued.record)
+            return await rotate(*arguments, **options)
+
+        monkeypatch.setattr(TransitKeys, "rotate", revoke_and_rotate)
+        assert await vault.status("transit/keys/payments/rotate", issued.token) == 403
+        assert (await vault.sdk.get_key("payments")).primary_version == 1
 
 
 async def test_tokens_revoke_does_not_renew(vault):
