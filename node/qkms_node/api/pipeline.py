@@ -270,7 +270,7 @@ class Pipeline:
             call.error = Unidentified(caller.describe_expiry())
         if call.error is not None:
             raise call.error
-        self._revocations.require_valid(caller.certificate_id)
+        self._require_unrevoked(call)
         if not self._witness_id:
             self._confine_witness(call)
         elif not call.operation.at_witness:
@@ -297,6 +297,8 @@ class Pipeline:
 
     def _require_unrevoked(self, call: AnyCall) -> None:
         self._revocations.require_valid(call.caller.certificate_id)
+        if call.caller.require_token is not None:
+            call.caller.require_token()
 
     def _limit(self, call: AnyCall) -> None:
         limiter, principal = self.limiter, call.caller.principal
