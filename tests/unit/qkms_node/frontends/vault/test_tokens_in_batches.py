@@ -1,5 +1,6 @@
-"""A token that ends stops the batch that it has started."""
+"""A token that ends stops the batch that it has started; one that is renewed does not."""
 
+import time
 from datetime import timedelta
 
 import pytest
@@ -49,3 +50,26 @@ async def test_a_revocation_refuses_the_remaining_items(tmp_path, monkeypatch, m
         results = response.json()["data"]["batch_results"]
         assert [bool(result.get("ciphertext")) for result in results] == [True] * 2 + [False] * 3
         assert all("invalid token" in result["error"] for result in results[2:])
+
+
+@pytest.mark.parametrize("is_renewed", [True, False])
+async def test_a_batch_outlasts_the_first_expiry_only_after_a_renewal(tmp_path, monkeypatch, is_renewed):
+    async with vault_node(tmp_path) as vault:
+        await vault.sdk.create_key("payments")
+        token, _ = await issue(vault)
+        await vault.post("auth/token/renew-self", token, increment="30s")
+        submit, now = Pipeline._submit_items, time.time
+
+        async def pass_the_expiry_midway(pipeline, calls, done):
+            await submit(pipeline, calls[:2], done)
+            if is_renewed:
+                await vault.post("auth/token/renew-self", token)
+            with monkeypatch.context() as later:
+                later.setattr(time, "time", lambda: now() + 31)
+                later.setattr(time, "time_ns", lambda: int(time.time() * 1e9))
+                await submit(pipeline, calls[2:], done)
+
+        monkeypatch.setattr(Pipeline, "_submit_items", pass_the_expiry_midway)
+        response = await vault.post("transit/encrypt/payments", token, batch_input=ITEMS)
+        results = response.json()["data"]["batch_results"]
+        assert [bool(result.get("ciphertext")) for result in results] == [True] * 2 + [is_renewed] * 3
