@@ -121,6 +121,7 @@ async def test_a_key_that_failed_its_ticket_is_not_staged_by_its_bare_key_id(sim
     ticket = await partner.draw(1)
     async with partner.network.hold(WRONG_KEY, "ours"), partner.refused(errors.TicketRejected, "does not match"):
         await partner.stage(ticket)
+    await restart_with(sim, sim.hosts[HOME].config.partners)
     for text, key_id in ((partner.key.key_id, KEY), (partner.key.key_id.upper(), "other")):
         async with partner.refused(errors.TicketRejected, "did not match an earlier ticket"):
             await partner.stage(text, key_id)

@@ -134,7 +134,7 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
     import_handlers = ImportExportHandlers(import_export, keys, headers)
     factory = VersionFactory(store, roots, base.work)
     partners = PartnerStaging(
-        config, base.partners, guard, voters, store, roots, freshness, base.versions, materials, factory
+        config, base.partners, guard, voters, store, roots, freshness, base.versions, proposer, materials, factory
     )
     key_imports = KeyImports(guard, voters, store, freshness, materials, factory, base.work)
     key_exports = KeyExports(guard, store, freshness, materials, base.work)

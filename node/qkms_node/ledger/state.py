@@ -111,7 +111,7 @@ class State:
     sae_keys: CountedTable[str, SaeKeyRecord] = field(default_factory=sae_key_tally)
     requests: Queue[str, RequestRecord] = field(default_factory=lambda: Queue(RequestRecord))
     qkd_key_epochs: Table[str, int] = field(default_factory=Table)
-    # By lower-case key_ID, the version that a partner's QKD key has become; from cluster version 13 on.
+    # By lower-case key_ID, the version that a partner's QKD key has become, or DISPUTED; from cluster version 13.
     partner_keys: Table[str, tuple[str, int]] = field(default_factory=Table)
     members: Table[str, MemberRecord] = field(default_factory=Table)
     member_settings: Table[str, SettingsRecord] = field(default_factory=Table)

@@ -20,7 +20,7 @@ from qkms_node.keys.secret import VersionSecret
 from qkms_node.keys.ticket import Ticket, is_same, read_ticket, write_ticket
 from qkms_node.ledger.access.quotas import check_quota
 from qkms_node.ledger.apply import replay
-from qkms_node.ledger.commands import NewVersion, Outcome, Request, StagePartnerVersion
+from qkms_node.ledger.commands import DisputePartnerKey, NewVersion, Outcome, Request, StagePartnerVersion
 from qkms_node.ledger.keys.numbers import next_number
 from qkms_node.ledger.keys.partners import choose_grade, find_staged, plan_version
 from qkms_node.ledger.keys.records import PartnerRecord
@@ -31,6 +31,7 @@ from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.keys.version_factory import VersionFactory
 from qkms_node.service.keys.voters import Voters
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
+from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.qkd.link_policy import AdmittedKey
 from qkms_node.service.qkd.partner_link import PartnerLink
@@ -53,6 +54,7 @@ class PartnerStaging:
         roots: RootStore,
         freshness: Freshness,
         versions: ClusterVersions,
+        proposer: Proposer,
         materials: Materials,
         factory: VersionFactory,
     ) -> None:
@@ -64,6 +66,7 @@ class PartnerStaging:
         self._roots = roots
         self._freshness = freshness
         self._versions = versions
+        self._proposer = proposer
         self._materials = materials
         self._factory = factory
 
@@ -96,7 +99,7 @@ class PartnerStaging:
                 key_id,
                 NewVersion(ticket.version or next_number(state, key_id), root.epoch, b"", b""),
                 (),
-                PartnerRecord(partner_id, "", ""),
+                PartnerRecord(partner_id, ticket.qkd_key_id, ""),
                 numbered_here=not ticket.version,
             )
             plan_version(state, draft)
@@ -114,7 +117,7 @@ class PartnerStaging:
             raise
 
         async def propose() -> StagePartnerVersion:
-            return self._complete(link, draft, algorithm, ticket, key)
+            return await self._complete(draft, algorithm, ticket, key)
 
         outcome = await self._materials.submit(propose, request)
         link.release(name)
@@ -128,8 +131,8 @@ class PartnerStaging:
         with self._store.view() as state:
             return find_staged(state, draft.key_id, draft.partner.partner_id, ticket.qkd_key_id)
 
-    def _complete(
-        self, link: PartnerLink, draft: StagePartnerVersion, algorithm: str, ticket: Ticket, key: AdmittedKey
+    async def _complete(
+        self, draft: StagePartnerVersion, algorithm: str, ticket: Ticket, key: AdmittedKey
     ) -> StagePartnerVersion:
         key_id = draft.key_id
         with self._store.view() as state:
@@ -137,10 +140,8 @@ class PartnerStaging:
         with VersionSecret(key.secret.reveal()) as material:
             text = write_ticket(material, key_id, algorithm, number, key.key_id)
             if ticket.text and not is_same(text, ticket.text):
-                link.dispute(ticket.qkd_key_id)
+                await self._proposer.execute(DisputePartnerKey(key.key_id))
                 raise _refuse_check(ticket)
-            if not ticket.text and link.is_disputed(ticket.qkd_key_id):
-                raise _refuse_unchecked(ticket)
             wrap = self._factory.wrap_imported if grade is Grade.IMPORTED else self._factory.wrap
             new = wrap(material, key_id, number, algorithm)
         return replace(
@@ -192,12 +193,4 @@ def _refuse_check(ticket: Ticket) -> QkmsError:
         "TICKET_REJECTED",
         f"QKD key {ticket.qkd_key_id} does not match the ticket: it is forged, or the KMEs have delivered "
         "different keys; compare it with the partner's, and if it is right, let the partner abort and draw again",
-    )
-
-
-def _refuse_unchecked(ticket: Ticket) -> QkmsError:
-    return QkmsError(
-        "TICKET_REJECTED",
-        f"QKD key {ticket.qkd_key_id} did not match an earlier ticket, so the partner may have a different key; "
-        "give the partner's whole ticket, or let the partner abort and draw again",
     )

@@ -35,11 +35,12 @@ def offer(world, qkd_key_id, number=0, key_id=KEY, partner="bank", **link):
 class TicketsInAnyOrder(LedgerMachine):
     """Tickets arrive twice, late, for another key, and after a loss of changes."""
 
-    COMMANDS = frozenset({c.StagePartnerVersion})
+    COMMANDS = frozenset({c.StagePartnerVersion, c.DisputePartnerKey})
 
     def __init__(self):
         super().__init__()
         self.used, self.staged, self.numbers, self.lowest = {}, {}, {KEY: [], "other": []}, 1
+        self.disputed = set()
 
     def beginning(self):
         return begin()
@@ -66,6 +67,14 @@ class TicketsInAnyOrder(LedgerMachine):
             self.do(command)
             self.used[qkd_key_id.lower()], self.staged[key_id] = (key_id, number), number
             self.numbers[key_id].append(number)
+
+    @rule(qkd_key_id=st.sampled_from("abcA"))
+    def dispute(self, qkd_key_id):
+        is_new = qkd_key_id.lower() not in {*self.used, *self.disputed}
+        self.do(c.DisputePartnerKey(qkd_key_id), changes=is_new)
+        self.disputed.add(qkd_key_id.lower())
+        if qkd_key_id.lower() not in self.used:
+            self.do(offer(self.world, qkd_key_id.swapcase()), "TICKET_REJECTED")
 
     @rule(aborts=st.booleans())
     @precondition(lambda self: self.staged)

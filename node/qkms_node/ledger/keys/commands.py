@@ -405,6 +405,16 @@ class SaltedMark(msgspec.Struct, frozen=True, array_like=True):
     check_value: bytes
 
 
+class DisputePartnerKey(Command, frozen=True, tag="dispute_partner_key"):
+    """Records that a QKD key did not match a partner's ticket."""
+
+    qkd_key_id: str
+
+    FACTS = Facts(
+        since=13, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=("qkd_key_id",)
+    )
+
+
 class SaltVersions(Command, frozen=True, tag="salt_versions"):
     """Replaces versions and marks by salted ones."""
 

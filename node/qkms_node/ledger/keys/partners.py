@@ -1,4 +1,4 @@
-"""The rule that stages a QKD key which a partner has too.
+"""The rules for a QKD key which a partner has too.
 
 A QKD key may be announced any number of times, and becomes at most one version: `State.partner_keys` keeps its
 key_ID for good. From then on the key gets no version that the partner lacks (`safeguards`).
@@ -8,7 +8,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from qkms_node.keys.grade import Grade, satisfies
-from qkms_node.ledger.commands import Outcome, StagePartnerVersion
+from qkms_node.ledger.commands import DisputePartnerKey, Outcome, StagePartnerVersion
 from qkms_node.ledger.history.rules import find_highest_importable
 from qkms_node.ledger.keys.conditions import (
     new_version,
@@ -28,6 +28,8 @@ from qkms_node.ledger.state import Refusal, State
 
 ALGORITHMS = ("AES_256_GCM", "CHACHA20_POLY1305", "HMAC_SHA256")
 """Those whose material is any 256 bits."""
+DISPUTED = "", 0
+"""In `State.partner_keys`, in place of a version: only a matching ticket may stage this QKD key."""
 
 
 @applies(StagePartnerVersion)
@@ -44,13 +46,22 @@ def stage_partner_version(state: State, command: StagePartnerVersion) -> Outcome
     return add_staged(state, key, version, command.voters, partner)
 
 
+@applies(DisputePartnerKey)
+def dispute_partner_key(state: State, command: DisputePartnerKey) -> Outcome:
+    """The key stays available, so that a forged ticket cannot use it up."""
+    if command.qkd_key_id.lower() in state.partner_keys:
+        return Outcome(state.revision, note="already known")
+    state.partner_keys[command.qkd_key_id.lower()] = DISPUTED
+    return Outcome(state.revision + 1, changed=True)
+
+
 def find_staged(state: State, key_id: str, partner_id: str, qkd_key_id: str) -> Outcome | None:
     """The version that a QKD key has become, or None if it is unused. Refuses if it was used for anything else."""
     key = state.key(key_id)
     if qkd_key_id in state.qkd_key_epochs or qkd_key_id.lower() in state.qkd_key_epochs:
         raise Refusal("TICKET_REJECTED", f"QKD key {qkd_key_id} belongs to a root of this cluster")
     place = state.partner_keys.get(qkd_key_id.lower())
-    if place is None:
+    if place is None or place == DISPUTED:
         return None
     version = state.versions.get(place) if place[0] == key_id else None
     if version is None or version.partner is None or version.partner.partner_id != partner_id:
@@ -64,6 +75,12 @@ def plan_version(state: State, command: StagePartnerVersion) -> VersionRecord:
     name, number = f"keys/{key.key_id}", next_number(state, key.key_id)
     _require_shareable(key, partner_id)
     require_enabled(key)
+    if command.numbered_here and state.partner_keys.get(command.partner.qkd_key_id.lower()) == DISPUTED:
+        raise Refusal(
+            "TICKET_REJECTED",
+            f"QKD key {command.partner.qkd_key_id} did not match an earlier ticket, so the partner may have a "
+            "different key; give the partner's whole ticket, or let the partner abort and draw again",
+        )
     if not command.numbered_here:
         _require_free(state, key, command.new.version, number)
         number = command.new.version

@@ -2,7 +2,6 @@
 
 import asyncio
 import re
-from collections import deque
 from collections.abc import Callable
 
 from qkms.access_patterns import PARTNERS
@@ -31,8 +30,6 @@ class PartnerLink:
         self.peer = PARTNERS + section.id
         """The name of the far end. No node can have it."""
         self._held: dict[str, asyncio.Task[AdmittedKey]] = {}
-        self._disputed: deque[str] = deque(maxlen=MAX_HELD)
-        """Outlasts the held keys, because some KMEs deliver a key again."""
 
     async def watch(self) -> None:
         """Samples the link forever, and follows a renewed certificate."""
@@ -57,15 +54,6 @@ class PartnerLink:
         except LinkError as error:
             raise self._explain(error, qkd_key_id) from None
         return key
-
-    def dispute(self, qkd_key_id: str) -> None:
-        """Notes that a key did not match a ticket. It stays held, so that a forged ticket cannot use it up."""
-        if not self.is_disputed(qkd_key_id):
-            self._disputed.append(qkd_key_id.lower())
-
-    def is_disputed(self, qkd_key_id: str) -> bool:
-        """Whether only a matching ticket may stage this key."""
-        return qkd_key_id.lower() in self._disputed
 
     def release(self, name: str) -> None:
         """Drops a held key, which wipes it."""
