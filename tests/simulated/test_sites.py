@@ -102,7 +102,10 @@ async def test_an_epoch_that_gets_stuck_half_way_is_not_activated(sim):
     links = sim.hosts["node-2"].node.base.links
     draw, links.draw = links.draw, fail_to_draw
     await sim.operator.rotate_root()
-    assert await sim.wait_until(lambda: 2 in sim.truth.roots and sim.truth.roots[2].state == EpochState.ABORTED)
+    await asyncio.sleep(8)
+    assert sim.truth.roots[2].state == EpochState.STAGED
+    assert "no key today" in await read_seeding(sim, "node-1"), "the leader says why, before it gives up"
+    assert await sim.wait_until(lambda: sim.truth.roots[2].state == EpochState.ABORTED)
     assert "no holder passed it on to node-3" in sim.truth.roots[2].reason
     assert "no key today" in sim.truth.roots[2].reason
     links.draw = draw

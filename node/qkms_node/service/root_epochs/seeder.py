@@ -216,7 +216,8 @@ class Seeder:
                 await self._abort(staged, _explain_timeout(staged, unsent, routes) or pending)
         else:
             missing = [f"site {site}" for site in behind] or sorted(set(staged.voters) - set(staged.confirmed))
-            self.waiting = pending or f"root epoch {staged.epoch} is on its way to {', '.join(missing)}"
+            reason = pending or f"root epoch {staged.epoch} is on its way to {', '.join(missing)}"
+            self.waiting = _add_trouble(reason, routes) if unsent else reason
 
     async def _abort_for_sites(self, staged: RootRecord, behind: dict[str, list[str]], routes: Routes) -> None:
         reason = "; ".join(
@@ -351,5 +352,10 @@ def _explain_timeout(staged: RootRecord, unsent: list[str], routes: Routes) -> s
     if not unsent:
         missing = sorted(set(staged.voters) - set(staged.confirmed))
         return f"no quorum confirmed in time; missing: {', '.join(missing)}" if missing else ""
+    return _add_trouble(f"no holder passed it on to {', '.join(unsent)} in time", routes)
+
+
+def _add_trouble(reason: str, routes: Routes) -> str:
+    """Another holder may be the one that passes the root on, and only it knows why that fails."""
     troubles = [f"at {node}, {report.trouble}" for node, report in routes.reports.items() if report.trouble]
-    return "; ".join((f"no holder passed it on to {', '.join(unsent)} in time", *sorted(troubles)[:1]))
+    return "; ".join((reason, *sorted(troubles)[:1]))
