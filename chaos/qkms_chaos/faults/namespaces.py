@@ -168,8 +168,7 @@ class NamespaceNetwork(Loopback):
         Cuts between hosts change in one transaction. Each host cuts its nodes off from its KME itself.
         """
         within = {pair for pair in self._cuts if self.host(pair[0]) == self.host(pair[1])}
-        addresses = sorted({(self.host(a), self.host(b)) for a, b in self._cuts - within})
-        rules = [f"ip saddr {sender} ip daddr {receiver} drop" for sender, receiver in addresses]
+        rules = sorted({rule for pair in self._cuts - within for rule in self._build_rules(*pair)})
         _run("nft", "-f", "-", data=_table("bridge", self._table, ("forward", "input", "output"), rules))
         for members in self._layout.sites.values():
             kmes = {kme: ports.etsi014 for kme, ports in self._layout.kme_ports.items() if kme in members}
@@ -177,6 +176,13 @@ class NamespaceNetwork(Loopback):
             rules += [f"tcp sport {kmes[sender]} drop" for sender, _ in sorted(within) if sender in kmes]
             table = _table("inet", self._table, ("input",), rules)
             _run(*self.inside(members[0], (_program("nft"), "-f", "-")), data=table)
+
+    def _build_rules(self, sender: str, receiver: str) -> list[str]:
+        """Drops all packets from one host to another. Between two KMEs only theirs: the nodes stay connected."""
+        hosts, kmes = f"ip saddr {self.host(sender)} ip daddr {self.host(receiver)}", self._layout.kme_ports
+        if sender in kmes and receiver in kmes:
+            return [f"{hosts} tcp dport {kmes[receiver].link} drop", f"{hosts} tcp sport {kmes[sender].link} drop"]
+        return [f"{hosts} drop"]
 
 
 def _table(family: str, name: str, hooks: Sequence[str], rules: Sequence[str]) -> str:
