@@ -46,6 +46,8 @@ class Bootstrap:
     def note_unknown(self, peer: str) -> None:
         """Records that a node of this cluster has dialed, and is not admitted here. Raises DiskFault."""
         core = self._core
+        if peer in core.members.configuration.members:  # it has dialed before the first tick, which admits it
+            return
         if not core.last_term and self._newcomer.active and peer not in self._newcomer.dialed_by:
             self._newcomer.note_dialed(peer)
             # An admitted member usually introduces it a moment later.
