@@ -96,7 +96,9 @@ def list_versions(python):
 
 
 def test_installed_versions_are_the_lower_bounds(install):
-    required = map(Requirement, DECLARED["dependencies"])
+    required = [
+        one for one in map(Requirement, DECLARED["dependencies"]) if not one.marker or one.marker.evaluate()
+    ]
     bounds = {one.name: Version(end.version) for one in required for end in one.specifier if end.operator == ">="}
     installed = list_versions(install(SDK_EXTRAS))
     assert {name: installed[name] for name in bounds} == bounds
