@@ -15,6 +15,8 @@ from typing import IO
 from qkms.fs.bounded import read_file
 from qkms.fs.text import keep_ascii
 
+_MFD_CLOEXEC = 1
+
 
 @dataclass(frozen=True, repr=False)
 class PemText:
@@ -70,7 +72,12 @@ def as_file(source: PemSource) -> Iterator[Path]:
 
 def _open_anonymous_file() -> IO[bytes]:
     """Opens a file without a name; on Linux it is in memory."""
-    if hasattr(os, "memfd_create"):  # missing in some portable builds of Python
+    if hasattr(os, "memfd_create"):
         return os.fdopen(os.memfd_create("pem"), "w+b")
+    import ctypes  # portable builds of Python lack that function, and a sandbox may have no writable /dev/shm
+
+    create = getattr(ctypes.CDLL(None), "memfd_create", None)
+    if create is not None and (descriptor := create(b"pem", _MFD_CLOEXEC)) >= 0:
+        return os.fdopen(descriptor, "w+b")
     memory = Path("/dev/shm")  # noqa: S108
     return tempfile.TemporaryFile(dir=memory if memory.is_dir() else None)

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
+from qkms.fs import pem
 from qkms.fs.text import decode, to_utf8
 from qkms.pki import authority
 from qkms.pki.development import DevelopmentPki, Identity, Material
@@ -103,3 +104,10 @@ def test_pem_works_however_it_was_saved(files, tmp_path, monkeypatch, save, memf
     theirs = other.issue(Identity("node", "node-2"))
     check_handshake(files.ca, theirs.certificate, theirs.private_key)
     check_handshake(files.ca, files.certificate, files.private_key)
+
+
+def test_pem_needs_no_writable_folder_on_a_python_without_memfd(monkeypatch):
+    monkeypatch.delattr("os.memfd_create", raising=False)
+    monkeypatch.delattr("tempfile.TemporaryFile")
+    with pem.as_file(pem.PemText(b"text\n")) as file:
+        assert "memfd:" in str(file.readlink())
