@@ -40,8 +40,14 @@ class Caller:
     """`issuers/ID` or `trustDomains/NAME`, if the credential derives from a platform identity."""
     address: str = ""
     """The IP address of the connection's other end, which may be a proxy."""
-    require_token: Callable[[], None] | None = None
-    """For a caller with a token: raises QkmsError once that has ended. One request may make many calls."""
+    require_token: Callable[[], float] | None = None
+    """For a caller with a token: returns when that expires, or raises QkmsError once it has ended.
+
+    One request may make many calls."""
+
+    def was_renewed(self, now_s: float) -> bool:
+        """Whether the caller has a token that has been extended beyond this time. Raises like `require_token`."""
+        return self.require_token is not None and self.require_token() > now_s
 
     def describe_expiry(self) -> str:
         """Tells a caller whose credential has expired what to do."""

@@ -266,7 +266,7 @@ class Pipeline:
         caller = call.caller
         if not caller.principal:
             call.error = Unidentified(caller.problem)
-        elif caller.expires_s <= time.time() and caller.require_token is None:  # a token can be renewed
+        elif caller.expires_s <= (now_s := time.time()) and not caller.was_renewed(now_s):
             call.error = Unidentified(caller.describe_expiry())
         if call.error is not None:
             raise call.error

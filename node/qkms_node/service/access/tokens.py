@@ -212,12 +212,16 @@ class Tokens:
         """
         return self._find_valid(token_id(hash_token(token)))
 
-    def require_valid(self, token: TokenRecord) -> None:
-        """Raises Unidentified if a token that `find_valid` has returned has ended since; QkmsError TOO_STALE."""
+    def require_valid(self, token: TokenRecord) -> float:
+        """Returns when a token from `find_valid` expires now, in seconds since 1970.
+
+        Raises Unidentified if it has ended since, and QkmsError TOO_STALE.
+        """
         current = self._find_valid(token.token_id)
         if current is None or current.principal != token.principal:
             # Vault Agent and Vault Proxy log in again on the first two words.
             raise Unidentified(f"invalid token: tokens/{token.token_id} ended during this request; log in again")
+        return current.expire_ms / 1000
 
     def _find_valid(self, name: str) -> TokenRecord | None:
         if not self._freshness.within(self._freshness.bound_s):
