@@ -18,7 +18,6 @@ Pure; used by clients and nodes. Files and access control are handled elsewhere.
 
 import hashlib
 import json
-from binascii import hexlify
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
@@ -108,7 +107,7 @@ def extend(head: Head, records: Iterable[bytes]) -> tuple[list[bytes], Head]:
         number += 1
         body = b'{"n":%d,%b' % (number, text)
         digest = _link(digest, body)
-        lines.append(b'%b%b%b"}' % (body[:-1], _MARK, hexlify(digest)))
+        lines.append(b'%b%b%b"}' % (body[:-1], _MARK, digest.hex().encode()))
     return lines, Head(number, digest)
 
 

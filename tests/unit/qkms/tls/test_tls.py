@@ -354,7 +354,7 @@ def test_reloader_retries_after_a_transient_read_error(tmp_path, monkeypatch):
     reloader = Reloader([ca], lambda: tls.client_context([ca]), problems.append)
     new.write_bytes(OLD_ROOT.pem.content)
     new.rename(ca)
-    with patch("pathlib.Path.read_bytes", side_effect=OSError(errno.EIO, "I/O error")):
+    with patch("qkms.fs.pem.read_file", side_effect=OSError(errno.EIO, "I/O error")):
         assert all(reloader.get_current().verify([GOOD.der]) for _ in range(2))
     assert not reloader.get_current().verify([GOOD.der])
     assert reloader.get_current() is reloader.get_current()
