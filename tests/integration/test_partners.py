@@ -100,7 +100,7 @@ def test_two_banks_follow_the_page(banks):
     for bank, partner in (("bank-a", "bank-b"), ("bank-b", "bank-a")):
         banks.run(bank, "true")
         banks.shell.wait_until(links, rf"^node-1 +partners/{partner} +kme-. +UP +2.00% .* [1-9]\d+ +\d+%")
-    assert "partner bank-a: usable at node-1" in banks.run("bank-b", "qkms status")
+        banks.shell.wait_until("qkms status", rf"^partner {partner}: usable at node-1$")  # once it has a leader
 
     blocks = (
         block.replace("--no-version", "--no-version --max-staleness 1s")
