@@ -4,6 +4,7 @@ import asyncio
 import re
 import uuid
 from collections.abc import Callable, Sequence
+from operator import attrgetter
 from typing import Any, Generic
 
 from qkms_node.api.caller import ANONYMOUS, Caller
@@ -61,8 +62,10 @@ class Call(Trail, Generic[Request, Response]):
     slot: Budget | None = None
     held_bytes = 0
     is_work = False
-    followers: Sequence["Call[Any, Any]"] = ()
-    """The later items of its run (`api.runs`). They are audited, counted and delivered with it."""
+    position = 0
+    """In its batch."""
+    followers: Sequence[Request] = ()
+    """The requests of the later items of its run (`api.runs`). They are audited, counted and delivered with it."""
 
     def __init__(
         self, caller: Caller, operation: Operation[Request, Response], request: Request, size: int = 0
@@ -87,6 +90,15 @@ class Call(Trail, Generic[Request, Response]):
         del self.response
         return response
 
+    def repeat(
+        self, position: int, request: Request, response: Response, followers: Sequence[Request]
+    ) -> "Call[Request, Response]":
+        """A finished call for like items, with the trail of this one."""
+        call = object.__new__(type(self))
+        vars(call).update(vars(self))
+        call.position, call.request, call.response, call.followers = position, request, response, followers
+        return call
+
     def cancel(self) -> None:
         """Ends the call if it waits; it may have had an effect. `done` is then not called."""
         if self.task is not None:
@@ -97,7 +109,7 @@ class Call(Trail, Generic[Request, Response]):
         given: str = self.request_id
         if not given and (field := _DESCRIBED[type(self.request)][1]):
             given = getattr(self.request, field)
-        return given if given and _ID.fullmatch(given) else ""
+        return _screen_id(given)
 
     def build_record(self, time_ms: int, code: str) -> dict[str, Any]:
         """The audit record. Of the request it has only names and ids, and only if they are well-formed."""
@@ -134,10 +146,14 @@ class Call(Trail, Generic[Request, Response]):
     def build_records(self, time_ms: int, code: str) -> list[dict[str, Any]]:
         """The audit records of the call and its followers. They differ only in the ids that the caller gave."""
         first = self.build_record(time_ms, code)
-        if not (self.followers and _DESCRIBED[type(self.request)][1]):
+        if not (self.followers and (field := _DESCRIBED[type(self.request)][1])):
             return [first] * (1 + len(self.followers))
-        ids = [follower.read_request_id() for follower in self.followers]
-        return [first] + [first if each == first["request_id"] else first | {"request_id": each} for each in ids]
+        own, ids = first["request_id"], map(attrgetter(field), self.followers)
+        return [first] + [first if each == own else first | {"request_id": _screen_id(each)} for each in ids]
+
+
+def _screen_id(given: str) -> str:
+    return given if given and _ID.fullmatch(given) else ""
 
 
 def read_left_site(caller: Caller, text: str) -> str:
@@ -160,11 +176,13 @@ def resource_of(request: object) -> str:
 
 
 class _Descriptions(dict[type, tuple[list[tuple[str, str]], str]]):
-    """Which of the resource fields a protobuf message or dataclass has, and the field with its id, if any."""
+    """Which of the resource fields a type of request has, and the field with its id, if any."""
 
     def __missing__(self, kind: Any) -> tuple[list[tuple[str, str]], str]:
-        is_message = hasattr(kind, "DESCRIPTOR")
-        fields = kind.DESCRIPTOR.fields_by_name if is_message else getattr(kind, "__dataclass_fields__", ())
+        if hasattr(kind, "DESCRIPTOR"):
+            fields = kind.DESCRIPTOR.fields_by_name
+        else:
+            fields = getattr(kind, "__dataclass_fields__", ()) or getattr(kind, "__struct_fields__", ())
         id_field = next((name for name in ("request_id", "correlation_id") if name in fields), "")
         self[kind] = [pair for pair in _RESOURCE_FIELDS.items() if pair[0] in fields], id_field
         return self[kind]

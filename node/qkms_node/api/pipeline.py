@@ -10,7 +10,7 @@ a task, and all calls that end in one turn of the event loop share one write of 
 import asyncio
 import time
 import uuid
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping
 from contextlib import aclosing, contextmanager, suppress
 from contextvars import copy_context
 from functools import partial
@@ -20,13 +20,14 @@ import structlog
 
 from qkms_node.access import witnesses
 from qkms_node.access.revocations import RevocationCheck
+from qkms_node.api.batch import Batch
 from qkms_node.api.call import Call
 from qkms_node.api.caller import Caller
 from qkms_node.api.convert.fields import duration_text
 from qkms_node.api.limiter import Limiter
 from qkms_node.api.operations import Audited, Operation, Request, Response
 from qkms_node.api.reporting import Reporter
-from qkms_node.api.runs import answer_followers, can_lead
+from qkms_node.api.runs import Leaders
 from qkms_node.api.turns import Account, choose_account
 from qkms_node.audit.call_log import CallLog
 from qkms_node.audit.trail import Barrier, NotedDecision, trail
@@ -132,40 +133,39 @@ class Pipeline:
         """Like `run`."""
         return await self.run(Call(caller, operation, request, size))
 
-    async def run_all(self, calls: Sequence[AnyCall], *, holds_slot: bool = False) -> None:
-        """Runs the calls of one batch, until each has its response or error.
+    async def run_batch(self, batch: Batch) -> list[Any]:
+        """Returns the response or QkmsError of each item.
 
         The limits apply to the batch as a whole: raises QkmsError RESOURCE_EXHAUSTED, and then nothing has run.
-        `holds_slot`: the batch is a call itself.
         """
-        if len(calls) == 1 and not holds_slot:
-            await self._finish(calls[0])
-            return
-        first, delivered, left = calls[0], self._loop.create_future(), len(calls)
-        batch: AnyCall = Call(first.caller, first.operation, None)
-        batch.bytes, batch.is_item = sum(call.bytes for call in calls), holds_slot
+        if len(batch.items) == 1 and batch.outer is None:
+            await self._finish(only := batch.build_call(0))
+            return [only.error or only.take_response()]
+        whole: AnyCall = Call(batch.caller, batch.items[0][0], None)
+        whole.bytes, whole.is_item = batch.estimate_bytes(), batch.outer is not None
         try:
-            self._limit(batch)
+            self._limit(whole)
         except QkmsError as error:
-            if holds_slot:
+            if batch.outer is not None:
                 raise
-            first.refuse(error)
+            (first := batch.build_call(0)).refuse(error)
             await self.run(first)  # audits the refusal, and raises it
+        delivered, left, waiting = self._loop.create_future(), len(batch.items), list[AnyCall]()
 
-        def count_down(call: AnyCall) -> None:
+        def collect(call: AnyCall) -> None:
             nonlocal left
-            left -= 1 + len(call.followers)
+            left -= batch.collect(call)
             if not left and not delivered.done():
                 delivered.set_result(None)
 
         try:
-            await self._turns.run((first.caller.principal, "large"), self._submit_items(calls, count_down))
+            await self._turns.run((batch.caller.principal, "large"), self._submit_items(batch, collect, waiting))
             await delivered
         finally:
-            self._release(batch)
-            if left:
-                for call in calls:
-                    call.cancel()
+            self._release(whole)
+            for call in waiting:
+                call.cancel()
+        return batch.results
 
     async def stream(self, call: AnyCall, send: Callable[[Any], Awaitable[None]]) -> None:
         """Runs a streaming operation, and sends what it yields unless that is None. Raises only QkmsError.
@@ -233,32 +233,36 @@ class Pipeline:
         finally:
             call.cancel()
 
-    async def _submit_items(self, calls: Sequence[AnyCall], done: Callable[[AnyCall], None]) -> None:
+    async def _submit_items(self, batch: Batch, done: Callable[[AnyCall], None], waiting: list[AnyCall]) -> None:
+        """Adds the calls that do not end at once to `waiting`."""
         queued: set[asyncio.Task[None]] = set()
-        barrier, has_waited, position = Barrier(), False, 0
+        barrier, has_waited, position, leaders = Barrier(), False, 0, None
         begun_s, waited_s = self._loop.time(), 0.0
-        while position < len(calls):
-            call, is_unchanged = calls[position], self._refusals.watch()
+        while position < len(batch.items):
+            if leaders is None or not leaders.is_valid():
+                leaders = Leaders(self._refusals.watch())
+            call = batch.build_call(position, waited_s)
             call.is_item, call.bytes, call.barrier = True, 0, barrier
             call.shared_steps = () if call.operation.forms_runs else None
-            if waited_s and call.timeout_s is not None:  # or slow items could outlast the batch's own deadline
-                call.timeout_s = max(0.0, call.timeout_s - waited_s)
             self.submit(call, done)
+            leaders.offer(call)
             position += 1
-            if can_lead(call):
-                later = map(calls.__getitem__, range(position, len(calls)))
-                call.followers = answer_followers(call, later, is_unchanged, self._turns.is_over)
-                self._reporter.in_flight += len(call.followers)
-                position += len(call.followers)
-            elif call.task is not None and barrier.is_asked_for and not has_waited:
-                await asyncio.wait([call.task], timeout=BARRIER_WAIT_S)
-                has_waited, waited_s = True, self._loop.time() - begun_s
-            if call.task is not None and (call.is_work or self._is_tracing):
-                queued.add(call.task)
+            for run in leaders.follow(batch, position, self._turns.is_over):
+                self._reporter.in_flight += 1 + len(run.followers)
+                position += 1 + len(run.followers)
+                self._end(run)
+            if call.task is not None:
+                waiting.append(call)
+                if call.is_work or self._is_tracing:
+                    queued.add(call.task)
+                if barrier.is_asked_for and not has_waited:
+                    await asyncio.wait([call.task], timeout=BARRIER_WAIT_S)
+                    leaders, has_waited, waited_s = None, True, self._loop.time() - begun_s
             if len(queued) >= QUEUED_ITEMS:
                 _, queued = await asyncio.wait(queued, return_when=asyncio.FIRST_COMPLETED)
-                waited_s = self._loop.time() - begun_s
+                leaders, waited_s = None, self._loop.time() - begun_s
             elif self._turns.is_over():
+                leaders = None
                 await asyncio.sleep(0)
 
     def _admit(self, call: AnyCall) -> None:
@@ -410,9 +414,6 @@ class Pipeline:
         for call in calls:
             if isinstance(audit_failure, QkmsError):
                 call.error = _unaudited(call, audit_failure)
-                for follower in call.followers:
-                    follower.error = call.error
-                    del follower.response
             if call.error is not None:
                 call.error.metadata |= self._hint(call.error)
                 vars(call).pop("response", None)  # one that is withheld
@@ -423,8 +424,6 @@ class Pipeline:
                 self._release(call)
             call.done(call)
             del call.done, call.request  # `done` may hold the call's task, whose context holds the call
-            if call.barrier is not None:
-                call.followers, call.shared_steps = (), None
 
     def _release(self, call: AnyCall) -> None:
         if call.slot is not None:

@@ -31,10 +31,6 @@ class Barrier:
     is_passed: bool = False
 
 
-class Unlike(Exception):
-    """An item needs something that the first item of its run did not."""
-
-
 class Trail:
     """The state of one call that the layers below the pipeline share."""
 
@@ -64,25 +60,19 @@ class Trail:
     """What the call has waited for (`service.work.waiting`)."""
     barrier: Barrier | None = None
     """Of the batch that the call belongs to."""
-    shared_steps: tuple[tuple[object, object, Any], ...] | None = None
-    """The function, arguments and result of each (`service.work.sharing`). None: the call cannot lead a run."""
-    is_followed = False
-    """Whether later items of the batch now use this trail (`api.runs`). They may add nothing to it."""
-    repeated_steps = 0
-    """How many of the shared steps the latest of them has asked for."""
+    shared_steps: tuple[tuple[Hashable, Any], ...] | None = None
+    """The question and answer of each (`service.work.sharing`). None: the call cannot lead a run."""
 
     def __init__(self) -> None:
         self.decisions: list[NotedDecision] = []
         """At most 64, or 256 with denials."""
 
     def stand_alone(self) -> None:
-        """The call needs something for itself, outside a shared step. Raises Unlike if it is part of a run."""
-        if self.is_followed:
-            raise Unlike
+        """The call needs something for itself, outside a shared step, so it can neither lead nor follow."""
         self.shared_steps = None
 
     def note(self, decision: NotedDecision, context_keys: Collection[str] = ()) -> None:
-        """Adds a decision unless it repeats an earlier one. Raises Unlike."""
+        """Adds a decision unless it repeats an earlier one."""
         if self.shared_steps is not None:
             self.stand_alone()
         if context_keys:

@@ -12,13 +12,14 @@ from qkms.errors import InvalidInput
 
 HASH_BYTES = 32
 MAX_OUTPUT = 255 * HASH_BYTES
+_SHA256 = SHA256()
 
 Octets = bytes | bytearray | memoryview
 
 
 def extract(salt: Octets, ikm: Octets) -> bytes:
     """HKDF-Extract: a pseudorandom key of 32 bytes. An empty salt means 32 zero bytes (RFC 5869, 2.2)."""
-    return HKDF.extract(SHA256(), bytes(salt) or None, ikm)
+    return HKDF.extract(_SHA256, bytes(salt) or None, ikm)
 
 
 def expand(prk: Octets, info: bytes, length: int) -> bytes:
@@ -41,7 +42,7 @@ class Expander:
 
     def __init__(self, prk: Octets) -> None:
         _require_key(prk)
-        self._new_mac = HMAC(bytes(prk), SHA256()).copy
+        self._new_mac = HMAC(bytes(prk), _SHA256).copy
 
     def first_block(self, info: bytes) -> bytes:
         """The first 32 bytes of the output."""
@@ -65,4 +66,4 @@ def _expansion(prk: Octets, info: bytes, length: int) -> HKDFExpand:
     _require_key(prk)
     if not 1 <= length <= MAX_OUTPUT:
         raise InvalidInput(f"HKDF-Expand returns 1 to {MAX_OUTPUT} bytes, not {length}")
-    return HKDFExpand(algorithm=SHA256(), length=length, info=info)
+    return HKDFExpand(algorithm=_SHA256, length=length, info=info)

@@ -6,14 +6,15 @@ sent as they complete, in any order.
 """
 
 import asyncio
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Iterable
 from contextlib import aclosing
 from functools import partial
 from typing import Any
 
 from qkms.batchable import BY_FIELD, MAX_BATCH_CALLS
 from qkms.v1 import crypto_pb2 as pb
-from qkms_node.api.call import CALL_BYTES, Call
+from qkms_node.api.batch import Batch, Item, build_call
+from qkms_node.api.call import Call
 from qkms_node.api.caller import Caller
 from qkms_node.api.convert.header import Headers
 from qkms_node.api.errors import status_message
@@ -58,18 +59,13 @@ class BatchHandlers(Handlers):
         count = len(request.calls)
         if not 1 <= count <= MAX_BATCH_CALLS:
             raise InvalidField("calls", f"has {count} calls; a batch takes 1 to {MAX_BATCH_CALLS}")
-        items = [self._build_call(caller, item, request.timeout_ms, self.Batch) for item in request.calls]
-        room = MAX_ANSWER_BYTES
-        for _, call in items:  # a call whose response is known not to fit does not run
-            if call.cost > room:
-                call.error, call.bytes = _full(), CALL_BYTES
-            else:
-                room -= call.cost
-        await self._pipeline.run_all([call for _, call in items], holds_slot=True)
+        fields, items = zip(*[self._read_item(call, self.Batch) for call in request.calls], strict=True)
+        batch = Batch(caller, _refuse_excess(items), _get_outer_call(), _read_timeout(request))
+        results = await self._pipeline.run_batch(batch)
         response = pb.BatchResponse(header=self._headers.make(STALE_OK))
         add = response.answers.add
-        for field, call in items:
-            _fill(add(), field, call)
+        for field, result in zip(fields, results, strict=True):
+            _fill(add(), field, result)
         if response.ByteSize() > MAX_ANSWER_BYTES:
             _trim(response)
         return response
@@ -85,18 +81,19 @@ class BatchHandlers(Handlers):
         def answer(number: int, field: str, call: AnyCall) -> None:
             running.discard(call)
             response = pb.StreamResponse(id=number)
-            _fill(response.answer, field, call)
+            _fill(response.answer, field, call.error or call.take_response())
             unsent.put(response)
 
         async def read_calls() -> None:
             async with aclosing(requests):
                 await free.acquire()
                 async for request in requests:
-                    field, call = self._build_call(caller, request.call, request.timeout_ms, self.Stream)
+                    field, item = self._read_item(request.call, self.Stream)
+                    call = build_call(caller, item, _get_outer_call(), _read_timeout(request))
                     call.is_item, call.bytes = True, call.bytes + 2 * request.ByteSize()
                     running.add(call)
                     self._pipeline.submit(call, partial(answer, request.id, field))
-                    del request, call  # an idle stream holds no plaintext
+                    del request, item, call  # an idle stream holds no plaintext
                     await free.acquire()
 
         reader = asyncio.create_task(read_calls())
@@ -121,21 +118,11 @@ class BatchHandlers(Handlers):
             raise QkmsError("SHUTTING_DOWN", "this node is shutting down; continue on another node", 0.1)
         reader.result()
 
-    def _build_call(
-        self, caller: Caller, item: pb.CryptoCall, timeout_ms: int, outer_operation: Operation[Any, Any]
-    ) -> tuple[str, AnyCall]:
-        field = item.WhichOneof("call") or ""
-        if field:
-            call = Call(caller, self._by_field[field], getattr(item, field))
-        else:
-            call = Call(caller, outer_operation, None)
-            call.error = InvalidField(
-                "call", "is missing or unknown; set the request of a method that this node supports"
-            )
-        call.timeout_s = (timeout_ms or DEFAULT_TIMEOUT_MS) / 1000
-        if isinstance(outer := trail.get(), Call):
-            call.traceparent, call.left_site = outer.traceparent, outer.left_site
-        return field, call
+    def _read_item(self, call: pb.CryptoCall, outer: Operation[Any, Any]) -> tuple[str, Item]:
+        if field := call.WhichOneof("call"):
+            return field, (self._by_field[field], getattr(call, field), None)
+        problem = "is missing or unknown; set the request of a method that this node supports"
+        return "", (outer, None, InvalidField("call", problem))
 
 
 class _Unsent:
@@ -169,11 +156,34 @@ class _Unsent:
             self._count(-self._queue.get_nowait()[1])
 
 
-def _fill(answer: pb.CryptoAnswer, field: str, call: AnyCall) -> None:
-    if call.error is not None:
-        answer.status.CopyFrom(status_message(call.error))
+def _get_outer_call() -> AnyCall:
+    call = trail.get()
+    assert isinstance(call, Call)
+    return call
+
+
+def _read_timeout(request: pb.BatchRequest | pb.StreamRequest) -> float:
+    return (request.timeout_ms or DEFAULT_TIMEOUT_MS) / 1000
+
+
+def _refuse_excess(items: Iterable[Item]) -> list[Item]:
+    """An item whose response is known not to fit does not run."""
+    checked, room = list(items), MAX_ANSWER_BYTES
+    for position, (operation, request, _) in enumerate(checked):
+        if operation.cost is None:
+            continue
+        if (cost := operation.cost(request)) > room:
+            checked[position] = operation, request, _full()
+        else:
+            room -= cost
+    return checked
+
+
+def _fill(answer: pb.CryptoAnswer, field: str, result: Any) -> None:
+    if isinstance(result, QkmsError):
+        answer.status.CopyFrom(status_message(result))
     else:
-        getattr(answer, BY_FIELD[field].answer_field).CopyFrom(call.take_response())
+        getattr(answer, BY_FIELD[field].answer_field).CopyFrom(result)
 
 
 def _trim(response: pb.BatchResponse) -> None:

@@ -1,6 +1,6 @@
 """The forms of cryptographic methods that only Vault's transit API has: it names hashes, and exports in clear."""
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from qkms_node.api.caller import Caller
 from qkms_node.api.convert import fields
@@ -12,6 +12,7 @@ from qkms_node.keys.hashes import HASHES, compute_hash
 from qkms_node.keys.transit_signatures import TransitOptions as TransitOptions
 from qkms_node.service.crypto.exportable import ExportableKeys
 from qkms_node.service.crypto.macs import Macs
+from qkms_node.service.crypto.opaque import Opaque
 from qkms_node.service.crypto.signing import Signed as Signed
 from qkms_node.service.crypto.signing import Signing
 
@@ -28,8 +29,7 @@ IN_PKCS8 = {name for name, encoding in ENCODINGS.items() if isinstance(encoding,
 """The algorithms whose material is exported as PKCS #8."""
 
 
-@dataclass(slots=True, repr=False)
-class Message:
+class Message(Opaque):
     """Data to sign, authenticate or verify. `proof`: the signature or MAC to verify."""
 
     name: str
@@ -40,7 +40,7 @@ class Message:
     proof: bytes = b""
     former_hash: str = ""
     """Of a MAC: replaces `hash_name` for keys without Vault's defaults."""
-    options: TransitOptions = field(default_factory=TransitOptions)
+    options: TransitOptions = TransitOptions()
     derivation: bytes = b""
     """The context of a derived key for signatures."""
 

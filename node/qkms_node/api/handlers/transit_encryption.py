@@ -1,11 +1,10 @@
 """The forms of Encrypt, Decrypt, Rewrap and GenerateDataKey in Vault's transit API."""
 
-from dataclasses import dataclass
-
 from qkms_node.api.caller import Caller
 from qkms_node.api.convert import fields
 from qkms_node.api.operations import Handlers, read
 from qkms_node.errors import InvalidField
+from qkms_node.service.crypto.opaque import Opaque
 from qkms_node.service.crypto.transit_encryption import Item as Item
 from qkms_node.service.crypto.transit_encryption import Result as Result
 from qkms_node.service.crypto.transit_encryption import TransitEncryption
@@ -14,8 +13,7 @@ MAX_CONTEXT_BYTES = 32_766
 """A multiple of 3, so that the length in base64 tells."""
 
 
-@dataclass(slots=True, repr=False)
-class ItemRequest:
+class ItemRequest(Opaque):
     """`data`: a plaintext or ciphertext. `size`: of a data key, in bytes."""
 
     name: str

@@ -95,8 +95,10 @@ def read_bytes(body: Body, name: str) -> bytes:
 
 def decode_base64(name: str, value: str) -> bytes:
     """Decodes padded base64. Like Go, it skips line breaks, which `base64` adds in a shell."""
+    if "\n" in value or "\r" in value:
+        value = value.replace("\n", "").replace("\r", "")
     try:  # msgspec takes a seventh of the time of binascii, during which the event loop waits
-        return msgspec.convert(value.replace("\n", "").replace("\r", ""), bytes)
+        return msgspec.convert(value, bytes)
     except (msgspec.ValidationError, UnicodeError):
         raise InvalidField(name, "is not base64") from None
 

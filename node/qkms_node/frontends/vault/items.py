@@ -3,9 +3,9 @@
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from qkms_node.api.call import Call
+from qkms_node.api.batch import Batch, Item
 from qkms_node.api.operations import Operation, Request, Response
-from qkms_node.errors import InvalidField, QkmsError
+from qkms_node.errors import InvalidField, QkmsError, detach
 from qkms_node.frontends.declarations import Declaration
 from qkms_node.frontends.vault import fields
 from qkms_node.frontends.vault.fields import Body
@@ -74,16 +74,15 @@ class Items:
     ) -> Results:
         """The first half of `serve`."""
         fields.integer(call.body, PARTIAL_STATUS)  # a wrong value must fail before the work
-        calls: list[Call[Any, Response]] = []
+        items: list[Item] = []
         for item in self.read(call):
             try:
                 is_plain = item is call.body or self._honoured.issuperset(item)
-                calls.append(Call(call.caller, operation, decode(item if is_plain else self._admit(item))))
+                items.append((operation, decode(item if is_plain else self._admit(item)), None))
             except QkmsError as error:
-                calls.append(Call(call.caller, operation, None))
-                calls[-1].refuse(error)
-        await call.api.pipeline.run_all(calls)
-        return [each.error or encode(each.take_response()) for each in calls]
+                items.append((operation, None, detach(error)))
+        results = await call.api.pipeline.run_batch(Batch(call.caller, items))
+        return [each if isinstance(each, QkmsError) else encode(each) for each in results]
 
     def respond(self, call: VaultRequest, results: Results) -> Envelope:
         """The second half of `serve`."""
@@ -99,11 +98,9 @@ class Items:
                 raise valid[0].copy()
         if beside := [name for name in self.declared.honoured if call.body.get(name) not in (None, "", 0, "0")]:
             call.warnings.append(f"Ignored beside batch_input, whose items have their own: [{' '.join(beside)}]")
-        shown = [
-            ({**self._failed, "error": result.message} if isinstance(result, QkmsError) else result)
-            | {"reference": item.get("reference") or ""}
-            for item, result in zip(items, results, strict=True)
-        ]
+        shown = [{**self._failed, "error": r.message} if isinstance(r, QkmsError) else r for r in results]
+        for item, result in zip(items, shown, strict=True):
+            result["reference"] = item.get("reference") or ""
         return Envelope({"batch_results": shown}, self._choose_status(call, errors, len(results)))
 
     def _admit(self, item: Body) -> Body:

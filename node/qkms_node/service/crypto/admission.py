@@ -3,7 +3,7 @@
 The use cases of this package are synchronous, and wait through `service.work.waiting`. A call that has waited runs
 again, so the guard decides on the state that the call is answered from.
 
-In a run of like items (`api.runs`), only the first one is admitted here, and the others get its answer.
+Of the like items of a batch (`api.runs`), only the first is admitted here, and the others get its answer.
 """
 
 import asyncio
@@ -76,13 +76,6 @@ class KeyUseCases:
             self._wait_until_fresh(key_id, number, wanted)
             barrier.is_passed = True
         return selection, LINEARIZABLE
-
-    @shared
-    def _require_still(
-        self, principal: str, action: str, key_id: str, context: tuple[str, ...], grade: int
-    ) -> None:
-        """Decides again for another version or context, and takes no second token."""
-        self._guard.still(principal, action, key_id, context, grade)
 
     def _wait_until_fresh(
         self, key_id: str, number: int, wanted: Consistency | None, step: str = "fresh"

@@ -27,7 +27,7 @@ from qkms_node.service.crypto.formats import (
     is_derived,
     require_native,
 )
-from qkms_node.service.keys.versions import Selection, Usable
+from qkms_node.service.keys.versions import Usable
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Consistency
 from qkms_node.service.work.sharing import shared
 
@@ -58,20 +58,23 @@ class Encryption(KeyUseCases):
         wanted: Consistency | None,
     ) -> tuple[bytes, VersionRecord, Consistency]:
         """Encrypts under the primary version."""
-        selection, effective = self._admit(principal, "crypto.encrypt", key_id, 0, wanted, context)
         if len(plaintext) > MAX_BYTES:
+            self._admit(principal, "crypto.encrypt", key_id, 0, wanted, context)  # a refusal takes precedence
             raise refuse_size(len(plaintext), MAX_BYTES)
-        write, version = self._prepare_to_encrypt(selection, tuple(context))
+        write, version, effective = self._prepare_to_encrypt(principal, key_id, tuple(context), wanted)
         return write(plaintext, context, aad), version, effective
 
     @shared
-    def _prepare_to_encrypt(self, selection: Selection, context: tuple[str, ...]) -> tuple[Write, VersionRecord]:
+    def _prepare_to_encrypt(
+        self, principal: str, key_id: str, context: tuple[str, ...], wanted: Consistency | None
+    ) -> tuple[Write, VersionRecord, Consistency]:
+        selection, effective = self._admit(principal, "crypto.encrypt", key_id, 0, wanted, context)
         used = self._versions.to_protect(selection, ENCRYPTION, "encrypt")
         require_context(used, context)
         if used.key.algorithm not in SYMMETRIC:
-            return partial(self._encrypt_to_public_key, used), used.version
+            return partial(self._encrypt_to_public_key, used), used.version, effective
         require_native(used, "encrypt")
-        return self._build_writer(used), used.version
+        return self._build_writer(used), used.version, effective
 
     def decrypt(
         self,
@@ -130,24 +133,38 @@ class Encryption(KeyUseCases):
             plaintext = source.derived.cipher(context).decrypt(ciphertext, aad)
         except (CiphertextMalformed, CiphertextRejected) as error:
             raise refuse_ciphertext(error, selection.key) from error
+        write, target = self._prepare_to_rewrap(principal, key_id, tuple(context))
+        if target.version != number:
+            ciphertext = write(plaintext, context, aad)
+        return ciphertext, number, target, effective
+
+    @shared
+    def _prepare_to_rewrap(
+        self, principal: str, key_id: str, context: tuple[str, ...]
+    ) -> tuple[Write, VersionRecord]:
         target = self._versions.to_protect(self._versions.select(key_id), SYMMETRIC, "rewrap")
         require_native(target, "rewrap")
         require_context(target, context, REWRAP_ADVICE)
-        self._require_still(principal, "crypto.rewrap", key_id, tuple(context), int(target.version.grade))
-        if target.version.version != number:
-            ciphertext = self._build_writer(target)(plaintext, context, aad)
-        return ciphertext, number, target.version, effective
+        self._guard.still(principal, "crypto.rewrap", key_id, context, int(target.version.grade))
+        return self._build_writer(target), target.version
 
     def data_key(
         self, principal: str, key_id: str, context: Context, wanted: Consistency | None
     ) -> tuple[bytes, bytes, VersionRecord, Consistency]:
         """Generates a data key; returns it in clear and encrypted under the key."""
+        write, version, effective = self._prepare_data_keys(principal, key_id, tuple(context), wanted)
+        plaintext = os.urandom(DATA_KEY_BYTES)
+        return plaintext, write(plaintext, context, b""), version, effective
+
+    @shared
+    def _prepare_data_keys(
+        self, principal: str, key_id: str, context: tuple[str, ...], wanted: Consistency | None
+    ) -> tuple[Write, VersionRecord, Consistency]:
         selection, effective = self._admit(principal, "crypto.data_key", key_id, 0, wanted, context)
         used = self._versions.to_protect(selection, SYMMETRIC, "generate data key")
         require_native(used, "generate data key")
         require_context(used, context)
-        plaintext = os.urandom(DATA_KEY_BYTES)
-        return plaintext, self._build_writer(used)(plaintext, context, b""), used.version, effective
+        return self._build_writer(used), used.version, effective
 
     def derive(
         self, principal: str, key_id: str, number: int, context: Context, length: int, wanted: Consistency | None

@@ -5,7 +5,6 @@ Vault's format encrypt, RSA keys rewrap and generate data keys, and the limits a
 """
 
 import os
-from dataclasses import dataclass
 from functools import partial
 
 from qkms.errors import CiphertextMalformed, CiphertextRejected
@@ -30,6 +29,7 @@ from qkms_node.service.crypto.encryption import (
     require_unbound,
     require_version,
 )
+from qkms_node.service.crypto.opaque import Opaque
 from qkms_node.service.keys.versions import Selection, Usable
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Consistency
 from qkms_node.service.work.sharing import shared
@@ -38,8 +38,7 @@ MAX_PLAINTEXT_BYTES = 2 << 20
 _EARLIER_CONTEXT_CHARACTERS = 256
 
 
-@dataclass(slots=True, repr=False)
-class Item:
+class Item(Opaque):
     """What a request says about a message. `context`: empty, or the one pair `formats.VAULT_PAIR`.
 
     `source`: the version of the ciphertext. `target`: the version that encrypts; 0: the primary one.
@@ -53,8 +52,7 @@ class Item:
     oaep: bool = False
 
 
-@dataclass(slots=True, repr=False)
-class Result:
+class Result(Opaque):
     """`ignored_context`: the caller has sent a context that the ciphertext is not bound to.
 
     `ignored_padding`: it has named a padding, and the key has none.
@@ -102,13 +100,20 @@ class TransitEncryption(Encryption):
             self._wait_until_fresh(key_id, item.target, None, step="target")
         # Data that is bound to its context stays so.
         context = bound or _choose_context(selection, item.context)
-        self._require_still(principal, "crypto.rewrap", key_id, tuple(context), selection.grade)
-        target = self._versions.to_protect_with(selection, ENCRYPTION, "rewrap")
-        require_context(target, context, REWRAP_ADVICE)
+        target, write = self._admit_target(principal, selection, tuple(context))
         if target.version.version == source.version.version:
             return _build_result(target, item, bound, ciphertext=ciphertext)
-        ciphertext = self._choose_writer(target)(plaintext, context, item.aad)
-        return _build_result(target, item, context, ciphertext=ciphertext)
+        return _build_result(target, item, context, ciphertext=write(plaintext, context, item.aad))
+
+    @shared
+    def _admit_target(
+        self, principal: str, selection: Selection, context: tuple[str, ...]
+    ) -> tuple[Usable[Scheme], Write]:
+        """Decides again for the version that a rewrap writes, and takes no second token."""
+        self._guard.still(principal, "crypto.rewrap", selection.key_id, context, selection.grade)
+        target = self._versions.to_protect_with(selection, ENCRYPTION, "rewrap")
+        require_context(target, context, REWRAP_ADVICE)
+        return target, self._choose_writer(target)
 
     def _encrypt_item(
         self, principal: str, action: str, implied_by: str, key_id: str, plaintext: bytes, item: Item

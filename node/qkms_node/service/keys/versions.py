@@ -62,7 +62,7 @@ class Usable(Generic[S_co]):
     """Of a KMIP object. They depend on the operation and the time, so each use checks them."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class Selection:
     """A cached lookup of a key and one of its versions; valid until the ledger applies the next command.
 

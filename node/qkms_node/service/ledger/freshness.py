@@ -5,8 +5,9 @@ completed barrier with the bound; if it is too old, the node tries one barrier b
 is never lowered silently.
 """
 
-from dataclasses import dataclass
 from enum import IntEnum
+
+import msgspec
 
 from qkms_node.consensus.model.replica import NoQuorum, Replica
 from qkms_node.errors import QkmsError, detach
@@ -24,8 +25,7 @@ class Level(IntEnum):
     STALE_OK = 4
 
 
-@dataclass(frozen=True)
-class Consistency:
+class Consistency(msgspec.Struct, frozen=True, cache_hash=True):
     """Consistency that a read demands; `revision` with AT_LEAST, `max_staleness_ms` with BOUNDED."""
 
     level: Level

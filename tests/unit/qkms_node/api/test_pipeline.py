@@ -19,7 +19,7 @@ from qkms.v1 import crypto_pb2 as pb
 from qkms.v1 import crypto_pb2_grpc
 from qkms_client import Rule
 from qkms_node.api import turns
-from qkms_node.api.call import Call
+from qkms_node.api.batch import Batch
 from qkms_node.api.caller import Caller
 from qkms_node.api.pipeline import QUEUED_ITEMS
 from qkms_node.config import sections
@@ -88,8 +88,8 @@ async def test_the_batches_of_one_principal_share_one_turn(node, monkeypatch):
         node.api.pipeline, "submit", lambda call, done: order.append(call.caller) or submit(call, done)
     )
     callers = [CALLER] * 10 + [Caller("rpc", BOB.uri)]
-    batches = [[Call(caller, node.api.crypto.RandomBytes, RANDOM) for _ in range(10)] for caller in callers]
-    await asyncio.gather(*map(node.api.pipeline.run_all, batches))
+    batches = [Batch(caller, [(node.api.crypto.RandomBytes, RANDOM, None)] * 10) for caller in callers]
+    await asyncio.gather(*map(node.api.pipeline.run_batch, batches))
     assert order[:21].count(callers[-1]) == 10
 
 
@@ -109,16 +109,19 @@ async def test_slow_items_share_the_deadline_of_their_batch(node, monkeypatch):
     monkeypatch.setattr(scheme, "cost_ms", lambda _: 5.0)
     monkeypatch.setattr(scheme, "sign", lambda *_: proceed.wait(60) and b"signature")
     request = pb.SignRequest(name="keys/k", message=b"")
-    items = [Call(CALLER, node.api.crypto.Sign, request) for _ in range(3 * QUEUED_ITEMS)]
-    items.append(Call(CALLER, node.api.crypto.RandomBytes, RANDOM))
-    for item in items:
-        item.timeout_s = 0.1
+    items = [(node.api.crypto.Sign, request, None)] * 3 * QUEUED_ITEMS
+    items.append((node.api.crypto.RandomBytes, RANDOM, None))
+    timeouts, submit = [], node.api.pipeline.submit
+    monkeypatch.setattr(
+        node.api.pipeline, "submit", lambda call, done: timeouts.append(call.timeout_s) or submit(call, done)
+    )
     try:
-        await node.api.pipeline.run_all(items)
+        *signed, drawn = await node.api.pipeline.run_batch(Batch(CALLER, items, timeout_s=0.1))
     finally:
         proceed.set()
-    assert [item.error and item.error.code for item in items] == [*["DEADLINE_EXCEEDED"] * 3 * QUEUED_ITEMS, None]
-    assert max(item.timeout_s for item in items[QUEUED_ITEMS:]) < 0.01
+    assert [error.code for error in signed] == ["DEADLINE_EXCEEDED"] * 3 * QUEUED_ITEMS
+    assert drawn.data
+    assert max(timeouts[QUEUED_ITEMS:]) < 0.01
 
 
 async def test_a_broken_log_loses_no_response(node, monkeypatch):

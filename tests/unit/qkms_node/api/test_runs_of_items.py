@@ -9,10 +9,12 @@ from contextvars import copy_context
 from dataclasses import replace
 from functools import partial
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 from msgspec import structs
 
+from eventually import eventually
 from frontend_node import frontend_node
 from local_node import BOB
 from qkms.crypto.ciphertext import Cipher
@@ -20,15 +22,16 @@ from qkms.v1 import crypto_pb2 as pb
 from qkms.v1 import crypto_pb2_grpc
 from qkms_client import RateLimit, Rule
 from qkms_node.access.guard import Guard
-from qkms_node.api import pipeline, turns
-from qkms_node.api.call import Call
+from qkms_node.api import turns
+from qkms_node.api.batch import Batch
 from qkms_node.api.caller import Caller
+from qkms_node.api.runs import Leaders
 from qkms_node.audit import refusals
 from qkms_node.audit.chain_files import ChainFiles
-from qkms_node.audit.trail import NotedDecision, Trail, Unlike, trail
+from qkms_node.audit.trail import NotedDecision, Trail, trail
 from qkms_node.config import sections
 from qkms_node.errors import InvalidField, Unidentified
-from qkms_node.service.work.sharing import shared
+from qkms_node.service.work.sharing import Follower, Step, Unlike, shared
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -54,13 +57,13 @@ async def node(tmp_path, monkeypatch):
         yield started
 
 
-def encrypt(node, key, caller=CALLER, **context):
-    return Call(caller, node.api.crypto.Encrypt, pb.EncryptRequest(name=f"keys/{key}", context=context))
+def encrypt(node, key, error=None, **context):
+    return node.api.crypto.Encrypt, pb.EncryptRequest(name=f"keys/{key}", context=context), error
 
 
-async def run(node, calls):
-    await node.api.pipeline.run_all(calls)
-    return [call.error.code if call.error else "OK" for call in calls]
+async def run(node, items, caller=CALLER):
+    results = await node.api.pipeline.run_batch(Batch(caller, items))
+    return [getattr(result, "code", "OK") for result in results]
 
 
 def after_first_item(monkeypatch, change):
@@ -101,26 +104,36 @@ async def make_ciphertexts(node):
 
 async def observe(node, send):
     """What `send` returns, and the audit records and counts that it causes. Their order is not promised."""
-    metrics = node.api.pipeline._reporter._metrics
-    before, counted = len(node.records()), Counter(metrics.call_counts)
-    results = await send()
+    reporter, before, counts = node.api.pipeline._reporter, len(node.records()), Counter()
+
+    def count(method, code, _, seconds):
+        if method.startswith("CryptoService/") and method != "CryptoService/Batch":
+            counts[code] += len(seconds)
+
+    with patch.object(reporter._metrics, "calls_ended", count):
+        results = await send()
     records = [{**each, "n": 0, "time_ms": 0, "h": "", "address": ""} for each in node.records()[before:]]
     records = sorted(json.dumps(each) for each in records if each["method"] != "CryptoService/Batch")
-    assert node.api.pipeline._reporter.in_flight == 0
-    return results, records, Counter(metrics.call_counts) - counted
+
+    async def is_idle():  # the SDK of `node.admin` may be asking for the members
+        return reporter.in_flight == 0 or None
+
+    await eventually(is_idle)
+    return results, records, counts
 
 
 @pytest.fixture
 def followers(monkeypatch):
     """Counts the items that joined a run, by method."""
-    counts, answer = Counter(), pipeline.answer_followers
+    counts, follow = Counter(), Leaders.follow
 
-    def count(first, *arguments):
-        found = answer(first, *arguments)
-        counts[first.operation.name.partition("/")[2]] += len(found)
-        return found
+    def count(*arguments):
+        runs = follow(*arguments)
+        for each in runs:
+            counts[each.operation.name.partition("/")[2]] += 1 + len(each.followers)
+        return runs
 
-    monkeypatch.setattr(pipeline, "answer_followers", count)
+    monkeypatch.setattr(Leaders, "follow", count)
     monkeypatch.setattr(refusals, "ONE_BY_ONE", 10_000)
     return counts
 
@@ -179,7 +192,6 @@ async def test_random_batches_have_the_results_and_records_of_single_calls(node,
         seen = []
         for size in (1, 200):
             answers, records, counts = await observe(node, partial(send, size))
-            counts["OK"] -= 200 // size  # the batches themselves
             described = [await describe(item[1], answer) for item, answer in zip(items, answers, strict=True)]
             assert len(records) == counts.total() == 200
             seen.append((described, records, counts))
@@ -248,6 +260,16 @@ async def test_alike_items_ask_the_guard_once_and_have_a_record_each(node, monke
     ] * 20
 
 
+async def test_items_that_take_turns_follow_their_own_leaders_in_order(node, monkeypatch):
+    asked, require = [], Guard.require
+    monkeypatch.setattr(Guard, "require", lambda *call: asked.append(call[1]) or require(*call))
+    keys = ["open", "bound", "bound"] * 5
+    assert await run(node, [encrypt(node, key, tenant="a") for key in keys]) == ["OK"] * 15
+    assert asked.count(BOB.uri) == 2
+    records = [record for record in node.records() if record["method"] == "CryptoService/Encrypt"]
+    assert [(each["resource"][5:], each["decisions"][0][1]) for each in records] == [(key, key) for key in keys]
+
+
 async def test_each_item_counts_against_a_rate_limit(node):
     assert Counter(await run(node, [encrypt(node, "limited") for _ in range(8)])) == {"OK": 3, "RATE_LIMITED": 5}
 
@@ -268,13 +290,12 @@ async def test_nothing_is_shared_across_a_suspension(node, monkeypatch):
     caller = replace(CALLER)
     monkeypatch.setattr(turns.Turns, "is_over", lambda _: True)
     after_first_item(monkeypatch, lambda: object.__setattr__(caller, "expires_s", 0.0))
-    assert await run(node, [encrypt(node, "open", caller) for _ in range(2)]) == ["OK", "PERMISSION_DENIED"]
+    assert await run(node, [encrypt(node, "open")] * 2, caller) == ["OK", "PERMISSION_DENIED"]
 
 
 async def test_an_item_that_was_refused_when_it_was_decoded_does_not_run(node):
-    calls = [encrypt(node, "open") for _ in range(3)]
-    calls[1].refuse(InvalidField("plaintext", "is missing"))
-    assert await run(node, calls) == ["OK", "INVALID_FIELD", "OK"]
+    items = [encrypt(node, "open", error) for error in (None, InvalidField("plaintext", "is missing"), None)]
+    assert await run(node, items) == ["OK", "INVALID_FIELD", "OK"]
 
 
 async def test_no_item_of_a_run_is_answered_without_its_audit_record(node, monkeypatch):
@@ -282,28 +303,26 @@ async def test_no_item_of_a_run_is_answered_without_its_audit_record(node, monke
         raise OSError(errno.ENOSPC, "No space left on device")
 
     monkeypatch.setattr(ChainFiles, "write", fail)
-    calls = [encrypt(node, "open") for _ in range(5)]
-    assert await run(node, calls) == ["AUDIT_UNAVAILABLE"] * 5
-    assert not any(hasattr(call, "response") for call in calls)
+    assert await run(node, [encrypt(node, "open")] * 5) == ["AUDIT_UNAVAILABLE"] * 5
 
 
 def test_a_decision_outside_a_shared_step_neither_leads_nor_follows():
-    decision, call = NotedDecision("crypto.decrypt", "k", True, "rule"), Trail()
+    decision, call, follower = NotedDecision("crypto.decrypt", "k", True, "rule"), Trail(), Follower()
     admit = shared(lambda key: call.note(decision) or object())
 
     def check():
         trail.set(call)
-        call.shared_steps = ()
+        call.shared_steps, follower.step = (), Step()
         answer = admit("k")
-        call.is_followed = True
-        for unlike in (lambda: admit("other"), lambda: call.note(decision, ["tenant"])):
+        follower.step.add(call.shared_steps)
+        call.note(decision, ["tenant"])
+        assert call.shared_steps is None
+
+        trail.set(follower)
+        for unlike in (lambda: admit("other"), lambda: follower.note(decision, ["tenant"])):
             with pytest.raises(Unlike):
                 unlike()
         assert admit("k") is answer
-        assert (call.decisions, call.context_keys) == ([decision], ())
-        call.is_followed = False
-        call.note(decision, ["tenant"])
-        assert call.shared_steps is None
 
     copy_context().run(check)
 

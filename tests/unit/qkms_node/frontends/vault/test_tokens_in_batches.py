@@ -1,13 +1,17 @@
 """A token that ends stops the batch that it has started; one that is renewed does not."""
 
+import asyncio
 import time
 from datetime import timedelta
+from itertools import count
+from types import SimpleNamespace
 
 import pytest
 
 from local_node import ALICE, BOB
 from qkms_client import CertificateSelector, Rule
-from qkms_node.api.pipeline import Pipeline
+from qkms_node.api import pipeline
+from qkms_node.api.turns import Turns
 from vault_node import vault_node
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
@@ -32,20 +36,25 @@ async def log_in(vault):
     return token, lambda: vault.sdk.revoke_certificates(CertificateSelector(principal=BOB.uri))
 
 
+def after_two_items(monkeypatch, change):
+    """A batch suspends after each item, and the second time awaits `change`."""
+    pauses = count(1)
+
+    async def pause(_):
+        if next(pauses) == 2:
+            await change()
+
+    monkeypatch.setattr(Turns, "is_over", lambda _: True)
+    monkeypatch.setattr(pipeline, "asyncio", SimpleNamespace(**vars(asyncio) | {"sleep": pause}))
+
+
 @pytest.mark.parametrize("make_token", [issue, issue_child, log_in])
 async def test_a_revocation_refuses_the_remaining_items(tmp_path, monkeypatch, make_token):
     async with vault_node(tmp_path) as vault:
         await vault.sdk.create_key("payments")
         token, revoke = await make_token(vault)
         assert (await vault.post("transit/encrypt/payments", token, batch_input=ITEMS)).status_code == 200
-        submit = Pipeline._submit_items
-
-        async def revoke_midway(pipeline, calls, done):
-            await submit(pipeline, calls[:2], done)
-            await revoke()
-            await submit(pipeline, calls[2:], done)
-
-        monkeypatch.setattr(Pipeline, "_submit_items", revoke_midway)
+        after_two_items(monkeypatch, revoke)
         response = await vault.post("transit/encrypt/payments", token, batch_input=ITEMS)
         results = response.json()["data"]["batch_results"]
         assert [bool(result.get("ciphertext")) for result in results] == [True] * 2 + [False] * 3
@@ -58,18 +67,15 @@ async def test_a_batch_outlasts_the_first_expiry_only_after_a_renewal(tmp_path, 
         await vault.sdk.create_key("payments")
         token, _ = await issue(vault)
         await vault.post("auth/token/renew-self", token, increment="30s")
-        submit, now = Pipeline._submit_items, time.time
+        now = time.time
 
-        async def pass_the_expiry_midway(pipeline, calls, done):
-            await submit(pipeline, calls[:2], done)
+        async def pass_the_expiry():
             if is_renewed:
                 await vault.post("auth/token/renew-self", token)
-            with monkeypatch.context() as later:
-                later.setattr(time, "time", lambda: now() + 31)
-                later.setattr(time, "time_ns", lambda: int(time.time() * 1e9))
-                await submit(pipeline, calls[2:], done)
+            monkeypatch.setattr(time, "time", lambda: now() + 31)
+            monkeypatch.setattr(time, "time_ns", lambda: int(time.time() * 1e9))
 
-        monkeypatch.setattr(Pipeline, "_submit_items", pass_the_expiry_midway)
+        after_two_items(monkeypatch, pass_the_expiry)
         response = await vault.post("transit/encrypt/payments", token, batch_input=ITEMS)
         results = response.json()["data"]["batch_results"]
         assert [bool(result.get("ciphertext")) for result in results] == [True] * 2 + [is_renewed] * 3
