@@ -29,6 +29,9 @@ log = structlog.get_logger(__name__)
 _LEVELS = {0: "none"} | {level.value: level.name for level in Level}
 _BATCHES = {name for name, rpc in RPCS.items() if rpc.kind is Kind.BATCH}
 
+_Line = tuple[str, str, str]
+"""The text before the trace id, that id unless it is yet to be drawn, and the text after it."""
+
 
 class Reporter:
     """Create it once structlog is configured."""
@@ -46,12 +49,11 @@ class Reporter:
 
     def report(self, calls: Sequence[Call[Any, Any]]) -> None:
         """Counts each call and its followers, and writes their log lines."""
-        now_s, lines, total = time.perf_counter(), list[str](), sum([1 + len(call.followers) for call in calls])
-        self.in_flight -= total
-        new_ids = os.urandom(TRACE_ID_BYTES * total).hex(" ", TRACE_ID_BYTES).split()
+        now_s, lines = time.perf_counter(), []
         durations: defaultdict[tuple[str, str, int], list[float]] = defaultdict(list)
         for call in calls:
             count = 1 + len(call.followers)
+            self.in_flight -= count
             if call.left_site and call.operation.name not in _BATCHES:  # their items count
                 self._metrics.cross_site_calls.inc(count)
             if call.error is not None:
@@ -64,27 +66,29 @@ class Reporter:
             seconds = now_s - call.begun_s
             durations[call.operation.name, code, level] += [seconds] * count
             if self._logs and (self._logs_served or call.error is not None):
-                given = call.trace_id or (call.traceparent and read_trace_id(call.traceparent))
-                trace_ids = [given] * count if given else new_ids[len(lines) : len(lines) + count]
-                lines += self._format(call, code, seconds * 1000, trace_ids)
+                lines += self._format(call, code, seconds * 1000, count)
         for (method, code, level), each in durations.items():
             self._metrics.calls_ended(method, code, _LEVELS[level], each)
-        if lines and self._logger is not None:
+        if lines:
             now = datetime.now(UTC).isoformat().replace("+00:00", "Z")
             end = f'"level": "info", "timestamp": "{now}"}}'
-            self._logger.info(f"{end}\n".join(lines) + end)
+            new_ids = os.urandom(TRACE_ID_BYTES * len(lines)).hex(" ", TRACE_ID_BYTES).split()
+            filled = zip(lines, new_ids, strict=True)
+            self._logger.info("\n".join([f"{start}{own or new}{rest}{end}" for (start, own, rest), new in filled]))
 
-    def _format(self, call: Call[Any, Any], code: str, ms: float, trace_ids: list[str]) -> list[str]:
-        """Returns a line without its end for each trace id. Without the node's own logger, also logs them."""
+    def _format(self, call: Call[Any, Any], code: str, ms: float, count: int) -> list[_Line]:
+        """Returns `count` lines. Without the node's own logger, logs them instead."""
         method, principal = call.operation.name, call.caller.principal
+        trace_id = call.trace_id or (call.traceparent and read_trace_id(call.traceparent))
         request_id = call.read_request_id() if call.operation.writes else ""
-        if self._logger is None:
-            for trace_id in trace_ids:
-                ids = {"trace_id": trace_id} | ({"request_id": request_id} if request_id else {})
-                log.info("rpc.call", method=method, principal=principal, code=code, ms=round(ms, 2), **ids)
-        before = f'{_begin(method, principal, code)}, "ms": {ms:.2f}, "event": "rpc.call", "trace_id": "'
-        after = f'", "request_id": "{request_id}", ' if request_id else '", '
-        return [f"{before}{trace_id}{after}" for trace_id in trace_ids]
+        if self._logger is not None:
+            start = f'{_begin(method, principal, code)}, "ms": {ms:.2f}, "event": "rpc.call", "trace_id": "'
+            return [(start, trace_id, f'", "request_id": "{request_id}", ' if request_id else '", ')] * count
+        for _ in range(count):
+            ids = {"trace_id": trace_id or os.urandom(TRACE_ID_BYTES).hex()}
+            ids |= {"request_id": request_id} if request_id else {}
+            log.info("rpc.call", method=method, principal=principal, code=code, ms=round(ms, 2), **ids)
+        return []
 
 
 @lru_cache(maxsize=4_096)

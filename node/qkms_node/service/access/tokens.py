@@ -99,6 +99,8 @@ class Tokens:
         self._client_cas = client_cas
         self._domain_cas = domain_cas or {}
         self._evicting: set[str] = set()
+        self._last_found: tuple[tuple[str, int, int], TokenRecord | None] = ("", 0, 0), None
+        """A valid token, with its name, the ledger's `applied` and the millisecond in which it was checked."""
         self._next_barrier: asyncio.Task[bool] | None = None
         self._one_barrier = asyncio.Lock()
 
@@ -217,7 +219,9 @@ class Tokens:
 
         Raises Unidentified if it has ended since, and QkmsError TOO_STALE.
         """
-        current = self._find_valid(token.token_id)
+        moment, current = self._last_found  # a single call comes straight from `find_valid`
+        if moment != (token.token_id, self._store.applied, self._now_ms()):
+            current = self._find_valid(token.token_id)
         if current is None or current.principal != token.principal:
             # Vault Agent and Vault Proxy log in again on the first two words.
             raise Unidentified(f"invalid token: tokens/{token.token_id} ended during this request; log in again")
@@ -231,12 +235,15 @@ class Tokens:
                 1.0,
             )
         with self._store.view() as state:
-            record = state.tokens.get(name)
-            if record is None or self._is_revoked(state, record) or not is_live(state, record, self._now_ms()):
+            record, applied, now_ms = state.tokens.get(name), self._store.applied, self._now_ms()
+            if record is None or self._is_revoked(state, record) or not is_live(state, record, now_ms):
                 return None
             if self._has_lost_name(state, record):
                 return None
-        return record if not record.ca or record.ca in self._select_cas(record) else None
+        if record.ca and record.ca not in self._select_cas(record):
+            return None
+        self._last_found = (name, applied, now_ms), record
+        return record
 
     def _is_revoked(self, state: State, token: TokenRecord) -> bool:
         """A revocation deletes its logins. But a restore may bring one back, and one may not name all its CAs."""

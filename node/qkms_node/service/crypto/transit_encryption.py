@@ -150,10 +150,7 @@ class TransitEncryption(Encryption):
             return partial(self._encrypt_to_public_key, used)
         if formats.has_vault_format(used.version):
             return partial(self._write_vault_format, used)
-        write = self._build_writer(used)
-        return (
-            write if self._versions.read_cluster_version() >= INTEGRATIONS else partial(self._write_short, write)
-        )
+        return partial(self._write_native, self._build_writer(used))
 
     def _write_vault_format(self, used: Usable[Scheme], plaintext: bytes, context: Context, aad: bytes) -> bytes:
         cipher = formats.build_vault_cipher(used, context)
@@ -200,17 +197,21 @@ class TransitEncryption(Encryption):
         except (CiphertextMalformed, CiphertextRejected) as error:
             raise refuse_ciphertext(error) from error
 
-    def _write_short(self, write: Write, plaintext: bytes, context: Context, aad: bytes) -> bytes:
+    def _write_native(self, write: Write, plaintext: bytes, context: Context, aad: bytes) -> bytes:
         """Refuses during a rolling upgrade what earlier nodes would refuse to decrypt."""
-        is_long = len(context.get(formats.VAULT_PAIR, "")) > _EARLIER_CONTEXT_CHARACTERS
+        is_long = context and len(context[formats.VAULT_PAIR]) > _EARLIER_CONTEXT_CHARACTERS
         if is_long or len(plaintext) > MAX_BYTES:
-            raise InvalidField(
-                "context" if is_long else "plaintext",
-                f"is so long that it needs cluster version {INTEGRATIONS}, and the cluster has "
-                f"{self._versions.read_cluster_version()}; upgrade every node first",
-                code="INVALID_FIELD" if is_long else "PLAINTEXT_TOO_LARGE",
-            )
+            self._require_integrations("context" if is_long else "plaintext")
         return write(plaintext, context, aad)
+
+    def _require_integrations(self, field: str) -> None:
+        if (now := self._versions.read_cluster_version()) < INTEGRATIONS:
+            raise InvalidField(
+                field,
+                f"is so long that it needs cluster version {INTEGRATIONS}, and the cluster has {now}; "
+                "upgrade every node first",
+                code="INVALID_FIELD" if field == "context" else "PLAINTEXT_TOO_LARGE",
+            )
 
 
 def _choose_context(selection: Selection, given: Context) -> Context:

@@ -12,6 +12,7 @@ from local_node import ALICE, BOB
 from qkms_client import CertificateSelector, Rule
 from qkms_node.api import pipeline
 from qkms_node.api.turns import Turns
+from qkms_node.service.access.tokens import Tokens
 from vault_node import vault_node
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
@@ -55,6 +56,8 @@ async def test_a_revocation_refuses_the_remaining_items(tmp_path, monkeypatch, m
         token, revoke = await make_token(vault)
         assert (await vault.post("transit/encrypt/payments", token, batch_input=ITEMS)).status_code == 200
         after_two_items(monkeypatch, revoke)
+        now_ms = time.time_ns() // 1_000_000  # also within one millisecond
+        monkeypatch.setattr(Tokens, "_now_ms", property(lambda _: lambda: now_ms), raising=False)
         response = await vault.post("transit/encrypt/payments", token, batch_input=ITEMS)
         results = response.json()["data"]["batch_results"]
         assert [bool(result.get("ciphertext")) for result in results] == [True] * 2 + [False] * 3
