@@ -19,9 +19,12 @@ from qkms_chaos.simulation.cluster.qkd.site import DEAD, REDELIVER, WRONG_KEY
 from qkms_client import Rule, errors
 from qkms_node.assembly.links import link_source
 from qkms_node.config.partners import PartnerSection
+from qkms_node.errors import QkmsError
 from qkms_node.keys.secret import VersionSecret
 from qkms_node.keys.ticket import write_ticket
+from qkms_node.ledger.commands import DisputePartnerKey
 from qkms_node.ledger.members.cluster_version import RELEASE_0_4
+from qkms_node.service.ledger.proposer import Proposer
 from qkms_qkd.links.factory import open_link
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
@@ -128,6 +131,25 @@ async def test_a_key_that_failed_its_ticket_is_not_staged_by_its_bare_key_id(sim
     await partner.draw(1)
     await partner.stage(partner.key.key_id)
     await partner.activate(1, partner.key.key)
+
+
+@simulated(policy="pqc_only")
+async def test_a_mismatch_that_missed_the_ledger_still_bars_the_bare_key_id(sim, monkeypatch):
+    partner, execute = await connect(sim), Proposer.execute
+    monkeypatch.setattr(sim.runtime, "breach", lambda *_: None)
+
+    async def lose_disputes(proposer, command, *arguments, **options):
+        if isinstance(command, DisputePartnerKey):
+            raise QkmsError("NO_QUORUM", "the quorum is lost")
+        return await execute(proposer, command, *arguments, **options)
+
+    ticket = await partner.draw(1)
+    with monkeypatch.context() as without_quorum:
+        without_quorum.setattr(Proposer, "execute", lose_disputes)
+        async with partner.network.hold(WRONG_KEY, "ours"), partner.refused(errors.QkmsError, "quorum is lost"):
+            await partner.stage(ticket)
+    async with partner.refused(errors.TicketRejected, "did not match an earlier ticket"):
+        await partner.stage(partner.key.key_id)
 
 
 @simulated(policy="pqc_only")

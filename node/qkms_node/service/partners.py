@@ -69,6 +69,8 @@ class PartnerStaging:
         self._proposer = proposer
         self._materials = materials
         self._factory = factory
+        self._disputed: set[str] = set()
+        """The keys that did not match their tickets, until the ledger knows it: the quorum may be lost."""
 
     async def stage(self, request: Request, key_id: str, partner_id: str, text: str | None) -> Outcome:
         """Collects the QKD key that a ticket names, or draws one, and stages it. Raises QkmsError."""
@@ -139,8 +141,10 @@ class PartnerStaging:
             number, grade = ticket.version or next_number(state, key_id), choose_grade(state.active_root())
         with VersionSecret(key.secret.reveal()) as material:
             text = write_ticket(material, key_id, algorithm, number, key.key_id)
-            if ticket.text and not is_same(text, ticket.text):
-                await self._proposer.execute(DisputePartnerKey(key.key_id))
+            if differs := ticket.text and not is_same(text, ticket.text):
+                self._disputed.add(key.key_id.lower())
+            await self._record_dispute(key.key_id)
+            if differs:
                 raise _refuse_check(ticket)
             wrap = self._factory.wrap_imported if grade is Grade.IMPORTED else self._factory.wrap
             new = wrap(material, key_id, number, algorithm)
@@ -152,6 +156,11 @@ class PartnerStaging:
             relayed=bool(key.relays),
             qber=QBER_UNREPORTED if key.qber is None else key.qber,
         )
+
+    async def _record_dispute(self, qkd_key_id: str) -> None:
+        if qkd_key_id.lower() in self._disputed:
+            await self._proposer.execute(DisputePartnerKey(qkd_key_id))
+            self._disputed.discard(qkd_key_id.lower())
 
     def _is_used(self, qkd_key_id: str) -> bool:
         with self._store.view() as state:
