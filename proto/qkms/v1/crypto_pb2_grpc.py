@@ -336,6 +336,8 @@ class CryptoServiceServicer:
         call fails, its answer contains the status, and the stream continues. After the caller's half-close,
         the stream ends once every call is answered. A node handles up to 64 calls of a stream concurrently
         and reads no more until one completes. A message over 512 KiB or an invalid one ends the stream.
+        Once the caller's certificate is revoked, the stream ends with OK and leaves calls unanswered: send
+        those on a new stream, which tells the reason or uses a new certificate.
 
         Kind: batch, possibly with secrets.
         Action: none; each call on it requires its own action.
