@@ -27,7 +27,7 @@ class Batch:
         self.outer = outer
         self._timeout_s = timeout_s
         self.results: list[Any] = [None] * len(items)
-        """The response or error of each item. None may be sent before all are delivered."""
+        """The response or error of each item. Nothing of it may be sent before every call is delivered."""
 
     def estimate_bytes(self) -> int:
         """The sum of the items' `Call.bytes`."""
