@@ -76,8 +76,8 @@ class Call(Trail, Generic[Request, Response]):
         self.operation = operation
         self.request = request
         self.size = size
-        self.cost = operation.cost(request) if operation.cost is not None and request is not None else 0
-        self.bytes = CALL_BYTES + 2 * (size + self.cost)
+        cost = operation.cost(request) if operation.cost is not None and request is not None else 0
+        self.bytes = CALL_BYTES + 2 * (size + cost)
         """The memory that the call may take: its data, and that again in the encoded response."""
 
     def refuse(self, error: QkmsError) -> None:

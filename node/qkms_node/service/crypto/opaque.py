@@ -2,8 +2,8 @@
 
 import msgspec
 
+from qkms.redacted import Redacted
 
-class Opaque(msgspec.Struct, eq=False):
+
+class Opaque(Redacted, msgspec.Struct):
     """Does not show its fields. A batch builds one for each item, several times faster than a dataclass."""
-
-    __repr__ = object.__repr__
