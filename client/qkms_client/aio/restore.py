@@ -23,7 +23,7 @@ from qkms_client.formats.segments import SegmentChain
 from qkms_client.types.arguments import Octets
 from qkms_client.types.names import key_name
 from qkms_client.types.restore import RestoreReport, VersionRecovery
-from qkms_client.types.roots import BackupInfo, RestoreResult
+from qkms_client.types.roots import RestoreResult
 
 
 class AsyncRestoreCalls(AsyncRunner):
@@ -60,7 +60,7 @@ class AsyncRestoreCalls(AsyncRunner):
             head = await self._run(restoring.upload(backup, source))
             if head is None and not audit and not renew_tokens and audit_until is None:
                 return await self._run(restoring.commit_unprepared(backup, source))
-        warnings = await self._continue(restoring, backup.info, head, shares, segments, audit, audit_until)
+        warnings = await self._continue(restoring, backup, head, shares, segments, audit, audit_until)
         report = await self._report(restoring, warnings, bool(audit), audit_until, skip_records, renew_tokens)
         return await self._run(restoring.commit(report))
 
@@ -89,7 +89,7 @@ class AsyncRestoreCalls(AsyncRunner):
         with await self._compute(make_seekable, file) as source:
             backup = await self._open_backup(source, passphrase, shares, bool(audit or segments), audit_until)
             head = await self._run(restoring.upload(backup, source))
-        warnings = await self._continue(restoring, backup.info, head, shares, segments, audit, audit_until)
+        warnings = await self._continue(restoring, backup, head, shares, segments, audit, audit_until)
         return await self._report(restoring, warnings, bool(audit), audit_until, skip_records, renew_tokens)
 
     async def recover_versions(
@@ -126,7 +126,7 @@ class AsyncRestoreCalls(AsyncRunner):
             head = await self._run(restoring.upload(backup, source))
         if restoring.position is None:
             raise UpgradeRequired(f"{node} cannot recover versions; upgrade every node to 0.4.0")
-        warnings = await self._continue(restoring, backup.info, head, shares, segments, audit, at, with_marks=True)
+        warnings = await self._continue(restoring, backup, head, shares, segments, audit, at, with_marks=True)
         if not audit:
             warnings.append("no audit log was given: repeat later compromises that this cluster does not know")
         wanted = [key_name(name) for name in names]
@@ -153,7 +153,7 @@ class AsyncRestoreCalls(AsyncRunner):
     async def _continue(
         self,
         restoring: Restoring,
-        backup: BackupInfo,
+        backup: OpenedBackup,
         head: Head | None,
         shares: Sequence[str],
         segments: str | Path | None,
@@ -169,15 +169,15 @@ class AsyncRestoreCalls(AsyncRunner):
         if segments is not None and restoring.position is None:
             warnings.append(f"the changes in {segments} are not restored: this node's release reads no segments")
         elif segments is not None and restoring.position is not None:
-            chain = await self._compute(SegmentChain, Path(segments), backup, restoring.position, until)
-            if backup.recovery_set_id:
+            chain = await self._compute(SegmentChain, Path(segments), backup.info, restoring.position, until)
+            if backup.info.recovery_set_id:
                 merged = await self._run(restoring.merge(chain, join_share_texts(shares)))
             merged_time = chain.end_time if merged else None
             warnings += chain.list_warnings()
         if audit:
             sources = list(map(Path, audit))
-            origin = backup.cluster_id, backup.history
-            read = partial(read_tail, with_marks=with_marks)
+            origin = backup.info.cluster_id, backup.info.history
+            read = partial(read_tail, begun=backup.history_start, with_marks=with_marks)
             tail = await self._compute(read, sources, merged or head, until, merged_time, *origin)
             if until is not None and restoring.position is None:
                 tail = cut_tail(tail, until)

@@ -18,8 +18,9 @@ from qkms.audit import AuditBroken, Head, append, fields_of, follow, head_of, nu
 from qkms.fs.parts import parse_part
 from qkms_client.errors import ExportInvalid
 from qkms_client.formats.audit_export import ANCHORS_FILE, CALLS, MUTATIONS, read_anchors
-from qkms_client.formats.given_up import describe_given_up, find_given_up, is_version_mark
+from qkms_client.formats.given_up import describe_given_up, find_given_up, is_version_mark, read_starts
 from qkms_client.types.frozen import frozen
+from qkms_client.types.history import History
 
 MAX_LINE_BYTES = 64 * 1024
 _LAST_MS = 2**45
@@ -53,13 +54,14 @@ def read_tail(
     cluster_id: str = "",
     history: int = 0,
     *,
+    begun: History | None = None,
     with_marks: bool = False,
 ) -> AuditTail:
     """Returns the verified records after `start`. Damage after `until` only gives a warning.
 
     `merged`: the time of `start`, if segments have led there. The log may then end before it. With `until`, the
     later records of the cluster's other histories follow, because they may hold a defence too.
-    `history`: that of `start`. A warning names what it gave up when it began.
+    `history`: that of `start`; `begun`: how it began, if its backup tells. A warning names what it gave up then.
     `with_marks`: adds the compromises and revocations of versions that it gave up, and those of later histories.
     Raises ExportInvalid if a source cannot be read, or a record of the chain is missing or altered.
     """
@@ -70,7 +72,8 @@ def read_tail(
             copies.setdefault(int(named[1]), []).append(file.path)
     later = {path for each, paths in copies.items() if with_marks and each > history for path in paths}
     tail = _read_chain(files, sources, start, until, merged, cluster_id, later)
-    given_up = find_given_up(copies, history, _read_lines)
+    starts = [*read_starts(copies, cluster_id), *([begun] if begun else [])]
+    given_up = find_given_up(copies, history, starts, _read_lines)
     earlier = [line for line in given_up if until is None or _read_time(line) < convert_to_ms(until)]
     lines = tail.lines
     if with_marks:  # its own records too: the chain may have followed a later history's branch

@@ -52,12 +52,14 @@ START_BYTES = len(MAGIC) + 4 + MAX_HEADER_BYTES
 class OpenedBackup(Redacted):
     """A backup with its parsed header and its file key.
 
+    `history_start`: None for a first history, and before 0.5.0.
     `passphrase_truncated`: only the first line of a binary or PEM passphrase file protects it.
     """
 
     info: BackupInfo
     before: bytes
     file_key: bytes
+    history_start: History | None
     passphrase_truncated: bool = False
 
 
@@ -89,11 +91,7 @@ def read_position(file: BinaryIO) -> Position | None:
 
 def read_history_start(file: BinaryIO) -> History | None:
     """Reads how a backup's history began; None for a first one, and before 0.5.0. Raises BackupInvalid."""
-    header = _header(file)[0]
-    try:
-        return mapping.record(History, header.history_start) if header.HasField("history_start") else None
-    except AnswerNotUnderstood as error:
-        raise BackupInvalid("the header of this backup is damaged") from error
+    return _history_start(_header(file)[0])
 
 
 def is_made_before(info: BackupInfo, time: datetime | None) -> bool:
@@ -123,7 +121,7 @@ def open_backup(file: BinaryIO, passphrase: bytes | None, shares: Sequence[str])
             file_key = unwrap_file_key(
                 private, header.sealed_file_key, header.cluster_id, header.recovery_set_id, secret
             )
-            return OpenedBackup(_info(header), before, file_key, candidate in truncated)
+            return OpenedBackup(_info(header), before, file_key, _history_start(header), candidate in truncated)
     raise BackupInvalid("the key does not open this backup: wrong passphrase, or altered header")
 
 
@@ -188,6 +186,13 @@ def _backup_key(
             "give shares of that set, even if it has been replaced"
         )
     return key.private, key.secret
+
+
+def _history_start(header: pb.BackupHeader) -> History | None:
+    try:
+        return mapping.record(History, header.history_start) if header.HasField("history_start") else None
+    except AnswerNotUnderstood as error:
+        raise BackupInvalid("the header of this backup is damaged") from error
 
 
 def _info(header: pb.BackupHeader) -> BackupInfo:

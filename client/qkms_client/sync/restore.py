@@ -24,7 +24,7 @@ from qkms_client.sync.runner import Runner
 from qkms_client.types.arguments import Octets
 from qkms_client.types.names import key_name
 from qkms_client.types.restore import RestoreReport, VersionRecovery
-from qkms_client.types.roots import BackupInfo, RestoreResult
+from qkms_client.types.roots import RestoreResult
 
 
 class RestoreCalls(Runner):
@@ -61,7 +61,7 @@ class RestoreCalls(Runner):
             head = self._run(restoring.upload(backup, source))
             if head is None and not audit and not renew_tokens and audit_until is None:
                 return self._run(restoring.commit_unprepared(backup, source))
-        warnings = self._continue(restoring, backup.info, head, shares, segments, audit, audit_until)
+        warnings = self._continue(restoring, backup, head, shares, segments, audit, audit_until)
         report = self._report(restoring, warnings, bool(audit), audit_until, skip_records, renew_tokens)
         return self._run(restoring.commit(report))
 
@@ -90,7 +90,7 @@ class RestoreCalls(Runner):
         with self._compute(make_seekable, file) as source:
             backup = self._open_backup(source, passphrase, shares, bool(audit or segments), audit_until)
             head = self._run(restoring.upload(backup, source))
-        warnings = self._continue(restoring, backup.info, head, shares, segments, audit, audit_until)
+        warnings = self._continue(restoring, backup, head, shares, segments, audit, audit_until)
         return self._report(restoring, warnings, bool(audit), audit_until, skip_records, renew_tokens)
 
     def recover_versions(
@@ -127,7 +127,7 @@ class RestoreCalls(Runner):
             head = self._run(restoring.upload(backup, source))
         if restoring.position is None:
             raise UpgradeRequired(f"{node} cannot recover versions; upgrade every node to 0.4.0")
-        warnings = self._continue(restoring, backup.info, head, shares, segments, audit, at, with_marks=True)
+        warnings = self._continue(restoring, backup, head, shares, segments, audit, at, with_marks=True)
         if not audit:
             warnings.append("no audit log was given: repeat later compromises that this cluster does not know")
         wanted = [key_name(name) for name in names]
@@ -154,7 +154,7 @@ class RestoreCalls(Runner):
     def _continue(
         self,
         restoring: Restoring,
-        backup: BackupInfo,
+        backup: OpenedBackup,
         head: Head | None,
         shares: Sequence[str],
         segments: str | Path | None,
@@ -170,15 +170,15 @@ class RestoreCalls(Runner):
         if segments is not None and restoring.position is None:
             warnings.append(f"the changes in {segments} are not restored: this node's release reads no segments")
         elif segments is not None and restoring.position is not None:
-            chain = self._compute(SegmentChain, Path(segments), backup, restoring.position, until)
-            if backup.recovery_set_id:
+            chain = self._compute(SegmentChain, Path(segments), backup.info, restoring.position, until)
+            if backup.info.recovery_set_id:
                 merged = self._run(restoring.merge(chain, join_share_texts(shares)))
             merged_time = chain.end_time if merged else None
             warnings += chain.list_warnings()
         if audit:
             sources = list(map(Path, audit))
-            origin = backup.cluster_id, backup.history
-            read = partial(read_tail, with_marks=with_marks)
+            origin = backup.info.cluster_id, backup.info.history
+            read = partial(read_tail, begun=backup.history_start, with_marks=with_marks)
             tail = self._compute(read, sources, merged or head, until, merged_time, *origin)
             if until is not None and restoring.position is None:
                 tail = cut_tail(tail, until)

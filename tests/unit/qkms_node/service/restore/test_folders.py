@@ -18,7 +18,7 @@ from qkms_client import errors
 from qkms_client.cli.backup_choice import choose_backup
 from qkms_client.cli.failure import UNTRUSTED
 from qkms_client.cli.main import main
-from qkms_client.formats.inventory import take_inventory
+from qkms_client.formats.inventory import read_named_revision, take_inventory
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.apply import apply
 from qkms_node.ledger.certificates.records import Selector
@@ -51,6 +51,19 @@ def continue_alone(ledger):
     return list(snapshot(state))
 
 
+async def outlive_fork(site):
+    """Makes backups until retention has deleted the records around the history's start. Returns the last."""
+    with site.node.machine.view() as state:
+        history = state.history_id
+    await until(lambda: any(read_named_revision(path) >= history for path in site.list()))
+    await until(lambda: list(site.folder.glob(f"audit/test@{history}@*")))
+    for name in "ab":
+        await create(site, f"after-{history}-{name}")
+        made = await site.wait_for_backup(site.pass_interval)
+    await until(lambda: not list(site.folder.glob(f"audit/test@{history}@*@000000000001-*")))
+    return made
+
+
 async def test_what_continue_alone_gave_up_is_shown_warned_of_and_recovered(site):
     async with site.run() as kms:
         await site.start()
@@ -65,6 +78,7 @@ async def test_what_continue_alone_gave_up_is_shown_warned_of_and_recovered(site
     async with site.run(ledger=continue_alone(survivor)) as kms:
         await create(site, "only-new")
         await site.wait_until_copied(b"only-new")
+        await outlive_fork(site)
         checked = await site.run_command(site.node, "check", site.folder, "--json")
         old, new = (each["history"] for each in json.loads(checked.stdout) if each["history"])
         assert (checked.returncode, old["is_current"], new["is_current"], new["parent"]) == (0, False, True, 0)
@@ -113,6 +127,7 @@ async def test_a_compromise_that_was_given_up_survives_a_recovery(site):
     async with site.run(ledger=continue_alone(survivor)) as kms:
         await create(site, "only-new")
         await site.wait_until_copied(b"only-new")
+        await outlive_fork(site)
         shutil.copytree(site.folder, copy := site.home / "copy")
         for name in ("a", "b", "sound"):
             await erase(kms, name)
@@ -121,6 +136,21 @@ async def test_a_compromise_that_was_given_up_survives_a_recovery(site):
             assert await recover(site, copy, "a", "sound", "--no-audit", *options) == expected
         assert [each.state.name for each in await kms.list_versions("a")] == ["COMPROMISED"]
         assert await recover(site, choose_backup(copy, None), "b") == {"keys/b/versions/1": ("COMPROMISED", True)}
+
+
+async def test_what_an_ancestor_gave_up_is_read_from_the_backups_beside_the_copies(site):
+    async with site.run() as kms:
+        await site.start()
+        await create(site, "leaked")
+        survivor = site.node.ledger()
+        await kms.compromise_version("leaked", 1)
+        await site.wait_until_copied(b"compromise_version")
+    async with site.run(ledger=continue_alone(survivor)):
+        await outlive_fork(site)
+        survivor = site.node.ledger()
+    async with site.run(ledger=continue_alone(survivor)):
+        planned = await site.run_command(site.node, "restore", await outlive_fork(site), "--dry-run")
+        assert "unless you have: compromise_version keys/leaked/versions/1" in planned.stderr
 
 
 async def test_a_compromise_in_a_later_history_survives_a_recovery(site):
