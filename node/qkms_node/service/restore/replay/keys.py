@@ -107,6 +107,8 @@ class KeyReplay:
         self._traces: dict[str, _Trace] = {}
         self._discarded: dict[str, _Trace] = {}
         self._created: dict[str, int] = {}
+        self._partners: dict[str, str] = {}
+        """By id: the partner who has a version of a lost key."""
         self._imported: set[str] = set()
         self._compromises = Findings()
 
@@ -123,12 +125,15 @@ class KeyReplay:
             self._created.setdefault(key_id, record.time_ms)
         elif record.method in ("delete_key", "discard_key"):
             self._created.pop(key_id, None)
+            self._partners.pop(key_id, None)
         elif record.method in _OF_DISCARDED:
             self._change_discarded(record, record.read_detail(_Detail) or _Detail())
             return
         if key_id not in state.keys:
             if record.method == "compromise_version" and key_id in self._imported:
                 self._compromise_copies(record)
+            elif record.method == "stage_partner_version":
+                self._partners[key_id] = (record.read_detail(_Detail) or _Detail()).partner
             return
         if key_id not in self._traces:
             self._traces[key_id] = _Trace(state.keys[key_id], next_number(state, key_id) - 1)
@@ -152,7 +157,7 @@ class KeyReplay:
         findings.applied += self._compromises.applied
         findings.unapplied += self._compromises.unapplied
         for key_id, time_ms in self._created.items():
-            findings.lost.append(Finding(f"keys/{key_id}", "created, with all that it encrypted", time_ms))
+            findings.lost.append(Finding(f"keys/{key_id}", _describe_loss(self._partners.get(key_id)), time_ms))
         for key_id, trace in self._traces.items():
             name = f"keys/{key_id}"
             if key_id not in self._state.keys:
@@ -165,9 +170,8 @@ class KeyReplay:
             elif trace.lost_primary and not trace.stops:
                 self._resume(trace, findings)
             for number, time_ms in trace.lost.items():
-                findings.lost.append(
-                    Finding(f"{name}/versions/{number}", "created, with all that it encrypted", time_ms)
-                )
+                text = _describe_loss(trace.shared.get(number))
+                findings.lost.append(Finding(f"{name}/versions/{number}", text, time_ms))
             for number, (old, time_ms) in trace.changed.items():
                 if text := _describe_version(old, self._state.versions[key_id, number]):
                     findings.applied.append(Finding(f"{name}/versions/{number}", text, time_ms))
@@ -397,6 +401,11 @@ def advise_new_version(key: KeyRecord) -> str:
         command = f"qkms keys stage {key.key_id} --partner {key.partner_id}"
         return f"tell {key.partner_id} to stop using it, and draw a new one with `{command}`"
     return "give it a new one with `qkms keys rotate`, or import one"
+
+
+def _describe_loss(partner_id: str | None) -> str:
+    advice = f"; tell {partner_id} to stop using it" if partner_id else ""
+    return f"created, with all that it encrypted{advice}"
 
 
 def _cancels_request(record: Mutation) -> bool:

@@ -1,15 +1,16 @@
-"""A key that the audit log shows to be shared is restored only where it can stay shared."""
+"""A restore keeps a key shared that the audit log shows to be shared, and names the partners of what it loses."""
 
 import pytest
 
-from audit_replay import save
+from audit_replay import catch_up, save, texts
 from ledger_models.partners import KEY, begin, offer
-from ledger_world import NODES
+from ledger_world import NODES, request
 from local_node import config
 from qkms.audit import Head
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms.v1 import cluster_pb2 as pb
 from qkms_node.errors import QkmsError
+from qkms_node.ledger import commands as c
 from qkms_node.ledger.members.cluster_version import RELEASE_0_4
 from qkms_node.ledger.sites.topology import read_topology
 from qkms_node.service.restore.plan import Target, plan_restore
@@ -32,3 +33,18 @@ def test_a_cluster_of_an_earlier_version_refuses_it(tmp_path):
     )
     with pytest.raises(QkmsError, match=r"shared with a partner.*upgrade every member"):
         plan_restore(backup, pb.BackupHeader(), target, tail, 0, pb.RestoreOptions(), b"")
+
+
+def test_the_report_names_the_partner_of_a_lost_key_or_version():
+    world = begin()
+    backup = save(world)
+    for key_id in ("later", "local"):
+        world.do(c.CreateKey(request(), key_id, "AES_256_GCM", 0, 0, {}, None))
+    world.do(offer(world, "k1"))
+    world.do(offer(world, "k2", key_id="later", partner="shop"))
+    lost = "created, with all that it encrypted"
+    assert texts(catch_up(backup, world)[1].lost) == {
+        "keys/later": f"{lost}; tell shop to stop using it",
+        "keys/local": lost,
+        f"keys/{KEY}/versions/1": f"{lost}; tell bank to stop using it",
+    }
