@@ -5,7 +5,7 @@ from typing import Any
 
 from qkms_node.api.batch import Batch, Item
 from qkms_node.api.operations import Operation, Request, Response
-from qkms_node.errors import InvalidField, QkmsError, detach
+from qkms_node.errors import InvalidField, QkmsError, Unidentified, detach
 from qkms_node.frontends.declarations import Declaration
 from qkms_node.frontends.vault import fields
 from qkms_node.frontends.vault.fields import Body
@@ -92,6 +92,10 @@ class Items:
                 raise results[0].copy()
             return Envelope(results[0])
         errors = [result for result in results if isinstance(result, QkmsError)]
+        if call.body.get(PARTIAL_STATUS) is None:
+            for error in errors:
+                if isinstance(error, Unidentified):  # clients log in again only after a 403
+                    raise error.copy()
         if len(errors) == len(results):
             valid = [error for error in errors if error.code != "INVALID_FIELD"]
             if valid and all(error.code in _OF_THE_REQUEST for error in valid):

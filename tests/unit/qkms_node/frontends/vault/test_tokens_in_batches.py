@@ -18,6 +18,7 @@ from vault_node import vault_node
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 ITEMS = [{"plaintext": "eA=="}] * 5
+PARTIAL = {"batch_input": ITEMS, "partial_failure_response_code": 200}
 
 
 async def issue(vault):
@@ -58,10 +59,22 @@ async def test_a_revocation_refuses_the_remaining_items(tmp_path, monkeypatch, m
         after_two_items(monkeypatch, revoke)
         now_ms = time.time_ns() // 1_000_000  # also within one millisecond
         monkeypatch.setattr(Tokens, "_now_ms", property(lambda _: lambda: now_ms), raising=False)
-        response = await vault.post("transit/encrypt/payments", token, batch_input=ITEMS)
+        response = await vault.post("transit/encrypt/payments", token, **PARTIAL)
         results = response.json()["data"]["batch_results"]
         assert [bool(result.get("ciphertext")) for result in results] == [True] * 2 + [False] * 3
         assert all("invalid token" in result["error"] for result in results[2:])
+
+
+@pytest.mark.parametrize(("path", "field"), [("encrypt", "plaintext"), ("hmac", "input")])
+async def test_by_default_the_whole_batch_is_then_refused_like_a_single_call(tmp_path, monkeypatch, path, field):
+    async with vault_node(tmp_path) as vault:
+        token, revoke = await issue(vault)
+        assert (await vault.post("transit/keys/payments", token)).status_code == 200
+        after_two_items(monkeypatch, revoke)
+        response = await vault.post(f"transit/{path}/payments", token, batch_input=[{field: "eA=="}] * 5)
+        assert (response.status_code, list(response.json())) == (403, ["errors"])
+        assert "permission denied: invalid token" in response.text
+        assert "ended during this request" in response.text
 
 
 @pytest.mark.parametrize("is_renewed", [True, False])
@@ -79,6 +92,6 @@ async def test_a_batch_outlasts_the_first_expiry_only_after_a_renewal(tmp_path, 
             monkeypatch.setattr(time, "time_ns", lambda: int(time.time() * 1e9))
 
         after_two_items(monkeypatch, pass_the_expiry)
-        response = await vault.post("transit/encrypt/payments", token, batch_input=ITEMS)
+        response = await vault.post("transit/encrypt/payments", token, **PARTIAL)
         results = response.json()["data"]["batch_results"]
         assert [bool(result.get("ciphertext")) for result in results] == [True] * 2 + [is_renewed] * 3
