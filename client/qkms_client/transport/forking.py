@@ -9,7 +9,9 @@ import os
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from weakref import WeakMethod
+from types import MethodType
+from typing import cast
+from weakref import WeakValueDictionary
 
 MAX_WAIT_S = 5.0
 POLL_S = 0.002
@@ -24,12 +26,14 @@ class ForkGuard:
     def __init__(self) -> None:
         self._in_flight: list[None] = []
         self._forks: list[None] = []
-        self._callbacks: dict[WeakMethod[Callable[[], None]], None] = {}
+        # Not WeakMethod, which can print an error when the interpreter collects it together with its function.
+        self._owners: WeakValueDictionary[tuple[Callable[[object], None], int], object] = WeakValueDictionary()
         os.register_at_fork(before=self.hold, after_in_parent=self.release, after_in_child=self._reset_after_fork)
 
     def on_fork(self, callback: Callable[[], None]) -> None:
         """Registers a method to call in each child, as long as its object lives."""
-        self._callbacks[WeakMethod(callback, lambda dead: self._callbacks.pop(dead, None))] = None
+        method = cast(MethodType, callback)
+        self._owners[method.__func__, id(method.__self__)] = method.__self__
 
     def __enter__(self) -> None:
         self._in_flight.append(None)  # first, so that either the fork sees the call, or the call sees the fork
@@ -57,10 +61,8 @@ class ForkGuard:
 
     def _reset_after_fork(self) -> None:
         self._in_flight, self._forks = [], []
-        for reference in self._callbacks.copy():
-            callback = reference()
-            if callback is not None:
-                callback()
+        for (function, _), owner in list(self._owners.items()):
+            function(owner)
 
 
 CALLS = ForkGuard()

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 import sys
 from pathlib import Path
 
@@ -11,6 +12,7 @@ import forking_program
 from profile_files import write_profile
 from qkms.v1 import key_pb2
 from qkms_client import AsyncClient
+from qkms_client.transport.forking import ForkGuard
 from scripted_nodes import ScriptedCluster, header
 
 CHILDREN = 8
@@ -62,3 +64,19 @@ async def test_an_async_client_works_in_several_event_loops(cluster: ScriptedClu
         return [asyncio.run(kms.get_key("payments")).primary_version for _ in range(2)]
 
     assert await asyncio.to_thread(run_twice) == [7, 7]
+
+
+def test_only_the_living_objects_are_reset(monkeypatch: pytest.MonkeyPatch) -> None:
+    hooks, called = {}, []
+    monkeypatch.setattr(os, "register_at_fork", hooks.update)
+
+    class Owner(list):  # equal to the others, and without a hash
+        def reset(self) -> None:
+            called.append(id(self))
+
+    guard, owners = ForkGuard(), [Owner() for _ in range(3)]
+    for position in range(3):
+        guard.on_fork(owners[position].reset)
+    del owners[1]
+    hooks["after_in_child"]()
+    assert called == list(map(id, owners))
