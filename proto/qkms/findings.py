@@ -151,7 +151,7 @@ _KINDS = (
          "Compare node.toml with qkms sites", "operate/sites.md", was_unnamed=True),
 
     Kind("root-below-policy", _WARNING, "the root has less QKD than the policy asks",
-         "Repair the links; see qkms links", _POLICY, "QkmsRootBelowPolicy"),
+         "Meet the condition in the message; see qkms links", _POLICY, "QkmsRootBelowPolicy"),
     Kind("root-policy", _WARNING, "a node's root.policy does not fit", "Correct its node.toml", _POLICY),
     Kind("root-waiting", _WARNING, "a new root waits for a site, a link or QKD keys",
          "Repair the link or its KME, see qkms links", "operate/sites.md"),
@@ -186,7 +186,7 @@ _KINDS = (
     Kind("old-backup", _WARNING, "the newest backup is old",
          "Schedule backups, or run qkms backup save", _BACKUP, "QkmsBackupOld"),
     Kind("backup-failing", _WARNING, "backups or changes do not reach the backup folder",
-         "Check that folder and its disk", _BACKUP, "QkmsBackupsFail"),
+         "Remove the cause in the message; if it is the folder, check its disk", _BACKUP, "QkmsBackupsFail"),
 
     Kind("certificate-expiring", _WARNING, "a certificate of a node or listener expires", "Renew it",
          _CERTIFICATES),

@@ -55,7 +55,10 @@ def check_members(found: Survey, responses: Responses, caller: Caller) -> Iterat
             continue
         if own is not None and own.seal is not None and own.seal.sealed:
             message = f"{node} is sealed and serves no keys: {own.seal.reason}"
-            yield build_finding("node-sealed", message, f"Run qkms unseal --node {node}", (node,))
+            advice = f"Run qkms unseal --node {node}"
+            if "seal.secret_file" in own.seal.reason:
+                advice = f"Check the file that seal.secret_file names on {node}"
+            yield build_finding("node-sealed", message, advice, (node,))
         elif _lacks_root(found, node, member.condition):
             message = f"{node} lacks the active root{_describe_service(own)}"
             yield build_finding("node-without-root", message, subjects=(node,))

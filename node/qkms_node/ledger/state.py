@@ -219,7 +219,8 @@ class State:
         if key is None:
             if key_id in self.tombstones:
                 raise Refusal("KEY_DELETED", f"keys/{key_id} was deleted", name=f"keys/{key_id}")
-            lost = f"; it may be lost: {_LOSS}" if self.histories else ""
+            advice = "check the name, and try `qkms backup recover` before you create it"
+            lost = f"; it may be lost: {_LOSS}; {advice}" if self.histories else ""
             raise Refusal("KEY_NOT_FOUND", f"there is no key keys/{key_id}{lost}", name=f"keys/{key_id}")
         return key
 

@@ -79,6 +79,17 @@ def test_a_node_in_trouble_is_named(state, name):
     assert (finding.name, finding.subjects) == (name, ("n3",))
 
 
+@pytest.mark.parametrize(
+    ("reason", "advice"),
+    [("by an operator", "qkms unseal --node n3"), ("wrong PIN; correct seal.secret_file", "seal.secret_file")],
+)
+def test_the_advice_for_a_sealed_node_fits_the_reason(reason, advice):
+    responses = three("up", "up", "sealed")
+    responses["n3"] = replace(responses["n3"], seal=replace(responses["n3"].seal, reason=reason))
+    [finding] = judge(responses, NOW, CALLER).findings
+    assert advice in finding.advice
+
+
 def test_an_unreached_member_is_a_warning_only_if_the_profile_lists_it():
     responses = three("up", "up", "behind nat")
     assert names(responses) == names({"n2": responses["n2"]}) == []

@@ -52,6 +52,15 @@ async def test_headers_and_status_name_the_history(node):
     assert before.revision <= history.base_revision < history.id
 
 
+async def test_only_after_a_loss_a_missing_key_is_first_to_be_recovered(node):
+    with pytest.raises(errors.KeyNotFound) as before:
+        await node.admin.get_key("orders")
+    await start_history(node)
+    with pytest.raises(errors.KeyNotFound) as after:
+        await node.admin.get_key("orders")
+    assert ["qkms backup recover" in each.value.advice for each in (before, after)] == [False, True]
+
+
 async def test_a_lost_version_is_neither_altered_nor_another_key(node):
     await node.admin.create_key("orders")
     old = await node.admin.encrypt("orders", b"old")
