@@ -1,9 +1,10 @@
 """A node in this process with a backup folder, whose loops run fast."""
 
 import asyncio
+import shutil
 import subprocess
 import sys
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import tomli_w
@@ -56,6 +57,15 @@ class BackupSite:
 
     def list(self):
         return sorted(self.folder.glob("*.backup"))
+
+    def copy_folder(self, name=""):
+        """Returns a copy of the folder or a subfolder, in which the node may be renaming or deleting files."""
+
+        def copy(source, target):
+            with suppress(FileNotFoundError):
+                shutil.copy2(source, target)
+
+        return shutil.copytree(self.folder / name, self.home / (name or "copy"), copy_function=copy)
 
     async def wait_for_backup(self, action):
         """Runs `action`, and returns the backup that follows, after its retention."""

@@ -1,5 +1,6 @@
 """Chooses what to restore or recover from a folder, and finds the segments and audit log beside a backup."""
 
+import os
 from collections.abc import Iterator
 from datetime import datetime
 from pathlib import Path
@@ -53,14 +54,17 @@ def describe_rivals(folder: Path, histories: list[StoredHistory]) -> str:
 
 def find_segments(backup: Path) -> Path | None:
     """Returns the folder of segments, if there is one beside the backup."""
-    folder = backup.parent / FOLDER
-    return folder if folder.is_dir() else None
+    return next(filter(Path.is_dir, _list_beside(backup, FOLDER)), None)
 
 
 def find_audit_copy(backup: Path) -> Path | None:
     """Returns the folder to which nodes copy the audit log, if there is one beside the backup."""
-    folder = backup.parent / "audit"
-    return folder if any(folder.glob("*@*.jsonl")) else None
+    return next((folder for folder in _list_beside(backup, "audit") if any(folder.glob("*@*.jsonl"))), None)
+
+
+def _list_beside(backup: Path, name: str) -> list[Path]:
+    """A backup may be named through a symbolic link."""
+    return [backup.parent / name, Path(os.path.realpath(backup)).parent / name]
 
 
 def _read_folder(folder: Path, before: datetime | None, option: str) -> tuple[Inventory, list[StoredHistory]]:

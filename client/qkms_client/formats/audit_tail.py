@@ -18,12 +18,18 @@ from qkms.audit import AuditBroken, Head, append, fields_of, follow, head_of, nu
 from qkms.fs.parts import parse_part
 from qkms_client.errors import ExportInvalid
 from qkms_client.formats.audit_export import ANCHORS_FILE, CALLS, MUTATIONS, read_anchors
-from qkms_client.formats.given_up import describe_given_up, find_given_up, is_version_mark, read_starts
+from qkms_client.formats.audit_gaps import Gap, describe_gaps, find_gaps, read_time
+from qkms_client.formats.given_up import (
+    advise_repeating,
+    describe_given_up,
+    find_given_up,
+    is_version_mark,
+    read_starts,
+)
 from qkms_client.types.frozen import frozen
 from qkms_client.types.history import History
 
 MAX_LINE_BYTES = 64 * 1024
-_LAST_MS = 2**45
 _DEFENCES = "revocation, deny and compromise"
 
 
@@ -73,8 +79,8 @@ def read_tail(
     later = {path for each, paths in copies.items() if with_marks and each > history for path in paths}
     tail = _read_chain(files, sources, start, until, merged, cluster_id, later)
     starts = [*read_starts(copies, cluster_id), *([begun] if begun else [])]
-    given_up = find_given_up(copies, history, starts, _read_lines)
-    earlier = [line for line in given_up if until is None or _read_time(line) < convert_to_ms(until)]
+    given_up, gaps = find_given_up(copies, history, starts, _read_lines)
+    earlier = [line for line in given_up if until is None or read_time(line) < convert_to_ms(until)]
     lines = tail.lines
     if with_marks:  # its own records too: the chain may have followed a later history's branch
         own = (line for path in copies.get(history, ()) for line in _read_lines(path))
@@ -82,7 +88,22 @@ def read_tail(
         unseen = filter(lambda line: number_of(line) > start.length, own)
         marks = {line for part in (given_up, unseen, others) for line in part if is_version_mark(line)}
         lines = [*lines, *_link_anew(head_of(lines[-1]) if lines else start, _sort(marks.difference(lines)))]
-    return AuditTail(lines, [*tail.warnings, *describe_given_up(earlier)])
+    warnings = [*tail.warnings, *describe_given_up(earlier, gaps)]
+    if until is not None and not with_marks:
+        for lacking in describe_gaps(list(_find_later_gaps(copies, history, start, until, set(lines)))):
+            warnings.append(f"{lacking}; repeat every {_DEFENCES} of that time that the report does not list")
+    return AuditTail(lines, warnings)
+
+
+def _find_later_gaps(
+    copies: dict[int, list[Path]], history: int, start: Head, until: datetime, chain: set[bytes]
+) -> Iterator[Gap]:
+    """Yields the gaps that may hide a defence. Another history's records are linked anew, which hides its gaps."""
+    for each in sorted(each for each in copies if each >= history):
+        for gap in find_gaps(each, (line for path in copies[each] for line in _read_lines(path)), each - 1):
+            is_known = gap.after in chain or (each == history and number_of(gap.after) <= start.length + 1)
+            if not is_known and read_time(gap.after) >= convert_to_ms(until):
+                yield gap
 
 
 def _read_chain(
@@ -106,9 +127,9 @@ def _read_chain(
             if merged is None or file.lines or any(end.length > start.length for end in file.ends):
                 _check_file(file, start, chain, linked)
     except ExportInvalid:
-        if until is None or not chain or _read_time(chain[-1]) + 1 < convert_to_ms(until):
+        if until is None or not chain or read_time(chain[-1]) + 1 < convert_to_ms(until):
             raise
-        end = f"record {start.length + len(chain)}, at {_format_time(_read_time(chain[-1]))}"
+        end = f"record {start.length + len(chain)}, at {_format_time(read_time(chain[-1]))}"
         warning = f"{file.path} does not continue the audit log after {end}; repeat every later {_DEFENCES}"
         return AuditTail(chain, [warning])
     if not linked and merged is None:
@@ -130,12 +151,12 @@ def _read_chain(
 
 def _list_other_records(files: list[_File], until: datetime, known: set[bytes]) -> list[bytes]:
     lines = {line for file in files for line in _read_lines(file.path) if line not in known}
-    return _sort(line for line in lines if _read_time(line) >= convert_to_ms(until))
+    return _sort(line for line in lines if read_time(line) >= convert_to_ms(until))
 
 
 def _sort(lines: Iterable[bytes]) -> list[bytes]:
     """Returns the records of several chains by time, without the lines that are not records."""
-    return sorted(filter(_read_head, lines), key=lambda line: (_read_time(line), number_of(line), line))
+    return sorted(filter(_read_head, lines), key=lambda line: (read_time(line), number_of(line), line))
 
 
 def _link_anew(head: Head, lines: list[bytes]) -> Iterator[bytes]:
@@ -148,7 +169,7 @@ def _link_anew(head: Head, lines: list[bytes]) -> Iterator[bytes]:
 
 def cut_tail(tail: AuditTail, until: datetime) -> AuditTail:
     """Drops the records from `until` on, for a node that would replay them all."""
-    lines = list(takewhile(lambda line: _read_time(line) < convert_to_ms(until), tail.lines))
+    lines = list(takewhile(lambda line: read_time(line) < convert_to_ms(until), tail.lines))
     warning = (
         f"this node's release cannot keep any of the {len(tail.lines) - len(lines)} later audit records: repeat "
         f"every later {_DEFENCES} before services connect, or restore into a cluster of 0.4.0"
@@ -198,7 +219,7 @@ def _follow_branches(start: Head, lines: list[bytes]) -> tuple[list[bytes], set[
         frontier += children
         if not children:
             leaves.append(parent)
-    chain, line = [], max(leaves, key=_read_time)
+    chain, line = [], max(leaves, key=read_time)
     while line:
         chain.append(line)
         line = parents[line]
@@ -207,7 +228,7 @@ def _follow_branches(start: Head, lines: list[bytes]) -> tuple[list[bytes], set[
 
 def _check_file(file: _File, start: Head, chain: list[bytes], linked: set[bytes]) -> None:
     """Raises ExportInvalid if the file shows that the chain goes on."""
-    length, end_ms = start.length + len(chain), _read_time(chain[-1]) if chain else 0
+    length, end_ms = start.length + len(chain), read_time(chain[-1]) if chain else 0
     is_ours = any(line in linked for line in file.lines)
     rest = takewhile(lambda line: line not in linked, reversed(file.lines))
     beyond = [line for line in rest if not 0 < number_of(line) <= length]
@@ -231,16 +252,17 @@ def _list_warnings(
 ) -> Iterator[str]:
     """Names the records that are left out, although they may have withdrawn something."""
     if forked := [line for line in linked.difference(chain) if number_of(line) > start.length]:
-        end = _format_time(max(map(_read_time, forked)))
+        end = _format_time(max(map(read_time, forked)))
         yield (
             f"the audit log forks after record {min(map(number_of, forked)) - 1}, as after continue-alone; "
             f"{len(forked)} records of the branch that ends earlier, at {end}, are not replayed"
+            f"{advise_repeating(_sort(forked))}"
         )
-    end_ms = max(map(_read_time, chain[-1:] or linked), default=round(merged.timestamp() * 1000) if merged else 0)
-    if later := [file for file in files if _read_time(file.last) > end_ms and file.last not in linked]:
-        last = max(later, key=lambda file: _read_time(file.last))
+    end_ms = max(map(read_time, chain[-1:] or linked), default=round(merged.timestamp() * 1000) if merged else 0)
+    if later := [file for file in files if read_time(file.last) > end_ms and file.last not in linked]:
+        last = max(later, key=lambda file: read_time(file.last))
         yield (
-            f"{last.path} has later records, up to {_format_time(_read_time(last.last))}, that are not replayed: "
+            f"{last.path} has later records, up to {_format_time(read_time(last.last))}, that are not replayed: "
             "they follow another restore or a gap, or are of another cluster"
         )
 
@@ -257,14 +279,6 @@ def _read_head(line: bytes) -> Head | None:
         return head_of(line)
     except AuditBroken:
         return None
-
-
-def _read_time(line: bytes) -> int:
-    try:
-        time_ms = fields_of(line).get("time_ms")
-    except ValueError:
-        return 0
-    return time_ms if isinstance(time_ms, int) and 0 <= time_ms <= _LAST_MS else 0
 
 
 def _format_time(time_ms: int) -> str:

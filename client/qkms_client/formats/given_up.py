@@ -10,9 +10,11 @@ because each history's retention deletes its old ones, those around the fork inc
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 from qkms.audit import fields_of, number_of
 from qkms_client.errors import BackupInvalid
+from qkms_client.formats.audit_gaps import Gap, describe_gaps, find_gaps, read_revision
 from qkms_client.formats.backup_file import read_history_start, read_info
 from qkms_client.types.enums import HistoryCause
 from qkms_client.types.history import History
@@ -27,6 +29,13 @@ _WITHDRAWALS = (
 )
 
 
+class GivenUp(NamedTuple):
+    """The records that the copies have, and the gaps that may hide more."""
+
+    lines: list[bytes]
+    gaps: list[Gap]
+
+
 def read_starts(copies: _Copies, cluster_id: str) -> Iterator[History]:
     """Yields how the histories began that have a backup beside the folder of the copies."""
     for folder in sorted({path.parent.resolve().parent for paths in copies.values() for path in paths}):
@@ -36,20 +45,21 @@ def read_starts(copies: _Copies, cluster_id: str) -> Iterator[History]:
                     yield start
 
 
-def find_given_up(copies: _Copies, history: int, starts: Iterable[History], read_lines: _ReadLines) -> list[bytes]:
-    """Returns the records that `history` and its ancestors gave up, back to the last restore.
+def find_given_up(copies: _Copies, history: int, starts: Iterable[History], read_lines: _ReadLines) -> GivenUp:
+    """Returns what `history` and its ancestors gave up. What a restore left out, its own report has named.
 
     `copies`: files, by history. `starts`: those that are known; of two with one id, the later one counts.
     """
-    known, found = {start.id: start for start in starts}, set[bytes]()
-    while (start := known.pop(history, None)) and start.cause is not HistoryCause.BACKUP_RESTORED:
+    known, found, gaps = {start.id: start for start in starts}, set[bytes](), list[Gap]()
+    while start := known.pop(history, None):
         base = start.base_revision
         history = max((each for each in (*copies, *known) if each <= base), default=0)
-        lines = (line for path in copies.get(history, ()) for line in read_lines(path))
-        found.update(line for line in lines if _read_revision(line) > base)
-    if start is None:
-        found.update(_compare_copies(copies, history, read_lines))
-    return sorted(found, key=lambda line: (_read_revision(line), number_of(line), line))
+        if start.cause is not HistoryCause.BACKUP_RESTORED:
+            lines = {line for path in copies.get(history, ()) for line in read_lines(path)}
+            found.update(line for line in lines if read_revision(line) > base)
+            gaps += find_gaps(history, lines, base)
+    found.update(_compare_copies(copies, history, read_lines))
+    return GivenUp(sorted(found, key=lambda line: (read_revision(line), number_of(line), line)), gaps)
 
 
 def _compare_copies(copies: _Copies, history: int, read_lines: _ReadLines) -> Iterator[bytes]:
@@ -63,13 +73,6 @@ def _compare_copies(copies: _Copies, history: int, read_lines: _ReadLines) -> It
             yield from (line for path in paths for line in read_lines(path) if number_of(line) > fork)
 
 
-def _read_revision(line: bytes) -> int:
-    with suppress(ValueError):
-        if isinstance(revision := fields_of(line).get("revision"), int):
-            return revision
-    return 0
-
-
 def is_version_mark(line: bytes) -> bool:
     """Whether the record may have compromised or revoked a key version."""
     with suppress(ValueError):
@@ -77,8 +80,19 @@ def is_version_mark(line: bytes) -> bool:
     return False
 
 
-def describe_given_up(lines: Sequence[bytes]) -> Iterator[str]:
-    """Yields a warning that names the records that may have withdrawn something, if there are any."""
+def describe_given_up(lines: Sequence[bytes], gaps: Sequence[Gap] = ()) -> Iterator[str]:
+    """Yields a warning that names the records that may have withdrawn something, and one for missing records."""
+    if advice := advise_repeating(lines):
+        yield f"continue-alone or accept-loss gave up {len(lines)} audit records, which are not replayed{advice}"
+    for lacking in describe_gaps(gaps):
+        yield (
+            f"{lacking}, and continue-alone or accept-loss gave up changes of that time; repeat its revocations, "
+            "denies and compromises, which the audit log of a lost node or its archive has"
+        )
+
+
+def advise_repeating(lines: Sequence[bytes]) -> str:
+    """Returns a clause that names the records that may have withdrawn something; empty if there are none."""
     names = []
     for line in lines:
         with suppress(ValueError):
@@ -86,9 +100,5 @@ def describe_given_up(lines: Sequence[bytes]) -> Iterator[str]:
             if str(fields.get("method")).startswith(_WITHDRAWALS):
                 what = f"{fields['method']} {fields.get('resource', '')}".rstrip()
                 names.append(f"{what} (record {number_of(line)})")
-    if names:
-        more = f", and {len(names) - MAX_NAMED} more in the folder `audit`" if len(names) > MAX_NAMED else ""
-        yield (
-            f"continue-alone or accept-loss gave up {len(lines)} audit records, which are not replayed; repeat "
-            f"these, unless you have: {', '.join(names[:MAX_NAMED])}{more}"
-        )
+    more = f", and {len(names) - MAX_NAMED} more in the folder `audit`" if len(names) > MAX_NAMED else ""
+    return f"; repeat these, unless you have: {', '.join(names[:MAX_NAMED])}{more}" if names else ""

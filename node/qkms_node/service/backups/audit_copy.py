@@ -32,6 +32,9 @@ FILE_RECORDS = 2_000
 """A file with so many records is not joined with others, so that retention can delete it."""
 LINES_AT_ONCE = 10_000
 _TAIL_BYTES = 16 * 1024
+_LASTING = (b'"method":"compromise_version"', b'"method":"revoke_certificates"')
+"""Retention keeps the files with these records. The backups of other histories do not expire, and lack them.
+Revocations of tokens and grants are left out, because they may be in every file."""
 
 
 class AuditCopy:
@@ -47,6 +50,7 @@ class AuditCopy:
         self._copying = asyncio.Lock()
         self._copied: tuple[Series, int] | None = None
         self._written: Part | None = None
+        self._lasting: set[Path] = set()
         self.failure = ""
 
     async def run(self) -> None:
@@ -74,11 +78,18 @@ class AuditCopy:
             self._parts.compact(stems.__contains__, self._name_own(self._copied[0]), FILE_RECORDS, now_s)
 
     def delete_before(self, revision: int, own: set[Series]) -> None:
-        """Deletes the files of these series, by any node, that end before `revision`. Blocks; raises OSError."""
+        """Deletes the files of these series, by any node, that end before `revision` and have nothing lasting.
+
+        Blocks; raises OSError.
+        """
         for series in own:
-            for path in self._parts.path.glob(f"{self._name(series)}@*.jsonl"):
+            for path in set(self._parts.path.glob(f"{self._name(series)}@*.jsonl")) - self._lasting:
                 with suppress(FileNotFoundError):
-                    if 0 < _read_last(path, "revision") < revision:
+                    if not 0 < _read_last(path, "revision") < revision:
+                        continue
+                    if any(map(path.read_bytes().__contains__, _LASTING)):
+                        self._lasting.add(path)
+                    else:
                         path.unlink()
         self._parts.delete_abandoned()
 

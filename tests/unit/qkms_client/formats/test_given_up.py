@@ -1,6 +1,7 @@
 """The records that a history gave up are found, whichever old files retention has deleted."""
 
 import json
+from datetime import UTC, datetime
 
 import pytest
 
@@ -15,7 +16,7 @@ def extend(lines, revisions):
     lines = list(lines)
     for revision in revisions:
         head = head_of(lines[-1]) if lines else Head(0, MUTATIONS_GENESIS)
-        lines.append(append(head, {"revision": revision, "time_ms": revision, "method": "disable_key"})[0])
+        lines.append(append(head, {"revision": revision, "time_ms": revision * 1000, "method": "disable_key"})[0])
     return lines
 
 
@@ -30,7 +31,7 @@ def begin(history, base_revision, cause=HistoryCause.CONTINUED_ALONE):
 
 def find(copies, history, *starts):
     """Returns revisions. Each history has one file, which is its list of lines."""
-    lines = find_given_up({each: [lines] for each, lines in copies.items()}, history, starts, iter)
+    lines, _ = find_given_up({each: [lines] for each, lines in copies.items()}, history, starts, iter)
     return [json.loads(line)["revision"] for line in lines]
 
 
@@ -49,11 +50,12 @@ def test_what_an_ancestor_gave_up_counts_too():
     assert find(copies, 0, *starts) == []
 
 
-def test_a_restore_ends_the_search_and_a_rehearsal_is_no_ancestor():
+def test_a_restore_gives_nothing_up_and_a_rehearsal_is_no_ancestor():
     copies = {0: FIRST, 100: SECOND[3:], 150: extend(FIRST[:2], [150, 151]), 200: THIRD[5:]}
     restored = begin(100, 4, HistoryCause.BACKUP_RESTORED)
     assert find(copies, 200, restored, begin(150, 2), begin(200, 101)) == [102, 103]
     assert find(copies, 100, restored) == []
+    assert find(copies, 200, begin(100, 4), begin(200, 103, HistoryCause.BACKUP_RESTORED)) == [5, 7]
 
 
 def test_without_a_known_start_the_copies_are_compared():
@@ -68,11 +70,65 @@ def test_damaged_lines_and_headers_neither_count_nor_stop_the_search():
     assert find({100: SECOND}, 100, begin(100, 101)) == [102, 103]
 
 
+def store(folder, copies):
+    folder.mkdir(exist_ok=True)
+    for history, lines in copies.items():
+        for place, line in enumerate(lines):
+            (folder / f"dev@{history}@set@node-1-{place}.jsonl").write_bytes(line + b"\n")
+    return [folder]
+
+
 def test_a_backups_own_header_is_enough(tmp_path):
-    (folder := tmp_path / "audit").mkdir()
     (tmp_path / "damaged.backup").write_bytes(b"no header")
-    for history, lines in ((0, FIRST), (100, SECOND[5:])):
-        (folder / f"dev@{history}@set@node-1-1.jsonl").write_bytes(b"".join(line + b"\n" for line in lines))
-    tail = read_tail([folder], head_of(SECOND[-1]), cluster_id="dev", history=100, begun=begin(100, 4))
-    [warning] = tail.warnings
+    sources = store(tmp_path / "audit", {0: FIRST, 100: SECOND[5:]})
+    [warning] = read_tail(
+        sources, head_of(SECOND[-1]), cluster_id="dev", history=100, begun=begin(100, 4)
+    ).warnings
     assert warning.endswith("disable_key (record 4), disable_key (record 5)")
+
+
+DENSE = extend([], range(1, 8))
+
+
+@pytest.mark.parametrize("kept", range(2**6))
+def test_given_up_records_are_named_or_else_said_to_be_missing(tmp_path, kept):
+    old = [line for place, line in enumerate(DENSE) if (kept | 64) >> place & 1]
+    new = extend(DENSE[:3], [100, 101])
+    sources = store(tmp_path, {0: old, 100: new[-1:]})
+    text = str(read_tail(sources, head_of(new[-1]), cluster_id="dev", history=100, begun=begin(100, 3)).warnings)
+    assert [f"(record {place + 1})" in text for place in range(7)] == [x in old and x not in new for x in DENSE]
+    assert ("lacks audit records of history 0" in text) == (not set(DENSE[3:]) <= set(old))
+
+
+@pytest.mark.parametrize("base", [DENSE[:3], extend([], [91, 92])], ids=["continued", "restored"])
+@pytest.mark.parametrize(
+    ("kept", "until_s", "span"),
+    [
+        ((0, 1, 2, 3), 3, ""),
+        ((1, 2, 3), 3, "from before 1970-01-01 00:01:41 UTC;"),
+        ((0, 3), 3, "between 1970-01-01 00:01:40 UTC and 1970-01-01 00:01:43 UTC;"),
+        ((1, 3), 3, "from before 1970-01-01 00:01:43 UTC;"),
+        ((1, 2, 3), 102, ""),
+    ],
+)
+def test_an_earlier_time_warns_of_the_gaps_of_a_later_history(tmp_path, base, kept, until_s, span):
+    later = extend(base, range(100, 104))[len(base) :]
+    sources = store(tmp_path, {0: DENSE[:3], 100: [later[place] for place in kept]})
+    tail = read_tail(sources, head_of(DENSE[1]), datetime.fromtimestamp(until_s, UTC), cluster_id="dev")
+    found = [each.partition(" repeat")[0] for each in tail.warnings if "lacks" in each]
+    assert found == [f"the folder lacks audit records of history 100 {span}"] * bool(span)
+
+
+def test_an_earlier_time_warns_of_a_gap_in_its_own_history_unless_another_source_fills_it(tmp_path):
+    sources, until = store(tmp_path / "audit", {0: DENSE[2:4] + DENSE[5:]}), datetime.fromtimestamp(3, UTC)
+    [warning] = [
+        x for x in read_tail(sources, head_of(DENSE[1]), until, cluster_id="dev").warnings if "lacks" in x
+    ]
+    assert "of history 0 between 1970-01-01 00:00:04 UTC and 1970-01-01 00:00:06 UTC" in warning
+    (export := tmp_path / "export.jsonl").write_bytes(b"".join(line + b"\n" for line in DENSE))
+    assert read_tail([*sources, export], head_of(DENSE[1]), until, cluster_id="dev").warnings == []
+
+
+def test_a_backup_from_before_the_fork_names_the_other_branchs_withdrawals(tmp_path):
+    [warning] = read_tail(store(tmp_path, {0: FIRST, 100: SECOND}), head_of(FIRST[1]), cluster_id="dev").warnings
+    assert warning.endswith("unless you have: disable_key (record 4), disable_key (record 5)")

@@ -117,4 +117,5 @@ def _show(outcome: VersionRecovery) -> None:
     if outcome.dry_run:
         print_lines("dry run: nothing has changed")
     elif any(each.added and each.state == "SUSPENDED" for each in outcome.versions):
-        print_lines("To let a version decrypt or verify again: qkms keys enable KEY VERSION", err=True)
+        steps = "qkms keys enable KEY VERSION; if its key is disabled, also qkms keys enable KEY"
+        print_lines(f"To let a version decrypt or verify again: {steps}", err=True)

@@ -2,9 +2,11 @@
 
 import io
 import json
+import re
 import shutil
 import time
-from datetime import timedelta
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 
 import click
 import pytest
@@ -128,7 +130,7 @@ async def test_a_compromise_that_was_given_up_survives_a_recovery(site):
         await create(site, "only-new")
         await site.wait_until_copied(b"only-new")
         await outlive_fork(site)
-        shutil.copytree(site.folder, copy := site.home / "copy")
+        copy = site.copy_folder()
         for name in ("a", "b", "sound"):
             await erase(kms, name)
         expected = {"keys/a/versions/1": ("COMPROMISED", True), "keys/sound/versions/1": ("SUSPENDED", True)}
@@ -151,6 +153,60 @@ async def test_what_an_ancestor_gave_up_is_read_from_the_backups_beside_the_copi
     async with site.run(ledger=continue_alone(survivor)):
         planned = await site.run_command(site.node, "restore", await outlive_fork(site), "--dry-run")
         assert "unless you have: compromise_version keys/leaked/versions/1" in planned.stderr
+
+
+async def withdraw_and_outlive(site):
+    """Compromises a version and revokes a thief, and lets retention pass both."""
+    await site.kms.compromise_version("leaked", 1)
+    await site.wait_until_copied(b"compromise_version")
+    await create(site, "between")
+    await site.wait_until_copied(b"keys/between")
+    selector = Selector(principal="spiffe://test/service/thief", issued_before_ms=1)
+    await site.node.node.base.proposer.execute(c.RevokeCertificates(request(), selector))
+    await site.wait_until_copied(b"revoke_certificates")
+    for name in "abc":
+        await create(site, name)
+        await site.wait_until_copied(f'keys/{name}"'.encode())
+        await site.wait_for_backup(site.pass_interval)
+    await until(lambda: not is_copied(site, b"keys/between"))
+
+
+def is_copied(site, text):
+    with suppress(FileNotFoundError):
+        return any(text in path.read_bytes() for path in site.list_audit())
+    return True
+
+
+async def test_withdrawals_that_were_given_up_outlast_the_lost_nodes_retention(site):
+    async with site.run() as kms:
+        await site.start()
+        await create(site, "leaked")
+        survivor = site.node.ledger()
+        await withdraw_and_outlive(site)
+    async with site.run(ledger=continue_alone(survivor)) as kms:
+        made = await outlive_fork(site)
+        (link := site.home / "latest.backup").symlink_to(site.copy_folder() / made.name)
+        planned = await site.run_command(site.node, "restore", link, "--dry-run")
+        assert re.search("unless you have: compromise_version keys/leaked.*, revoke_certificates", planned.stderr)
+        assert "lacks audit records of history 0" in planned.stderr
+        await erase(kms, "leaked")
+        assert await recover(site, link, "leaked") == {"keys/leaked/versions/1": ("COMPROMISED", True)}
+
+
+async def test_a_later_historys_defence_outlasts_its_retention(site):
+    async with site.run() as kms:
+        await kms.create_key("leaked")
+        first = await site.start()
+        await site.wait_until_copied(b"report_backup")
+        survivor = site.node.ledger()
+    moment = (datetime.now(UTC) + timedelta(milliseconds=1)).isoformat()
+    async with site.run(ledger=continue_alone(survivor)):
+        await until(lambda: len(site.list()) > 1)
+        await withdraw_and_outlive(site)
+        planned = await site.run_command(site.node, "restore", first, "--audit-until", moment, "--dry-run")
+        kept = planned.stdout.partition("that stay in effect")[2].partition("that are undone")[0]
+        assert re.findall(r"record \d+: (\w+)", kept) == ["compromise_version", "revoke_certificates"]
+        assert re.search("lacks audit records of history [1-9].*; repeat every revocation", planned.stderr)
 
 
 async def test_a_compromise_in_a_later_history_survives_a_recovery(site):

@@ -1,7 +1,6 @@
 """`qkms backup restore` of a folder with segments, from one node in this process to another."""
 
 import json
-import shutil
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -159,9 +158,9 @@ async def test_the_audit_log_continues_after_the_segments_or_ends_before_them(si
         await site.start()
         await fill(site, ["a"])
         await site.wait_until_copied(b"keys/a")
-        old_audit = shutil.copytree(site.folder / "audit", site.home / "audit")
+        old_audit = site.copy_folder("audit")
         await fill(site, ["b"])
-        old_segments = shutil.copytree(site.folder / "segments", site.home / "segments")
+        old_segments = site.copy_folder("segments")
         await kms.disable_key("b")
         await fill(site, ["c"])
         await site.wait_until_copied(b"keys/c")
