@@ -6,6 +6,7 @@ copies beside scheduled backups. Such files overlap, may end in a torn line, and
 """
 
 import gzip
+import math
 import re
 import zlib
 from collections.abc import Iterable, Iterator, Sequence
@@ -18,7 +19,7 @@ from qkms.audit import AuditBroken, Head, append, fields_of, follow, head_of, nu
 from qkms.fs.parts import parse_part
 from qkms_client.errors import ExportInvalid
 from qkms_client.formats.audit_export import ANCHORS_FILE, CALLS, MUTATIONS, read_anchors
-from qkms_client.formats.audit_gaps import Gap, describe_gaps, find_gaps, read_time
+from qkms_client.formats.audit_gaps import Gap, describe_gaps, find_gaps, read_revision, read_time
 from qkms_client.formats.given_up import (
     advise_repeating,
     describe_given_up,
@@ -89,21 +90,37 @@ def read_tail(
         marks = {line for part in (given_up, unseen, others) for line in part if is_version_mark(line)}
         lines = [*lines, *_link_anew(head_of(lines[-1]) if lines else start, _sort(marks.difference(lines)))]
     warnings = [*tail.warnings, *describe_given_up(earlier, gaps)]
-    if until is not None and not with_marks:
-        for lacking in describe_gaps(list(_find_later_gaps(copies, history, start, until, set(lines)))):
-            warnings.append(f"{lacking}; repeat every {_DEFENCES} of that time that the report does not list")
+    if not with_marks:
+        warnings += _describe_left_out(copies, history, start, until, set(lines))
     return AuditTail(lines, warnings)
 
 
-def _find_later_gaps(
-    copies: dict[int, list[Path]], history: int, start: Head, until: datetime, chain: set[bytes]
-) -> Iterator[Gap]:
-    """Yields the gaps that may hide a defence. Another history's records are linked anew, which hides its gaps."""
+def _describe_left_out(
+    copies: dict[int, list[Path]], history: int, start: Head, until: datetime | None, chain: set[bytes]
+) -> Iterator[str]:
+    """Names the withdrawals after `start` that are on another branch or behind a gap, and the gaps.
+
+    A later history that the chain does not enter counts only from `until` on: it may be a rehearsal.
+    """
+    until_ms = math.inf if until is None else convert_to_ms(until)
+    missed, gaps = set[bytes](), list[Gap]()
     for each in sorted(each for each in copies if each >= history):
-        for gap in find_gaps(each, (line for path in copies[each] for line in _read_lines(path)), each - 1):
-            is_known = gap.after in chain or (each == history and number_of(gap.after) <= start.length + 1)
-            if not is_known and read_time(gap.after) >= convert_to_ms(until):
-                yield gap
+        lines = {line for path in copies[each] for line in _read_lines(path)}
+        first = start.length + 1 if each == history else 0
+        own = {line for line in lines if number_of(line) >= first and read_revision(line) >= each}
+        is_entered = each == history or not own.isdisjoint(chain)
+        if is_entered:
+            missed.update(line for line in own - chain if read_time(line) < until_ms)
+        gaps += (
+            gap
+            for gap in find_gaps(each, lines, each - 1)
+            if gap.after not in chain and number_of(gap.after) > first
+            if is_entered or read_time(gap.after) >= until_ms
+        )
+    if advice := advise_repeating(_sort(missed)):
+        yield f"{len(missed)} audit records were given up or follow a gap, and are not replayed{advice}"
+    for lacking in describe_gaps(gaps):
+        yield f"{lacking}; repeat every {_DEFENCES} of that time that the report does not list"
 
 
 def _read_chain(
@@ -142,7 +159,8 @@ def _read_chain(
         rest = [file for file in files if file.path not in read_elsewhere]
         return AuditTail(chain, list(_list_warnings(rest, start, chain, linked, merged)))
     head = head_of(chain[-1]) if chain else start
-    note = f"records {head.length + 1} to {head.length + len(others)} of this report are from another history"
+    numbers = f"records {head.length + 1} to {head.length + len(others)}"
+    note = f"{numbers} of this report are from another history or follow a gap"
     rest = [file for file in files if file not in copies]
     return AuditTail(
         [*chain, *_link_anew(head, others)], [note, *_list_warnings(rest, start, chain, set(chain), merged)]
@@ -256,7 +274,6 @@ def _list_warnings(
         yield (
             f"the audit log forks after record {min(map(number_of, forked)) - 1}, as after continue-alone; "
             f"{len(forked)} records of the branch that ends earlier, at {end}, are not replayed"
-            f"{advise_repeating(_sort(forked))}"
         )
     end_ms = max(map(read_time, chain[-1:] or linked), default=round(merged.timestamp() * 1000) if merged else 0)
     if later := [file for file in files if read_time(file.last) > end_ms and file.last not in linked]:

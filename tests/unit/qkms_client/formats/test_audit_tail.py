@@ -118,5 +118,5 @@ def test_an_earlier_time_also_gets_the_later_records_of_other_histories(tmp_path
     tail = read_tail([tmp_path], START, datetime.fromtimestamp(8, UTC), cluster_id="dev")
     assert check_chain(START, tail.lines).length == 12
     assert [json.loads(line)["time_ms"] for line in tail.lines[-3:]] == [10_000, 50_000, 51_000]
-    assert "records 11 to 12 of this report are from another history" in tail.warnings
+    assert "records 11 to 12 of this report are from another history or follow a gap" in tail.warnings
     assert read_tail([tmp_path], START, cluster_id="dev").lines == LINES[4:]

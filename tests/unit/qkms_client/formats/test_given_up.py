@@ -129,6 +129,23 @@ def test_an_earlier_time_warns_of_a_gap_in_its_own_history_unless_another_source
     assert read_tail([*sources, export], head_of(DENSE[1]), until, cluster_id="dev").warnings == []
 
 
-def test_a_backup_from_before_the_fork_names_the_other_branchs_withdrawals(tmp_path):
-    [warning] = read_tail(store(tmp_path, {0: FIRST, 100: SECOND}), head_of(FIRST[1]), cluster_id="dev").warnings
-    assert warning.endswith("unless you have: disable_key (record 4), disable_key (record 5)")
+@pytest.mark.parametrize("has_fork", [True, False])
+@pytest.mark.parametrize("kept", range(2**3))
+def test_a_backup_from_before_the_fork_replays_names_or_misses_each_record(tmp_path, kept, has_fork):
+    old = [*DENSE[:3], *(line for place, line in enumerate(DENSE[3:]) if (kept | 8) >> place & 1)]
+    new = extend(DENSE[:3], [100, 101])
+    tail = read_tail(
+        store(tmp_path, {0: old, 100: new if has_fork else new[-1:]}), head_of(DENSE[1]), cluster_id="dev"
+    )
+    text = str(tail.warnings)
+    for number, line in enumerate(DENSE[3:], 4):
+        assert (f"disable_key (record {number})" in text) == (line in old and line not in tail.lines)
+    assert ("lacks audit records of history 0" in text) == (old != DENSE)
+
+
+def test_a_history_that_the_chain_passes_through_counts_but_a_rehearsal_does_not(tmp_path):
+    copies = {0: FIRST[:3], 100: SECOND[:5] + SECOND[6:], 150: extend([], [150, 151, 152])[1:], 200: THIRD}
+    tail = read_tail(store(tmp_path, copies), head_of(FIRST[1]), cluster_id="dev")
+    named, lacking = tail.warnings
+    assert (tail.lines, named.partition("have: ")[2]) == (THIRD[2:], "disable_key (record 7)")
+    assert "lacks audit records of history 100 between" in lacking
