@@ -25,7 +25,7 @@ def test_services_continue_in_the_new_history(tmp_path, tmp_path_factory):
         cluster.shell.wait_until("qkms status", r"^node-1 .* PQC +2\b")
         cluster.shell.stop("example/node-1")
         lost_version = cluster.require_watched(*services)
-        lost = kms.encrypt(KEY, b"lost")
+        lost, lost_key = kms.encrypt(KEY, b"lost"), kms.create_key("lost")
 
         for node in LOST:
             cluster.kill(node)
@@ -49,7 +49,11 @@ def test_services_continue_in_the_new_history(tmp_path, tmp_path_factory):
         for service in services:
             assert service.wait_until_served()["version"] == lost_version - 1
         assert cluster.require_watched(*services) > lost_version + 1_000
-        assert kms.status().history.cause is HistoryCause.LOSS_ACCEPTED
+        history = kms.status().history
+        assert history.cause is HistoryCause.LOSS_ACCEPTED
+        assert history.base_revision < lost_key.revision
+        assert history.base_time < lost_key.create_time
+        cluster.shell.wait_until("qkms status", r"^history: a loss was accepted at .*; changes between")
         with pytest.raises(errors.VersionLost):
             kms.decrypt(KEY, lost)
         assert not [error for service in services for error in service.errors if "watch" in error]

@@ -11,6 +11,12 @@ from qkms_client.verdict.members import Responses, Survey, get_history, has_othe
 RECHECK = timedelta(seconds=1)
 """The least time between two rounds of responses that prove rival leaders."""
 
+_RESTART = timedelta(seconds=2)
+"""Less time than nodes need to stop, start and elect a leader."""
+_CAUSES = {
+    HistoryCause.BACKUP_RESTORED: "a backup was restored",
+    HistoryCause.LOSS_ACCEPTED: "a loss was accepted",
+}
 _REBUILD = "back up its keys, and rebuild its nodes (docs/operate/troubleshooting.md)"
 
 
@@ -42,12 +48,21 @@ def describe_rivals(leaders: list[str]) -> Finding:
 
 def describe_history(history: History) -> str:
     """Says how and when a history began, and what was lost."""
-    cause = "a backup was restored" if history.cause is HistoryCause.BACKUP_RESTORED else "a node continued alone"
+    cause = _CAUSES.get(history.cause, "a node continued alone")
     start, base = (
         f"{time:%Y-%m-%d %H:%M:%S} UTC" if time else "an unknown time"
         for time in (history.start_time, history.base_time)
     )
+    if _lacks_base(history):
+        return f"{cause} at {start}; earlier changes may be lost, and it is unknown since when"
     return f"{cause} at {start}; changes between {base} (revision {history.base_revision}) and then may be lost"
+
+
+def _lacks_base(history: History) -> bool:
+    """Unless it knew the time of `accept-loss`, the node has recorded a base from after the new election."""
+    if history.cause is not HistoryCause.LOSS_ACCEPTED or not history.start_time or not history.base_time:
+        return False
+    return history.start_time - history.base_time < _RESTART
 
 
 def check_superseded(found: Survey) -> Iterator[Finding]:

@@ -11,11 +11,13 @@ class StartHistory(Mutation, frozen=True, tag="start_history"):
     """Starts a history: the operator of `node_id` has given up log entries. `now_ms`: that node's clock.
 
     `doubtful`: key ids with the numbers of versions that the lost history may have made too (see `doubtful`).
+    `base`: the revision and time of the last change before the loss, if the cluster has gone on since.
     """
 
     node_id: str
     cause: HistoryCause
     now_ms: int
     doubtful: tuple[tuple[str, int], ...] | UnsetType = UNSET
+    base: tuple[int, int] | UnsetType = UNSET
 
     FACTS = Facts(since=8, room=Room.REQUEST, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())

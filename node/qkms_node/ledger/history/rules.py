@@ -5,6 +5,9 @@ grown since, so both numbers derive from it. Revisions count microseconds. Versi
 count seconds. Where the ledger is already ahead of the clock, they advance by the time that has passed.
 """
 
+from msgspec import UNSET
+from msgspec.structs import replace
+
 from qkms_node.ledger.commands import Outcome, StartHistory
 from qkms_node.ledger.history.doubtful import set_aside
 from qkms_node.ledger.history.records import HistoryCause, HistoryRecord
@@ -62,6 +65,10 @@ def start_history(state: State, cause: HistoryCause, now_ms: int, base_revision:
 @applies(StartHistory)
 def _start_history(state: State, command: StartHistory) -> Outcome:
     start_history(state, command.cause, command.now_ms, state.revision, state.time_ms)
+    if command.base is not UNSET:
+        revision, time_ms = command.base
+        started = state.histories[state.history_id]
+        state.histories[state.history_id] = replace(started, base_revision=revision, base_ms=time_ms)
     for key_id, number in command.doubtful or ():
         set_aside(state, key_id, number)
     # A lost entry may have delivered one of these keys, which must not happen again.

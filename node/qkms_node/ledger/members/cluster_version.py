@@ -21,7 +21,7 @@ first log entry or snapshot that it cannot read.
 | 11 | 0.3.0 | revocations of a serial number under one CA; ValidateVersion succeeds after the activation |
 | 12 | 0.4.0 | the recovery secret; RecoverVersions; doubtful versions; witnesses in Raft's configuration |
 | | | 50,000 policies and roles; the time can go back; revocations of lineages that are dated in the future |
-| 13 | 0.5.0 | keys shared with a partner |
+| 13 | 0.5.0 | keys shared with a partner; the last change before an accepted loss |
 | | | salted versions; no rewrap to a weaker root; baselines in link alarms, alarms of former members |
 | | | new voters confirm staged versions; histories start close to the clock; nodes hear that they are superseded |
 | | | fresh keys for encryptors |
@@ -101,6 +101,8 @@ def _version_of_fields(command: AnyCommand) -> int:
     if _protects_imports(command) or (isinstance(command, ReportLinkAlarm) and command.baseline is not UNSET):
         return RELEASE_0_5
     if _needs_stamps(command) or _is_shared(command):
+        return RELEASE_0_5
+    if isinstance(command, StartHistory) and command.base is not UNSET:
         return RELEASE_0_5
     if isinstance(command, SetRecovery) and command.secret:
         return RELEASE_0_4

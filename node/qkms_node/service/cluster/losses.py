@@ -1,7 +1,8 @@
 """Gives up log entries that only lost nodes or disks held, and starts a new history for it.
 
 `continue_alone` writes that into the stopped node's journal. After `accept_loss` there is no leader yet, so a
-file in the data folder remembers the loss until the running node has recorded it.
+file in the data folder remembers the loss until the running node has recorded it. It has a request id, and the
+time if the node was stopped: the cluster then goes on only afterwards, so the last earlier change is the fork.
 """
 
 import hashlib
@@ -12,9 +13,10 @@ from pathlib import Path
 from uuid import uuid4
 
 import structlog
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
+from qkms.audit import fields_of
 from qkms.fs.permissions import keep_owner
 from qkms_node.config.node import Config
 from qkms_node.consensus.journal import newcomer
@@ -23,7 +25,7 @@ from qkms_node.consensus.survivor import Survivor
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.history.doubtful import Doubtful, list_doubtful
 from qkms_node.ledger.history.records import HistoryCause
-from qkms_node.ledger.members.cluster_version import RECOVERY, RELEASE_0_4, SUPPORTED, cluster_version
+from qkms_node.ledger.members.cluster_version import RECOVERY, RELEASE_0_4, RELEASE_0_5, SUPPORTED, cluster_version
 from qkms_node.ledger.sites.topology import get_declaration
 from qkms_node.pki.csr import node_uri
 from qkms_node.service.cluster.supersession import Supersession
@@ -85,7 +87,7 @@ def accept_loss(data_dir: Path) -> bool:
     try:
         with keep_owner(raft):
             if newcomer.Newcomer(raft / "journal").active:
-                store(raft / _MARK, str(uuid4()).encode())
+                store(raft / _MARK, f"{uuid4()} {time.time_ns() // 1_000_000}".encode())
             return newcomer.accept_loss(raft / "journal")
     finally:
         os.close(lock)
@@ -122,11 +124,19 @@ class AcceptedLoss:
         if is_witness and version >= RELEASE_0_4:
             log.warning("history.not_started", cluster_version=version, advice=FOR_WITNESS)
         elif version >= RECOVERY:
-            request_id = self._mark.read_text()
-            await self._proposer.execute(_start_history(self._config, HistoryCause.LOSS_ACCEPTED, request_id))
+            request_id, _, accept_ms = self._mark.read_text().partition(" ")
+            start = _start_history(self._config, HistoryCause.LOSS_ACCEPTED, request_id)
+            if accept_ms.isdecimal() and version >= RELEASE_0_5:
+                start = replace(start, base=self._find_last_change(int(accept_ms)))
+            await self._proposer.execute(start)
         else:
             log.warning("history.not_started", cluster_version=version, advice="restart the services")
         remove(self._mark)
+
+    def _find_last_change(self, before_ms: int) -> tuple[int, int] | UnsetType:
+        with self._ledger.view() as state:
+            records = map(fields_of, reversed(state.audit))
+            return next(((x["revision"], x["time_ms"]) for x in records if x["time_ms"] < before_ms), UNSET)
 
     async def _overtake(self, history: int) -> None:
         """Clients have seen the revisions and version numbers of the other side, so this one must skip them."""

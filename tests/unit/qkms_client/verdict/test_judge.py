@@ -1,5 +1,6 @@
 """The verdict: its counts against brute force, and each finding with the case that must not raise it."""
 
+import re
 from dataclasses import replace
 from datetime import timedelta
 from itertools import combinations
@@ -8,8 +9,9 @@ import pytest
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
-from qkms_client import BackupStatus, MemberRole, errors
+from qkms_client import BackupStatus, History, HistoryCause, MemberRole, errors
 from qkms_client.verdict.credentials import Caller, Certificate
+from qkms_client.verdict.histories import describe_history
 from qkms_client.verdict.judge import Level, is_unsettled, judge
 from statuses import NOW, RESPONDING, STATES, DescribedNode, change, has_majority, respond
 from verdicts import CALLER, DAY, OWN_CA, at, everywhere, names, three
@@ -88,6 +90,18 @@ def test_the_advice_for_a_sealed_node_fits_the_reason(reason, advice):
     responses["n3"] = replace(responses["n3"], seal=replace(responses["n3"].seal, reason=reason))
     [finding] = judge(responses, NOW, CALLER).findings
     assert advice in finding.advice
+
+
+@pytest.mark.parametrize(
+    ("cause", "seconds", "text"),
+    [
+        (HistoryCause.LOSS_ACCEPTED, 30, "a loss was accepted at .*; changes between"),
+        (HistoryCause.LOSS_ACCEPTED, 0, "a loss was accepted at .*unknown since when"),
+        (HistoryCause.CONTINUED_ALONE, 0, "a node continued alone at .*; changes between"),
+    ],
+)
+def test_a_loss_is_never_dated_from_the_election_after_it(cause, seconds, text):
+    assert re.match(text, describe_history(History(9, cause, NOW, 5, NOW - timedelta(seconds=seconds), 1)))
 
 
 def test_an_unreached_member_is_a_warning_only_if_the_profile_lists_it():

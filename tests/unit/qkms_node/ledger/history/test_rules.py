@@ -7,7 +7,7 @@ from qkms_node.ledger import commands as c
 from qkms_node.ledger.history.records import HistoryCause
 from qkms_node.ledger.keys.numbers import first_number, iterate_numbers
 from qkms_node.ledger.keys.records import VersionState
-from qkms_node.ledger.members.cluster_version import RECOVERY, required_version
+from qkms_node.ledger.members.cluster_version import RECOVERY, RELEASE_0_5, required_version
 from qkms_node.ledger.state import Refusal
 from qkms_node.ledger.store.references import missing_record
 
@@ -93,3 +93,14 @@ def test_only_the_newest_cluster_version_has_histories():
     finish = c.FinishRestore(request(), "r", 1, "node-1", (), True, NOW_MS)
     assert required_version(start()) == required_version(finish) == RECOVERY
     assert required_version(c.FinishRestore(request(), "r", 1, "node-1", (), True)) < RECOVERY
+
+
+def test_each_node_that_accepts_a_loss_names_the_same_last_change():
+    world = seeded()
+    base = world.state.revision, world.state.time_ms
+    world.create("after-the-election")
+    for node in ("node-1", "node-2"):
+        command = c.StartHistory(request(), node, HistoryCause.LOSS_ACCEPTED, world.time_ms, base=base)
+        assert world.do(command).changed
+    assert [(each.base_revision, each.base_ms) for each in world.state.histories.values()] == [base] * 2
+    assert required_version(command) == RELEASE_0_5
