@@ -12,6 +12,7 @@ from qkms_client.cli.output import warn
 from qkms_client.formats.inventory import Inventory, Reach, StoredHistory, read_named_revision, take_inventory
 from qkms_client.formats.segments import format_time
 from qkms_client.types.enums import HistoryCause
+from qkms_client.types.history import lacks_base
 
 _ADVICE = "name the backup to restore"
 
@@ -91,21 +92,26 @@ def _list_warnings(
 ) -> Iterator[str]:
     if not best.is_signed and (signed := next((each for each in history.reaches if each.is_signed), None)):
         yield f"{best.backup.path} has no signature; if it is incomplete, name {_describe_reach(signed)}"
-    start, parent = history.start, inventory.find_parent(history)
-    if (
-        start
-        and parent
-        and start.cause is not HistoryCause.BACKUP_RESTORED
-        and parent.revision > start.base_revision
-    ):
-        yield (
-            f"this history gave up the changes of history {parent.id} from {format_time(start.base_time)} to "
-            f"{format_time(parent.last_time)}; `qkms backup recover` brings their key versions back"
-        )
+    yield from _describe_losses(inventory, history)
     for later in inventory.histories:
         is_later = later.cluster_id == history.cluster_id and later.id > history.id
         if is_later and later.has_keys and before is None:
             yield f"history {later.id} has changes up to {format_time(later.last_time)}, but no backup to restore"
+
+
+def _describe_losses(inventory: Inventory, history: StoredHistory) -> Iterator[str]:
+    """Names the changes that a history and its ancestors gave up."""
+    advice = "`qkms backup recover` brings their key versions back"
+    while (start := history.start) and (parent := inventory.find_parent(history)) and parent.id < history.id:
+        if lacks_base(start):
+            yield f"this history may have given up changes from before {format_time(start.start_time)}; {advice}"
+        elif start.cause is not HistoryCause.BACKUP_RESTORED and parent.revision > start.base_revision:
+            verb = "gave up" if start.cause is HistoryCause.CONTINUED_ALONE else "may have given up"
+            yield (
+                f"this history {verb} the changes of history {parent.id} from {format_time(start.base_time)} to "
+                f"{format_time(parent.last_time)}; {advice}"
+            )
+        history = parent
 
 
 def _describe(history: StoredHistory) -> str:

@@ -80,7 +80,7 @@ def read_tail(
     later = {path for each, paths in copies.items() if with_marks and each > history for path in paths}
     tail = _read_chain(files, sources, start, until, merged, cluster_id, later)
     starts = [*read_starts(copies, cluster_id), *([begun] if begun else [])]
-    given_up, gaps = find_given_up(copies, history, starts, _read_lines)
+    given_up, gaps, undated = find_given_up(copies, history, starts, _read_lines)
     earlier = [line for line in given_up if until is None or read_time(line) < convert_to_ms(until)]
     lines = tail.lines
     if with_marks:  # its own records too: the chain may have followed a later history's branch
@@ -89,7 +89,7 @@ def read_tail(
         unseen = filter(lambda line: number_of(line) > start.length, own)
         marks = {line for part in (given_up, unseen, others) for line in part if is_version_mark(line)}
         lines = [*lines, *_link_anew(head_of(lines[-1]) if lines else start, _sort(marks.difference(lines)))]
-    warnings = [*tail.warnings, *describe_given_up(earlier, gaps)]
+    warnings = [*tail.warnings, *describe_given_up(earlier, gaps, undated)]
     if not with_marks:
         warnings += _describe_left_out(copies, history, start, until, set(lines))
     return AuditTail(lines, warnings)

@@ -7,6 +7,7 @@ A backup's header names the revision at which its history forked. The records ca
 because each history's retention deletes its old ones, those around the fork included.
 """
 
+import math
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -14,15 +15,18 @@ from typing import NamedTuple
 
 from qkms.audit import fields_of, number_of
 from qkms_client.errors import BackupInvalid
-from qkms_client.formats.audit_gaps import Gap, describe_gaps, find_gaps, read_revision
+from qkms_client.formats.audit_gaps import Gap, describe_gaps, find_gaps, read_revision, read_time
 from qkms_client.formats.backup_file import read_history_start, read_info
+from qkms_client.formats.segments import format_time
 from qkms_client.types.enums import HistoryCause
-from qkms_client.types.history import History
+from qkms_client.types.history import History, lacks_base
 
 _Copies = Mapping[int, Sequence[Path]]
 _ReadLines = Callable[[Path], Iterator[bytes]]
 
 MAX_NAMED = 20
+_SAME_LOSS_US = 60_000_000
+"""Each node that has accepted a loss starts a history. Those that start together are this close at most."""
 _WITHDRAWALS = (
     *("revoke_", "compromise_", "destroy_", "disable_", "deactivate_", "delete_", "discard_", "close_", "remove_"),
     *("update_", "change_", "configure_", "expose_", "create_policy", "create_role", "set_recovery"),
@@ -30,10 +34,11 @@ _WITHDRAWALS = (
 
 
 class GivenUp(NamedTuple):
-    """The records that the copies have, and the gaps that may hide more."""
+    """The records that the copies have, the gaps that may hide more, and the losses of unknown extent."""
 
     lines: list[bytes]
     gaps: list[Gap]
+    undated: list[History]
 
 
 def read_starts(copies: _Copies, cluster_id: str) -> Iterator[History]:
@@ -50,16 +55,37 @@ def find_given_up(copies: _Copies, history: int, starts: Iterable[History], read
 
     `copies`: files, by history. `starts`: those that are known; of two with one id, the later one counts.
     """
-    known, found, gaps = {start.id: start for start in starts}, set[bytes](), list[Gap]()
+    known, found = {start.id: start for start in starts}, set[bytes]()
+    gaps, undated = list[Gap](), list[History]()
+
+    def read(*histories: int) -> set[bytes]:
+        return {line for each in histories for path in copies.get(each, ()) for line in read_lines(path)}
+
     while start := known.pop(history, None):
-        base = start.base_revision
-        history = max((each for each in (*copies, *known) if each <= base), default=0)
+        base, passed = start.base_revision, [history]
+        *earlier, history = sorted({0, *(each for each in (*copies, *known) if each <= base)})
+        if lacks_base(start):
+            while earlier and start.id - history < _SAME_LOSS_US:
+                passed.append(history)
+                known.pop(history, None)
+                history = earlier.pop()
+            found.update(_find_earlier_branch(read(history, *passed)))
+            undated.append(start)
         if start.cause is not HistoryCause.BACKUP_RESTORED:
-            lines = {line for path in copies.get(history, ()) for line in read_lines(path)}
+            lines = read(history)
             found.update(line for line in lines if read_revision(line) > base)
             gaps += find_gaps(history, lines, base)
     found.update(_compare_copies(copies, history, read_lines))
-    return GivenUp(sorted(found, key=lambda line: (read_revision(line), number_of(line), line)), gaps)
+    return GivenUp(sorted(found, key=lambda line: (read_revision(line), number_of(line), line)), gaps, undated)
+
+
+def _find_earlier_branch(lines: Iterable[bytes]) -> Iterator[bytes]:
+    """Yields the records whose numbers were given again later, which a loss allows."""
+    lowest = math.inf
+    for line in sorted(filter(read_revision, lines), key=lambda x: (read_time(x), number_of(x)), reverse=True):
+        if number_of(line) >= lowest:
+            yield line
+        lowest = min(lowest, number_of(line))
 
 
 def _compare_copies(copies: _Copies, history: int, read_lines: _ReadLines) -> Iterator[bytes]:
@@ -80,14 +106,21 @@ def is_version_mark(line: bytes) -> bool:
     return False
 
 
-def describe_given_up(lines: Sequence[bytes], gaps: Sequence[Gap] = ()) -> Iterator[str]:
-    """Yields a warning that names the records that may have withdrawn something, and one for missing records."""
+def describe_given_up(
+    lines: Sequence[bytes], gaps: Sequence[Gap] = (), undated: Sequence[History] = ()
+) -> Iterator[str]:
+    """Yields a warning that names the records that may have withdrawn something, and others for unknown ones."""
     if advice := advise_repeating(lines):
         yield f"continue-alone or accept-loss gave up {len(lines)} audit records, which are not replayed{advice}"
     for lacking in describe_gaps(gaps):
         yield (
             f"{lacking}, and continue-alone or accept-loss gave up changes of that time; repeat its revocations, "
             "denies and compromises, which the audit log of a lost node or its archive has"
+        )
+    for start in undated:
+        yield (
+            f"it is unknown which changes accept-loss gave up at {format_time(start.start_time)}; "
+            "repeat the revocations, denies and compromises since the surviving node last followed the leader"
         )
 
 

@@ -5,6 +5,9 @@ from datetime import datetime, timedelta
 from qkms_client.types.enums import HistoryCause
 from qkms_client.types.frozen import frozen
 
+_RESTART = timedelta(seconds=2)
+"""Less time than nodes need to stop, start and elect a leader."""
+
 
 @frozen
 class History:
@@ -20,6 +23,16 @@ class History:
     base_revision: int
     base_time: datetime | None
     first_version: int
+
+
+def lacks_base(history: History) -> bool:
+    """Whether changes before the base may be lost too, because it is from after the election that followed a loss.
+
+    That is so after `accept-loss --of-witness`, and before cluster version 13.
+    """
+    if history.cause is not HistoryCause.LOSS_ACCEPTED or not history.start_time or not history.base_time:
+        return False
+    return history.start_time - history.base_time < _RESTART
 
 
 @frozen

@@ -5,14 +5,13 @@ from collections.abc import Iterator
 from datetime import timedelta
 
 from qkms_client.types import History, HistoryCause, NodeStatus
+from qkms_client.types.history import lacks_base
 from qkms_client.verdict.findings import Finding, build_finding
 from qkms_client.verdict.members import Responses, Survey, get_history, has_other_history, is_superseded
 
 RECHECK = timedelta(seconds=1)
 """The least time between two rounds of responses that prove rival leaders."""
 
-_RESTART = timedelta(seconds=2)
-"""Less time than nodes need to stop, start and elect a leader."""
 _CAUSES = {
     HistoryCause.BACKUP_RESTORED: "a backup was restored",
     HistoryCause.LOSS_ACCEPTED: "a loss was accepted",
@@ -53,16 +52,9 @@ def describe_history(history: History) -> str:
         f"{time:%Y-%m-%d %H:%M:%S} UTC" if time else "an unknown time"
         for time in (history.start_time, history.base_time)
     )
-    if _lacks_base(history):
+    if lacks_base(history):
         return f"{cause} at {start}; earlier changes may be lost, and it is unknown since when"
     return f"{cause} at {start}; changes between {base} (revision {history.base_revision}) and then may be lost"
-
-
-def _lacks_base(history: History) -> bool:
-    """Unless it knew the time of `accept-loss`, the node has recorded a base from after the new election."""
-    if history.cause is not HistoryCause.LOSS_ACCEPTED or not history.start_time or not history.base_time:
-        return False
-    return history.start_time - history.base_time < _RESTART
 
 
 def check_superseded(found: Survey) -> Iterator[Finding]:

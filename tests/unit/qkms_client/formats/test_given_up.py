@@ -31,7 +31,7 @@ def begin(history, base_revision, cause=HistoryCause.CONTINUED_ALONE):
 
 def find(copies, history, *starts):
     """Returns revisions. Each history has one file, which is its list of lines."""
-    lines, _ = find_given_up({each: [lines] for each, lines in copies.items()}, history, starts, iter)
+    lines, *_ = find_given_up({each: [lines] for each, lines in copies.items()}, history, starts, iter)
     return [json.loads(line)["revision"] for line in lines]
 
 
@@ -149,3 +149,42 @@ def test_a_history_that_the_chain_passes_through_counts_but_a_rehearsal_does_not
     named, lacking = tail.warnings
     assert (tail.lines, named.partition("have: ")[2]) == (THIRD[2:], "disable_key (record 7)")
     assert "lacks audit records of history 100 between" in lacking
+
+
+def go_on(lines, revisions, first_s):
+    lines = list(lines)
+    for second, revision in enumerate(revisions, first_s):
+        fields = {"revision": revision, "time_ms": second * 1000, "method": "create_key"}
+        lines.append(append(head_of(lines[-1]), fields)[0])
+    return lines
+
+
+def accept(history, base_revision):
+    """A start whose base is from after the new election."""
+    time = datetime.fromtimestamp(history / 1e6, UTC)
+    return History(history, HistoryCause.LOSS_ACCEPTED, time, base_revision, time, 1)
+
+
+EARLY, LATE = 90_000_000, 91_000_000
+
+
+@pytest.mark.parametrize("writes", range(7))
+@pytest.mark.parametrize("has_fork", [True, False])
+def test_changes_between_the_election_and_the_new_history_hide_nothing(writes, has_fork):
+    elected = go_on(DENSE[:3], range(4, 4 + writes), 50)
+    new = go_on(elected, [EARLY, EARLY + 1], 90)
+    copies = {0: DENSE + elected, EARLY: new if has_fork else new[-1:]}
+    given_up = find_given_up({each: [x] for each, x in copies.items()}, EARLY, [accept(EARLY, 3 + writes)], iter)
+    assert given_up.lines == DENSE[3:]
+
+
+@pytest.mark.parametrize("has_backup", [True, False])
+def test_the_history_of_another_node_for_the_same_loss_is_passed(tmp_path, has_backup):
+    first = go_on(DENSE[:3], [EARLY], 90)
+    second = go_on(first, [LATE, LATE + 1], 91)
+    starts = [accept(EARLY, 3)] * has_backup + [accept(LATE, EARLY)]
+    assert find({0: DENSE, EARLY: first, LATE: second[-1:]}, LATE, *starts) == [4, 5, 6, 7]
+
+    sources = store(tmp_path, {0: DENSE, LATE: second[-1:]})
+    tail = read_tail(sources, head_of(second[-1]), cluster_id="dev", history=LATE, begun=starts[-1])
+    assert "it is unknown which changes accept-loss gave up at 1970-01-01 00:01:31 UTC" in tail.warnings[-1]

@@ -7,7 +7,7 @@ from datetime import datetime
 from qkms_client.formats.inventory import Inventory, StoredHistory
 from qkms_client.formats.segments import format_time
 from qkms_client.types.enums import HistoryCause
-from qkms_client.types.history import History
+from qkms_client.types.history import History, lacks_base
 
 _CAUSES = {
     HistoryCause.BACKUP_RESTORED: "a restore",
@@ -71,6 +71,8 @@ def _describe_start(history: CheckedHistory) -> str:
     start = history.start
     if start is None:
         return f"by {format_time(history.first_time)}, at an unknown fork" if history.id else "with the cluster"
+    if lacks_base(start):
+        return f"{format_time(start.start_time)}, by {_CAUSES[start.cause]}, at an unknown fork"
     parent = "" if history.parent is None else f" from history {history.parent}"
     return (
         f"{format_time(start.start_time)}, by {_CAUSES.get(start.cause, 'an unknown cause')}; forked{parent} at "
