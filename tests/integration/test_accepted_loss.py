@@ -4,6 +4,7 @@ Services with this SDK and that of the last release have seen those changes, and
 """
 
 import shutil
+from functools import partial
 
 import pytest
 
@@ -16,6 +17,16 @@ from runbook_cluster import open_runbook_cluster
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 LOST = ("node-2", "node-3")
+
+
+def require_history(kms, earlier):
+    try:
+        history = kms.status(node="node-1").history
+    except errors.QkmsError as error:
+        raise NotYet(str(error)) from None
+    if history == earlier:
+        raise NotYet("no new history has begun")
+    return history
 
 
 def test_services_continue_in_the_new_history(tmp_path, tmp_path_factory):
@@ -42,17 +53,18 @@ def test_services_continue_in_the_new_history(tmp_path, tmp_path_factory):
 
             wait_for(f"{node} to run", require_answer, 60)
             cluster.shell.stop(f"example/{node}")
+        history = None
+        for node in LOST:  # the second accepts the loss when the cluster has gone on
             cluster.shell.run("qkms-node accept-loss --config node.toml --yes", f"example/{node}")
-        for node in LOST:
             cluster.start(node)
+            history = wait_for(f"the history of {node}", partial(require_history, kms, history), 60)
+            assert history.cause is HistoryCause.LOSS_ACCEPTED
+            assert history.base_revision < lost_key.revision
+            assert history.base_time < lost_key.create_time
 
         for service in services:
             assert service.wait_until_served()["version"] == lost_version - 1
         assert cluster.require_watched(*services) > lost_version + 1_000
-        history = kms.status().history
-        assert history.cause is HistoryCause.LOSS_ACCEPTED
-        assert history.base_revision < lost_key.revision
-        assert history.base_time < lost_key.create_time
         cluster.shell.wait_until("qkms status", r"^history: a loss was accepted at .*; changes between")
         with pytest.raises(errors.VersionLost):
             kms.decrypt(KEY, lost)

@@ -22,6 +22,11 @@ def is_new(folder: Path) -> bool:
     return (folder / _MARK).exists()
 
 
+def find_new_since_ms(folder: Path) -> int:
+    """Returns a time at which this newcomer's journal was already new. Raises OSError."""
+    return round((folder / _MARK).stat().st_mtime * 1000)
+
+
 def accept_loss(folder: Path) -> bool:
     """Lets the member of this journal vote again immediately; False if it already could.
 

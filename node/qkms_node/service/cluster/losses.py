@@ -1,8 +1,8 @@
 """Gives up log entries that only lost nodes or disks held, and starts a new history for it.
 
 `continue_alone` writes that into the stopped node's journal. After `accept_loss` there is no leader yet, so a
-file in the data folder remembers the loss until the running node has recorded it. It has a request id, and the
-time if the node was stopped: the cluster then goes on only afterwards, so the last earlier change is the fork.
+file in the data folder remembers the loss until the running node has recorded it. It has a request id and, except
+for a witness's loss, two times that date the fork: since when the disk is new, and when the loss was accepted.
 """
 
 import hashlib
@@ -87,7 +87,8 @@ def accept_loss(data_dir: Path) -> bool:
     try:
         with keep_owner(raft):
             if newcomer.Newcomer(raft / "journal").active:
-                store(raft / _MARK, f"{uuid4()} {time.time_ns() // 1_000_000}".encode())
+                new_ms, now_ms = newcomer.find_new_since_ms(raft / "journal"), time.time_ns() // 1_000_000
+                store(raft / _MARK, f"{uuid4()} {new_ms} {now_ms}".encode())
             return newcomer.accept_loss(raft / "journal")
     finally:
         os.close(lock)
@@ -124,17 +125,21 @@ class AcceptedLoss:
         if is_witness and version >= RELEASE_0_4:
             log.warning("history.not_started", cluster_version=version, advice=FOR_WITNESS)
         elif version >= RECOVERY:
-            request_id, _, accept_ms = self._mark.read_text().partition(" ")
+            request_id, *times = self._mark.read_text().split(" ")
             start = _start_history(self._config, HistoryCause.LOSS_ACCEPTED, request_id)
-            if accept_ms.isdecimal() and version >= RELEASE_0_5:
-                start = replace(start, base=self._find_last_change(int(accept_ms)))
+            if times and version >= RELEASE_0_5:
+                start = replace(start, base=self._find_fork(*map(int, times)))
             await self._proposer.execute(start)
         else:
             log.warning("history.not_started", cluster_version=version, advice="restart the services")
         remove(self._mark)
 
-    def _find_last_change(self, before_ms: int) -> tuple[int, int] | UnsetType:
+    def _find_fork(self, new_ms: int, accept_ms: int) -> tuple[int, int] | UnsetType:
+        """Returns the last change before the cluster went on, which another node may have allowed earlier."""
         with self._ledger.view() as state:
+            last = state.history
+            is_same_loss = last is not None and last.cause is HistoryCause.LOSS_ACCEPTED and last.start_ms > new_ms
+            before_ms = min(new_ms, accept_ms) if is_same_loss else accept_ms
             records = map(fields_of, reversed(state.audit))
             return next(((x["revision"], x["time_ms"]) for x in records if x["time_ms"] < before_ms), UNSET)
 
