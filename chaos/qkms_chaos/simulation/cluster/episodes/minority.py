@@ -1,12 +1,13 @@
 """Takes a minority away from a healthy cluster, whose other nodes must then serve every call."""
 
 import asyncio
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 
 from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_chaos.simulation.cluster.episodes.clients import SETTLE_S, is_healthy
 from qkms_chaos.simulation.cluster.episodes.context import EpisodeContext
+from qkms_chaos.simulation.cluster.episodes.witnesses import trust_witness
 from qkms_chaos.simulation.cluster.host import Host
 from qkms_client import QkmsError, Rule
 
@@ -21,11 +22,18 @@ async def lose_minority(episode: EpisodeContext) -> None:
     cluster = episode.cluster
     if not await cluster.wait_until(partial(_is_whole, episode), SETTLE_S) or not (lost := _choose(episode)):
         return
+    needs_trust = _needs_trust(episode, lost)
+    election_s = DETECTION_S + ELECTIONS * cluster.plan.election_timeout_ms / 1000
     with ExitStack() as stack:
         for host in lost:
             _take_away(episode, host, stack)
-        await asyncio.sleep(DETECTION_S + ELECTIONS * cluster.plan.election_timeout_ms / 1000)
+        await asyncio.sleep(election_s)
         others = [host.name for host in cluster.holders if host not in lost and host.name in cluster.truth.voters]
+        if needs_trust:
+            for name in others:
+                with suppress(QkmsError):  # the witness may be trusted already
+                    await trust_witness(cluster, name)
+            await asyncio.sleep(election_s)
         cluster.must_serve = dict.fromkeys(others, cluster.runtime.now)
         await asyncio.gather(asyncio.sleep(SERVING_S), *(_write(episode, name) for name in others))
         cluster.must_serve = {}
@@ -47,6 +55,16 @@ def _choose(episode: EpisodeContext) -> list[Host]:
     size = min((len(voters) - 1) // 2, 1 if cluster.plan.topology.witnesses else len(voters))
     lost = sorted(episode.rng.sample(voters, len(voters)), key=lambda host: host is not episode.host)[:size]
     return lost if episode.budget.may_lose_roots(*lost) else []
+
+
+def _needs_trust(episode: EpisodeContext, lost: list[Host]) -> bool:
+    """Whether this is the second failure in a row: only a witness will have the last committed entries."""
+    leader = episode.cluster.leader
+    if leader is None or leader.node is None or leader not in lost:
+        return False
+    status = leader.node.base.replica.status()
+    holding = {name for name in status.configuration.voters if status.held.get(name, 0) >= status.commit_index}
+    return bool(holding) and holding <= status.witnesses
 
 
 def _take_away(episode: EpisodeContext, host: Host, stack: ExitStack) -> None:
