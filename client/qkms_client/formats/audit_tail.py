@@ -105,8 +105,8 @@ def _describe_left_out(
     until_ms = math.inf if until is None else convert_to_ms(until)
     missed, gaps = set[bytes](), list[Gap]()
     for each in sorted(each for each in copies if each >= history):
-        lines = {line for path in copies[each] for line in _read_lines(path)}
         first = start.length + 1 if each == history else 0
+        lines = {line for path in copies[each] for line in _read_lines(path) if number_of(line) >= first - 1}
         own = {line for line in lines if number_of(line) >= first and read_revision(line) >= each}
         is_entered = each == history or not own.isdisjoint(chain)
         if is_entered:
