@@ -29,7 +29,8 @@ def require_history(kms, earlier):
     return history
 
 
-def test_services_continue_in_the_new_history(tmp_path, tmp_path_factory):
+@pytest.mark.parametrize("rounds", [[LOST], [LOST[:1], LOST[1:]]], ids=["together", "one after the other"])
+def test_services_continue_in_the_new_history(tmp_path, tmp_path_factory, rounds):
     old_python = released.install(tmp_path_factory.mktemp("released"), "a0bb15a")
     with open_runbook_cluster(tmp_path) as cluster:
         kms, services = cluster.operator, (cluster.attach(), cluster.attach(old_python))
@@ -54,10 +55,12 @@ def test_services_continue_in_the_new_history(tmp_path, tmp_path_factory):
             wait_for(f"{node} to run", require_answer, 60)
             cluster.shell.stop(f"example/{node}")
         history = None
-        for node in LOST:  # the second accepts the loss when the cluster has gone on
-            cluster.shell.run("qkms-node accept-loss --config node.toml --yes", f"example/{node}")
-            cluster.start(node)
-            history = wait_for(f"the history of {node}", partial(require_history, kms, history), 60)
+        for nodes in rounds:
+            for node in nodes:
+                cluster.shell.run("qkms-node accept-loss --config node.toml --yes", f"example/{node}")
+            for node in nodes:
+                cluster.start(node)
+            history = wait_for("a new history", partial(require_history, kms, history), 60)
             assert history.cause is HistoryCause.LOSS_ACCEPTED
             assert history.base_revision < lost_key.revision
             assert history.base_time < lost_key.create_time
