@@ -102,7 +102,8 @@ def test_a_cluster_is_upgraded_under_load(make_world: MakeWorld, tmp_path: Path)
 
 
 @pytest.mark.parametrize(
-    "commit", [released.LAST, *(pytest.param(each, marks=pytest.mark.soak) for each in ("d45fc42", "58ca61e"))]
+    "commit",
+    [released.LAST, *(pytest.param(each, marks=pytest.mark.soak) for each in ("163f2b6", "d45fc42", "58ca61e"))],
 )
 def test_a_recent_release_is_upgraded_under_load(make_world, tmp_path, commit):
     release = Release(released.install(tmp_path, commit))

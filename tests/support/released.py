@@ -9,8 +9,8 @@ from pathlib import Path
 from qkms_dev.cluster.process import Process
 
 ROOT = Path(__file__).parents[2]
-LAST = "163f2b6"
-"""The commit of the last release, 0.4.0."""
+LAST = "7989696"
+"""The commit of the last release, 0.5.0."""
 
 
 def install(folder: Path, commit: str = "c338fb7") -> Path:

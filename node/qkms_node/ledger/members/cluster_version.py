@@ -25,6 +25,7 @@ first log entry or snapshot that it cannot read.
 | | | salted versions; no rewrap to a weaker root; baselines in link alarms, alarms of former members |
 | | | new voters confirm staged versions; histories start close to the clock; nodes hear that they are superseded |
 | | | fresh keys for encryptors |
+| 14 | 0.6.0 | everything that this release adds to commands and records |
 """
 
 from msgspec import UNSET
@@ -71,7 +72,7 @@ from qkms_node.ledger.roots.records import AlarmKind
 from qkms_node.ledger.state import State
 
 FIRST_RECORDED = 3
-SUPPORTED = 13
+SUPPORTED = 14
 SITES = 7
 RECOVERY = 8
 INTEGRATIONS = 9
@@ -79,6 +80,7 @@ SERVICES = 10
 RELEASE_0_3 = 11
 RELEASE_0_4 = 12
 RELEASE_0_5 = 13
+RELEASE_0_6 = 14
 RESTORES = FinishRestore.FACTS.since
 """The version that any restore needs. A backup of a higher version needs that one (`roots.restore`)."""
 
