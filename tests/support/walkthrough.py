@@ -30,6 +30,19 @@ def split_commands(block: str) -> list[str]:
     return Block("", block).lines
 
 
+def by_hand(block: str, config: str = "node.toml") -> str:
+    """Translates commands for an installed node as deploy.md does for a node that runs from one folder.
+
+    The caller stops the node. `test_deploy_path.py` types the pages' commands on an installed node.
+    """
+    start = r"sudo (systemctl (re)?start qkms-node@|examples/systemd/install-node )\S+"
+    block = re.sub(r"sudo systemctl stop .*\n?", "", block)
+    block = re.sub(start, f"qkms-node serve --config {config}", block)
+    block = re.sub(r"/etc/qkms/[\w-]+/node\.toml", config, block)
+    block = re.sub(r"/etc/qkms/[\w-]+", str(Path(config).parent), block)
+    return re.sub(r"sudo (-u qkms )?", "", block)
+
+
 class Shell:
     """An operator's terminal in `folder`, which finds the programs in `programs` first."""
 
