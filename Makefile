@@ -69,6 +69,7 @@ check-source: .venv/.synced
 	$(RUN) ruff check .
 	$(RUN) ruff format --check .
 	$(RUN) lint-imports
+	$(RUN) python scripts/check_lookups.py proto node qkd_adapter client chaos/qkms_dev
 	$(RUN) python -m scripts.reference --check
 
 docs: .venv/.synced ## build the manual as a searchable offline site, site/index.html; fails on a broken link

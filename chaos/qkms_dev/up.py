@@ -15,6 +15,7 @@ from rich.live import Live
 
 from qkms.cli.log_queue import queue_output, warn_of_dropped
 from qkms.cli.signals import set_on_signals
+from qkms.fs import lookup
 from qkms.sites import describe_grade
 from qkms_client import QkmsError
 from qkms_dev.cluster.driver import Cluster
@@ -53,7 +54,7 @@ def _read(path: Path) -> TopologyFile:
 
 def _run(console: Console, folder: Path, nodes: int | None, topology: TopologyFile | None) -> None:
     layout = open_layout(folder, nodes, topology=topology)
-    resumed = layout.log(layout.nodes[0]).exists()
+    resumed = lookup.exists(layout.log(layout.nodes[0]))
     if resumed:
         with layout.held():
             layout = with_free_ports(layout)

@@ -40,6 +40,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 
 from qkms.crypto.unreadable import UNREADABLE
+from qkms.fs import lookup
 from qkms.fs.atomic import Stamp, stamp
 from qkms.fs.bounded import read_file
 from qkms.fs.pem import PemSource, PemText, is_pem, read_pem
@@ -254,7 +255,8 @@ def _load_file(path: str | Path | None) -> Profile:
         raise ProfileInvalid(f"{chosen}: not TOML: {error}") from None
     except RecursionError:
         raise ProfileInvalid(f"{chosen}: nested too deeply") from None
-    if not chosen.is_file() or str(chosen.parent) in ("/dev", "/dev/fd"):  # a pipe can be read only once
+    is_file = lookup.is_visible(chosen) and lookup.is_file(chosen)
+    if not is_file or str(chosen.parent) in ("/dev", "/dev/fd"):  # a pipe can be read only once
         return profile
     return replace(profile, _source=_Source(chosen.absolute(), version, profile))
 
@@ -266,7 +268,7 @@ def reload_profile(profile: Profile) -> Profile:
     one in a folder that the program may no longer enter.
     """
     source = profile._source
-    if source is None or stamp(source.path) == source.stamp or not os.path.exists(source.path):  # noqa: PTH110
+    if source is None or stamp(source.path) == source.stamp or not lookup.is_visible(source.path):
         return profile
     new = _load_file(source.path)
     names = (each.name for each in fields(profile) if each.compare)

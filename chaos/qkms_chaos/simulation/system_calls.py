@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from pathlib import Path, PosixPath
+from stat import S_IFREG
 from types import SimpleNamespace
 from typing import Any
 
@@ -191,6 +192,10 @@ class SimulatedPath(PosixPath):
             folder, _, last = name.rpartition("/")
             if folder == str(self):
                 yield self / last
+
+    def stat(self, *, follow_symlinks: bool = True) -> Any:
+        self.calls.disk(str(self)).lookup(str(self))
+        return SimpleNamespace(st_mode=S_IFREG)
 
     def glob(self, pattern: str) -> Iterator["SimulatedPath"]:  # type: ignore[override]
         return (path for path in self.iterdir() if fnmatchcase(path.name, pattern))

@@ -13,6 +13,7 @@ from typing import Any
 
 import tomli_w
 
+from qkms.fs import lookup
 from qkms.pki.development import DevelopmentPki, Identity, Material
 from qkms_dev.cluster.frontends import integrations_table, write_aws_credentials
 from qkms_dev.cluster.layout import OPERATOR, Layout, to_table
@@ -218,7 +219,7 @@ def overlay_file(path: Path, overrides: Overrides, *names: str) -> None:
 def _hand_out_ca(home: Path, authority: DevelopmentPki) -> None:
     """Gives a signing node the CA's key, encrypted under a passphrase of that node."""
     passphrase = home / "ca.passphrase"
-    if not passphrase.exists():
+    if not lookup.exists(passphrase):
         passphrase.touch(mode=0o600)
         passphrase.write_text(secrets.token_urlsafe(32))
         authority.authority.save_key(home / "ca.key", passphrase.read_bytes())

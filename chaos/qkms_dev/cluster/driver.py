@@ -16,6 +16,7 @@ import grpc
 import httpx
 from grpc_health.v1 import health, health_pb2
 
+from qkms.fs import lookup
 from qkms.pki.development import DevelopmentPki, Material
 from qkms_client import Client, Invitation, load_profile
 from qkms_client.errors import QkmsError
@@ -65,7 +66,7 @@ class Cluster:
         self.authority = DevelopmentPki(layout.pki)
         self.operator: Material = self.authority.issue(OPERATOR_IDENTITY)
         self.kmes = {kme: self._process(kme, "qkms_qkd.kme") for kme in layout.kme_ports}
-        joined = [node for node in layout.spare_nodes if layout.config(node).exists()]
+        joined = [node for node in layout.spare_nodes if lookup.exists(layout.config(node))]
         self.nodes = {node: self._process(node, "qkms_node") for node in (*layout.nodes, *joined)}
         self.kme_admin = KmeAdmin(layout, self.network, self.operator)
 

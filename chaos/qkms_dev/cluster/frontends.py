@@ -11,6 +11,7 @@ from typing import Any
 
 import tomli_w
 
+from qkms.fs import lookup
 from qkms.key_ids import OBJECT_PREFIX
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms_client import Client, Rule, errors
@@ -41,7 +42,7 @@ def integrations_table(layout: Layout, network: Network, node: str) -> dict[str,
 def write_aws_credentials(layout: Layout) -> None:
     """Creates the credentials with which requests of AWS are signed, unless there are some."""
     path = _aws_file(layout)
-    if path.exists():
+    if lookup.exists(path):
         return
     credential = {
         "access_key_id": "".join(secrets.choice(_ACCESS_KEY_CHARACTERS) for _ in range(20)),

@@ -23,6 +23,7 @@ from typing import Any, TypeVar
 import msgspec
 import tomli_w
 
+from qkms.fs import lookup
 from qkms_dev.cluster.ports import free_ports, is_taken
 from qkms_dev.cluster.topology import full_mesh, localise
 from qkms_qkd.topology.file import TopologyFile
@@ -189,7 +190,7 @@ def open_layout(
         topology = localise(topology)
         _check_names(topology)
     record = folder / RECORD
-    if record.exists():
+    if lookup.exists(record):
         layout = read_layout(folder, record)
         if nodes is not None and nodes != len(layout.nodes):
             raise LayoutError(

@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from qkms.fs import lookup
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 
 TETHER = Path(__file__).with_name("tether.py")
@@ -136,7 +137,7 @@ class Process:
 
     def tail(self, lines: int = TAIL_LINES) -> str:
         """The last log lines written since the last start."""
-        if not self.log.exists():
+        if not lookup.exists(self.log):
             return "(no log)"
         with self.log.open("rb") as file:
             size = file.seek(0, os.SEEK_END)

@@ -11,6 +11,7 @@ import subprocess
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from qkms.fs import lookup
 from qkms.fs.atomic import replace_durably, write_temporary
 from qkms.fs.targets import resolve_target
 from qkms_client.agent.rotation import AgreedKey
@@ -37,9 +38,10 @@ class FileTarget(Target):
         """See Target."""
         try:
             folder = resolve_target(self._path).parent
+            is_writable = lookup.is_dir(folder) and os.access(folder, os.W_OK | os.X_OK)
         except OSError as error:
             raise TargetFailed(f"{error.filename}: {error.strerror}") from error
-        if not folder.is_dir() or not os.access(folder, os.W_OK | os.X_OK):
+        if not is_writable:
             raise TargetFailed(f"{self._path}: cannot create a file there; check the folder and its owner")
 
     def install(self, key: AgreedKey) -> None:

@@ -18,6 +18,7 @@ from pathlib import Path
 import click
 
 from qkms.cli.signals import set_on_signals
+from qkms.fs import lookup
 from qkms.fs.atomic import replace_durably
 from qkms.fs.bounded import read_file
 from qkms_client.cli.output import print_lines
@@ -62,7 +63,7 @@ def _end_torn_line() -> None:
     """Ends a line that a killed run left in the output file, which would spoil the next record."""
     output = Path("/dev/stdout")
     with suppress(OSError):
-        if output.is_file():
+        if lookup.is_file(output):
             with output.open("rb") as file:
                 file.seek(-1, os.SEEK_END)
                 is_torn = file.read(1) != b"\n"
@@ -185,7 +186,7 @@ class Follower:
 
 
 def _load(file: Path | None, chain: str) -> Cursor:
-    if file is None or not file.exists():
+    if file is None or not lookup.exists(file):
         return Cursor(chain)
     try:
         cursor = _parse(read_file(file))

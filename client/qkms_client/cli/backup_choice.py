@@ -7,6 +7,7 @@ from pathlib import Path
 
 import click
 
+from qkms.fs import lookup
 from qkms.fs.segment_files import FOLDER
 from qkms_client.cli.output import warn
 from qkms_client.formats.inventory import Inventory, Reach, StoredHistory, read_named_revision, take_inventory
@@ -55,12 +56,14 @@ def describe_rivals(folder: Path, histories: list[StoredHistory]) -> str:
 
 def find_segments(backup: Path) -> Path | None:
     """Returns the folder of segments, if there is one beside the backup."""
-    return next(filter(Path.is_dir, _list_beside(backup, FOLDER)), None)
+    return next(filter(lookup.is_dir, _list_beside(backup, FOLDER)), None)
 
 
 def find_audit_copy(backup: Path) -> Path | None:
     """Returns the folder to which nodes copy the audit log, if there is one beside the backup."""
-    return next((folder for folder in _list_beside(backup, "audit") if any(folder.glob("*@*.jsonl"))), None)
+    return next(
+        (folder for folder in _list_beside(backup, "audit") if any(lookup.list_folder(folder, "*@*.jsonl"))), None
+    )
 
 
 def _list_beside(backup: Path, name: str) -> list[Path]:

@@ -19,6 +19,7 @@ import click
 
 from qkms.cli.exits import stdout_is_closed
 from qkms.cli.parameters import STREAM as STREAM
+from qkms.fs import lookup
 from qkms.fs.targets import resolve_target
 
 _ROOM_BYTES = 4096
@@ -50,7 +51,7 @@ class FileOutput(Output):
         self._size = 0
         try:
             self._temporary = target.with_name(f".qkms-{os.urandom(8).hex()}")
-            if os.path.lexists(target):
+            if lookup.exists(target, follow_symlinks=False):
                 raise click.UsageError(f"{target} already exists; choose another file")
             # Created with its final mode: with a later chmod, others could read the file until then.
             self._descriptor = os.open(self._temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
@@ -152,7 +153,7 @@ class Outputs:
 def new_folder(target: Path) -> Iterator[Path]:
     """Yields a temporary folder that becomes `target`, or is removed after an error. Raises click.UsageError."""
     try:
-        if os.path.lexists(target):
+        if lookup.exists(target, follow_symlinks=False):
             raise FileExistsError(errno.EEXIST, "File exists")
         temporary = target.with_name(f".qkms-{os.urandom(8).hex()}")
         temporary.mkdir(mode=0o700, parents=True)

@@ -11,6 +11,7 @@ from typing import Any, BinaryIO
 import click
 
 from qkms.cli.parameters import STREAM
+from qkms.fs import lookup
 from qkms_client.age.files import inspect_file
 from qkms_client.age.header import START_BYTES, has_enough_start, looks_sealed
 from qkms_client.age.replacing import TEMPORARY
@@ -76,7 +77,7 @@ def find_sealed_files(paths: Iterable[str]) -> Search:
             raise click.UsageError(f"cannot read {path}: {error.strerror}") from None
     search, progress, seen = Search(), Progress(), set[str]()
     for given in places:
-        named = given == STREAM or not Path(given).is_dir()
+        named = given == STREAM or not lookup.is_dir(Path(given))
         for path in [given] if named else _walk(given, list(places.values()), search):
             if (real := os.path.realpath(path)) not in seen:
                 seen.add(real)

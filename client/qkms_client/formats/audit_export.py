@@ -35,6 +35,7 @@ from qkms.audit import (
     signed_by,
 )
 from qkms.errors import CryptoError
+from qkms.fs import lookup
 from qkms_client.errors import ExportInvalid
 from qkms_client.types.access import AuditAnchor, AuditHeads, AuditKey, AuditVerdict
 from qkms_client.types.frozen import frozen
@@ -88,7 +89,7 @@ def write_anchors(
         "anchors": [_encode_anchor(anchor) for anchor in anchors],
         "heads": [_encode_anchor(each.calls) for each in heads if each.calls.key_id],
         "ends": [{"length": h.mutations_length, "head": h.mutations_head.hex()} for h in heads],
-        "first_records": {path.name: _first_of(path) for path in sorted(folder.glob("*.jsonl"))},
+        "first_records": {path.name: _first_of(path) for path in lookup.list_folder(folder, "*.jsonl")},
     }
     (folder / ANCHORS_FILE).write_text(json.dumps(content, indent=1) + "\n", encoding="ascii")
 
@@ -112,8 +113,12 @@ def check(folder: Path, trusted: Collection[str] = (), progress: Report | None =
 
 def _check(folder: Path, trusted: Collection[str], progress: Report | None) -> list[AuditVerdict]:
     anchors = read_anchors(folder)
-    names = sorted(path.name for path in folder.glob(f"{CALLS}-*.jsonl"))
-    if not (folder / f"{MUTATIONS}.jsonl").is_file():
+    try:
+        names = [path.name for path in lookup.list_folder(folder, f"{CALLS}-*.jsonl")]
+        has_mutations = lookup.is_file(folder / f"{MUTATIONS}.jsonl")
+    except OSError as error:
+        raise ExportInvalid(f"{error.filename}: cannot be read: {error.strerror}") from None
+    if not has_mutations:
         raise ExportInvalid(
             f"{folder}: {MUTATIONS}.jsonl is missing; give a folder written by `qkms audit export`"
         )

@@ -16,6 +16,7 @@ from itertools import takewhile
 from pathlib import Path
 
 from qkms.audit import AuditBroken, Head, append, fields_of, follow, head_of, number_of
+from qkms.fs import lookup
 from qkms.fs.parts import parse_part
 from qkms_client.errors import ExportInvalid
 from qkms_client.formats.audit_export import ANCHORS_FILE, CALLS, MUTATIONS, read_anchors
@@ -201,11 +202,11 @@ def convert_to_ms(time: datetime) -> int:
 
 
 def _list_files(source: Path) -> list[_File]:
-    if not source.is_dir():
+    if not lookup.is_dir(source):
         return [_File(source, is_required=True)]
-    if (source / ANCHORS_FILE).exists():
+    if lookup.exists(source / ANCHORS_FILE):
         return [_File(source / f"{MUTATIONS}.jsonl", is_required=True, ends=read_anchors(source).ends)]
-    found = (path for suffix in ("jsonl", "jsonl.gz") for path in source.rglob(f"*.{suffix}"))
+    found = (path for suffix in ("jsonl", "jsonl.gz") for path in lookup.list_tree(source, f"*.{suffix}"))
     return [_File(path, is_required=False) for path in sorted(found) if not path.name.startswith(f"{CALLS}-")]
 
 

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from qkms.audit import fields_of, number_of
+from qkms.fs import lookup
 from qkms_client.errors import BackupInvalid
 from qkms_client.formats.audit_gaps import Gap, describe_gaps, find_gaps, read_revision, read_time
 from qkms_client.formats.backup_file import read_history_start, read_info
@@ -44,7 +45,7 @@ class GivenUp(NamedTuple):
 def read_starts(copies: _Copies, cluster_id: str) -> Iterator[History]:
     """Yields how the histories began that have a backup beside the folder of the copies."""
     for folder in sorted({path.parent.resolve().parent for paths in copies.values() for path in paths}):
-        for path in sorted(folder.glob("*.backup")):
+        for path in lookup.list_folder(folder, "*.backup"):
             with suppress(OSError, BackupInvalid), path.open("rb") as file:
                 if read_info(file).cluster_id == cluster_id and (start := read_history_start(file)):
                     yield start

@@ -13,6 +13,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from qkms.errors import BackupRejected
+from qkms.fs import lookup
 from qkms.fs.segment_files import FOLDER, Segment
 from qkms.pki.backup_signature import locate_signature, read_signature, verify_content
 from qkms.positions import Position
@@ -105,7 +106,11 @@ def take_inventory(folder: Path, before: datetime | None = None) -> Inventory:
     backups: defaultdict[tuple[int, str], list[StoredBackup]] = defaultdict(list)
     segments: defaultdict[tuple[int, str], list[Segment]] = defaultdict(list)
     unreadable = {}
-    for path in sorted(folder.glob("*.backup")):
+    try:
+        paths = lookup.list_folder(folder, "*.backup")
+    except OSError as error:
+        raise BackupInvalid(f"{folder} cannot be read: {error.strerror}; make it readable") from None
+    for path in paths:
         try:
             backup = _read_backup(path)
         except (OSError, BackupInvalid) as error:

@@ -22,6 +22,7 @@ from weakref import WeakSet
 
 import grpc
 
+from qkms.fs import lookup
 from qkms_client.transport.channel_options import options
 from qkms_client.transport.flow import Metadata
 from qkms_client.transport.forking import CALLS, MAX_WAIT_S
@@ -185,7 +186,7 @@ def _defer_closing() -> None:
 
     gRPC restarts its threads in every child, and aborts the process if one of them finds its descriptor closed.
     """
-    if (module := sys.modules.get("gevent.subprocess")) is not None and DESCRIPTORS.is_dir():
+    if (module := sys.modules.get("gevent.subprocess")) is not None and lookup.is_visible(DESCRIPTORS):
         module.Popen._close_fds = staticmethod(_close_at_exec)
 
 

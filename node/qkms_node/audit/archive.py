@@ -19,6 +19,7 @@ from typing import Annotated
 import msgspec
 
 from qkms.audit import MAX_NUMBER, Head, follow, head_of
+from qkms.fs import lookup
 from qkms.fs.atomic import remove_durably, replace_durably, sync_folder, write_temporary
 from qkms_node.audit.segments import SUFFIX, first_of, name_compressed, read_segment, segments
 from qkms_qkd.unreadable import UNREADABLE
@@ -54,7 +55,7 @@ def compress(path: Path) -> None:
     try:
         _write_copy(temporary, path.read_bytes(), path.stat())
         with _lock(path.parent):
-            if path.exists():  # or it was archived meanwhile
+            if lookup.exists(path):  # or it was archived meanwhile
                 temporary.rename(copy)
                 sync_folder(path.parent)
                 remove_durably(path)
@@ -95,7 +96,7 @@ def archive(folder: Path, stem: str, target: Path, before_s: float, start: Head 
             continue
         head, copy = _end(data.splitlines(), start), target / name_compressed(path).name
         _move_earlier_chain(target, stem, copy, data)
-        if not copy.exists():
+        if not lookup.exists(copy):
             _write_copy(temporary := copy.with_name(f"{copy.name}.new"), data, written)
             temporary.rename(copy)
             sync_folder(target)
@@ -110,7 +111,7 @@ def delete_archived(target: Path, stem: str, before_s: float) -> Iterator[Path]:
     Begins with the oldest and stops at the first newer one, so the rest has no gap and can still be verified.
     Raises OSError.
     """
-    for folder in (*sorted(target.glob("until-*")), target):
+    for folder in (*lookup.list_folder(target, "until-*"), target):
         for copy in _list_copies(folder, stem):
             if copy.stat().st_mtime >= before_s:
                 break

@@ -14,6 +14,7 @@ from io import BufferedIOBase
 from pathlib import Path
 
 from qkms.audit import MAX_NUMBER
+from qkms.fs import lookup
 
 DIGITS = 12
 UNREADABLE_REST = b"the rest of this compressed file is damaged"
@@ -47,8 +48,8 @@ def segments(folder: Path, stem: str) -> list[Path]:
     """Returns the files of a chain in order. Of a file that exists in both forms, it has the plain one."""
     pattern = f"{stem}-{'[0-9]' * DIGITS}.jsonl"
     # In this order, a file that is compressed meanwhile is found at least once.
-    plain = {path.name: path for path in folder.glob(pattern)}
-    found = {path.stem: path for path in folder.glob(pattern + SUFFIX)} | plain
+    plain = {path.name: path for path in lookup.list_folder(folder, pattern)}
+    found = {path.stem: path for path in lookup.list_folder(folder, pattern + SUFFIX)} | plain
     return [found[name] for name in sorted(found)]
 
 

@@ -18,6 +18,7 @@ from cryptography import x509
 from qkms.access_patterns import PARTNERS
 from qkms.addresses import split_address
 from qkms.crypto.unreadable import UNREADABLE
+from qkms.fs import lookup
 from qkms.fs.bounded import read_file
 from qkms.fs.lock import is_locked
 from qkms.fs.pem import read_pem
@@ -88,8 +89,11 @@ def errors(config: Config) -> Iterator[str]:
     yield from find_start_errors(config)
     for kme in config.kmes:
         section = "partners" if kme.kme_id.startswith(PARTNERS) else "qkd"
-        if kme.folder is not None and not kme.folder.is_dir():
-            yield f"{section}.folder: {kme.folder} is not a folder"
+        try:
+            if kme.folder is not None and not lookup.is_dir(kme.folder):
+                yield f"{section}.folder: {kme.folder} is not a folder"
+        except OSError as error:
+            yield f"{section}.folder: {kme.folder}: {error.strerror}"
         yield from _pair_errors(section, kme.certificate, kme.private_key)
         try:
             if kme.ca is not None and (section == "partners" or config.root.policy != "pqc_only"):
@@ -133,14 +137,14 @@ def warnings(config: Config) -> Iterator[str]:
         )
     if not config.access.admin:
         yield NO_ADMINISTRATOR
-    for report in check_secret_files(config, is_new=not os.path.lexists(config.node.data_dir / ROOT_STORE)):
+    for report in check_secret_files(config, is_new=not lookup.is_visible(config.node.data_dir / ROOT_STORE)):
         if report.kind.code == "secret-readable":
             yield report
         elif not is_development_ca(config.tls.ca):
             yield f"{report}. {report.kind.advice}"
     backups = None if config.backup is None else config.backup.dir
     for field, folder in (("audit.archive_dir", config.audit.archive_dir), ("backup.dir", backups)):
-        if folder is not None and not (os.access(folder, os.W_OK | os.X_OK) and folder.is_dir()):
+        if folder is not None and not (os.access(folder, os.W_OK | os.X_OK) and lookup.is_dir(folder)):
             yield f"{field}: {folder} is no folder that this user can write; create it, or mount its disk"
     yield from find_start_warnings(config)
     yield from check_configured(config.access.rules, config.access.admin)
@@ -186,7 +190,7 @@ def _listener_errors(config: Config, listener: ListenerSettings) -> Iterator[str
         return
     if problems := list(_pair_errors(listener.section, tls.certificate, tls.private_key)):
         yield from problems
-    elif tls.external is not None and not tls.ca.exists():
+    elif tls.external is not None and tls.trusts_nobody and not lookup.exists(tls.ca):
         yield f"{listener.section}.client_ca: {tls.ca} does not exist, so no client certificate is accepted"
     else:
         try:

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from qkms.fs import lookup
 from qkms_node.config.node import Config
 
 _STATE = ("raft", "audit", "lock", "roots.sealed", "pin.rejected")
@@ -37,7 +38,7 @@ def find_foreign_files(config: Config) -> Iterator[str]:
 
 def _list_unusable(path: Path, owner: os.stat_result) -> Iterator[Path]:
     with suppress(OSError):  # a running node removes files
-        is_folder = path.is_dir() and not path.is_symlink()
+        is_folder = lookup.is_dir(path) and not lookup.is_symlink(path)
         # Many files are replaced and never written to, so that reading is all that is certain.
         if not _permits(path, owner, os.R_OK | os.W_OK | os.X_OK if is_folder else os.R_OK):
             yield path

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import click
 
+from qkms.fs import lookup
 from qkms.fs.permissions import keep_owner
 from qkms_node.cli.options import NodeCommand, config_option, find_config, load_config
 from qkms_node.config.node import Config
@@ -81,7 +82,7 @@ def accept_loss_command(config_file: Path | None, yes: bool, of_witness: bool) -
 def accept_loss(data_dir: Path, *, confirmed: bool, of_witness: bool = False) -> str:
     """Lets this stopped node vote; returns the result as a message. Raises NotChanged, DataDirInUse, DiskFault."""
     raft = data_dir / "raft"
-    if not (raft / "journal").is_dir():
+    if not lookup.is_dir(raft / "journal"):
         raise NotChanged(f"{raft} has no journal: this node has never run here")
     if not confirmed:
         raise NotChanged(_LOSS_WARNING)
@@ -131,7 +132,7 @@ def continue_alone(config: Config, *, confirmed: bool) -> str:
         lines.append(f"  qkms cert intermediate {me} --ca FOLDER    # unless it signs certificates already")
     lines += [f"  qkms cluster replace {other} {other}" for other in sorted(log.members) if other != me]
     mark = locate_rehearsal_mark(config.node.data_dir)
-    return "\n".join([*lines, _REHEARSAL.format(mark=mark) if mark.exists() else _NO_RETURN, *doubtful])
+    return "\n".join([*lines, _REHEARSAL.format(mark=mark) if lookup.exists(mark) else _NO_RETURN, *doubtful])
 
 
 def _describe_doubtful(found: list[Doubtful]) -> list[str]:

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from importlib.util import find_spec
 from pathlib import Path
 
+from qkms.fs import lookup
 from qkms.fs.permissions import describe_exposure
 from qkms.fs.redaction import describe_secret_file
 from qkms_node.cli.foreign_files import find_foreign_files
@@ -55,9 +56,9 @@ def _seal_errors(config: Config) -> Iterator[str]:
     seal = config.seal
     if seal.mode == "keyfile" and seal.key_file is not None:
         try:
-            if seal.key_file.exists():
+            if lookup.exists(seal.key_file):
                 KeyFileSeal(seal.key_file, config.cluster.id, config.node.id).wipe()
-            elif os.path.lexists(config.node.data_dir / ROOT_STORE):
+            elif lookup.exists(config.node.data_dir / ROOT_STORE, follow_symlinks=False):
                 yield f"seal.key_file: {seal.key_file} is missing, but the root store needs it; restore the file"
             elif problem := _explain_unwritable(seal.key_file.parent):
                 yield f"seal.key_file: {seal.key_file} cannot be created: {problem}"
@@ -66,16 +67,19 @@ def _seal_errors(config: Config) -> Iterator[str]:
     if seal.mode == "pkcs11" and find_spec("pkcs11") is None:
         yield "seal.mode: pkcs11 needs an extra: in the checkout, run pip install '.[pkcs11]'"
     if seal.secret_file is not None:
-        if not seal.secret_file.is_file():
-            yield "seal.secret_file: the file does not exist"
-        elif seal.mode in ("passphrase", "pkcs11") and (exposed := describe_exposure(seal.secret_file)):
-            yield f"seal.secret_file: {describe_secret_file(seal.secret_file)}: {exposed}"
+        try:
+            if not lookup.is_file(seal.secret_file):
+                yield "seal.secret_file: the file does not exist"
+            elif seal.mode in ("passphrase", "pkcs11") and (exposed := describe_exposure(seal.secret_file)):
+                yield f"seal.secret_file: {describe_secret_file(seal.secret_file)}: {exposed}"
+        except OSError as error:
+            yield f"seal.secret_file: the file cannot be read: {error.strerror}"
 
 
 def _explain_unwritable(folder: Path) -> str:
     """Why no user can create or write this folder; empty if one can."""
     existing = _find_existing(folder)
-    if not existing.is_dir():
+    if not lookup.is_dir(existing):
         return f"{existing} is not a folder"
     if os.statvfs(existing).f_flag & os.ST_RDONLY:
         return f"{existing} is on a read-only file system"
@@ -84,4 +88,4 @@ def _explain_unwritable(folder: Path) -> str:
 
 def _find_existing(path: Path) -> Path:
     """The path or its nearest ancestor that this user can see."""
-    return next(one for one in (path, *path.absolute().parents) if os.access(one, os.F_OK))
+    return next(one for one in (path, *path.absolute().parents) if lookup.is_visible(one))

@@ -5,7 +5,6 @@ without an echo, or read from a descriptor or file; it is never an argument or i
 """
 
 import getpass
-import os
 import sys
 from pathlib import Path
 from typing import Any
@@ -15,6 +14,7 @@ import grpc
 
 from qkms.cli.parameters import STREAM
 from qkms.errors import InvalidInput
+from qkms.fs import lookup
 from qkms.fs.blocking import read_descriptor
 from qkms.fs.bounded import read_file
 from qkms.fs.passphrases import MAX_SEAL_INPUT_BYTES, describe_pitfall, list_unseal_attempts
@@ -79,7 +79,7 @@ def _list_attempts(config: Config, content: bytes) -> list[bytes]:
     if not content.strip(b"\r\n"):
         return [b""]  # the node uses its configured secret
     passphrase = config.seal.mode == "passphrase"
-    stored = os.access(config.node.data_dir / FILE_NAME, os.F_OK)
+    stored = lookup.is_visible(config.node.data_dir / FILE_NAME)
     if passphrase and not stored and (pitfall := describe_pitfall(content)):
         print(f"qkms-node: warning: {pitfall}", file=sys.stderr)
     try:

@@ -5,6 +5,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from qkms.findings import Report
+from qkms.fs import lookup
 from qkms.fs.disks import Disks
 from qkms.fs.permissions import describe_exposure
 from qkms.pki.intermediates import CaFiles
@@ -21,7 +22,7 @@ def check_secret_files(config: Config, *, is_new: bool = False) -> Iterator[Repo
     exposed = []
     for path, effect in _list_secrets(config):
         with suppress(OSError):  # a folder of the node's user, or a failing disk: neither tells anything
-            will_exist = path.exists() or (is_new and path == config.seal.key_file)
+            will_exist = lookup.exists(path) or (is_new and path == config.seal.key_file)
             if will_exist and disks.reveals(data_dir, _find_origin(path)):
                 exposed.append(effect)
     if exposed:
@@ -34,7 +35,7 @@ def check_secret_files(config: Config, *, is_new: bool = False) -> Iterator[Repo
 def _find_origin(path: Path) -> Path:
     """A credential of systemd is in memory. But without a TPM, systemd encrypts it under a key on the disk."""
     is_credential = path.resolve().is_relative_to(CREDENTIALS)
-    return HOST_KEY if is_credential and HOST_KEY.exists() and not TPM.exists() else path
+    return HOST_KEY if is_credential and lookup.exists(HOST_KEY) and not lookup.exists(TPM) else path
 
 
 def _list_secrets(config: Config) -> Iterator[tuple[Path, str]]:
@@ -51,5 +52,5 @@ def _list_secrets(config: Config) -> Iterator[tuple[Path, str]]:
         cas.add(CaFiles(section.key_file, section.passphrase_file))
     for files in sorted(cas):
         with suppress(OSError):
-            if files.key.exists():
+            if lookup.exists(files.key):
                 yield files.passphrase, f"{files.passphrase.name}, which opens the key of a CA"

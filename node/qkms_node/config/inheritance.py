@@ -16,6 +16,7 @@ from typing import Any
 
 import msgspec
 
+from qkms.fs import lookup
 from qkms.fs.redaction import HIDDEN, may_be_secret
 from qkms_node.config.node import Config
 
@@ -129,7 +130,7 @@ def select_inherited(config: Config) -> dict[str, Any]:
         if isinstance(section := getattr(config, name), msgspec.Struct)
     }
     inherited["partners"] = _export(config.partners, config)
-    if config.seal.secret_file is not None and not config.seal.secret_file.is_file():
+    if config.seal.secret_file is not None and not lookup.is_visible(config.seal.secret_file):
         inherited["seal"]["secret_file"] = SEAL_FILE  # the name may be the secret itself, given by mistake
     return {name: fields for name, fields in inherited.items() if fields}
 

@@ -13,6 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from qkms.access_patterns import PARTNERS
+from qkms.fs import lookup
 from qkms.fs.bounded import read_file
 from qkms.fs.paths import configured_path
 from qkms.fs.redaction import redact
@@ -212,7 +213,7 @@ def _check(path: Path, config: Config) -> None:
             )
     for name, file in (("ca", config.tls.ca), ("certificate", config.tls.certificate)):
         try:
-            exists = file.is_file()
+            exists = lookup.is_file(file)
         except OSError as error:
             raise ConfigError(f"{path}: tls.{name}: {str(file)[:200]}: {error.strerror}") from None
         if not exists:

@@ -5,6 +5,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
+from qkms.fs import lookup
 from qkms.fs.redaction import redact
 from qkms_node.config.fields import ConfigError, Fraction, Milliseconds, Section
 from qkms_node.config.telemetry import TelemetrySection, check_telemetry
@@ -269,8 +270,11 @@ def _check_source(where: str, source: QkdSection | KmeSection) -> None:
         raise ConfigError(f"{where}.certificate: certificate and private_key must be set together")
     for field in ("ca", "certificate", "private_key"):
         file: Path | None = getattr(source, field)
-        if file is not None and not file.is_file():
-            raise ConfigError(f"{where}.{field}: file {file} does not exist")
+        try:
+            if file is not None and not lookup.is_file(file):
+                raise ConfigError(f"{where}.{field}: file {file} does not exist")
+        except OSError as error:
+            raise ConfigError(f"{where}.{field}: {file}: {error.strerror}") from None
     check_telemetry(where, source.telemetry, has_status=source.protocol != "files")
     if source.kme_identity is not None:
         try:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from qkms.fs import lookup
 from qkms_node.consensus.journal.journal import DurableJournal
 from qkms_node.consensus.model.configuration import Configuration, Members
 from qkms_node.consensus.model.entries import (
@@ -55,7 +56,7 @@ class Survivor:
 
     def __init__(self, data_dir: Path, cluster_id: str, node_id: str, initial_members: Members) -> None:
         self._id = node_id
-        if not (data_dir / "journal").is_dir():
+        if not lookup.is_dir(data_dir / "journal"):
             raise NotASurvivor(f"{data_dir} has no journal: this node has never run here")
         self._lock = lock_data_dir(data_dir)
         try:

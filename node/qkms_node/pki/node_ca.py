@@ -16,6 +16,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from qkms import tls
 from qkms.crypto.unreadable import UNREADABLE
+from qkms.fs import lookup
 from qkms.fs.atomic import remove_durably, replace_durably, sync_folder, write_temporary
 from qkms.fs.pem import PemText, normalize_pem
 from qkms.pki.authority import (
@@ -75,7 +76,7 @@ class NodeCa:
         """Advice for a node that has the key of a root, or a key that it no longer uses; otherwise empty."""
         if self._configured is None:
             return ""
-        if self._find_files() != self._configured:
+        if self._default != self._configured and lookup.is_visible(self._default.chain):
             return (
                 f"this node signs with {self._default.key}; delete {self._configured.key} and its passphrase, and "
                 "remove [ca] or name the intermediate's files there"
@@ -93,12 +94,12 @@ class NodeCa:
         Raises AuthorityUnusable, OSError.
         """
         files = self._choose_target()
-        if files.passphrase.is_symlink() and not files.passphrase.exists():
+        if lookup.is_symlink(files.passphrase) and not lookup.exists(files.passphrase):
             raise AuthorityUnusable(
                 f"{files.passphrase.readlink()} does not exist; add a file with a random passphrase there, which "
                 "keeps it off the volume of the key"
             )
-        if not files.next_key.exists():
+        if not lookup.exists(files.next_key):
             save_encrypted(generate_key(), files.next_key, files.passphrase)
         builder = (
             x509.CertificateSigningRequestBuilder()
@@ -122,7 +123,7 @@ class NodeCa:
                 return current
         except UNREADABLE as error:
             raise AuthorityUnusable(f"it is not a PEM certificate ({type(error).__name__})") from None
-        key = read_key(files.next_key, files.passphrase) if files.next_key.exists() else None
+        key = read_key(files.next_key, files.passphrase) if lookup.exists(files.next_key) else None
         if key is None or key.public_key() not in public_keys:
             raise AuthorityUnusable("it does not answer this node's request; get the request again, and sign that")
         try:
@@ -145,20 +146,23 @@ class NodeCa:
             self._authority.reload()
 
     def _find_files(self) -> CaFiles | None:
-        return self._default if self._default.chain.exists() else self._configured
+        return self._default if lookup.exists(self._default.chain) else self._configured
 
     def _choose_target(self) -> CaFiles:
         files, current = self._find_files(), self.get_current()
         is_intermediate = current is not None and bool(current.chain)
-        return files if files is not None and is_intermediate and files.chain.exists() else self._default
+        return files if files is not None and is_intermediate and lookup.exists(files.chain) else self._default
 
     def _load(self) -> Authority | None:
         self._subject = ""
-        if (files := self._find_files()) is None:
-            return None
-        chain = files.chain if files.chain.exists() else None
-        if chain is not None and files.next_key.exists():
-            self._complete_installation(files)
+        try:
+            if (files := self._find_files()) is None:
+                return None
+            chain = files.chain if lookup.exists(files.chain) else None
+            if chain is not None and lookup.exists(files.next_key):
+                self._complete_installation(files)
+        except OSError as error:
+            raise AuthorityUnusable(f"{error.filename}: cannot be read: {error.strerror}") from None
         authority = Authority.load(self._trusted, files.key, files.passphrase, chain)
         self._subject = authority.certificate.subject.rfc4514_string()
         return authority
@@ -178,7 +182,7 @@ class NodeCa:
 
 def _replace(path: Path, content: bytes, mode: int) -> None:
     """Writes through a symbolic link, but replaces one to a read-only mount, as `serve --secrets` creates."""
-    if path.is_symlink() and not os.access(path.resolve().parent, os.W_OK):
+    if lookup.is_symlink(path) and not os.access(path.resolve().parent, os.W_OK):
         write_temporary(temporary := path.with_name(f"{path.name}.new"), content, mode)
         temporary.rename(path)
         sync_folder(path.parent)

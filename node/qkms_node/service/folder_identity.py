@@ -13,6 +13,7 @@ import shlex
 import threading
 from pathlib import Path
 
+from qkms.fs import lookup
 from qkms.fs.atomic import replace_durably, sync_folder, write_temporary
 from qkms_node.config.sections import NodeSection
 
@@ -39,7 +40,7 @@ class FolderIdentity:
         """Adopts the folder at its first use, and never creates it. Blocks; raises FolderUnknown, OSError."""
         with self._adopting:
             mark = self._mark = self._mark or self._recall() or self._adopt()
-        if not mark.exists():
+        if not lookup.exists(mark):
             self._path.stat()
             raise FolderUnknown(
                 errno.ENODEV,

@@ -22,6 +22,7 @@ import msgspec
 import tomli_w
 from cryptography import x509
 
+from qkms.fs import lookup
 from qkms.fs.atomic import write_durably
 from qkms.fs.redaction import redact
 from qkms.key_ids import BASIC_NAME
@@ -183,11 +184,11 @@ def bootstrap_cluster(
     folder: Path, spec: ClusterSpec, *, company_ca: bool = False, ca: ExistingCa | None = None
 ) -> list[str]:
     """Writes everything, or nothing. Returns notes on what was in `folder` before. Raises BootstrapFailed."""
-    if (merges := folder.exists()) and ca is None:
-        reuse = f", or reuse its CA with --ca {folder / 'ca'}" if (folder / "ca" / KEY).exists() else ""
+    if (merges := lookup.exists(folder)) and ca is None:
+        reuse = f", or reuse its CA with --ca {folder / 'ca'}" if lookup.exists(folder / "ca" / KEY) else ""
         raise BootstrapFailed(f"--dir: {folder} exists; choose a new folder{reuse}")
     for node in spec.nodes:
-        if (data := folder / node.id / "data").exists():
+        if lookup.exists(data := folder / node.id / "data"):
             raise BootstrapFailed(f"--dir: {data} has the data of a node; move it away, or choose a new folder")
     staging = folder / ".new" if merges else folder.with_name(f".{folder.name}.new")
     try:
@@ -260,11 +261,11 @@ def _merge(staging: Path, folder: Path, spec: ClusterSpec) -> Iterator[str]:
     The operator gets a new certificate: nothing here tells whether the lost cluster had revoked the old one.
     """
     for node in spec.nodes:
-        if (home := folder / node.id).exists():
+        if lookup.exists(home := folder / node.id):
             old = home.rename(_name_old(home))
             yield f"The previous {home} is now {old}; take your changes of node.toml from there."
         (staging / node.id).rename(home)
-    if (home := folder / OPERATOR).exists():
+    if lookup.exists(home := folder / OPERATOR):
         old = shutil.copytree(home, _name_old(home), symlinks=True)
         for name in (f"{OPERATOR}.key", f"{OPERATOR}.pem", "ca.pem"):
             write_durably(
@@ -273,13 +274,13 @@ def _merge(staging: Path, folder: Path, spec: ClusterSpec) -> Iterator[str]:
         yield f"{home} has a new certificate and key. The previous ones are in {old}; this revokes nothing."
     kmes = (f"{KME_FOLDER}/{kme_id}" for kme_id in spec.certified_kmes)
     for name in (OPERATOR, *[PROMETHEUS] * spec.has_metrics, *kmes):
-        if not (folder / name).exists():
+        if not lookup.exists(folder / name):
             (folder / name).parent.mkdir(mode=0o700, exist_ok=True)
             (staging / name).rename(folder / name)
         elif name == OPERATOR and not _names_a_node(profile := folder / OPERATOR / "profile.toml", spec):
             yield f"{profile} names none of these nodes; correct [endpoints] there and in the services' profiles."
     for site in spec.list_site_profiles():
-        if not (profile := folder / OPERATOR / site.file_name).exists():
+        if not lookup.exists(profile := folder / OPERATOR / site.file_name):
             (staging / OPERATOR / site.file_name).rename(profile)
         elif not _names_a_node(profile, spec):
             yield f"{profile} names none of these nodes; correct [endpoints] there."
@@ -287,11 +288,11 @@ def _merge(staging: Path, folder: Path, spec: ClusterSpec) -> Iterator[str]:
 
 def _name_old(home: Path) -> Path:
     names = (home.with_name(f"{home.name}.old{number or ''}") for number in count())
-    return next(name for name in names if not name.exists())
+    return next(name for name in names if not lookup.exists(name))
 
 
 def _names_a_node(profile: Path, spec: ClusterSpec) -> bool:
-    text = profile.read_text(errors="replace") if profile.exists() else ""
+    text = profile.read_text(errors="replace") if lookup.exists(profile) else ""
     return any(node.address(RPC_OFFSET) in text for node in spec.nodes)
 
 

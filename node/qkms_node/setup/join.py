@@ -29,6 +29,7 @@ import msgspec
 import tomli_w
 
 from qkms.addresses import split_address
+from qkms.fs import lookup
 from qkms.fs.atomic import replace_durably, write_durably
 from qkms.fs.paths import configured_path
 from qkms.fs.pem import normalize_pem
@@ -147,7 +148,7 @@ def review_config(path: Path, options: JoinOptions) -> Iterator[str]:
 def check_folder(config: Path, node_id: str) -> TlsPaths:
     """Returns the files that node.toml names, or will name. Raises JoinFailed if it belongs to another node."""
     folder = config.parent.resolve()
-    if not config.exists():
+    if not lookup.exists(config):
         return _Files(*(folder / name for name in NAMES.values()))
     try:
         table = tomllib.loads(to_utf8(config.read_bytes()).decode())
@@ -188,7 +189,7 @@ def read_pending(path: Path) -> _PendingRequest:
 def _load_or_create_request(options: JoinOptions, node_id: str, trust_domain: str) -> _PendingRequest:
     """Returns the pending request of this node, or creates and stores a new one."""
     path = options.folder / "join.json"
-    if path.exists():
+    if lookup.exists(path):
         stored = read_pending(path)
         if stored.node_id != node_id:
             raise JoinFailed(f"{path} belongs to {stored.node_id}; choose another folder with --dir for {node_id}")
@@ -233,7 +234,7 @@ def _install(
         recover_replacement(files)
         replace_durably(files.ca.resolve(), trusted, 0o644)
         replace_pair(files, certificate, pending.private_key)
-        if not config.exists():
+        if not lookup.exists(config):
             shared = parse_shared_config(server, response.shared_config, pending.node_id)
             inheritance = parse_inheritance(server, response.inherited_config)
             text, inherited = render_config(options, shared, inheritance, trust_domain)

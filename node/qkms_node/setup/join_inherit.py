@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 
 from qkms.addresses import split_address
+from qkms.fs import lookup
 from qkms.fs.paths import configured_path
 from qkms.fs.redaction import HIDDEN
 from qkms_node.config.inheritance import (
@@ -265,7 +266,7 @@ def _is_folder(key: str) -> bool:
 
 def _exists(path: Path) -> bool:
     try:
-        return path.exists()
+        return lookup.exists(path)
     except OSError:  # the node's user may be able to read it
         return True
 

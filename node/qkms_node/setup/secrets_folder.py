@@ -25,6 +25,7 @@ import structlog
 from cryptography import x509
 
 from qkms.crypto.unreadable import UNREADABLE
+from qkms.fs import lookup
 from qkms.fs.atomic import replace_durably, stamp, sync_folder
 from qkms.fs.lock import locked_folder
 from qkms.fs.pem import read_pem
@@ -61,7 +62,7 @@ class SecretsFolder:
         self._check_volume()
         data_dir = self._config.node.data_dir
         with ExitStack() as held:
-            if data_dir.is_dir():
+            if lookup.is_dir(data_dir):
                 held.enter_context(locked_folder(data_dir))
             self._home.mkdir(mode=0o700, parents=True, exist_ok=True)
             _close_to_others(self._home)
@@ -85,7 +86,7 @@ class SecretsFolder:
             if not is_copy and not (path in careful and self._differs(path)):
                 self._link(path)
         # Even to nothing: otherwise the node would create this passphrase on the volume, beside its key.
-        if self._is_inside(passphrase := cas[0].passphrase) and not passphrase.exists():
+        if self._is_inside(passphrase := cas[0].passphrase) and not lookup.exists(passphrase):
             self._link(passphrase)
 
     def list_exposed(self) -> list[Path]:
@@ -94,8 +95,8 @@ class SecretsFolder:
         found = {tls.private_key, seal.key_file, seal.secret_file}
         found.update(files.passphrase for files in self._list_cas())
         for folder in self._source.iterdir():
-            if folder.is_dir():
-                found.update((self._home / folder.name).glob("*"))
+            if lookup.is_dir(folder):
+                found.update(lookup.list_folder(self._home / folder.name))
         return sorted(path for path in found if path is not None and self._is_inside(path) and _is_file(path))
 
     async def follow(self) -> None:
@@ -122,17 +123,17 @@ class SecretsFolder:
 
     def _check(self) -> None:
         data_dir, seal, tls = self._config.node.data_dir, self._config.seal, self._config.tls
-        if self._is_inside(data_dir) and self._supplied(data_dir).exists():
+        if self._is_inside(data_dir) and lookup.exists(self._supplied(data_dir)):
             raise ConfigError(f"--secrets: {self._supplied(data_dir)} is a node's data; move it to {data_dir}")
         for path in (tls.ca, tls.certificate, tls.private_key):
-            if self._is_inside(path) and not (path.exists() or self._is_supplied(path)):
+            if self._is_inside(path) and not (lookup.exists(path) or self._is_supplied(path)):
                 raise ConfigError(f"--secrets: {self._supplied(path)} does not exist; add it")
         key = seal.key_file
         if (
             seal.mode == "keyfile"
             and key
             and self._is_inside(key)
-            and not (key.exists() or self._is_supplied(key))
+            and not (lookup.exists(key) or self._is_supplied(key))
         ):
             raise ConfigError(
                 f"--secrets: {self._supplied(key)} does not exist. If this node had one, restore it. For a new "
@@ -181,7 +182,7 @@ class SecretsFolder:
             is_better = self._differs(tls.certificate) and _is_as_new(certificate, tls.certificate)
         else:
             is_better = True
-        if not tls.certificate.exists() or (is_better and _is_pair(certificate, key)):
+        if not lookup.exists(tls.certificate) or (is_better and _is_pair(certificate, key)):
             for path in filter(self._is_supplied, (tls.ca, tls.private_key)):
                 self._link(path)
             replace_durably(tls.certificate, certificate.read_bytes())
@@ -211,7 +212,7 @@ class SecretsFolder:
         return self._source / path.relative_to(self._home)
 
     def _is_supplied(self, path: Path) -> bool:
-        return self._is_inside(path) and self._supplied(path).is_file()
+        return self._is_inside(path) and lookup.is_file(self._supplied(path))
 
     def _differs(self, path: Path) -> bool:
         """Whether the volume has a file of its own that is not the supplied one."""
@@ -222,7 +223,7 @@ class SecretsFolder:
     def _link(self, path: Path) -> None:
         """Replaces a file with a link, and then overwrites its content."""
         target = self._supplied(path)
-        if path.is_symlink() and path.readlink() == target:
+        if lookup.is_symlink(path) and path.readlink() == target:
             return
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         temporary = path.with_name(f"{path.name}.new")
@@ -241,19 +242,22 @@ def _walk(folder: Path) -> Iterator[Path]:
     """Leaves out hidden entries, behind which Kubernetes swaps the content."""
     for path in sorted(folder.iterdir()):
         if not path.name.startswith("."):
-            yield from _walk(path) if path.is_dir() else [path]
+            yield from _walk(path) if lookup.is_dir(path) else [path]
 
 
-def _close_to_others(home: Path) -> None:
+def _close_to_others(path: Path) -> None:
     """Some volume drivers open all files to the pod's group at each start."""
-    for path in (home, *home.rglob("*")):
-        with suppress(PermissionError):  # another user's, such as lost+found
-            if not path.is_symlink() and (mode := path.stat().st_mode) & 0o077:
-                path.chmod(mode & 0o700)
+    with suppress(PermissionError):  # another user's, such as the top of the volume
+        if not lookup.is_symlink(path) and (mode := path.stat().st_mode) & 0o077:
+            path.chmod(mode & 0o700)
+    with suppress(PermissionError):  # another user's, such as lost+found
+        for entry in lookup.list_folder(path):
+            if not lookup.is_symlink(entry):
+                _close_to_others(entry)
 
 
 def _is_file(path: Path) -> bool:
-    return path.is_file() and not path.is_symlink()
+    return lookup.is_file(path) and not lookup.is_symlink(path)
 
 
 def _is_pair(certificate: Path, key: Path) -> bool:

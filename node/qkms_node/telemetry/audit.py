@@ -39,8 +39,12 @@ class AuditState(Collector):
     def _sizes(self) -> Metric:
         sizes = GaugeMetricFamily("qkms_audit_file_bytes", "Size of the audit files.", labels=("chain",))
         for chain in CHAINS:
+            try:
+                paths = segments(self._spool.folder, chain)
+            except OSError:  # the size is unknown, which must not hide the other metrics
+                continue
             size = 0
-            for path in segments(self._spool.folder, chain):
+            for path in paths:
                 with suppress(OSError):  # archived a moment ago, or on a failing disk
                     size += path.stat().st_size
             sizes.add_metric((chain,), size)

@@ -11,6 +11,7 @@ from pathlib import Path
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from qkms.fs import lookup
 from qkms.fs.pem import read_pem
 from qkms.pki.intermediates import CaFiles, is_node_intermediate
 from qkms.tls import describe_certificate
@@ -39,7 +40,7 @@ class FileState(Collector):
             "Unix time at which a certificate expires: of the node, its CAs, its listeners, and those for a KME.",
             labels=("certificate", "kme"),
         )
-        chain = next((path for path in self._chains if path.exists()), None)
+        chain = next(filter(lookup.is_visible, self._chains), None)
         own = {} if chain is None else {("intermediate_ca", ""): chain}
         for labels, path in (self._certificates | own).items():
             # A CA file lists intermediates that may have been replaced long ago.

@@ -9,6 +9,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+from qkms.fs import lookup
+
 _IN_MEMORY = ("tmpfs", "ramfs")
 _ESCAPE = re.compile(r"\\([0-7]{3})")
 
@@ -54,7 +56,7 @@ class Disks:
         yield f"zfs {mount.source.partition('/')[0]}" if mount.kind == "zfs" else mount.device
         # The device number of Btrfs is that of no disk.
         for block in (self._sys / "dev/block" / mount.device, self._sys / "class/block" / Path(mount.source).name):
-            if (block / "dev").is_file():
+            if lookup.is_file(block / "dev"):
                 yield from _descend(block.resolve(), decrypts=decrypts)
                 return
 
@@ -62,10 +64,10 @@ class Disks:
 def _descend(block: Path, *, decrypts: bool) -> Iterator[str]:
     """Yields a block device of sysfs, and all that it is stored on."""
     yield block.name
-    if (block / "partition").exists():
+    if lookup.exists(block / "partition"):
         yield from _descend(block.parent, decrypts=decrypts)
-    elif decrypts or not ((uuid := block / "dm/uuid").exists() and uuid.read_text().startswith("CRYPT-")):
-        for below in block.glob("slaves/*"):
+    elif decrypts or not (lookup.exists(uuid := block / "dm/uuid") and uuid.read_text().startswith("CRYPT-")):
+        for below in lookup.list_folder(block / "slaves"):
             yield from _descend(below.resolve(), decrypts=decrypts)
 
 
@@ -77,4 +79,4 @@ def _parse_mount(line: str) -> _Mount:
 
 def _find_existing(path: Path) -> Path:
     path = path.resolve()
-    return next(one for one in (path, *path.parents) if one.exists())
+    return next(one for one in (path, *path.parents) if lookup.exists(one))

@@ -1,14 +1,14 @@
 """Paths in configuration files: relative to a folder, or to a home directory with a leading ~."""
 
-import os
 from pathlib import Path
 
+from qkms.fs import lookup
 from qkms.fs.redaction import may_be_secret
 
 
 def refuse_secret(folder: Path, text: str) -> None:
     """Raises ValueError if `text` names no file and looks like a secret, which later messages would repeat."""
-    if may_be_secret(text) and not os.path.lexists(folder / text):
+    if may_be_secret(text) and not lookup.is_visible(folder / text, follow_symlinks=False):
         raise ValueError(
             "looks like a secret or the content of a file, not like a path; save it in a file and give that "
             "file's path (if it is a path, begin it with ./)"
@@ -25,9 +25,9 @@ def configured_path(folder: Path, text: str) -> Path:
         raise ValueError("the path is empty; write . for the folder itself")
     refuse_secret(folder, text)
     literal = folder / text
-    if not text.startswith("~") or literal.exists():
-        return literal
     try:
-        return Path(text).expanduser()
+        return literal if not text.startswith("~") or lookup.exists(literal) else Path(text).expanduser()
+    except OSError as error:
+        raise ValueError(f"{literal}: {error.strerror}; write the full path") from None
     except RuntimeError:
         raise ValueError(f"{text!r}: there is no such home directory; write the full path") from None

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
+from qkms.fs import lookup
 from qkms.fs.bounded import read_file
 from qkms.fs.text import keep_ascii
 
@@ -80,4 +81,4 @@ def _open_anonymous_file() -> IO[bytes]:
     if create is not None and (descriptor := create(b"pem", _MFD_CLOEXEC)) >= 0:
         return os.fdopen(descriptor, "w+b")
     memory = Path("/dev/shm")  # noqa: S108
-    return tempfile.TemporaryFile(dir=memory if memory.is_dir() else None)
+    return tempfile.TemporaryFile(dir=memory if lookup.is_visible(memory) else None)

@@ -6,6 +6,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from qkms.fs import lookup
+
 _ROOT = 0
 
 
@@ -34,7 +36,7 @@ def keep_owner(folder: Path) -> Iterator[None]:
     Without this, a command run with sudo would leave files that the service's user cannot open. That user can
     rename the folder and its files meanwhile, so neither is identified by its path.
     """
-    if os.geteuid() != _ROOT or not folder.is_dir() or folder.stat().st_uid == _ROOT:
+    if os.geteuid() != _ROOT or not lookup.is_dir(folder) or folder.stat().st_uid == _ROOT:
         yield
         return
     with open_folder(folder) as top:

@@ -1,8 +1,9 @@
 """Keeps a secret out of messages when it was given in the wrong place, usually instead of a file name."""
 
-import os
 import re
 from pathlib import Path
+
+from qkms.fs import lookup
 
 HIDDEN = "<hidden: may be a secret>"
 
@@ -30,7 +31,11 @@ def may_be_secret(text: str) -> bool:
         return True
     if not _BASE64.fullmatch(text):
         return False
-    if text.startswith("/") and (top := text.split("/")[1]) and os.path.lexists(f"/{top}"):
+    if (
+        text.startswith("/")
+        and (top := text.split("/")[1])
+        and lookup.is_visible(f"/{top}", follow_symlinks=False)
+    ):
         return False
     # Random base64 has about 40% of each case; names have far fewer of one.
     return text.endswith("=") or min(sum(map(str.isupper, text)), sum(map(str.islower, text))) > len(text) / 5
@@ -38,9 +43,9 @@ def may_be_secret(text: str) -> bool:
 
 def redact(text: str) -> str:
     """Returns `text` for a message, or a placeholder if it may be a secret."""
-    return HIDDEN if may_be_secret(text) and not os.path.lexists(text) else text
+    return HIDDEN if may_be_secret(text) and not lookup.is_visible(text, follow_symlinks=False) else text
 
 
 def describe_secret_file(name: str | Path) -> str:
     """Names the file of a passphrase or key only if it exists: any other name may be the secret itself."""
-    return str(name) if os.path.lexists(name) else HIDDEN
+    return str(name) if lookup.is_visible(name, follow_symlinks=False) else HIDDEN

@@ -18,6 +18,7 @@ from google.protobuf.message import DecodeError
 from qkms.crypto import segment
 from qkms.crypto.segment import HEAD_BYTES, FrameHead
 from qkms.errors import BackupRejected
+from qkms.fs import lookup
 from qkms.fs.parts import parse_part
 from qkms.positions import Position
 from qkms.v1 import cluster_pb2 as pb
@@ -85,7 +86,7 @@ def list_paths(folder: Path, *fields: object) -> list[Path]:
 
 def read_segment(path: Path) -> Segment | None:
     """Returns None if the file ends before its first frame does. Raises BackupRejected if that is damaged."""
-    if not path.is_file():
+    if not lookup.is_file(path):
         return None
     with path.open("rb") as file:
         start = file.read(segment.MAX_PREAMBLE_BYTES)
@@ -112,7 +113,7 @@ def scan_segment(path: Path, after: Position | None = None) -> Scan:
     """Verifies the checksums of a file. One that ends at `after` or earlier has neither runs nor problems."""
     runs: list[list[StoredFrame]] = []
     problems: list[str] = []
-    if not path.is_file():
+    if not lookup.is_file(path):
         return Scan(None, runs, problems, None)
     with path.open("rb") as file:
         end, part = _read_last(file, may_be_damaged=True), parse_part(path)

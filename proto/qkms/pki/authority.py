@@ -26,6 +26,7 @@ from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from cryptography.x509.oid import NameOID
 
 from qkms.crypto.unreadable import UNREADABLE
+from qkms.fs import lookup
 from qkms.fs.atomic import replace_durably, write_durably
 from qkms.fs.bounded import read_file
 from qkms.fs.passphrases import list_candidates
@@ -108,7 +109,10 @@ class Authority:
     def open(cls, folder: Path, passphrase: Path | None = None) -> Self:
         """Opens the CA in `folder`. `passphrase`: its file, unless it is there too. Raises AuthorityUnusable."""
         bundle = folder / BUNDLE
-        certificates = bundle if bundle.exists() else folder / CERTIFICATE
+        try:
+            certificates = bundle if lookup.exists(bundle) else folder / CERTIFICATE
+        except OSError as error:
+            raise AuthorityUnusable(f"{folder}: cannot be read: {error.strerror}") from None
         return cls.load(certificates, folder / KEY, passphrase or folder / PASSPHRASE)
 
     @classmethod
@@ -313,7 +317,7 @@ def save_encrypted(key: ec.EllipticCurvePrivateKey, path: Path, passphrase: Path
 
     Raises OSError, AuthorityUnusable.
     """
-    if not passphrase.exists():
+    if not lookup.exists(passphrase):
         create_passphrase(passphrase)
     replace_durably(path, private_pem(key, _read_passphrases(passphrase)[0]))
 

@@ -20,6 +20,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
 from qkms.crypto.unreadable import UNREADABLE
+from qkms.fs import lookup
 from qkms.fs.atomic import replace_durably
 from qkms.fs.pem import read_pem
 from qkms.pki.authority import (
@@ -98,7 +99,7 @@ class DevelopmentPki:
         self._folder = folder
         self.certificate_path = folder / CERTIFICATE
         self.key_path = folder / KEY
-        if not (self.certificate_path.exists() and self.key_path.exists()):
+        if not (lookup.exists(self.certificate_path) and lookup.exists(self.key_path)):
             created = Authority.generate(name)
             created.save_key(self.key_path, None)
             replace_durably(self.certificate_path, created.certificate_pem, 0o644)
@@ -139,7 +140,7 @@ class DevelopmentPki:
         return material
 
     def _is_current(self, material: Material, identity: Identity) -> bool:
-        if not (material.certificate.exists() and material.private_key.exists()):
+        if not (lookup.exists(material.certificate) and lookup.exists(material.private_key)):
             return False
         leaf = x509.load_pem_x509_certificate(material.certificate.read_bytes())
         key = serialization.load_pem_private_key(material.private_key.read_bytes(), None)

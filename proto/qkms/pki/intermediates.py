@@ -13,6 +13,7 @@ from typing import NamedTuple, Self
 from cryptography import x509
 
 from qkms.crypto.unreadable import UNREADABLE
+from qkms.fs import lookup
 from qkms.fs.atomic import replace_durably
 from qkms.fs.pem import read_pem
 from qkms.pki.authority import BUNDLE, CERTIFICATE, INTERMEDIATE_LIFETIME, Authority, has_expired, save_encrypted
@@ -58,12 +59,12 @@ def record_intermediate(folder: Path, node_id: str, certificate: x509.Certificat
     """Adds an intermediate to the root's folder, and drops expired ones. Returns its own file. Raises OSError."""
     own = folder / INTERMEDIATES / f"{node_id}.pem"
     own.parent.mkdir(exist_ok=True)
-    if own.exists():  # it stays valid, and may have to be revoked
+    if lookup.exists(own):  # it stays valid, and may have to be revoked
         names = (own.with_suffix(f".old{number or ''}.pem") for number in count())
-        own.rename(next(name for name in names if not name.exists()))
+        own.rename(next(name for name in names if not lookup.exists(name)))
     replace_durably(own, to_pem([certificate]), 0o644)
     for file in (folder / CERTIFICATE, folder / BUNDLE):
-        if file.exists():
+        if lookup.exists(file):
             listed = x509.load_pem_x509_certificates(read_pem(file))
             kept = [each for each in listed if is_root(each) or not has_expired(each)]
             replace_durably(file, to_pem([*kept, certificate]), 0o644)

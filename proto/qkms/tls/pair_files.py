@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Protocol
 
 from qkms import tls
+from qkms.fs import lookup
 from qkms.fs.atomic import sync_folder, write_temporary
 from qkms.fs.pem import PemSource
 from qkms.fs.targets import resolve_target
@@ -62,7 +63,7 @@ def replace_pair(paths: PairPaths, certificate: bytes, private_key: bytes) -> No
     temporaries = _temporary_path(key_file), _temporary_path(certificate_file)
     _refuse_mounted(certificate_file)
     try:
-        old_key = key_file.read_bytes() if key_file.exists() else None
+        old_key = lookup.read_optional(key_file)
         _write_like(key_file, private_key, 0o600)
         _write_like(certificate_file, certificate, 0o644)
         check_handshake(paths.ca, temporaries[1], temporaries[0])

@@ -17,6 +17,7 @@ from typing import NamedTuple
 import msgspec
 import structlog
 
+from qkms.fs import lookup
 from qkms_qkd.link import QkdKey
 from qkms_qkd.storage import KeyWrapError, WrappingKey, open_database, transaction
 
@@ -78,7 +79,7 @@ class KeyRows:
             if isinstance(error, sqlite3.OperationalError):  # a problem of the disk, not of the content
                 raise
             log.warning("prefetch.begun_anew", file=str(path), reason=str(error))
-            for file in path.parent.glob(f"{path.name}*"):
+            for file in lookup.list_folder(path.parent, f"{path.name}*"):
                 file.unlink()
             self._database = _open_table(path)
 

@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from qkms.fs import lookup
 from qkms_qkd.kme.config.network_sections import MAX_RELAYS, NetworkSection
 from qkms_qkd.kme.config.settings import (
     MAX_STORED,
@@ -44,7 +45,7 @@ def load_kmes(topology: TopologyFile, names: Sequence[str], folder: Path | None)
             ca=str(home / "ca.pem"), certificate=str(home / "kme.pem"), private_key=str(home / "kme.key")
         )
         found.append(build_settings(topology, kme.id, tls=tls, data_dir=str(home / "data"), admins=admins))
-        if not (home / "kme.pem").exists():
+        if not lookup.exists(home / "kme.pem"):
             advice = "run qkms-node init --topology first, or name the folder of the KMEs with --dir"
             raise SettingsError(f"KME {kme.id}", f"{tls.certificate} does not exist; {advice}")
     return found

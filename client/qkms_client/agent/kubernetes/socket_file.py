@@ -8,11 +8,14 @@ import fcntl
 import os
 import secrets
 import socket
+import stat
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import grpc
+
+from qkms.fs import lookup
 
 MAX_PATH_BYTES = 107
 STOP_GRACE_S = 1.0
@@ -75,7 +78,8 @@ def _lock_folder(path: Path) -> Iterator[None]:
 
 
 def _require_free(path: Path) -> None:
-    if path.is_symlink() or (path.exists() and not path.is_socket()):
+    mode = lookup.find_mode(path, follow_symlinks=False)
+    if mode is not None and not stat.S_ISSOCK(mode):
         raise SocketUnavailable(f"{path} exists and is not a socket; choose another path")
     with socket.socket(socket.AF_UNIX) as probe:
         probe.setblocking(False)

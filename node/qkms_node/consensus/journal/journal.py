@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 from pysyncobj.journal import Journal
 
+from qkms.fs import lookup
 from qkms_node.consensus.journal import records
 from qkms_node.consensus.journal.newcomer import Newcomer
 from qkms_node.consensus.journal.records import PAIR, SINGLE, Ballot, Head
@@ -49,7 +50,7 @@ class DurableJournal(Journal):  # type: ignore[misc]  # the library is untyped
         self._load()
 
     def _load(self) -> None:
-        for stale in self.folder.glob("*.tmp"):
+        for stale in lookup.list_folder(self.folder, "*.tmp"):
             stale.unlink()
         loaded = read_segments(self.folder)
         if not loaded:

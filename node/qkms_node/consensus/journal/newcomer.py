@@ -11,6 +11,7 @@ not protect a majority that loses its disks.
 
 from pathlib import Path
 
+from qkms.fs import lookup
 from qkms_node.consensus.journal.starts import Starts
 from qkms_node.consensus.model.files import make_folder, remove, store, sync_folder
 
@@ -19,7 +20,7 @@ _MARK = "newcomer"
 
 def is_new(folder: Path) -> bool:
     """Whether the journal in this folder has not caught up since it was created or reverted."""
-    return (folder / _MARK).exists()
+    return lookup.exists(folder / _MARK)
 
 
 def find_new_since_ms(folder: Path) -> int:
@@ -53,7 +54,7 @@ class Newcomer:
         make_folder(folder)
         if all(path.suffix == ".tmp" for path in folder.iterdir()):  # a start killed in `store` leaves one
             store(self._mark, b"")
-        self.active = self._marked = self._mark.exists()
+        self.active = self._marked = lookup.exists(self._mark)
         self.dialed_by = frozenset(self._mark.read_bytes().decode(errors="replace").split() if self.active else ())
         self.starts = Starts(folder)
 

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import msgspec
 
+from qkms.fs import lookup
 from qkms_node.consensus.journal import records
 from qkms_node.consensus.journal.records import Head, Record
 from qkms_node.consensus.model.files import DiskFault, preallocate, publish, remove, sync_folder, write_all
@@ -59,7 +60,9 @@ class LoadedSegment:
 
 def segment_paths(folder: Path) -> list[tuple[int, Path]]:
     """Returns number and path of every segment, in order."""
-    return sorted((int(path.stem), path) for path in folder.glob(f"*{_SUFFIX}") if path.stem.isdigit())
+    return sorted(
+        (int(path.stem), path) for path in lookup.list_folder(folder, f"*{_SUFFIX}") if path.stem.isdigit()
+    )
 
 
 def read_segments(folder: Path) -> list[LoadedSegment]:

@@ -11,6 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from qkms.fs import lookup
 from qkms_node.consensus.model.files import DiskFault, make_folder, publish, remove, sync_folder
 from qkms_node.consensus.snapshot.snapshot_file import (
     SYNC_BYTES,
@@ -44,12 +45,12 @@ class SnapshotStore:
         self._arriving: tuple[Offer, int] | None = None  # with the descriptor of the open file
         self.newest: SnapshotFile | None = None
         make_folder(folder)
-        for stale in folder.glob("*.tmp"):
+        for stale in lookup.list_folder(folder, "*.tmp"):
             stale.unlink()
 
     def open_newest(self) -> SnapshotReader | None:
         """Opens the newest snapshot on disk. Raises SnapshotDamaged."""
-        paths = sorted(self._folder.glob(f"*{_SUFFIX}"))
+        paths = lookup.list_folder(self._folder, f"*{_SUFFIX}")
         if not paths:
             return None
         sync_folder(self._folder)  # its name may not be durable yet, and the log may be trimmed because of it
@@ -63,8 +64,12 @@ class SnapshotStore:
     def remove_older(self) -> None:
         """Removes files older than the newest; may run in another thread. Raises DiskFault."""
         newest = self.newest
-        for path in [*self._folder.glob(f"*{_SUFFIX}"), *self._folder.glob(f"*{_ARRIVING}")]:
-            if newest is not None and path.name < newest.path.name:
+        try:
+            paths = lookup.list_folder(self._folder)
+        except OSError:  # as when descriptors run out; the files only take room until the next snapshot
+            return
+        for path in paths:
+            if newest is not None and path.name.endswith((_SUFFIX, _ARRIVING)) and path.name < newest.path.name:
                 remove(path)
 
     def write(self, meta: Meta, chunks: Iterable[bytes]) -> SnapshotFile:
@@ -136,7 +141,7 @@ class SnapshotStore:
         """Opens the file with the received part of `offer`, and deletes any other partial file."""
         self._close_incoming()
         mine = self._arriving_path(offer)
-        for path in self._folder.glob(f"*{_ARRIVING}"):
+        for path in lookup.list_folder(self._folder, f"*{_ARRIVING}"):
             if path.name != mine.name:
                 path.unlink()
         self._arriving = offer, os.open(mine, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)

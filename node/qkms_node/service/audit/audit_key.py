@@ -13,6 +13,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.mldsa import MLDSA65PrivateKey
 
 from qkms.audit import AuditPublicKey, Head, SignedHead, statement
+from qkms.fs import lookup
 from qkms.fs.atomic import replace_durably
 from qkms_node.errors import QkmsError
 from qkms_node.service.root_store.roots import RootStore
@@ -56,7 +57,7 @@ async def load_audit_key(folder: Path, roots: RootStore, cluster_id: str, node_i
     Raises QkmsError AUDIT_KEY_UNKNOWN or SEALED, SealError, OSError.
     """
     path = folder / FILE_NAME
-    if not path.exists() or not roots.stores:
+    if not lookup.exists(path) or not roots.stores:
         generated = _Seeds(secrets.token_bytes(SEED_BYTES), secrets.token_bytes(SEED_BYTES))
         if not roots.stores:
             return AuditKey(generated, cluster_id, node_id)

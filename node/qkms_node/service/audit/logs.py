@@ -5,6 +5,7 @@ import shutil
 from collections.abc import Callable
 
 from qkms.audit import Head, calls_genesis
+from qkms.fs import lookup
 from qkms_node.audit.archive import chain_start
 from qkms_node.audit.budget import limit_file_size
 from qkms_node.audit.call_log import CallLog
@@ -22,7 +23,7 @@ def build_logs(
     section, folder = config.audit, config.node.data_dir / FOLDER
     size = section.rotate_bytes
     if section.max_bytes:
-        disk = shutil.disk_usage(next(path for path in (folder, *folder.absolute().parents) if path.exists()))
+        disk = shutil.disk_usage(next(filter(lookup.is_visible, (folder, *folder.absolute().parents))))
         size = limit_file_size(size, section.max_bytes, disk.total)
     start = chain_start(folder, Head(0, calls_genesis(config.cluster.id, config.node.id)))
     files = ChainFiles(folder, CALLS, start, size)

@@ -83,8 +83,11 @@ class Retention:
 
         self._calls.files.rotated = self._spool.files.rotated = wake
         self._stopping = False
-        if self._section.max_bytes or len(segments(self._folder, CALLS)) > 1:
-            due.set()
+        try:
+            if self._section.max_bytes or len(segments(self._folder, CALLS)) > 1:
+                due.set()
+        except OSError:
+            due.set()  # the step reports the error
         try:
             while True:
                 with suppress(TimeoutError):

@@ -89,13 +89,19 @@ class Verification:
     def _verify_part(self, chain: str, start: Head | None, limit: int) -> Verdict:
         """Verifies again if files left meanwhile: they would count as missing."""
         while True:
-            oldest = find_oldest(self._folder, chain)
+            oldest = self._find_oldest(chain)
             if chain == CALLS:
                 part = self._verify_calls(start, limit)
             else:
                 part = verify_mutations(self._folder, read_window(self._store), start or GENESIS, limit)
-            if not part.broken or oldest == find_oldest(self._folder, chain):
+            if not part.broken or oldest == self._find_oldest(chain):
                 return part
+
+    def _find_oldest(self, chain: str) -> int | None:
+        try:
+            return find_oldest(self._folder, chain)
+        except OSError:  # the verdict names the error
+            return None
 
     def _read_head(self, chain: str, number: int) -> Head | None:
         """The head that a record claims. None if there is none, so that the whole chain is verified."""

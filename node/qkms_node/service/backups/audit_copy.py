@@ -14,6 +14,7 @@ from pathlib import Path
 import structlog
 
 from qkms.audit import AuditBroken, Head, fields_of, follow, head_of
+from qkms.fs import lookup
 from qkms.fs.parts import Part
 from qkms_node.audit.segments import segments
 from qkms_node.config.node import Config
@@ -83,7 +84,7 @@ class AuditCopy:
         Blocks; raises OSError.
         """
         for series in own:
-            for path in set(self._parts.path.glob(f"{self._name(series)}@*.jsonl")) - self._lasting:
+            for path in set(lookup.list_folder(self._parts.path, f"{self._name(series)}@*.jsonl")) - self._lasting:
                 with suppress(FileNotFoundError):
                     if not 0 < _read_last(path, "revision") < revision:
                         continue

@@ -17,6 +17,7 @@ from google.protobuf.message import DecodeError
 
 from qkms.crypto.backup import MAGIC, MAX_HEADER_BYTES, read_preamble
 from qkms.errors import BackupRejected
+from qkms.fs import lookup
 from qkms.fs.atomic import Stamp, stamp, sync_folder, write_durably
 from qkms.fs.segment_files import decode_position
 from qkms.pki.backup_signature import locate_signature, read_signature, verify_content
@@ -71,12 +72,12 @@ class BackupFolder:
         """Says what failed, and what to do. Does not block."""
         return describe_failure(error, self.path, "[backup] dir")
 
-    def list_backups(self) -> list[Stored]:
-        """Returns the backups, newest first."""
+    def list_backups(self, *, is_strict: bool = False) -> list[Stored]:
+        """Returns the backups, newest first. One that cannot be read is left out, or raises if `is_strict`."""
         self.require_identity()
-        paths = [path for path in self.path.iterdir() if path.match(f"{self._cluster_id}-*.backup")]
+        paths = [path for path in self.path.iterdir() if path.match(f"{self._cluster_id}-*Z-r*.backup")]
         self._checked = {path: known for path in paths if (known := self._checked.get(path))}
-        return sorted(filter(None, map(self._read, paths)), reverse=True)
+        return sorted(filter(None, (self._read(path, is_strict) for path in paths)), reverse=True)
 
     def list_intact(self, is_wanted: Callable[[Stored], bool]) -> Iterator[Stored]:
         """Yields intact backups, newest first.
@@ -109,7 +110,7 @@ class BackupFolder:
 
     def is_another_writing(self) -> bool:
         """Whether another node is writing a backup here."""
-        for path in self.path.glob(f".{self._cluster_id}@*.partial"):
+        for path in lookup.list_folder(self.path, f".{self._cluster_id}@*.partial"):
             with suppress(FileNotFoundError):
                 if path != self._partial and abs(time.time() - path.stat().st_mtime) < WRITING_S:
                     return True
@@ -139,7 +140,7 @@ class BackupFolder:
                     path.unlink()
         self.require_identity()  # the disk may have left meanwhile
         last = self._written.get(stored.is_extra)
-        self._written[stored.is_extra] = stored, last is not None and not last[0].path.exists()
+        self._written[stored.is_extra] = stored, last is not None and not lookup.exists(last[0].path)
         return stored
 
     def require_space(self, size: int) -> None:
@@ -155,7 +156,7 @@ class BackupFolder:
 
     def delete_abandoned(self) -> None:
         """Deletes the partial files that nodes left when they crashed."""
-        for path in self.path.glob(f".{self._cluster_id}@*.partial*"):
+        for path in lookup.list_folder(self.path, f".{self._cluster_id}@*.partial*"):
             with suppress(FileNotFoundError):
                 if time.time() - path.stat().st_mtime > ABANDONED_S:
                     path.unlink()
@@ -163,14 +164,18 @@ class BackupFolder:
     def _list_moved(self, backups: list[Stored]) -> list[Stored]:
         return [each for each, is_repeat in list(self._written.values()) if is_repeat and each not in backups]
 
-    def _read(self, path: Path) -> Stored | None:
+    def _read(self, path: Path, is_strict: bool) -> Stored | None:
         try:
-            if not path.is_file():
+            if not lookup.is_file(path):
                 return None
             with path.open("rb") as file:
                 header = pb.BackupHeader.FromString(read_preamble(file.read(len(MAGIC) + 4 + MAX_HEADER_BYTES))[0])
             stored = self._describe(header)
-        except (OSError, BackupRejected, DecodeError, ValueError):
+        except (FileNotFoundError, BackupRejected, DecodeError, ValueError):
+            return None
+        except OSError as error:
+            if is_strict:
+                raise OSError(error.errno, error.strerror, str(path)) from None
             return None
         return stored if header.cluster_id == self._cluster_id and stored.path == path else None
 

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 
+from qkms.fs import lookup
 from qkms.fs.atomic import sync_folder
 from qkms.fs.parts import Part, name_part, parse_part
 from qkms_node.service.backups.compaction import plan_joins
@@ -44,12 +45,12 @@ class PartFolder:
     def list_parts(self) -> list[Part]:
         """Returns the parts of all logs."""
         self._backups.require_identity()
-        return list(filter(None, map(parse_part, self.path.glob(f"*{self._suffix}"))))
+        return list(filter(None, map(parse_part, lookup.list_folder(self.path, f"*{self._suffix}"))))
 
     def write(self, stem: str, first: int, last: int, pieces: Iterable[bytes]) -> Part:
         """Stores a part durably. It is visible only once it is complete."""
         self._backups.require_identity()
-        if not self.path.exists():
+        if not lookup.exists(self.path):
             self.path.mkdir(mode=0o700, exist_ok=True)
             sync_folder(self._backups.path)
         part = name_part(self.path, stem, first, last, self._suffix)
@@ -90,7 +91,7 @@ class PartFolder:
 
     def delete_abandoned(self) -> None:
         """Deletes the partial files that nodes left when they crashed."""
-        for path in self.path.glob(f".*{self._suffix}.partial"):
+        for path in lookup.list_folder(self.path, f".*{self._suffix}.partial"):
             with suppress(FileNotFoundError):
                 if time.time() - path.stat().st_mtime > ABANDONED_S:
                     path.unlink()

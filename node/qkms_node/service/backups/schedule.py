@@ -252,9 +252,10 @@ class BackupSchedule:
         backups = [each for each in self._folder.list_backups() if each.lineage.series in own]
         for each in list(list_expired(backups, made, self._section.keep, self._folder.is_intact)):
             self._folder.delete(each)
-            backups.remove(each)
             log.info("backup.deleted", file=str(each.path))
         self._folder.delete_abandoned()
+        # A backup that cannot be read now may be the oldest, and still needs its segments.
+        backups = [each for each in self._folder.list_backups(is_strict=True) if each.lineage.series in own]
         if backups:
             self._segments.delete_before(min(backups), own)
             self._audit.delete_before(min(backups).revision, own)

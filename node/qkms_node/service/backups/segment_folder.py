@@ -12,6 +12,7 @@ import structlog
 from qkms.crypto import segment
 from qkms.crypto.segment import FrameCipher
 from qkms.errors import BackupRejected
+from qkms.fs import lookup
 from qkms.fs.parts import Part
 from qkms.fs.segment_files import (
     FOLDER,
@@ -78,7 +79,7 @@ class SegmentFolder:
         self._written = self._parts.write(opened.stem, first, opened.frames + len(frames), pieces)
         fresh = {path: known for path, known in self._fresh.items() if _is_fresh(known[0])}
         self._fresh = fresh | {self._written.path: (time.monotonic(), [(frames[0].frame.start, opened.end)])}
-        return before is None or before.path.exists()
+        return before is None or lookup.exists(before.path)
 
     def compact(self, own: set[Series], now_s: float) -> None:
         """Joins this node's small files of these series. A segment that has ended becomes one file."""

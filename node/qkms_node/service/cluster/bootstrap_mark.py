@@ -10,6 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
+from qkms.fs import lookup
 from qkms.fs.atomic import replace_durably
 from qkms_node.config.node import Config
 from qkms_node.service.cluster.member_file import load_members
@@ -26,7 +27,7 @@ class DataMissing(Exception):
 
 def list_marks(config: Config) -> list[Path]:
     """Returns the marks that exist. Raises OSError."""
-    return [path for path in _list_places(config) if path.exists()]
+    return [path for path in _list_places(config) if lookup.exists(path)]
 
 
 def save_mark(config: Config) -> None:
@@ -70,7 +71,7 @@ def require_data(config: Config) -> None:
     Call it before anything is written to `data_dir`, which may be a bare mount point. Raises ConfigError, OSError.
     """
     is_alone = len(config.cluster.members) == 1 and not config.cluster.joining
-    if not is_alone or may_bootstrap(config) or (config.node.data_dir / "raft" / "journal").is_dir():
+    if not is_alone or may_bootstrap(config) or lookup.is_dir(config.node.data_dir / "raft" / "journal"):
         return
     if not load_members(config):
         raise DataMissing(
@@ -93,7 +94,7 @@ def _list_permit_links(config: Config) -> list[Path]:
 
 def _find_missing_permit(config: Config) -> Path | None:
     """Returns the place of the permit, if this node needs one and has none that is current."""
-    links = [link for link in _list_permit_links(config) if link.is_symlink()]
+    links = [link for link in _list_permit_links(config) if lookup.is_symlink(link)]
     return next((link.readlink() for link in links if not _is_current(link)), None)
 
 

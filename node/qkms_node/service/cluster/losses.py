@@ -17,6 +17,7 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from qkms.audit import fields_of
+from qkms.fs import lookup
 from qkms.fs.permissions import keep_owner
 from qkms_node.config.node import Config
 from qkms_node.consensus.journal import newcomer
@@ -117,7 +118,7 @@ class AcceptedLoss:
         """Does nothing unless a loss is still to be recorded. Raises QkmsError."""
         if (mark := self._fence.mark) is not None and mark.effect == "kept":
             await self._overtake(mark.claim.history)
-        if not self._mark.exists():
+        if not lookup.exists(self._mark):
             return
         await self._freshness.ensure(LINEARIZABLE)
         with self._ledger.view() as state:

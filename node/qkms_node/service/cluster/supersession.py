@@ -15,6 +15,7 @@ from datetime import UTC, datetime
 import structlog
 
 from qkms.findings import Report
+from qkms.fs import lookup
 from qkms_node.config.node import Config
 from qkms_node.consensus.model.fence import Fence, LoggedCommand, Visit
 from qkms_node.consensus.model.files import DiskFault
@@ -67,7 +68,10 @@ class Supersession(Fence):
         recent = self._list_callers()
         if len(recent) < _MAX_CALLERS:
             self._callers = {**recent, visit.peer: (time.monotonic(), visit.version)}
-        return None if locate_rehearsal_mark(self._data_dir).exists() else claim
+        try:
+            return None if lookup.exists(locate_rehearsal_mark(self._data_dir)) else claim
+        except OSError:  # this may be a rehearsal, which must stop nobody
+            return None
 
     def hear(self, peer: str, claim: Claim, *, has_quorum: bool) -> None:
         """Believes a claim that is newer than this node's history, and than one that it has overruled."""
@@ -138,7 +142,7 @@ class Supersession(Fence):
 
     def _explain_caller(self, version: int) -> str:
         problem = "was given up or removed, but still runs"
-        if (rehearsal := locate_rehearsal_mark(self._data_dir)).exists():
+        if lookup.is_visible(rehearsal := locate_rehearsal_mark(self._data_dir)):
             return (
                 f"{problem}. This node continued alone in a copy of its data folder, so it does not tell the old "
                 f"nodes to stop; if it is to replace them, delete {rehearsal}"

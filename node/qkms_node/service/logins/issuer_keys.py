@@ -20,6 +20,7 @@ from typing import NamedTuple
 import msgspec
 import structlog
 
+from qkms.fs import lookup
 from qkms.fs.atomic import replace_durably
 from qkms_node.access.jwks import JwksInvalid, read_jwks
 from qkms_node.access.jwts import KeySet
@@ -229,7 +230,7 @@ class IssuerKeys:
         self._sources = {origin: source for origin, source in self._sources.items() if origin in needed}
         names = {self._path(origin).name for origin in needed}
         with suppress(OSError):
-            for path in self._folder.glob("*.json"):
+            for path in lookup.list_folder(self._folder, "*.json"):
                 if path.name not in names:
                     path.unlink()
 

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import structlog
 
+from qkms.fs import lookup
 from qkms.fs.atomic import replace_durably
 from qkms_node.errors import QkmsError
 from qkms_node.service.root_store.roots import RootStore
@@ -57,9 +58,9 @@ class PrefetchUnlocker:
 
     async def _key(self) -> bytes:
         """Loads the stored key, or creates a new one. Raises QkmsError SEALED, SealError, OSError."""
-        if self._path.exists():
+        if (stored := lookup.read_optional(self._path)) is not None:
             try:
-                return await self._roots.decrypt_local(self._path.read_bytes(), PURPOSE)
+                return await self._roots.decrypt_local(stored, PURPOSE)
             except SealRejected as error:
                 log.warning("prefetch.key_made_anew", file=str(self._path), reason=str(error))
         self._path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)

@@ -24,6 +24,7 @@ from pathlib import Path
 import msgspec
 
 from qkms.crypto.kem import HybridPrivateKey
+from qkms.fs import lookup
 from qkms.fs.atomic import remove_durably, replace_durably
 from qkms.redacted import Redacted
 from qkms_node.errors import QkmsError
@@ -107,7 +108,7 @@ class RootStore:
         self.on_seal: Callable[[], None] = lambda: None
         self.reason = BY_OPERATOR
         self.token_problem = ""
-        if not self._mark.exists():
+        if not lookup.exists(self._mark):
             try:
                 self._adopt(self._open(b"", self._next_wipe))
             except SecretNeeded as needed:
@@ -139,8 +140,11 @@ class RootStore:
 
     @property
     def stored(self) -> bool:
-        """Whether the file exists; without one, `unseal` creates a new store."""
-        return self._path.exists()
+        """Whether the file may exist; without one, `unseal` creates a new store."""
+        try:
+            return lookup.exists(self._path)
+        except OSError:
+            return True
 
     @property
     def envelope_key(self) -> HybridPrivateKey:
@@ -215,7 +219,7 @@ class RootStore:
         """Wipes all secrets until `unseal`, even across restarts; returns False if already sealed that way."""
         self.wipe()  # also if it is sealed already: this ends an `unseal` in progress
         self.reason = BY_OPERATOR
-        if self._mark.exists():
+        if lookup.exists(self._mark):
             return False
         replace_durably(self._mark, b"")
         return True
@@ -321,7 +325,7 @@ class RootStore:
         """Changes nothing, so that it can run in a thread. Raises SealError."""
         if not self._factory.stores:
             return _Opened(None, HybridPrivateKey.generate(), {})
-        stored = self._path.read_bytes() if self._path.exists() else None
+        stored = lookup.read_optional(self._path)
         seal = self._factory.create(stored, secret, wiped)
         try:
             if stored is None:

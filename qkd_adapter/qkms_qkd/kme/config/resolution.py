@@ -13,6 +13,7 @@ from cryptography import x509
 from msgspec.structs import asdict, replace
 
 from qkms.crypto.unreadable import UNREADABLE
+from qkms.fs import lookup
 from qkms.fs.paths import configured_path
 from qkms.fs.pem import read_pem
 from qkms_qkd.kme.config.settings import DATABASE_NAME, DEFAULT_TRUST_DOMAIN, Settings, TlsSection
@@ -25,7 +26,7 @@ def resolve_settings(settings: Settings, folder: Path, warn: Warn) -> Settings:
     """Resolves the paths of settings that were read from a file in `folder`. Raises SettingsError."""
     paths = asdict(settings.tls) | {"data_dir": settings.kme.data_dir}
     needed = {f"tls.{name}": text for name, text in asdict(settings.tls).items()}
-    if (settings.kme.folder() / DATABASE_NAME).exists():
+    if _can_use_working_directory() and lookup.exists(settings.kme.folder() / DATABASE_NAME):
         needed["data_dir"] = settings.kme.data_dir
     base = choose_base(needed, folder, warn)
     resolved = {name: str(resolve_path(name, text, base)) for name, text in paths.items()}
@@ -33,11 +34,16 @@ def resolve_settings(settings: Settings, folder: Path, warn: Warn) -> Settings:
     return replace(settings, kme=kme, tls=TlsSection(**resolved))
 
 
+def _can_use_working_directory() -> bool:
+    """After `sudo -u`, it is often a home folder that this user may not enter."""
+    return lookup.is_visible(Path())
+
+
 def choose_base(needed: Mapping[str, str], folder: Path, warn: Warn) -> Path:
     """Returns `folder`, unless the working directory has all of the `needed` paths, which are given by field."""
     here = {field: resolve_path(field, text, Path()) for field, text in needed.items()}
     different = [field for field, path in here.items() if path.resolve() != (folder / path).resolve()]
-    if not different or not all(path.exists() for path in here.values()):
+    if not different or not _can_use_working_directory() or not all(map(lookup.exists, here.values())):
         return folder
     warn(
         f"{', '.join(different)}: read relative to the working directory {Path.cwd()}; "

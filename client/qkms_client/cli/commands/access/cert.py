@@ -14,6 +14,7 @@ from cryptography import x509
 
 from qkms.cli.parameters import STREAM, DiskPath, Duration, describe_input
 from qkms.crypto.unreadable import UNREADABLE
+from qkms.fs import lookup
 from qkms.fs.atomic import replace_durably, write_durably
 from qkms.fs.bounded import read_file
 from qkms.fs.pem import PemSource, normalize_pem, read_pem, read_source
@@ -232,8 +233,8 @@ def list_(settings: Settings, paths: tuple[str, ...]) -> None:
         return
     rows: list[_Row | None] = []
     for path in paths:
-        if path != STREAM and Path(path).is_dir():
-            rows += map(_row, sorted(Path(path).rglob("*.pem")))
+        if path != STREAM and lookup.is_dir(Path(path)):
+            rows += map(_row, lookup.list_tree(Path(path), "*.pem"))
         else:
             rows.append(_describe(describe_input(path), read_data(path, encoded=False)))
     _show(settings, rows)

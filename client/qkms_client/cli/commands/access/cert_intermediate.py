@@ -13,6 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from qkms.cli.parameters import STREAM, DiskPath, Duration, describe_input
 from qkms.crypto.unreadable import UNREADABLE
+from qkms.fs import lookup
 from qkms.fs.pem import is_pem, normalize_pem
 from qkms.key_ids import BASIC_NAME
 from qkms.pki.authority import BUNDLE, CERTIFICATE, INTERMEDIATE_LIFETIME, Authority, AuthorityUnusable, Subject
@@ -248,5 +249,5 @@ def _report(
             print_lines(f"{target} has {ca}; copy its files beside node.key of {row['node']}")
     listed = "a ca.pem that lists it"
     if folder is not None:
-        listed = f"the new {folder / (BUNDLE if (folder / BUNDLE).exists() else CERTIFICATE)} as their ca.pem"
+        listed = f"the new {folder / (BUNDLE if lookup.exists(folder / BUNDLE) else CERTIFICATE)} as their ca.pem"
     print_lines(f"Clients or nodes of 0.1.0 renew there only with {listed}; copy it to all nodes first.")

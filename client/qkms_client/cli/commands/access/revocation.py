@@ -6,13 +6,13 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
-from pathlib import Path
 from uuid import UUID
 
 import click
 
 from qkms.cli.parameters import describe_input
 from qkms.cli.times import TimeType
+from qkms.fs import lookup
 from qkms.fs.pem import normalize_pem
 from qkms.pki.hierarchy import parse_certificates
 from qkms.pki.identifiers import split_certificates
@@ -274,7 +274,7 @@ def _select_file(path: str) -> CertificateSelector:
 
 def _select_issuer(issuer: str, *, is_ca: bool) -> CertificateSelector:
     """`is_ca`: the CA itself is to be revoked, and not one of its serial numbers."""
-    if _KEY_HASH.fullmatch(issuer) and not Path(issuer).exists():
+    if _KEY_HASH.fullmatch(issuer) and not lookup.is_visible(issuer):
         return CertificateSelector(issuer=issuer.lower())
     try:
         named = select_ca(read_data(issuer, encoded=False))

@@ -12,6 +12,7 @@ from qkms.cli.parameters import DiskPath, Duration
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.durations import describe_duration
 from qkms.errors import BackupRejected
+from qkms.fs import lookup
 from qkms.fs.pem import PemSource, read_pem
 from qkms.pki.backup_signature import locate_signature, read_signature, verify_content, verify_signer
 from qkms_client.cli import options
@@ -100,7 +101,7 @@ def check(
             print_lines(_describe(result))
     failures = []
     for path in paths:
-        if path.is_dir():
+        if lookup.is_dir(path):
             problems, end_time = _check_folder(path, results, is_quiet=settings.json)
             failures += problems
         else:
@@ -120,7 +121,7 @@ def check_file(file: Path, signature_file: Path, trusted: list[x509.Certificate]
     try:
         with file.open("rb") as source:
             info = read_info(source)
-            if not signature_file.exists():
+            if not lookup.exists(signature_file):
                 raise BackupRejected(f"{signature_file} is missing, so only `qkms backup verify` can check it")
             signature = read_signature(signature_file)
             verify_content(source, signature)
@@ -168,7 +169,7 @@ def _check_folder(folder: Path, results: list[Checked], *, is_quiet: bool) -> tu
 
 
 def _list_backups(path: Path) -> list[Path]:
-    if not path.is_dir():
+    if not lookup.is_dir(path):
         return [path]
     try:
         found = sorted(each for each in path.iterdir() if each.suffix == ".backup")

@@ -9,6 +9,7 @@ import click
 
 from qkms.cli.parameters import STREAM, DiskPath
 from qkms.cli.times import TimeType
+from qkms.fs import lookup
 from qkms_client.cli import options, secrets
 from qkms_client.cli.backup_choice import choose_each_history, find_audit_copy, find_segments
 from qkms_client.cli.backup_input import open_seekable, read_backup_secret, read_secrets_of
@@ -65,14 +66,14 @@ def recover(
     """
     if no_audit and audit:
         raise click.UsageError("--no-audit cannot be combined with --audit")
-    is_folder = file != STREAM and Path(file).is_dir()
+    is_folder = file != STREAM and lookup.is_dir(Path(file))
     backups = choose_each_history(Path(file), at) if is_folder else [Path(file)]
     file = str(backups[0]) if is_folder else file
     if is_folder and len(backups) == 1:
         print_lines(f"using {file}, which reaches furthest{' before that time' if at else ''}", err=True)
     if not audit and not no_audit and file != STREAM and (beside := find_audit_copy(Path(file))):
         audit = (beside,)
-    for path in filter(Path.is_file, backups if file != STREAM else ()):
+    for path in filter(lookup.is_file, backups if file != STREAM else ()):
         check_signature(settings, path, is_chosen=is_folder)
     with open_seekable(file) as source, settings.client() as client:
         if not is_made_before(read_info(source), at):

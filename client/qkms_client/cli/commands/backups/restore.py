@@ -9,6 +9,7 @@ import click
 
 from qkms.cli.parameters import STREAM, DiskPath
 from qkms.cli.times import TimeType
+from qkms.fs import lookup
 from qkms.pki.backup_signature import locate_signature
 from qkms_client.cli import options, secrets
 from qkms_client.cli.backup_choice import choose_backup, find_audit_copy, find_segments
@@ -92,7 +93,7 @@ def restore(
       qkms backup restore /mnt/backups --share-file share-1.txt --share-file share-2.txt
       qkms backup restore /mnt/backups --audit-until 2026-12-26T09:30:00Z --skip-record 812
     """
-    if is_folder := file != STREAM and Path(file).is_dir():
+    if is_folder := file != STREAM and lookup.is_dir(Path(file)):
         file = str(choose_backup(Path(file), audit_until))
         print_lines(f"using {file}, which reaches furthest{' before that time' if audit_until else ''}", err=True)
     if no_audit and audit:
@@ -108,7 +109,7 @@ def restore(
         raise click.UsageError("--audit-until needs an audit log; give --audit")
     if skip_records and not (audit_until and audit):
         raise click.UsageError("--skip-record needs --audit-until and an audit log")
-    if file != STREAM and Path(file).is_file():
+    if file != STREAM and lookup.is_file(Path(file)):
         check_signature(settings, Path(file), is_chosen=is_folder)
     with open_seekable(file) as source, settings.client() as client:
         if not is_made_before(read_info(source), audit_until):
@@ -135,7 +136,7 @@ def restore(
 
 def check_signature(settings: Settings, file: Path, *, is_chosen: bool) -> None:
     """Anybody can encrypt to the recovery key. Only warns, because the cluster's CA may have changed since."""
-    if is_chosen or locate_signature(file).exists():
+    if is_chosen or lookup.exists(locate_signature(file)):
         checked = check_file(file, locate_signature(file), load_cas(settings, None))
         if not checked.intact:
             warn(f"nothing proves that a node wrote {file}: {checked.problem}")

@@ -13,6 +13,7 @@ from typing import BinaryIO
 import click
 
 from qkms.cli.parameters import STREAM, describe_input
+from qkms.fs import lookup
 from qkms_client.age.header import looks_sealed
 from qkms_client.cli import options
 from qkms_client.cli.batch_lines import read_lines
@@ -79,7 +80,7 @@ def rewrap_file(
     if target is None and STREAM in sources:
         raise click.UsageError("stdin (-) cannot be rewrapped in place; give it alone, with --out")
     source, sealed = sources[0], SealedRewrap(settings, key, to, context_pairs)
-    if len(sources) > 1 or (source != STREAM and os.path.isdir(source)):  # noqa: PTH112 (never raises)
+    if len(sources) > 1 or (source != STREAM and lookup.is_visible(source) and lookup.is_dir(Path(source))):
         if target is not None:
             raise click.UsageError("--out takes one file as SOURCE; omit it to rewrap sealed files in place")
         _refuse_line_options(resume, aad)
@@ -121,7 +122,7 @@ def _rewrap_lines(
     aad: str,
 ) -> None:
     total = None if source == STREAM else _count_lines(file)
-    if STREAM not in (source, target) and Path(target).exists() and Path(target).samefile(source):
+    if STREAM not in (source, target) and lookup.exists(Path(target)) and Path(target).samefile(source):
         raise click.UsageError(f"{target} is the input itself; choose a new file")
     done = _count_finished_lines(Path(target)) if resume else 0
     changed, skipped, progress = 0, done, Progress()
@@ -194,7 +195,7 @@ def _append(file: RawIOBase, line: bytes, target: Path) -> None:
 
 def _count_finished_lines(target: Path) -> int:
     """Counts the complete lines of an unfinished output, and cuts off a partial line at its end."""
-    if not target.exists():
+    if not lookup.exists(target):
         return 0
     lines = whole = size = 0
     with target.open("rb") as file:

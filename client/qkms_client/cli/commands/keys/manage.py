@@ -8,6 +8,7 @@ from uuid import UUID
 import click
 
 from qkms.cli.parameters import DiskPath, Duration
+from qkms.fs import lookup
 from qkms.fs.bounded import read_file
 from qkms_client.cli import options
 from qkms_client.cli.commands.keys.gradual import rotate_gradually
@@ -297,7 +298,7 @@ def watch(settings: Settings, key: str | None, count: int | None, token_file: Pa
 
     Prints one line per event. If a node fails, the watch continues at another one. Stop it with Ctrl-C.
     """
-    token = resume_token(token_file) if token_file is not None and token_file.exists() else None
+    token = resume_token(token_file) if token_file is not None and lookup.exists(token_file) else None
     with settings.client() as client, client.watch_keys(key, resume_token=token or None) as events:
         for number, event in enumerate(events, start=1):
             show_event(settings, event)

@@ -94,10 +94,12 @@ class HistoryFile:
 
     def read(self) -> History:
         """Reads the history; returns an empty one if there is none or it is unreadable."""
-        if self._path is None or not self._path.exists():
-            return History(awaits_ledger=self._path is not None)
+        if self._path is None:
+            return History(awaits_ledger=False)
         try:
             return decode_history(self._path.read_bytes())
+        except (FileNotFoundError, NotADirectoryError):
+            return History(awaits_ledger=True)
         except (OSError, HistoryUnreadable) as error:
             log.warning("links.history_unreadable", file=str(self._path), error=str(error))
             return History(awaits_ledger=True)

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from qkms.errors import InvalidInput
+from qkms.fs import lookup
 from qkms.fs.blocking import read_descriptor
 from qkms.fs.bounded import read_file
 from qkms.fs.passphrases import (
@@ -83,7 +84,7 @@ class SealFactory:
         match section.mode:
             case "keyfile":
                 assert section.key_file is not None
-                if stored is not None and not section.key_file.exists():
+                if stored is not None and not lookup.exists(section.key_file):
                     raise SealError(
                         f"its key file {section.key_file} is missing; mount its disk, or restore it. Only if it "
                         "is lost, remove the sealed file to receive the roots from the cluster again"

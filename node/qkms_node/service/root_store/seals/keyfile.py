@@ -3,6 +3,7 @@
 import secrets
 from pathlib import Path
 
+from qkms.fs import lookup
 from qkms.fs.atomic import replace_durably
 from qkms.fs.permissions import describe_exposure
 from qkms_node.keys.local import LocalSealRejected, seal_local, unseal_local
@@ -42,7 +43,7 @@ class KeyFileSeal:
 
 
 def _read_or_create(path: Path) -> bytes:
-    if not path.exists():
+    if not lookup.exists(path):
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         replace_durably(path, secrets.token_bytes(KEY_BYTES))
     if exposed := describe_exposure(path):

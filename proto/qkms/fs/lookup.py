@@ -1,0 +1,93 @@
+"""Asks whether files exist, without taking an error for absence.
+
+The standard library's `exists`, `is_file`, `is_dir` and `glob` answer "no" when a folder may not be entered or a
+mount fails, and which errors they hide depends on the version of Python. A restore would then leave out keys, and
+a node would replace its seal key. Here a file is absent only if the system says that there is no such file. Every
+other error is raised as an OSError that names the path.
+
+To read a file, open it instead of asking first. `make lint` refuses the standard library's functions.
+"""
+
+import errno
+import os
+import stat
+from collections.abc import Iterator
+from fnmatch import fnmatchcase
+from pathlib import Path
+
+# No file can be below a regular file, or have a name that is too long.
+_ABSENT = (errno.ENOENT, errno.ENOTDIR, errno.ENAMETOOLONG)
+
+
+def find_mode(path: Path, *, follow_symlinks: bool = True) -> int | None:
+    """Returns the type and permissions of a file, or None if there is no such file. Raises OSError."""
+    try:
+        return path.stat(follow_symlinks=follow_symlinks).st_mode
+    except ValueError:  # the name has a character that no file name can have
+        return None
+    except OSError as error:
+        if error.errno in _ABSENT:
+            return None
+        raise
+
+
+def exists(path: Path, *, follow_symlinks: bool = True) -> bool:
+    """Whether there is a file of any type. Raises OSError."""
+    return find_mode(path, follow_symlinks=follow_symlinks) is not None
+
+
+def is_file(path: Path) -> bool:
+    """Whether the path leads to a regular file. Raises OSError."""
+    return stat.S_ISREG(find_mode(path) or 0)
+
+
+def is_dir(path: Path) -> bool:
+    """Whether the path leads to a folder. Raises OSError."""
+    return stat.S_ISDIR(find_mode(path) or 0)
+
+
+def is_symlink(path: Path) -> bool:
+    """Whether the path is a symbolic link, wherever it leads. Raises OSError."""
+    return stat.S_ISLNK(find_mode(path, follow_symlinks=False) or 0)
+
+
+def is_visible(name: str | Path, *, follow_symlinks: bool = True) -> bool:
+    """Whether this user can see a file now. False proves nothing, because it also stands for every error.
+
+    Use it only where "unknown" needs the same treatment as "absent", as when a message hides a name that may be a
+    secret.
+    """
+    try:
+        return bool(os.fspath(name)) and exists(Path(name), follow_symlinks=follow_symlinks)
+    except OSError:
+        return False
+
+
+def read_optional(path: Path) -> bytes | None:
+    """Returns the content of a file, or None if there is no such file. Raises OSError."""
+    try:
+        return path.read_bytes()
+    except FileNotFoundError:
+        return None
+
+
+def list_folder(folder: Path, pattern: str = "*") -> list[Path]:
+    """Returns the entries whose names match, in order; none if there is no such folder. Raises OSError."""
+    try:
+        return sorted(path for path in folder.iterdir() if fnmatchcase(path.name, pattern))
+    except OSError as error:
+        if error.errno in _ABSENT:
+            return []
+        raise
+
+
+def list_tree(folder: Path, pattern: str = "*") -> Iterator[Path]:
+    """Yields the matching entries at any depth, in order. Raises OSError.
+
+    It enters neither linked folders nor `lost+found`, which a volume has at its top and only root can read.
+    """
+    for path in list_folder(folder):
+        if fnmatchcase(path.name, pattern):
+            yield path
+        if path.name != "lost+found" and stat.S_ISDIR(find_mode(path, follow_symlinks=False) or 0):
+            yield from list_tree(path, pattern)
