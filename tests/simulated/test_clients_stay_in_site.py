@@ -13,6 +13,7 @@ from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client import batch, errors
 from qkms_client.aio.batching import STREAM_THRESHOLD
 from qkms_client.transport import home
+from qkms_client.transport.following import TICK_S
 from qkms_client.types.access import AuditChain
 from qkms_node.service.work.waiting import wait_for
 
@@ -26,11 +27,11 @@ MEASURED_S = 5
 
 
 class App:
-    """A client in the site of node-1, which the invariant watches."""
+    """A client in the site of the node `beside`, which the invariant watches."""
 
-    def __init__(self, sim, nodes=("node-1",), **settings):
+    def __init__(self, sim, nodes=("node-1",), beside="node-1", **settings):
         name = f"app-{len(sim.may_leave)}"
-        self.run = sim.start_client_process(name, "node-1").spawn
+        self.run = sim.start_client_process(name, beside).spawn
         sim.may_leave[name] = settings.get("leave_site", True)
         self.client = sim.connect(OPERATOR, nodes, sim.operator.revision, **{"pin_endpoints": False} | settings)
 
@@ -57,6 +58,20 @@ async def test_clients_that_list_one_node_spread_only_over_its_site(sim, plan):
     await asyncio.gather(*(app.settle() for app in apps))
     served = Counter(node for nodes in await asyncio.gather(*(app.ask(2) for app in apps)) for node in nodes)
     assert served.keys() == WEST
+
+
+@simulated(sites=SITES)
+async def test_a_client_whose_node_is_removed_before_it_learns_the_site_announces_its_calls(sim):
+    await sim.operator.transfer_leadership("node-1")
+    await sim.operator.create_key("orders")
+    app = App(sim, ["node-3"], beside="node-3")
+    assert await app.ask() == {"node-3"}
+    await asyncio.sleep(TICK_S - 0.2)
+    await sim.operator.remove_member("node-3")
+    await asyncio.sleep(MEASURED_S)
+    (node,) = await app.ask()
+    query = {"node": node, "metadata": f"left_site={home.UNKNOWN_SITE}"}
+    assert len([record async for record in sim.operator.query_audit(AuditChain.CALLS, **query)]) == 1
 
 
 @simulated(policy="pqc_only")

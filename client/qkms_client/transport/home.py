@@ -25,6 +25,8 @@ RETURN_FACTOR = 10
 """Between those limits, that time is this many times what the last failure took."""
 LOOKUP_S = 2.0
 """Time between two searches for other nodes in the site."""
+UNKNOWN_SITE = "unknown"
+"""The site of a client whose nodes were all removed before it had learned where they were."""
 
 
 @dataclass
@@ -50,6 +52,7 @@ class Home:
         self._outages: dict[str, _Outage] = {}
         self._lookup_at = float("-inf")
         self._has_left = self._is_blind = False
+        self._has_found_own_node = False
 
     @property
     def restricts(self) -> bool:
@@ -196,9 +199,22 @@ class Home:
         """A node that is gone may have been in another site, so it keeps a client from getting a site."""
         if self._is_named:
             return
-        members = map(self._find, self._configured)
+        members = list(map(self._find, self._configured))
+        self._has_found_own_node |= any(members)
+        if self.site == UNKNOWN_SITE and any(members):
+            self.site = ""
+        elif not self.site and self.may_leave and self._has_missed_own_nodes():
+            self.site = UNKNOWN_SITE
         sites = {one.site or "" if one else "" for one in members if one is None or not one.witness}
         if self.restricts:
             sites.discard("")
         if sites:
             self.site = sites.pop() if len(sites) == 1 else ""
+
+    def _has_missed_own_nodes(self) -> bool:
+        """Whether the cluster has sites, and a node of the profile has responded, but no list has had any of them.
+
+        Every member may then be in another site, so the client must announce its calls as a failover.
+        """
+        has_responded = not self._responders.keys().isdisjoint(self._configured)
+        return has_responded and not self._has_found_own_node and bool(self.list_sites())

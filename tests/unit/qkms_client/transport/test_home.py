@@ -42,6 +42,23 @@ def test_a_profile_has_the_one_site_of_its_nodes(names, site):
     assert directory.home.site == site
 
 
+@pytest.mark.parametrize(
+    ("lists", "site"),
+    [
+        ([{"west-2": "west"}], "unknown"),
+        ([{"west-2": ""}], ""),  # a cluster without sites
+        ([SITES, {"west-2": "west"}], ""),  # the profile was known to span two sites
+        ([{"west-2": "west"}, SITES], ""),  # the first list was from before its nodes joined
+    ],
+)
+def test_the_site_is_unknown_only_if_no_list_has_had_a_node_of_the_profile(lists, site):
+    home = open_directory("west-1", "east-1").home
+    home.record_responder("west-1", "west-1")
+    for revision, sites in enumerate(lists):
+        home.record_members(list_members(sites), revision)
+    assert home.site == site
+
+
 def test_the_list_of_an_older_node_does_not_erase_the_sites():
     directory = open_directory("west-1")
     directory.record_members(list_members(), 1, "test")
