@@ -8,7 +8,7 @@ from cryptography.hazmat.primitives.hashes import SHA256, SHA384, SHA512, HashAl
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_der_private_key
 
 from qkms.crypto.unreadable import UNREADABLE
-from qkms_node.keys.encoding import ENCODINGS
+from qkms_node.keys.algorithms import ENCODINGS
 from qkms_node.keys.errors import InputRefused
 from qkms_node.keys.secret import VersionSecret
 

@@ -15,8 +15,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from qkms.crypto import labels
 from qkms.crypto.hkdf import expand
 from qkms.crypto.wrapping import Method, WrappingPrivateKey
-from qkms_node.keys.algorithms import ALGORITHMS
-from qkms_node.keys.encoding import ENCODINGS
+from qkms_node.keys.algorithms import ALGORITHMS, ENCODINGS
 from qkms_node.keys.errors import MaterialRejected, WrapRejected
 from qkms_node.keys.scheme import RandomBytes, holds_gil
 from qkms_node.keys.secret import KeyEncryptionKey, VersionSecret

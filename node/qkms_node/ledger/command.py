@@ -5,11 +5,12 @@ under `t`. The commands themselves are in the folders of their subjects;
 `commands` gathers them.
 """
 
-from typing import ClassVar
+from typing import Annotated, ClassVar
 
 import msgspec
 
 from qkms_node.ledger.facts import Facts
+from qkms_node.ledger.since import Since
 
 
 class Ownership(msgspec.Struct, frozen=True):
@@ -33,8 +34,8 @@ class Request(msgspec.Struct, frozen=True):
     request_id: str
     fingerprint: bytes
     principal: str
-    forget: bool | msgspec.UnsetType = msgspec.UNSET
-    owned: tuple[Ownership, ...] | msgspec.UnsetType = msgspec.UNSET
+    forget: Annotated[bool | msgspec.UnsetType, Since(6)] = msgspec.UNSET
+    owned: Annotated[tuple[Ownership, ...] | msgspec.UnsetType, Since(9)] = msgspec.UNSET
 
 
 class Command(msgspec.Struct, frozen=True, tag_field="t", forbid_unknown_fields=True):

@@ -65,7 +65,7 @@ class Facts:
     """The facts about one type of command."""
 
     since: int
-    """The cluster version that added it. `members.cluster_version` knows the fields that need a later one."""
+    """The cluster version that added it. A field that came later declares its own (`ledger.since`)."""
     room: Room
     restore: Restore
     safeguard: Safeguard

@@ -10,6 +10,7 @@ from qkms_node.ledger.kmip.labels import (
     MAX_NAME,
     NAME,
     REPLACES,
+    SHAPES,
     encode_labels,
     is_object,
 )
@@ -36,6 +37,7 @@ __all__ = [
     "MAX_NAME",
     "NAME",
     "REPLACES",
+    "SHAPES",
     "Candidates",
     "KmipRecord",
     "ManagedObject",

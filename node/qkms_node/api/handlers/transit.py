@@ -6,7 +6,7 @@ from qkms_node.api.caller import Caller
 from qkms_node.api.convert import fields
 from qkms_node.api.operations import Handlers, read
 from qkms_node.keys import algorithms
-from qkms_node.keys.encoding import ENCODINGS
+from qkms_node.keys.algorithms import ENCODINGS
 from qkms_node.keys.forms import Pkcs8
 from qkms_node.keys.hashes import HASHES, compute_hash
 from qkms_node.keys.transit_signatures import TransitOptions as TransitOptions

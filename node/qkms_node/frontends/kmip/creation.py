@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from qkms.key_ids import join_object_id, tenant_of
 from qkms_node.api.call import new_id
-from qkms_node.api.convert.kmip_objects import KmipRecord, Restrictions, Shape, count_from_now, is_object
+from qkms_node.api.convert.kmip_objects import SHAPES, KmipRecord, Restrictions, Shape, count_from_now, is_object
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.kmip import attributes
 from qkms_node.frontends.kmip.description import list_labelled
@@ -21,14 +21,10 @@ from qkms_node.frontends.kmip.ttlv import Item, Type, encode
 
 _ATTRIBUTES = (Tag.TEMPLATE_ATTRIBUTE, Tag.ATTRIBUTES, Tag.PROTECTION_STORAGE_MASKS)
 _STORAGE = {Tag.PROTECTION_STORAGE_MASKS: STORAGE_NOTE}
-_GENERATED: dict[tuple[int, int], str] = {
-    (Algorithm.AES, 256): "AES_256_GCM",
-    (Algorithm.AES, 192): "AES_192_GCM",
-    (Algorithm.AES, 128): "AES_128_GCM",
-    (Algorithm.HMAC_SHA256, 256): "HMAC_SHA256",
-    (Algorithm.HMAC_SHA512, 512): "HMAC_SHA512",
+_GENERATED = {
+    (shape.algorithm, shape.bits): name for name, shape in SHAPES.items() if name.startswith(("AES_", "HMAC_"))
 }
-"""The algorithms of the core, by KMIP's algorithm and length. The first length is the default."""
+"""The algorithms that Create generates, by KMIP's algorithm and length. The greatest length is the default."""
 
 
 @serve(
@@ -44,7 +40,7 @@ async def create(request: Request) -> Payload:
         raise InvalidField("Object Type", "must be Symmetric Key")
     items = _read_attributes(request.payload)
     algorithm = read_value(items, Tag.CRYPTOGRAPHIC_ALGORITHM, Algorithm.AES)
-    usual = next((bits for each, bits in _GENERATED if each == algorithm), 0)
+    usual = max((bits for each, bits in _GENERATED if each == algorithm), default=0)
     bits = read_value(items, Tag.CRYPTOGRAPHIC_LENGTH, usual)
     shape = Shape(algorithm=int(algorithm), bits=bits, key_format=_choose_format(items))
     uid = await request.objects.create(request.caller, _choose_algorithm(shape), build_record(shape, items))

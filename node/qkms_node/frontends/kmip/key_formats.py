@@ -13,7 +13,7 @@
 
 from msgspec.structs import replace
 
-from qkms_node.api.convert.kmip_objects import Shape
+from qkms_node.api.convert.kmip_objects import SHAPES, Shape
 from qkms_node.api.convert.mechanisms import HMAC_KEY_SIZES, encode_pkcs1, parse_rsa_key
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.kmip.enumerations import Algorithm, KeyFormat, ObjectType, Reason
@@ -29,7 +29,7 @@ _FORMATS: dict[int, tuple[KeyFormat, ...]] = {
     ObjectType.PRIVATE_KEY: (KeyFormat.PKCS_1, KeyFormat.PKCS_8),
     ObjectType.PUBLIC_KEY: (KeyFormat.PKCS_1, KeyFormat.X_509),
 }
-_HMACS: dict[int, str] = {Algorithm.HMAC_SHA256: "HMAC_SHA256", Algorithm.HMAC_SHA512: "HMAC_SHA512"}
+_HMACS = {shape.algorithm: name for name, shape in SHAPES.items() if name.startswith("HMAC_")}
 _ASYMMETRIC = {
     Algorithm[name] for name in ("RSA", "DSA", "ECDSA", "DH", "ECDH", "ECMQV", "EC", "ED25519", "ED448")
 }

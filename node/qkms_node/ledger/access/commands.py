@@ -1,11 +1,14 @@
 """Commands for access control and audit: policies, roles, tenants, grants, tokens, anchors. See `commands`."""
 
+from typing import Annotated
+
 from msgspec import UNSET, UnsetType
 
 from qkms_node.ledger.access.records import AnchorRecord, RuleRecord, TokenOptions
 from qkms_node.ledger.certificates.records import CertificateId
 from qkms_node.ledger.command import Command, Mutation
 from qkms_node.ledger.facts import Facts, Restore, Room, Safeguard
+from qkms_node.ledger.since import Since
 
 
 class CreatePolicy(Mutation, frozen=True, tag="create_policy"):
@@ -161,11 +164,11 @@ class CreateToken(Mutation, frozen=True, tag="create_token"):
     token_id: str
     principal: str
     ttl_ms: int
-    max_ttl_ms: int | UnsetType = UNSET
-    not_after_ms: int | UnsetType = UNSET
-    ca: str | UnsetType = UNSET
-    certificate: CertificateId | UnsetType = UNSET
-    options: TokenOptions | UnsetType = UNSET
+    max_ttl_ms: Annotated[int | UnsetType, Since(6)] = UNSET
+    not_after_ms: Annotated[int | UnsetType, Since(6)] = UNSET
+    ca: Annotated[str | UnsetType, Since(6)] = UNSET
+    certificate: Annotated[CertificateId | UnsetType, Since(8)] = UNSET
+    options: Annotated[TokenOptions | UnsetType, Since(9)] = UNSET
 
     FACTS = Facts(
         since=5, room=Room.REQUEST, restore=Restore.UNDONE, safeguard=Safeguard.NONE, detail=("principal",)

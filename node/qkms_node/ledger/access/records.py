@@ -3,10 +3,13 @@
 Like all records, they are frozen, hold times and durations in milliseconds, and contain no secret.
 """
 
+from typing import Annotated
+
 from msgspec import UNSET, UnsetType
 
 from qkms_node.ledger.certificates.records import CertificateId
 from qkms_node.ledger.records import Record
+from qkms_node.ledger.since import Since
 
 
 class RuleRecord(Record, frozen=True):
@@ -24,8 +27,8 @@ class RuleRecord(Record, frozen=True):
     grades: tuple[int, ...] = ()
     per_minute: int = 0
     burst: int = 0
-    own_keys: bool | UnsetType = UNSET
-    creators: tuple[str, ...] | UnsetType = UNSET
+    own_keys: Annotated[bool | UnsetType, Since(9)] = UNSET
+    creators: Annotated[tuple[str, ...] | UnsetType, Since(9)] = UNSET
 
 
 class PolicyRecord(Record, frozen=True):

@@ -1,13 +1,20 @@
 """Commands on certificates."""
 
+from typing import Annotated
+
 import msgspec
 
 from qkms_node.ledger.certificates.records import CertificateId, Selector, Source
 from qkms_node.ledger.command import Command, Mutation
 from qkms_node.ledger.facts import Facts, Restore, Room, Safeguard
+from qkms_node.ledger.since import Since
 
 NOW = 2**48 - 1
 """The latest time that a selector can have."""
+
+
+def _names_serial_and_issuer(selector: Selector) -> bool:
+    return bool(selector.serial and selector.issuer)
 
 
 class RevokeCertificates(Mutation, frozen=True, tag="revoke_certificates"):
@@ -17,9 +24,9 @@ class RevokeCertificates(Mutation, frozen=True, tag="revoke_certificates"):
     13.
     """
 
-    selector: Selector
+    selector: Annotated[Selector, Since(11, when=_names_serial_and_issuer)]
     reason: str = ""
-    at_most_now: bool | msgspec.UnsetType = msgspec.UNSET
+    at_most_now: Annotated[bool | msgspec.UnsetType, Since(13)] = msgspec.UNSET
 
     FACTS = Facts(since=8, room=Room.WITHDRAWAL, restore=Restore.DEFENCE, safeguard=Safeguard.NONE, detail=())
 

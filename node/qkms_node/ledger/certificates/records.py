@@ -1,10 +1,12 @@
 """Records of certificates and their revocations. Serial numbers are as `qkms.serials` normalises them."""
 
 from enum import IntEnum
+from typing import Annotated
 
 from msgspec import UNSET, UnsetType
 
 from qkms_node.ledger.records import Record
+from qkms_node.ledger.since import Since
 
 
 class CertificateId(Record, frozen=True):
@@ -21,8 +23,8 @@ class CertificateId(Record, frozen=True):
     principal: str
     first_issue_ms: int
     issuers: tuple[str, ...]
-    platform: str | UnsetType = UNSET
-    generation: int | UnsetType = UNSET
+    platform: Annotated[str | UnsetType, Since(10)] = UNSET
+    generation: Annotated[int | UnsetType, Since(10)] = UNSET
 
 
 class Selector(Record, frozen=True, omit_defaults=True):

@@ -1,10 +1,13 @@
 """The command that starts a history. A restore starts one too."""
 
+from typing import Annotated
+
 from msgspec import UNSET, UnsetType
 
 from qkms_node.ledger.command import Mutation
 from qkms_node.ledger.facts import Facts, Restore, Room, Safeguard
 from qkms_node.ledger.history.records import HistoryCause
+from qkms_node.ledger.since import Since
 
 
 class StartHistory(Mutation, frozen=True, tag="start_history"):
@@ -17,7 +20,7 @@ class StartHistory(Mutation, frozen=True, tag="start_history"):
     node_id: str
     cause: HistoryCause
     now_ms: int
-    doubtful: tuple[tuple[str, int], ...] | UnsetType = UNSET
-    base: tuple[int, int] | UnsetType = UNSET
+    doubtful: Annotated[tuple[tuple[str, int], ...] | UnsetType, Since(12)] = UNSET
+    base: Annotated[tuple[int, int] | UnsetType, Since(13)] = UNSET
 
     FACTS = Facts(since=8, room=Room.REQUEST, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())

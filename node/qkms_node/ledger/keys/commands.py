@@ -1,14 +1,24 @@
 """Commands on keys and key versions. Key material arrives already wrapped; times are in milliseconds."""
 
 from enum import IntEnum
+from typing import Annotated
 
 import msgspec
 
+from qkms.key_ids import is_basic
 from qkms_node.keys.origin import Origin
 from qkms_node.ledger.command import Command, Mutation
 from qkms_node.ledger.facts import Facts, Restore, Room, Safeguard
-from qkms_node.ledger.keys.records import KeyRecord, PartnerRecord, TransitRecord, VersionRecord
+from qkms_node.ledger.keys.records import (
+    AlgorithmName,
+    CheckValue,
+    KeyRecord,
+    PartnerRecord,
+    TransitRecord,
+    VersionRecord,
+)
 from qkms_node.ledger.kmip.records import KmipRecord
+from qkms_node.ledger.since import Since
 
 
 class NewVersion(msgspec.Struct, frozen=True):
@@ -20,9 +30,9 @@ class NewVersion(msgspec.Struct, frozen=True):
     version: int
     epoch: int
     wrapped: bytes
-    check_value: bytes
+    check_value: CheckValue
     public_key: bytes = b""
-    algorithm: str | msgspec.UnsetType = msgspec.UNSET
+    algorithm: Annotated[str | msgspec.UnsetType, Since(9)] = msgspec.UNSET
 
 
 class CreateKey(Mutation, frozen=True, tag="create_key"):
@@ -31,8 +41,8 @@ class CreateKey(Mutation, frozen=True, tag="create_key"):
     `names_checked`: as in ChangeObject. The other fields are as in KeyRecord.
     """
 
-    key_id: str
-    algorithm: str
+    key_id: Annotated[str, Since(9, when=lambda key_id: not is_basic(key_id))]
+    algorithm: AlgorithmName
     required_grade: int
     max_staleness_ms: int
     labels: dict[str, str]
@@ -44,13 +54,13 @@ class CreateKey(Mutation, frozen=True, tag="create_key"):
     prefer_qkd: bool = False
     refuse_relays: bool = False
     max_qber: float = 0.0
-    required_context: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
-    allow_leases: bool | msgspec.UnsetType = msgspec.UNSET
-    transit: TransitRecord | msgspec.UnsetType = msgspec.UNSET
-    kmip: KmipRecord | msgspec.UnsetType = msgspec.UNSET
-    names_checked: int | msgspec.UnsetType = msgspec.UNSET
-    allow_older_versions: bool | msgspec.UnsetType = msgspec.UNSET
-    lead_time_ms: int | msgspec.UnsetType = msgspec.UNSET
+    required_context: Annotated[tuple[str, ...] | msgspec.UnsetType, Since(3)] = msgspec.UNSET
+    allow_leases: Annotated[bool | msgspec.UnsetType, Since(4)] = msgspec.UNSET
+    transit: Annotated[TransitRecord | msgspec.UnsetType, Since(9)] = msgspec.UNSET
+    kmip: Annotated[KmipRecord | msgspec.UnsetType, Since(9)] = msgspec.UNSET
+    names_checked: Annotated[int | msgspec.UnsetType, Since(9)] = msgspec.UNSET
+    allow_older_versions: Annotated[bool | msgspec.UnsetType, Since(10)] = msgspec.UNSET
+    lead_time_ms: Annotated[int | msgspec.UnsetType, Since(10)] = msgspec.UNSET
 
     FACTS = Facts(since=1, room=Room.KEY, restore=Restore.ADDS_MATERIAL, safeguard=Safeguard.NONE, detail=())
 
@@ -69,11 +79,11 @@ class KeyChanges(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
     prefer_qkd: bool | None = None
     refuse_relays: bool | None = None
     max_qber: float | None = None
-    required_context: tuple[str, ...] | None = None
-    allow_leases: bool | None = None
-    creator: str | None = None
-    allow_older_versions: bool | None = None
-    lead_time_ms: int | None = None
+    required_context: Annotated[tuple[str, ...] | None, Since(3)] = None
+    allow_leases: Annotated[bool | None, Since(4)] = None
+    creator: Annotated[str | None, Since(9)] = None
+    allow_older_versions: Annotated[bool | None, Since(10)] = None
+    lead_time_ms: Annotated[int | None, Since(10)] = None
 
 
 class UpdateKey(Mutation, frozen=True, tag="update_key"):
@@ -133,7 +143,7 @@ class RotateKey(Mutation, frozen=True, tag="rotate_key"):
     new: NewVersion
     due_ms: int = 0
     for_qkd: bool = False
-    immediately: bool | msgspec.UnsetType = msgspec.UNSET
+    immediately: Annotated[bool | msgspec.UnsetType, Since(10)] = msgspec.UNSET
 
     def _select_detail(self) -> dict[str, object]:
         return {"version": self.new.version}
@@ -225,7 +235,7 @@ class StageVersion(Mutation, frozen=True, tag="stage_version"):
     key_id: str
     new: NewVersion
     voters: tuple[str, ...]
-    automatic: bool | msgspec.UnsetType = msgspec.UNSET
+    automatic: Annotated[bool | msgspec.UnsetType, Since(10)] = msgspec.UNSET
 
     def _select_detail(self) -> dict[str, object]:
         return {"version": self.new.version}
@@ -301,7 +311,7 @@ class ImportedVersion(msgspec.Struct, frozen=True, array_like=True):
 
     version: int
     wrapped: bytes
-    check_value: bytes
+    check_value: CheckValue
     public_key: bytes = b""
     create_ms: int = 0
     origin: Origin | None = None
@@ -340,7 +350,7 @@ class ImportKey(Mutation, frozen=True, tag="import_key"):
     wrapping_key_id: str = ""
     authorized_as_new: bool = False
     grace_ms: int = 0
-    salts_seen: bytes | msgspec.UnsetType = msgspec.UNSET
+    salts_seen: Annotated[bytes | msgspec.UnsetType, Since(13)] = msgspec.UNSET
 
     @property
     def key_id(self) -> str:
@@ -443,9 +453,9 @@ class ActivateVersion(Mutation, frozen=True, tag="activate_version"):
     key_id: str
     version: int
     expected_primary: int
-    immediately: bool | msgspec.UnsetType = msgspec.UNSET
-    automatic: bool | msgspec.UnsetType = msgspec.UNSET
-    as_rotation: bool | msgspec.UnsetType = msgspec.UNSET
+    immediately: Annotated[bool | msgspec.UnsetType, Since(10)] = msgspec.UNSET
+    automatic: Annotated[bool | msgspec.UnsetType, Since(10)] = msgspec.UNSET
+    as_rotation: Annotated[bool | msgspec.UnsetType, Since(10)] = msgspec.UNSET
 
     FACTS = Facts(since=1, room=Room.REQUEST, restore=Restore.UNDONE, safeguard=Safeguard.CHECKED, detail=())
 
@@ -459,7 +469,7 @@ class AbortVersion(Mutation, frozen=True, tag="abort_version"):
     key_id: str
     version: int
     reason: str
-    automatic: bool | msgspec.UnsetType = msgspec.UNSET
+    automatic: Annotated[bool | msgspec.UnsetType, Since(10)] = msgspec.UNSET
 
     FACTS = Facts(since=1, room=Room.WITHDRAWAL, restore=Restore.UNDONE, safeguard=Safeguard.NONE, detail=())
 

@@ -1,15 +1,21 @@
 """Records of keys, key versions and pending imports; key material is wrapped under a root epoch."""
 
 from enum import IntEnum
+from typing import Annotated
 
 import msgspec
 from msgspec.structs import replace
 
+from qkms_node.keys.algorithms import find_cluster_version
 from qkms_node.keys.grade import Grade
 from qkms_node.keys.origin import Origin
 from qkms_node.keys.salt import is_salted
 from qkms_node.ledger.kmip.records import KmipRecord
 from qkms_node.ledger.records import Record
+from qkms_node.ledger.since import Since, SinceByValue
+
+AlgorithmName = Annotated[str, SinceByValue(find_cluster_version)]
+CheckValue = Annotated[bytes, Since(13, when=is_salted)]
 
 
 class VersionState(IntEnum):
@@ -51,8 +57,8 @@ class StagingRecord(Record, frozen=True):
     rejected: dict[str, str] = {}
     validate_ms: int = 0
     origin: Origin | msgspec.UnsetType = msgspec.UNSET
-    protection_grade: Grade | msgspec.UnsetType = msgspec.UNSET
-    partner: PartnerRecord | msgspec.UnsetType = msgspec.UNSET
+    protection_grade: Annotated[Grade | msgspec.UnsetType, Since(13)] = msgspec.UNSET
+    partner: Annotated[PartnerRecord | msgspec.UnsetType, Since(13)] = msgspec.UNSET
 
 
 class VersionRecord(Record, frozen=True):
@@ -71,7 +77,7 @@ class VersionRecord(Record, frozen=True):
     grade: Grade
     epoch: int
     wrapped: bytes
-    check_value: bytes
+    check_value: CheckValue
     create_ms: int
     activate_ms: int
     destroy_ms: int = 0
@@ -149,7 +155,7 @@ class KeyRecord(Record, frozen=True):
     """
 
     key_id: str
-    algorithm: str
+    algorithm: AlgorithmName
     required_grade: int
     max_staleness_ms: int
     labels: dict[str, str]
@@ -186,7 +192,7 @@ class KeyRecord(Record, frozen=True):
     staged_automatically: bool | msgspec.UnsetType = msgspec.UNSET
     step_ms: int | msgspec.UnsetType = msgspec.UNSET
     republished_ms: int | msgspec.UnsetType = msgspec.UNSET
-    partner_id: str | msgspec.UnsetType = msgspec.UNSET
+    partner_id: Annotated[str | msgspec.UnsetType, Since(13)] = msgspec.UNSET
 
 
 class WrappingRecord(Record, frozen=True):

@@ -30,15 +30,16 @@ AES_256 = Shape(algorithm=3, bits=256)
 DEFAULT_USAGE = 0x0C
 HEADER_BYTES = 8
 
-_SHAPES = {
+SHAPES = {
     **{f"AES_{bits}_GCM": Shape(algorithm=3, bits=bits) for bits in (128, 192, 256)},
     "HMAC_SHA256": Shape(algorithm=0x09, bits=256),
     "HMAC_SHA512": Shape(algorithm=0x0B, bits=512),
     "CHACHA20_POLY1305": Shape(algorithm=0x1E, bits=256),
     **{f"RSA_{bits}": Shape(object_type=4, algorithm=4, bits=bits, key_format=4) for bits in (2048, 3072, 4096)},
 }
+"""How KMIP describes each algorithm that it has a name for. Create and Register also choose by this table."""
 _OPAQUE_SEED = Shape(object_type=7, key_format=2, data_type=2)
-"""How keys of other protocols appear: by their algorithm, or else as Secret Data."""
+"""A key of any other algorithm appears as Secret Data."""
 _ATTRIBUTES_HEADER = bytes.fromhex("42012501")
 
 
@@ -53,7 +54,7 @@ def is_object(key: KeyRecord) -> bool:
 
 def read_record(key: KeyRecord) -> KmipRecord:
     """Returns the record of a key, or what its labels amount to. Raises DamagedLabels."""
-    return key.kmip or decode_labels(key.labels, _SHAPES.get(key.algorithm, _OPAQUE_SEED))
+    return key.kmip or decode_labels(key.labels, SHAPES.get(key.algorithm, _OPAQUE_SEED))
 
 
 def decode_labels(labels: Mapping[str, str], shape: Shape = AES_256) -> KmipRecord:

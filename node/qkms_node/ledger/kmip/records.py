@@ -1,10 +1,12 @@
 """What the ledger keeps about a KMIP object besides its key. Numbers are KMIP's; times are seconds since 1970."""
 
 from enum import IntFlag
+from typing import Annotated
 
 from msgspec.structs import replace
 
 from qkms_node.ledger.records import Record
+from qkms_node.ledger.since import Since
 
 
 class Usage(IntFlag):
@@ -68,8 +70,8 @@ class Restrictions(Record, frozen=True, omit_defaults=True):
     sensitive: bool = False
     extractable: bool = True
     limits: UsageLimits | None = None
-    activated: bool = False
-    from_now: tuple[tuple[str, int], ...] = ()
+    activated: Annotated[bool, Since(13)] = False
+    from_now: Annotated[tuple[tuple[str, int], ...], Since(13)] = ()
 
     def allows(self, mask: int) -> bool:
         """Whether the usage mask permits all these uses."""

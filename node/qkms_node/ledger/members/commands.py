@@ -1,10 +1,13 @@
 """Commands on the members of the cluster and their join tokens."""
 
+from typing import Annotated
+
 from msgspec import UNSET, UnsetType
 
 from qkms_node.ledger.command import Command, Mutation
 from qkms_node.ledger.facts import Facts, Restore, Room, Safeguard
 from qkms_node.ledger.members.records import MemberRecord, SettingsRecord
+from qkms_node.ledger.since import Since
 
 
 class AddMember(Mutation, frozen=True, tag="add_member"):
@@ -19,9 +22,9 @@ class AddMember(Mutation, frozen=True, tag="add_member"):
     sae_id: str
     token_hash: bytes = b""
     token_ttl_ms: int = 0
-    site: str | UnsetType = UNSET
-    witness: bool | UnsetType = UNSET
-    replaces: str | UnsetType = UNSET
+    site: Annotated[str | UnsetType, Since(7)] = UNSET
+    witness: Annotated[bool | UnsetType, Since(7)] = UNSET
+    replaces: Annotated[str | UnsetType, Since(8)] = UNSET
 
     FACTS = Facts(since=1, room=Room.REQUEST, restore=Restore.LISTED, safeguard=Safeguard.NONE, detail=())
 
@@ -30,7 +33,7 @@ class PromoteMember(Mutation, frozen=True, tag="promote_member"):
     """Makes a learner a voter. `needs_root`: only if it holds the active root; needs cluster version 7."""
 
     node_id: str
-    needs_root: bool | UnsetType = UNSET
+    needs_root: Annotated[bool | UnsetType, Since(7)] = UNSET
 
     FACTS = Facts(since=1, room=Room.REQUEST, restore=Restore.LISTED, safeguard=Safeguard.NONE, detail=())
 

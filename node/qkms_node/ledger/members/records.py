@@ -1,11 +1,13 @@
 """Records of cluster membership: intended members, join tokens, a pending leadership transfer."""
 
 from enum import IntEnum
+from typing import Annotated
 
 from msgspec import UNSET, UnsetType
 
 from qkms_node.ledger.records import Record
 from qkms_node.ledger.roots.records import LinkAlarmRecord
+from qkms_node.ledger.since import Since
 
 
 class MemberRole(IntEnum):
@@ -29,7 +31,7 @@ class MemberRecord(Record, frozen=True):
     role: MemberRole
     added_by: str = ""
     add_ms: int = 0
-    replaces: str | UnsetType = UNSET
+    replaces: Annotated[str | UnsetType, Since(8)] = UNSET
 
 
 class SettingsRecord(Record, frozen=True):

@@ -1,11 +1,14 @@
 """Commands on root epochs, rewrapping, the recovery key, restores, and the alarms of QKD links."""
 
+from typing import Annotated
+
 import msgspec
 
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger.command import ClientCommand, Command, Mutation
 from qkms_node.ledger.facts import Facts, Restore, Room, Safeguard
 from qkms_node.ledger.roots.records import AlarmKind, AlarmSeverity, EnvelopeRecord
+from qkms_node.ledger.since import Since
 
 
 class RequestRoot(Mutation, frozen=True, tag="request_root"):
@@ -64,7 +67,7 @@ class RecordDirectHop(Command, frozen=True, tag="record_direct_hop"):
     epoch: int
     sender: str
     node_id: str
-    commitment: bytes | msgspec.UnsetType = msgspec.UNSET
+    commitment: Annotated[bytes | msgspec.UnsetType, Since(9)] = msgspec.UNSET
 
     FACTS = Facts(since=7, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
 
@@ -89,7 +92,7 @@ class ReplaceEnvelope(Command, frozen=True, tag="replace_share"):
 
     epoch: int
     share: EnvelopeRecord
-    replaces: bytes | msgspec.UnsetType = msgspec.UNSET
+    replaces: Annotated[bytes | msgspec.UnsetType, Since(7)] = msgspec.UNSET
 
     FACTS = Facts(since=1, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())
 
@@ -182,7 +185,7 @@ class SetRecovery(Mutation, frozen=True, tag="set_recovery"):
     share_count: int
     mlkem_public: bytes
     x25519_public: bytes
-    secret: WrappedSecret | msgspec.UnsetType = msgspec.UNSET
+    secret: Annotated[WrappedSecret | msgspec.UnsetType, Since(12)] = msgspec.UNSET
 
     def _select_detail(self) -> dict[str, object]:
         return {"has_secret": True} if self.secret else {}
@@ -244,7 +247,7 @@ class FinishRestore(Mutation, frozen=True, tag="finish_restore"):
     node_id: str
     voters: tuple[str, ...]
     same_cluster: bool
-    now_ms: int | msgspec.UnsetType = msgspec.UNSET
+    now_ms: Annotated[int | msgspec.UnsetType, Since(8)] = msgspec.UNSET
 
     FACTS = Facts(since=5, room=Room.REQUEST, restore=Restore.UNDONE, safeguard=Safeguard.NONE, detail=())
 
@@ -257,8 +260,8 @@ class ReportLinkAlarm(Command, frozen=True, tag="report_link_alarm"):
 
     node_id: str
     peer_node_id: str
-    alarm: AlarmKind
+    alarm: Annotated[AlarmKind, Since(7, when=lambda alarm: alarm > AlarmKind.LINK_OVERLOADED)]
     severity: AlarmSeverity
-    baseline: float | msgspec.UnsetType = msgspec.UNSET
+    baseline: Annotated[float | msgspec.UnsetType, Since(13)] = msgspec.UNSET
 
     FACTS = Facts(since=1, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())

@@ -1,11 +1,13 @@
 """Records of root epochs, their holders, recovery, restores and link alarms; never a root in clear."""
 
 from enum import IntEnum
+from typing import Annotated
 
 from msgspec import UNSET, UnsetType
 
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger.records import Record
+from qkms_node.ledger.since import Since
 
 QBER_UNREPORTED = 1.0
 """Stands for a QBER that the KME does not report; counts as the worst possible."""
@@ -63,7 +65,7 @@ class EnvelopeRecord(Record, frozen=True):
     sealed: bytes
     relays: tuple[str, ...] = ()
     qber: float = 0.0
-    ends: LinkEnds | UnsetType = UNSET
+    ends: Annotated[LinkEnds | UnsetType, Since(7)] = UNSET
 
 
 class RootRecord(Record, frozen=True):

@@ -5,11 +5,14 @@ does not know. Retries are recognised by the key records and their tombstones in
 requests, which many encryptors would otherwise fill.
 """
 
+from typing import Annotated
+
 import msgspec
 
 from qkms_node.ledger.command import ClientCommand, Mutation
 from qkms_node.ledger.facts import Facts, Restore, Room, Safeguard
 from qkms_node.ledger.sessions.records import AnswerRecord, FreshRecord, OfferRecord
+from qkms_node.ledger.since import Since
 
 
 class OpenSession(Mutation, frozen=True, tag="open_session"):
@@ -56,7 +59,7 @@ class NewSaeKey(msgspec.Struct, frozen=True):
 
     key_id: str
     sealed: bytes
-    fresh: FreshRecord | msgspec.UnsetType = msgspec.UNSET
+    fresh: Annotated[FreshRecord | msgspec.UnsetType, Since(13)] = msgspec.UNSET
 
 
 class DrawSaeKeys(ClientCommand, frozen=True, tag="draw_sae_keys"):

@@ -48,7 +48,7 @@ PER_TURN = 16
 
 @dataclass(frozen=True)
 class ForeignVersion:
-    """A version from elsewhere. `material`: in its external encoding (`keys.encoding`).
+    """A version from elsewhere. `material`: in its external encoding (`keys.algorithms`).
 
     `number` 0: the key's next one; then it must be the only version. `create_ms` 0: now.
     `bound_key_id`: of a native version, the id of the key that it was made for, if that is another one.

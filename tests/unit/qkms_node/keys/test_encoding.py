@@ -21,7 +21,6 @@ from pqcrypto.sign import ml_dsa_44, ml_dsa_65, ml_dsa_87, slh_dsa_sha2_128f
 from qkms.crypto import der
 from qkms_node.keys import identifiers
 from qkms_node.keys.algorithms import ALGORITHMS, MACS, WITH_PUBLIC_KEY
-from qkms_node.keys.encoding import ENCODINGS
 from qkms_node.keys.errors import MaterialRejected
 from qkms_node.keys.importing import decode_material, encode_material
 from qkms_node.keys.pkcs8 import PrivateKeyInfo, subject_public_key
@@ -83,10 +82,6 @@ def refusal(algorithm: str, outside: bytes) -> str:
     assert refused.value.__cause__ is None
     assert refused.value.__suppress_context__
     return str(refused.value)
-
-
-def test_every_algorithm_has_an_encoding() -> None:
-    assert set(ENCODINGS) == set(ALGORITHMS)
 
 
 @pytest.mark.parametrize("algorithm", [a for a in ALGORITHMS if not a.startswith("RSA_")])
