@@ -17,6 +17,7 @@ import hashlib
 import zlib
 from collections.abc import ItemsView, Iterable, Iterator, Mapping, MutableMapping, ValuesView
 from functools import partial
+from itertools import compress
 from typing import Any, TypeVar, overload
 
 import msgspec
@@ -104,8 +105,8 @@ def prefix_of(name: str) -> bytes:
 class Table(MutableMapping[K, V]):
     """A mapping of immutable records; every change updates the sum that the table is attached to.
 
-    Keys are stored encoded: the cyclic garbage collector does not track a dict that holds only bytes and
-    untracked records.
+    Keys are stored encoded, so the cyclic garbage collector tracks neither them nor the records. Before
+    Python 3.14, it does not track their shards either.
     """
 
     __slots__ = ("_count", "_name", "_noted", "_prefix", "_shards", "_shared", "_sum", "changes")
@@ -113,8 +114,8 @@ class Table(MutableMapping[K, V]):
     def __init__(self) -> None:
         self._name, self._prefix = "", b""
         self._sum, self._noted = Sum(), Changes()
-        self._shards: list[dict[bytes, V]] = [{} for _ in range(SHARDS)]
-        self._shared = bytearray(SHARDS)  # 1: a capture may be reading this shard
+        self._shards: list[dict[bytes, V]] = [{}] * SHARDS  # all begin as one empty shard, which is shared
+        self._shared = bytearray(b"\1" * SHARDS)  # 1: this shard must be copied before it is changed
         self._count = 0
         self.changes = 0
         """Number of times that a record was set or deleted."""
@@ -128,7 +129,7 @@ class Table(MutableMapping[K, V]):
     def capture(self) -> "Captured[V]":
         """A snapshot of the items, for one pass on any thread while changes continue."""
         self._shared = bytearray(b"\1" * SHARDS)
-        return _by_shard(self._shards.copy())
+        return _by_shard(self._shards.copy() if self._count else [])
 
     def fill(self, rows: Iterable[tuple[K, V]]) -> None:
         """Adds items whose keys are new; the caller updates the sum."""
@@ -247,7 +248,7 @@ Captured = Iterator[tuple[msgspec.Raw, V]]  # the encoded key and the record
 
 
 def _by_shard(shards: list[dict[bytes, V]]) -> Captured[V]:
-    for place in range(SHARDS):
+    for place in compress(range(SHARDS), shards):
         for stored, value in shards[place].items():
             yield msgspec.Raw(stored), value
         shards[place] = {}  # frees the shard if the table has copied it since
