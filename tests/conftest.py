@@ -20,6 +20,7 @@ from skipped_pauses import SkippedPauses
 SHARED = "tests/integration/shared_cluster"
 
 NO_SKIPS = "QKMS_NO_SKIPS"
+NO_DEPRECATIONS = "QKMS_NO_DEPRECATIONS"
 
 OUTSIDE_UNIT = ("node", "cluster", "slow", "soak")
 """The markers of the tests that `make unit` leaves out."""
@@ -30,6 +31,13 @@ os.environ.setdefault(VARIABLE, "5")
 # Lets a failed assertion in shared code show its values, as one in a test does.
 SUPPORT = {module.name for module in pkgutil.iter_modules([str(Path(__file__).with_name("support"))])}
 pytest.register_assert_rewrite(*(SUPPORT - sys.modules.keys()))
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Deprecations fail tests only in CI. A user with a newer Python could do nothing about them."""
+    if os.environ.get(NO_DEPRECATIONS) != "1":
+        for category in (DeprecationWarning, PendingDeprecationWarning, FutureWarning):
+            config.addinivalue_line("filterwarnings", f"default::{category.__name__}")
 
 
 class Scheduling(LoadFileScheduling):

@@ -1,6 +1,5 @@
 """A new algorithm fails here until it has its cluster version, and every table that translates names knows it."""
 
-
 import pytest
 
 from ledger_world import request

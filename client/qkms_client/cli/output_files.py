@@ -173,7 +173,7 @@ def replace_file(target: Path, text: str) -> None:
     target = resolve_target(target)
     temporary = target.with_name(f".qkms-{os.urandom(8).hex()}")
     try:
-        temporary.write_text(text)
+        temporary.write_text(text, encoding="utf-8")
         temporary.replace(target)
     except OSError as error:
         temporary.unlink(missing_ok=True)

@@ -4,12 +4,12 @@ Any bytes are a valid HMAC key, so a node cannot notice a wrong decoding. Withou
 text with line breaks or a byte order mark is refused, and other text is used as it is, with a warning.
 """
 
-import base64
 import re
 from collections.abc import Callable
 from dataclasses import field
 from enum import StrEnum
 
+from qkms.base64_text import decode_url_safe
 from qkms.errors import InvalidInput
 from qkms.fs.pem import is_pem
 from qkms.fs.text import decode_if_text
@@ -128,4 +128,4 @@ def _decode_base64(content: bytes) -> bytes:
     digits = "".join((decode_if_text(content) or "").split()).rstrip("=")
     if not re.fullmatch(r"[A-Za-z0-9+/]+|[A-Za-z0-9_-]+", digits) or len(digits) % 4 == 1:
         raise InvalidInput("the input is not base64; check it, and --format or --base64")
-    return base64.urlsafe_b64decode(digits + "=" * (-len(digits) % 4))
+    return decode_url_safe(digits)

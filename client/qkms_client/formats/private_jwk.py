@@ -1,6 +1,5 @@
 """Reads secret and private JSON Web Keys (RFC 7517, 7518 and 8037) for import. Pure."""
 
-import base64
 import json
 from typing import Any
 
@@ -8,6 +7,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
+from qkms.base64_text import decode_url_safe
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.errors import InvalidInput
 from qkms.fs.text import decode
@@ -58,5 +58,7 @@ def _decode_numbers(jwk: dict[str, Any], *names: str) -> list[int]:
     return [int.from_bytes(_decode_bytes(jwk[name]), "big") for name in names]
 
 
-def _decode_bytes(text: str) -> bytes:
-    return base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_", validate=True)
+def _decode_bytes(text: object) -> bytes:
+    if not isinstance(text, str):
+        raise TypeError("a member of the JWK is not a string")
+    return decode_url_safe(text)

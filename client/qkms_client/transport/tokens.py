@@ -3,13 +3,13 @@
 import json
 import os
 import re
-from base64 import urlsafe_b64decode
 from http.client import HTTPException
 from pathlib import Path
 from urllib.error import HTTPError
 from urllib.parse import urlencode, urlsplit
 from urllib.request import Request, urlopen
 
+from qkms.base64_text import decode_url_safe
 from qkms.fs.redaction import redact
 from qkms_client.errors import ProfileInvalid, Unavailable
 from qkms_client.login import Login
@@ -52,7 +52,7 @@ def read_token(login: Login) -> str:
 def read_claims(token: str) -> dict[str, object]:
     """The claims of a token from `read_token`, unverified; empty if they cannot be read."""
     try:
-        claims = json.loads(urlsafe_b64decode(token.split(".")[1] + "=="))
+        claims = json.loads(decode_url_safe(token.split(".")[1]))
     except (ValueError, RecursionError):
         return {}
     return claims if isinstance(claims, dict) else {}

@@ -3,8 +3,6 @@
 Unreadable input raises JoinFailed with a message that names its source.
 """
 
-import base64
-import binascii
 import re
 import tomllib
 from collections.abc import Sequence
@@ -15,6 +13,7 @@ import msgspec
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
+from qkms.base64_text import decode_url_safe
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.pki.chains import leads_to, to_pem
 from qkms.pki.leaf import list_uris
@@ -42,8 +41,8 @@ def parse_token(token: str) -> tuple[str, bytes]:
     """Splits `{node_id}.{base64url}` into the node id and the 32 bytes. Raises JoinFailed."""
     node_id, _, text = token.strip().rpartition(".")
     try:
-        secret = base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))
-    except (binascii.Error, ValueError):
+        secret = decode_url_safe(text)
+    except ValueError:
         secret = b""
     if not node_id or len(secret) != TOKEN_BYTES:
         raise JoinFailed("--token: not a valid token; copy all of it, as printed by qkms cluster add")

@@ -9,6 +9,7 @@ import pytest
 from google.protobuf.message import Message
 
 from either_client import Sdk
+from qkms.base64_text import decode_url_safe
 from qkms.v1 import crypto_pb2 as pb
 from qkms_client import Client, batch
 from qkms_client import errors as e
@@ -100,8 +101,8 @@ def test_a_token_names_the_version_that_signed_it(server: MemoryServer) -> None:
     with server.client("tokens") as client:
         client.create_key("tokens", algorithm="ED25519")
         signed, _, signature = token(client, "tokens").rpartition(".")
-        version = json.loads(base64.urlsafe_b64decode(signed.partition(".")[0] + "=="))["kid"]
-        raw = base64.urlsafe_b64decode(signature + "==")
+        version = json.loads(decode_url_safe(signed.partition(".")[0]))["kid"]
+        raw = decode_url_safe(signature)
         assert (version, client.verify("tokens", signed.encode(), raw, version=int(version)).valid) == ("3", True)
 
 

@@ -6,11 +6,11 @@ It grants no access, so it is not authenticated.
 """
 
 import base64
-import binascii
 import hashlib
 
 from google.protobuf.message import Message
 
+from qkms.base64_text import decode_url_safe
 from qkms_node.errors import InvalidField
 
 _MARK = b"p1"
@@ -27,9 +27,9 @@ def after(request: Message, page_token: str) -> str:
     if not page_token:
         return ""
     try:
-        data = base64.b64decode(page_token, altchars=b"-_", validate=True)
+        data = decode_url_safe(page_token)
         position = data[len(_MARK) + _DIGEST_BYTES :].decode()
-    except (binascii.Error, ValueError) as error:
+    except ValueError as error:
         raise InvalidField("page_token", "is invalid; use the next_page_token of a response") from error
     if not data.startswith(_MARK) or not position:
         raise InvalidField("page_token", "is invalid; use the next_page_token of a response")

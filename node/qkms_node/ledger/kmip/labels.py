@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping
 
 from msgspec.structs import replace
 
+from qkms.base64_text import decode_standard
 from qkms.key_ids import is_object_id
 from qkms_node.ledger.keys.records import KeyRecord
 from qkms_node.ledger.kmip.records import KmipRecord, Name, Restrictions, Shape
@@ -85,7 +86,7 @@ def read_restrictions(labels: Mapping[str, str]) -> Restrictions:
 def read_metadata(labels: Mapping[str, str]) -> tuple[bytes, ...]:
     """Returns the attributes that only describe an object. Raises DamagedLabels."""
     try:
-        stored = base64.b64decode(_join_text(METADATA, labels), validate=True)
+        stored = decode_standard(_join_text(METADATA, labels))
     except ValueError:
         raise DamagedLabels(f"the labels {METADATA}-* are not base64") from None
     return tuple(split_items(stored[HEADER_BYTES:]))

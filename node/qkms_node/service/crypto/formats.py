@@ -4,10 +4,10 @@ The version's record decides, never the ciphertext. Vault's format does not name
 which adds `vault:vN:`, writes it.
 """
 
-import binascii
 from collections.abc import Mapping
 from contextlib import suppress
 
+from qkms.base64_text import decode_standard
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.keys.origin import Format
 from qkms_node.keys.scheme import Scheme
@@ -62,7 +62,7 @@ def build_vault_cipher(used: Usable[Scheme], context: Mapping[str, str]) -> Vaul
         return VaultCipher(used.key.algorithm, used.material)
     decoded = b""
     with suppress(ValueError):
-        decoded = binascii.a2b_base64(context.get(VAULT_PAIR, ""), strict_mode=True)
+        decoded = decode_standard(context.get(VAULT_PAIR, ""))
     if not decoded or len(context) > 1:
         raise InvalidField(
             "context", f"must be Vault's context in base64, as the only pair {VAULT_PAIR!r}: {name} is derived"

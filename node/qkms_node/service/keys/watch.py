@@ -13,12 +13,12 @@ A watch whose position is in an earlier history gets an event for each key inste
 
 import asyncio
 import base64
-import binascii
 import struct
 import time
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 
+from qkms.base64_text import decode_url_safe
 from qkms_node.access.guard import Guard
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.ledger.keys.internal import INTERNAL
@@ -69,8 +69,8 @@ def token(revision: int) -> str:
 def revision_of(resume_token: str) -> int:
     """The inverse of `token`. Raises InvalidField."""
     try:
-        mark, revision = _TOKEN.unpack(base64.urlsafe_b64decode(resume_token))
-    except (binascii.Error, struct.error, ValueError) as error:
+        mark, revision = _TOKEN.unpack(decode_url_safe(resume_token))
+    except (struct.error, ValueError) as error:
         raise InvalidField("resume_token", "is not a token from a watch") from error
     if mark != _MARK:
         raise InvalidField("resume_token", "is not a token from a watch")

@@ -2,12 +2,12 @@
 
 import json
 import subprocess
-from base64 import urlsafe_b64decode
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
+from qkms.base64_text import decode_url_safe
 from qkms.crypto.wrapping import Method
 from qkms_client.errors import InvalidField
 from qkms_client.formats.cloud_imports import Cloud, list_methods, wrap_for
@@ -51,7 +51,7 @@ def test_openssl_unwraps_what_a_cloud_gets(kek, cloud, material):
     if cloud is Cloud.AZURE:
         blob = json.loads(wrapped)
         assert (blob["schema_version"], blob["header"]["kid"]) == ("1.0.0", KID)
-        wrapped = urlsafe_b64decode(blob["ciphertext"] + "==")
+        wrapped = decode_url_safe(blob["ciphertext"])
     assert unwrapped(kek, wrapped, "sha1" if cloud is Cloud.AZURE else "sha256") == material
 
 

@@ -1,6 +1,5 @@
 """Public keys as JSON Web Keys: they verify the cluster's signatures, and name their version."""
 
-import base64
 import json
 from collections.abc import AsyncIterator, Iterator
 from datetime import timedelta
@@ -18,6 +17,7 @@ from structlog.testing import capture_logs
 
 from either_client import Sdk
 from profile_files import write_profile
+from qkms.base64_text import decode_url_safe
 from qkms_client import Algorithm, Client
 from qkms_client import errors as e
 from qkms_client.cli import failure
@@ -77,7 +77,7 @@ def made(owner: Client, algorithm: str) -> str:
 
 def data(jwk: dict[str, str], name: str) -> bytes:
     assert "=" not in jwk[name]
-    return base64.urlsafe_b64decode(jwk[name] + "===")
+    return decode_url_safe(jwk[name])
 
 
 def check(jwk: dict[str, str], signature: bytes) -> None:

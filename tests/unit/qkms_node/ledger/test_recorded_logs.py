@@ -36,7 +36,7 @@ def test_replaying_a_recorded_log_gives_the_recorded_state(path: Path) -> None:
 
 BY_TABLES_OF_PYTHON = {
     *("isprintable", "isalnum", "isalpha", "isdecimal", "isdigit", "isnumeric", "isidentifier"),
-    *("casefold", "capitalize", "title", "swapcase", "hash"),
+    *("casefold", "capitalize", "title", "swapcase", "hash", "b64decode", "a2b_base64"),
 }
 HARMLESS = {
     ("kmip/index.py", "hash"),  # buckets of an index in memory, which no digest covers

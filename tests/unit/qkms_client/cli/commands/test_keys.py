@@ -19,6 +19,7 @@ from cryptography.hazmat.primitives.keywrap import aes_key_unwrap_with_padding
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from profile_files import write_profile
+from qkms.base64_text import decode_url_safe
 from qkms.crypto.wrapping import OAEP_HASHES, Method, WrappingPrivateKey, wrap
 from qkms_client.cli import failure
 from qkms_client.cli.main import main
@@ -341,7 +342,7 @@ def test_export_for_azure_is_wrapped_at_the_node(qkms, key, cloud_key, monkeypat
     qkms("activate", key, "1")
     monkeypatch.delattr(WrappingPrivateKey, "unwrap")  # the only way for the command to see the material
     blob = shown(qkms("export", key, "--for", "azure", cloud_key[1], "--kid", "k"))
-    wrapped, sha1 = base64.urlsafe_b64decode(blob["ciphertext"] + "=="), OAEP_HASHES["SHA1"]
+    wrapped, sha1 = decode_url_safe(blob["ciphertext"]), OAEP_HASHES["SHA1"]
     ephemeral = cloud_key[0].decrypt(wrapped[:256], padding.OAEP(padding.MGF1(sha1), sha1, None))
     assert aes_key_unwrap_with_padding(ephemeral, wrapped[256:]) == MATERIAL
 
