@@ -34,7 +34,7 @@ export UV_PYTHON_DOWNLOADS := never
 export PYTHONDONTWRITEBYTECODE :=
 
 .DEFAULT_GOAL := help
-.PHONY: help demo up unit test test-all test-tools lint docs reference coverage chaos soak fuzz bench-consensus bench-snapshots \
+.PHONY: help demo up unit test test-all test-slow test-tools lint docs reference coverage chaos soak fuzz bench-consensus bench-snapshots \
 	bench-api bench-services bench-logins bench-keys bench-pulses diagrams pictures stubs protos go sync-client check-types check-source check-stubs dist packages wireguard toxiproxy h2spec others compiler softhsm tunnels
 
 help: ## show the targets
@@ -53,7 +53,10 @@ unit: .venv/.synced ## run only the cheap tests that start and simulate no node
 test: lint ## run the linters, the cheap tests, two simulated clusters and a real one; five minutes
 	$(TESTS) -m "not slow and not soak"
 
-test-all: test ## run `test`, then the slow tests, and list the ten slowest; tests that need a missing tool are skipped
+test-all: test ## run `test`, then `test-slow`
+	@$(MAKE) --no-print-directory test-slow
+
+test-slow: .venv/.synced ## run the slow tests, and list the ten slowest; tests that need a missing tool are skipped
 	$(TESTS) -m "slow and not soak" --durations=10
 
 test-tools: packages go wireguard toxiproxy h2spec others ## install tools for some tests: Debian packages (as root) and others
