@@ -18,6 +18,7 @@ from qkms.cli.signals import set_on_signals
 from qkms_client.agent.agent import Agent
 from qkms_client.agent.events import EventSink
 from qkms_client.agent.file import ENCODINGS, FileTarget
+from qkms_client.agent.priorities import prioritize_event
 from qkms_client.agent.rotation import Tunnel
 from qkms_client.agent.strongswan import DEFAULT_SOCKET, StrongswanTarget
 from qkms_client.agent.target import Target
@@ -327,7 +328,7 @@ def _run_as_service(stop: threading.Event, report: EventSink) -> None:
     def explain() -> None:
         report("sighup", note="certificates are reloaded when they change; restart the agent for other settings")
 
-    queue_output(lambda lines: report("log_dropped", lines=lines), with_stdout=True)
+    queue_output(lambda lines: report("log_dropped", lines=lines), with_stdout=True, prioritize=prioritize_event)
     set_on_signals(stop)
     # In another thread, because the interrupted one may be printing.
     signal.signal(signal.SIGHUP, lambda *_: threading.Thread(target=explain).start())

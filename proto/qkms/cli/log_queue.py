@@ -17,6 +17,8 @@ from contextlib import suppress
 from queue import SimpleQueue
 from typing import TextIO, cast
 
+from qkms.cli.priorities import Prioritize, add_priorities, is_journal
+
 MAX_BYTES = 8 << 20
 """Limit of all queues of a process together."""
 FLUSH_S = 3.0
@@ -31,10 +33,18 @@ ReportDropped = Callable[[int], object]
 class LogQueue:
     """Writes lines to a descriptor on its own thread. Drops those that do not fit, or cannot be written.
 
-    `report` is called with the number of dropped lines once writing works again.
+    `report` is called with the number of dropped lines once writing works again. `prioritize` is used only if
+    the descriptor leads to systemd's journal.
     """
 
-    def __init__(self, descriptor: int, report: ReportDropped, max_bytes: int = MAX_BYTES) -> None:
+    def __init__(
+        self,
+        descriptor: int,
+        report: ReportDropped,
+        max_bytes: int = MAX_BYTES,
+        prioritize: Prioritize | None = None,
+    ) -> None:
+        self._prioritize = prioritize if prioritize is not None and is_journal(descriptor) else None
         self.descriptor = descriptor
         self._report = report
         self._max_bytes = max_bytes
@@ -60,6 +70,8 @@ class LogQueue:
         """Like `write`."""
         if self._is_closed:  # at exit, Python may have frozen a thread that holds the lock
             return
+        if self._prioritize is not None:
+            lines = add_priorities(lines, self._prioritize)
         with self._lock:
             if self._size + len(lines) > self._max_bytes:
                 self.dropped += lines.count(b"\n")
@@ -153,7 +165,9 @@ class _Relay:
 _relays: list[_Relay] = []
 
 
-def queue_output(report: ReportDropped, *, with_stdout: bool = False) -> TextIO:
+def queue_output(
+    report: ReportDropped, *, with_stdout: bool = False, prioritize: Prioritize | None = None
+) -> TextIO:
     """Queues stderr, and stdout if that is a log too, until the process ends. Returns a fast way to stderr.
 
     Leaves streams alone that are not those of the process, as when another program calls a command.
@@ -164,7 +178,7 @@ def queue_output(report: ReportDropped, *, with_stdout: bool = False) -> TextIO:
         # Two streams to one file share a queue, which keeps their lines whole and in order.
         groups = [own] if os.path.sameopenfile(own[0], own[-1]) else [[number] for number in own]
         for group in groups:
-            _relays.append(_Relay(group, LogQueue(os.dup(group[0]), report, MAX_BYTES // len(groups))))
+            _relays.append(_Relay(group, LogQueue(os.dup(group[0]), report, MAX_BYTES // len(groups), prioritize)))
         atexit.register(flush_output)
         if 2 in own and faulthandler.is_enabled():  # no thread survives a crash to relay its report
             faulthandler.enable(_relays[0].queue.descriptor)

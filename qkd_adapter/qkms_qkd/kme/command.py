@@ -13,6 +13,7 @@ import structlog
 from qkms.cli.exits import FAILED
 from qkms.cli.log_queue import queue_output
 from qkms.cli.parameters import describe_input
+from qkms.cli.priorities import prioritize_by_level
 from qkms.cli.program import ServerCommand
 from qkms.fs.atomic import stamp
 from qkms.fs.lock import locked_folder
@@ -218,5 +219,5 @@ def _log_as_json() -> None:
             structlog.processors.JSONRenderer(),
         ],
         wrapper_class=structlog.make_filtering_bound_logger(logging.INFO),
-        logger_factory=structlog.WriteLoggerFactory(queue_output(_report_dropped)),
+        logger_factory=structlog.WriteLoggerFactory(queue_output(_report_dropped, prioritize=prioritize_by_level)),
     )

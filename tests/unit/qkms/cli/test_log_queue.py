@@ -9,6 +9,8 @@ import pytest
 
 from full_pipe import full_pipe
 from qkms.cli.log_queue import LogQueue
+from qkms.cli.priorities import prioritize_by_level
+from qkms_client.agent.priorities import prioritize_event
 from qkms_dev.cluster.waits import patient
 
 pytestmark = pytest.mark.node
@@ -98,3 +100,27 @@ input()
     *lines, report = path.read_text().splitlines()
     assert lines == ["first", "sec", "fourth"]
     assert "2 lines" in report
+
+
+@pytest.mark.parametrize("is_journal", [True, False])
+@pytest.mark.parametrize(
+    ("prioritize", "line", "priority"),
+    [
+        (prioritize_by_level, '{"event": "node.ready", "level": "info"}', 6),
+        (prioritize_by_level, '{"level": "warning", "key": " \\"level\\": \\"debug\\""}', 4),
+        (prioritize_by_level, '{"event": "node.failed", "level": "critical"}', 2),
+        (prioritize_by_level, "qkms-node: node.toml: cannot be read", 3),
+        (prioritize_event, "installed: tunnel a-b", 6),
+        (prioritize_event, '{"time": "2026-01-31T12:00:00", "event": "waiting"}', 4),
+        (prioritize_event, "qkms: PERMISSION_DENIED", 3),
+    ],
+)
+def test_only_the_journal_gets_priorities(tmp_path, monkeypatch, is_journal, prioritize, line, priority):
+    path = tmp_path / "log"
+    with path.open("wb") as file:
+        journal = (path if is_journal else tmp_path).stat()
+        monkeypatch.setenv("JOURNAL_STREAM", f"{journal.st_dev}:{journal.st_ino}")
+        queue = LogQueue(file.fileno(), print, prioritize=prioritize)
+        queue.write(f"{line}\n" * 2)
+        queue.close(time.monotonic() + patient(30))
+    assert path.read_text() == (f"<{priority}>{line}\n" if is_journal else f"{line}\n") * 2
