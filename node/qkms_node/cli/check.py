@@ -4,7 +4,6 @@ Errors would stop the node or cut it off from the others. Warnings may be intend
 """
 
 import errno
-import os
 import socket
 import sys
 from collections.abc import Iterator
@@ -14,6 +13,7 @@ from pathlib import Path
 
 import click
 from cryptography import x509
+from msgspec.structs import replace
 
 from qkms.access_patterns import PARTNERS
 from qkms.addresses import split_address
@@ -33,12 +33,14 @@ from qkms.pki.refusals import explain_unfit_key
 from qkms.tls import TlsError, TlsFilesError, client_context
 from qkms.tls.psk import read_psks
 from qkms_node.access.rule_warnings import check_configured
-from qkms_node.cli.options import BAD_INPUT, NodeCommand, config_option, find_config, load_config
+from qkms_node.cli.mount_checks import find_folder_warnings, find_unit_warnings
+from qkms_node.cli.options import BAD_INPUT, NodeCommand, config_errors, config_option, open_layout, read_config
 from qkms_node.cli.start_checks import find_start_errors, find_start_warnings
+from qkms_node.cli.unit import become_owner
 from qkms_node.config.disk_secrets import check_secret_files
 from qkms_node.config.kme_checks import find_kme_errors, find_kme_warnings
 from qkms_node.config.listeners import ListenerSettings, build_rpc_tls, list_listeners, list_own_listeners
-from qkms_node.config.node import Config
+from qkms_node.config.node import Config, decode
 from qkms_node.config.qkd import NorthboundSection
 from qkms_node.config.safeguards import NO_ADMINISTRATOR
 from qkms_node.config.site_checks import describe_layout, find_site_warnings
@@ -51,6 +53,7 @@ from qkms_node.ledger.store.known_encodings import EncodingChanged, check_encodi
 from qkms_node.pki import tls_files
 from qkms_node.pki.node_ca import NodeCa
 from qkms_node.service.root_store.roots import FILE_NAME as ROOT_STORE
+from qkms_node.setup.secrets_folder import SecretsFolder
 from qkms_node.telemetry.files import earliest_expiry
 from qkms_qkd.http.tls import read_ca
 
@@ -60,23 +63,38 @@ SOON = timedelta(days=7)
 @click.command("check", cls=NodeCommand)
 @config_option
 def command(config_file: Path | None) -> None:
-    """Validate the configuration and everything that it refers to: files, names and ports."""
-    path = find_config(config_file)
-    config = load_config(path)
-    problems = list(errors(config))
+    """Validate the configuration and everything that it refers to: files, names and ports.
+
+    It judges what the next start will use. Under sudo, it checks an installed node as that node's user.
+    """
+    layout = open_layout(config_file, needs_secrets=True)
+    path = layout.config_file
+    if layout.unit is not None:
+        become_owner(layout.home)
+    if layout.secrets is None:
+        config = placed = read_config(layout)
+    else:
+        with config_errors():
+            config = SecretsFolder(layout.secrets, layout.link).preview()
+            placed = replace(config, tls=decode(path, layout.home).tls)
+    problems = list(errors(config, placed))
     for problem in problems:
         print(f"qkms-node: {path}: {problem}", file=sys.stderr)
     if problems:
         sys.exit(BAD_INPUT)
-    for warning in warnings(config):
+    for warning in (*warnings(config, placed), *find_unit_warnings(config, layout.home)):
         print(f"qkms-node: {path}: warning: {warning}", file=sys.stderr)
     print(f"{path}: valid; node {config.node.id} of cluster {config.cluster.id}")
-    if layout := describe_layout(config):
-        print(layout)
+    if sites := describe_layout(config):
+        print(sites)
 
 
-def errors(config: Config) -> Iterator[str]:
-    """Yields each problem that would stop this node or cut it off; begins with the field."""
+def errors(config: Config, placed: Config | None = None) -> Iterator[str]:
+    """Yields each problem that would stop this node or cut it off; begins with the field.
+
+    If the next start has yet to copy the certificate of `config`, then `placed` names its final place, beside
+    which the node keeps other files.
+    """
     try:
         check_encoding()
     except EncodingChanged as error:
@@ -86,7 +104,7 @@ def errors(config: Config) -> Iterator[str]:
         NodeCa(config.tls, config.ca)
     except AuthorityUnusable as error:
         yield str(error)
-    yield from find_start_errors(config)
+    yield from find_start_errors(placed or config)
     for kme in config.kmes:
         section = "partners" if kme.kme_id.startswith(PARTNERS) else "qkd"
         try:
@@ -111,7 +129,7 @@ def errors(config: Config) -> Iterator[str]:
             yield f"integrations.xks.credentials_file: {error.message}"
 
 
-def warnings(config: Config) -> Iterator[str]:
+def warnings(config: Config, placed: Config | None = None) -> Iterator[str]:
     """Yields each possible problem; begins with the field. Call it only if there are no errors."""
     leaf = x509.load_pem_x509_certificate(read_pem(config.tls.certificate))
     left = leaf.not_valid_after_utc - datetime.now(UTC)
@@ -142,11 +160,8 @@ def warnings(config: Config) -> Iterator[str]:
             yield report
         elif not is_development_ca(config.tls.ca):
             yield f"{report}. {report.kind.advice}"
-    backups = None if config.backup is None else config.backup.dir
-    for field, folder in (("audit.archive_dir", config.audit.archive_dir), ("backup.dir", backups)):
-        if folder is not None and not (os.access(folder, os.W_OK | os.X_OK) and lookup.is_dir(folder)):
-            yield f"{field}: {folder} is no folder that this user can write; create it, or mount its disk"
-    yield from find_start_warnings(config)
+    yield from find_folder_warnings(config)
+    yield from find_start_warnings(placed or config)
     yield from check_configured(config.access.rules, config.access.admin)
     yield from find_bundle_warnings(config.tls, config.access.admin)
     yield from find_kme_warnings(config)

@@ -14,7 +14,7 @@ from grpc_health.v1 import health, health_pb2
 
 from qkms.addresses import split_address
 from qkms.tls.node_identity import DIRECT
-from qkms_node.cli.options import NodeCommand, config_option, load_config
+from qkms_node.cli.options import NodeCommand, config_option, load_started_config
 from qkms_node.config.node import Config
 from qkms_node.pki import tls_files
 from qkms_node.telemetry.health import ASPECTS, LIVE, READ, WRITE
@@ -35,7 +35,7 @@ def command(config_file: Path | None, aspect: str) -> None:
 
     The default aspect is live. ready is like read, but also holds for a witness, which serves no keys.
     """
-    print(ask_health(load_config(config_file), aspect))
+    print(ask_health(load_started_config(config_file), aspect))
 
 
 def ask_health(config: Config, aspect: str) -> str:

@@ -1,7 +1,9 @@
 """Implements `qkms-node join`: reads the token, and prints the result of `setup.join`."""
 
+import os
 import sys
 from collections.abc import Iterator
+from contextlib import contextmanager
 from getpass import getpass
 from pathlib import Path
 from typing import Any
@@ -9,12 +11,16 @@ from typing import Any
 import click
 
 from qkms.cli.parameters import STREAM
+from qkms.fs import lookup
 from qkms.fs.bounded import MAX_INPUT_BYTES
 from qkms_node.cli.options import PATH, NodeCommand
+from qkms_node.cli.unit import join_group
 from qkms_node.config.inheritance import DUTIES, list_duties, look_up
+from qkms_node.config.layout import CONFIG_NAME, find_layout
 from qkms_node.setup.join import join, review_config
 from qkms_node.setup.join_config import JoinOptions
 from qkms_node.setup.join_inherit import Inherited, list_references
+from qkms_node.setup.join_input import JoinFailed
 
 _FROM_RECORD = "Default: the address in the member record."
 
@@ -76,6 +82,10 @@ def command(
     """
     if ctx.find_root().params["config_file"] is not None:
         ctx.fail("join takes no --config: it writes a new configuration to --dir")
+    layout = find_layout(folder / CONFIG_NAME)
+    if layout.unit is not None:
+        folder = layout.config_file.parent
+        ctx.with_resource(_change_installed(folder))
     options = JoinOptions(folder, **settings)
     joined = join(_read_token() if token == STREAM else token, server, ca_fingerprint, options)
     config, inherited = joined.config, joined.inherited
@@ -84,11 +94,40 @@ def command(
         print(f"qkms-node: {config}: warning: {warning}", file=sys.stderr)
     for line in _describe(inherited, config) if inherited else ():
         print(line)
-    print(f"In production, keep its secrets off the data disk: sudo examples/systemd/install-node {config.parent}")
+    if layout.unit is not None:
+        print(f"{config} is ready: sudo systemctl restart {layout.unit}")
+        return
+    install = f"sudo examples/systemd/install-node {config.parent}"
+    print(f"In production, start it with its secrets off the data disk: {install}")
+    print("The following command is only for a node that runs by hand.")
     if inherited and inherited.needs:
         print(f"Then: qkms-node check --config {config} && qkms-node serve --config {config}")
     else:
         print(f"{config} is ready: qkms-node serve --config {config}")
+
+
+@contextmanager
+def _change_installed(secrets: Path) -> Iterator[None]:
+    """Keeps the files that the block replaces readable for the node.
+
+    Raises JoinFailed if only install-node can replace them.
+    """
+    if os.geteuid() != 0 or lookup.is_symlink(secrets / "node.key"):  # the link leads to a credential
+        node = secrets.name
+        raise JoinFailed(
+            f"the key in {secrets} cannot be replaced from here, so the token was not used. Run:\n"
+            f"  mkdir -m 700 ~/{node} && sudo cat {secrets / CONFIG_NAME} > ~/{node}/{CONFIG_NAME}\n"
+            f"Then repeat this command with --dir ~/{node}, and run in the checkout:\n"
+            f"  sudo examples/systemd/install-node ~/{node}"
+        )
+    join_group(secrets)
+    try:
+        yield
+    finally:
+        for path in lookup.list_tree(secrets):
+            if lookup.is_file(path) and not lookup.is_symlink(path):
+                os.chown(path, 0, secrets.stat().st_gid)
+                path.chmod(0o440)
 
 
 def _describe(inherited: Inherited, config: Path) -> Iterator[str]:

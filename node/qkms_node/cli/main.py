@@ -6,6 +6,8 @@ import click
 
 from qkms.cli.lazy import LazyCommand, LazyCommands, format_summaries
 from qkms.cli.program import ServerProgram
+from qkms.fs.lock import FolderInUse
+from qkms_node.cli.installed import UNIT
 from qkms_node.cli.options import NodeCommand, config_option, usage_errors
 
 # Imported on demand: container probes run `health` every few seconds.
@@ -39,6 +41,13 @@ class NodeProgram(NodeCommand, ServerProgram):
         with usage_errors(ctx):
             return super().invoke(ctx)
 
+    def ending(self, ctx: click.Context, error: BaseException) -> tuple[str, int]:
+        """Adds the command that stops an installed node, if the node is in the way."""
+        text, status = super().ending(ctx, error)
+        if isinstance(error, FolderInUse) and UNIT in ctx.meta:
+            text += f"\nTo stop the installed node, run: sudo systemctl stop {ctx.meta[UNIT]}"
+        return text, status
+
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Lists the commands without importing them."""
         format_summaries(COMMANDS, formatter)
@@ -57,7 +66,8 @@ class NodeProgram(NodeCommand, ServerProgram):
 def main(config_file: Path | None) -> None:
     """Run a node of a qkms cluster: a replicated, QKD-rooted key management service.
 
-    --config goes before or after the command; init and join write a configuration instead.
+    --config goes before or after the command; init and join write a configuration instead. For a node that is
+    installed under systemd, use sudo, and give /etc/qkms/NODE/node.toml.
 
     \b
     Examples:

@@ -29,7 +29,7 @@ from qkms.pki.revocation_files import FileRefused, select_ca
 from qkms.tls.node_identity import DIRECT, NotANode, node_certificate
 from qkms.v1 import certificate_pb2 as pb
 from qkms.v1.certificate_pb2_grpc import CertificateServiceStub
-from qkms_node.cli.options import PATH, NodeCommand, config_option, load_config
+from qkms_node.cli.options import PATH, NodeCommand, config_option, load_started_config
 from qkms_node.config.node import Config
 from qkms_node.pki.node_ca import NodeCa
 from qkms_node.service.certificates.administrator import proof_file
@@ -81,7 +81,7 @@ def command(
     Examples:
       qkms-node recover-admin --config node-1.toml --dir new-admin
     """
-    config = load_config(config_file)
+    config = load_started_config(config_file)
     principal = principal or _find_only_admin(config)
     stolen_ca = _select_ca(issuer, keep)
     authority = _prepare_issue(config, principal, folder) if folder else None

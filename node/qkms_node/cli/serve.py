@@ -7,6 +7,7 @@ one if it is unusable. SIGHUP reads them all now and logs the result, and which 
 import asyncio
 import gc
 import logging
+import os
 import signal
 import sys
 from collections.abc import Coroutine, Iterator
@@ -18,6 +19,7 @@ import msgspec
 import structlog
 
 from qkms.cli.log_queue import queue_output
+from qkms.cli.priorities import prioritize_by_level
 from qkms.cli.signals import notify
 from qkms.fs.lock import locked_folder
 from qkms_node.assembly.links import make_links
@@ -25,8 +27,18 @@ from qkms_node.assembly.node import Node
 from qkms_node.assembly.wiring import make_replica_factory
 from qkms_node.cli import check
 from qkms_node.cli.ending import STOP_SIGNALS, Failure, exit_on_signals
-from qkms_node.cli.options import BAD_INPUT, PATH, NodeCommand, config_option, find_config, load_config
+from qkms_node.cli.options import (
+    PATH,
+    NodeCommand,
+    config_errors,
+    config_option,
+    find_config,
+    open_layout,
+    read_config,
+)
+from qkms_node.cli.unit import become_owner
 from qkms_node.config.fields import ConfigError
+from qkms_node.config.layout import Layout, find_layout
 from qkms_node.config.node import Config, load
 from qkms_node.frontends.descriptors import raise_limit
 from qkms_node.memory_protection import protect_memory
@@ -51,25 +63,31 @@ def command(config_file: Path | None, secrets: Path | None) -> None:
 
     It logs JSON lines to stderr, drains and stops on SIGTERM or SIGINT, and reloads on SIGHUP.
     """
-    queue_output(_report_dropped)  # first, because even an error in the configuration must not wait
+    # This comes first, because even an error in the configuration must not wait.
+    queue_output(_report_dropped, prioritize=prioritize_by_level)
     path = find_config(config_file)
+    if secrets is None or (os.geteuid() == 0 and find_layout(path).unit is not None):
+        layout = open_layout(path, needs_secrets=True)
+        if layout.unit is not None:
+            become_owner(layout.home)
+        if layout.secrets is not None:
+            secrets = secrets or layout.secrets
+            path = layout.link
     supplied = _prepare_folder(secrets, path) if secrets is not None else None
-    serve(load_config(path), path, supplied)
+    layout = find_layout(path) if secrets is None else Layout(secrets / path.name, path.parent.resolve(), secrets)
+    serve(read_config(layout), layout, supplied)
 
 
 def _prepare_folder(secrets: Path, path: Path) -> SecretsFolder:
     protect_memory()
-    try:
+    with config_errors():
         supplied = SecretsFolder(secrets, path)
         supplied.prepare()
-    except ConfigError as error:
-        click.echo(f"qkms-node: {error}", err=True)
-        raise click.exceptions.Exit(BAD_INPUT) from None
     return supplied
 
 
-def serve(config: Config, path: Path, supplied: SecretsFolder | None = None) -> None:
-    """Returns when the node has stopped on request; exits with 1 if it failed. `path`: the file of `config`."""
+def serve(config: Config, layout: Layout, supplied: SecretsFolder | None = None) -> None:
+    """Returns when the node has stopped on request; exits with 1 if it failed."""
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # until there is something to reload
     protect_memory()
     raise_limit()
@@ -79,17 +97,17 @@ def serve(config: Config, path: Path, supplied: SecretsFolder | None = None) -> 
     # Lock the folder before opening anything in it: a second process would overwrite the files of the first.
     with locked_folder(config.node.data_dir):
         record_origin(config.node.data_dir)
-        _run(_serve(config, path, supplied))
+        _run(_serve(config, layout, supplied))
 
 
-async def _serve(config: Config, path: Path, supplied: SecretsFolder | None) -> None:
+async def _serve(config: Config, layout: Layout, supplied: SecretsFolder | None) -> None:
     stop = asyncio.Event()
     failure = Failure(stop, config.rpc.drain_ms / 1000)
     recover_replacement(config.tls)
     links = make_links(config)
     node = Node(config, make_replica_factory(config, links), links)
     loop = asyncio.get_running_loop()
-    loop.add_signal_handler(signal.SIGHUP, loop.run_in_executor, None, _reload, config, path)
+    loop.add_signal_handler(signal.SIGHUP, loop.run_in_executor, None, _reload, config, layout)
     await node.start()
     for number in STOP_SIGNALS:
         loop.add_signal_handler(number, stop.set)
@@ -117,11 +135,11 @@ async def _serve(config: Config, path: Path, supplied: SecretsFolder | None) -> 
         sys.exit(1)
 
 
-def _reload(running: Config, path: Path) -> None:
-    """Checks the files that `running` names, and compares it with the configuration at `path`. Blocks."""
+def _reload(running: Config, layout: Layout) -> None:
+    """Checks the files that `running` names, and compares it with the configuration of the next start. Blocks."""
     problems = list(check.errors(running))
     try:
-        if changed := list(_find_changes(running, load(path))):
+        if changed := list(_find_changes(running, load(layout.config_file, layout.home))):
             log.warning("node.restart_needed", fields=changed)
     except ConfigError as error:
         problems.append(str(error))

@@ -14,7 +14,7 @@ from qkms.tls.node_identity import NotANode
 from qkms.v1 import cluster_pb2 as pb
 from qkms.v1 import cluster_pb2_grpc
 from qkms_node.cli.journal import NotChanged
-from qkms_node.cli.options import NodeCommand, config_option, load_config
+from qkms_node.cli.options import NodeCommand, config_option, load_started_config
 from qkms_node.cli.own_node import open_own_channel
 from qkms_node.config.node import Config
 
@@ -41,7 +41,7 @@ def command(config_file: Path | None, yes: bool, as_json: bool) -> None:
     Run it beside a running voter that is no witness, when qkms status reports witness-ahead. The witness passes
     its log on, and hands over. Without --yes it only explains the choice.
     """
-    config = load_config(config_file)
+    config = load_started_config(config_file)
     response = _call(config, confirmed=yes)
     witness, leader = response.witness, response.header.leader_id
     if not yes:

@@ -22,7 +22,7 @@ from qkms.fs.redaction import describe_secret_file
 from qkms.tls.node_identity import NotANode
 from qkms.v1 import cluster_pb2 as pb
 from qkms.v1 import cluster_pb2_grpc
-from qkms_node.cli.options import NodeCommand, config_option, load_config
+from qkms_node.cli.options import NodeCommand, config_option, load_started_config
 from qkms_node.cli.own_node import open_own_channel
 from qkms_node.config.node import Config
 from qkms_node.service.root_store.roots import FILE_NAME
@@ -50,7 +50,7 @@ def command(config_file: Path | None, secret_file: str | None, secret_fd: int | 
     """
     if secret_file is not None and secret_fd is not None:
         raise click.UsageError("--secret-fd is not allowed with --secret-file")
-    print(unseal(load_config(config_file), secret_file, secret_fd))
+    print(unseal(load_started_config(config_file), secret_file, secret_fd))
 
 
 def unseal(config: Config, secret_file: str | Path | None, secret_fd: int | None) -> str:

@@ -6,6 +6,7 @@ Unknown fields are errors, so that a misspelt limit does not silently keep its d
 
 import ipaddress
 import re
+from collections.abc import Callable
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -20,6 +21,7 @@ from qkms.fs.redaction import redact
 from qkms.fs.text import to_utf8
 from qkms_node.config.backup import BackupSection
 from qkms_node.config.fields import ConfigError, Section
+from qkms_node.config.layout import find_home
 from qkms_node.config.partners import PartnerSection, check_partners
 from qkms_node.config.qkd import (
     KmeSection,
@@ -106,14 +108,19 @@ class Config(Section, frozen=True):
         return [(name, section) for name, section in named.items() if section is not None]
 
 
-def load(path: Path) -> Config:
-    """Reads and validates `path`. Raises ConfigError."""
-    config = decode(path, path.resolve().parent)
+def load(path: Path, home: Path | None = None, relocate: Callable[[Path], Path] = Path) -> Config:
+    """Reads and validates `path`. Raises ConfigError.
+
+    Args:
+        home: The folder to which paths are relative, if it is not that of the file.
+        relocate: Returns the path to use in place of a configured one.
+    """
+    config = decode(path, home or find_home(path), relocate)
     _check(path, config)
     return config
 
 
-def decode(path: Path, base: Path) -> Config:
+def decode(path: Path, base: Path, relocate: Callable[[Path], Path] = Path) -> Config:
     """Reads `path` with paths relative to `base`, and checks only the types. Raises ConfigError."""
     try:
         text = to_utf8(read_file(path))
@@ -122,7 +129,9 @@ def decode(path: Path, base: Path) -> Config:
     except UnicodeDecodeError as error:
         raise ConfigError(f"{path}: is damaged UTF-16 text: {error.reason} at byte {error.start}") from error
     try:
-        return msgspec.toml.decode(text, type=Config, dec_hook=lambda _, value: configured_path(base, value))
+        return msgspec.toml.decode(
+            text, type=Config, dec_hook=lambda _, value: relocate(configured_path(base, value))
+        )
     except msgspec.MsgspecError as error:
         raise ConfigError(f"{path}: {_field_first(str(error))}") from None
     except UnicodeDecodeError as error:

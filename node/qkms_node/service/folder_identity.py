@@ -42,10 +42,12 @@ class FolderIdentity:
             mark = self._mark = self._mark or self._recall() or self._adopt()
         if not lookup.exists(mark):
             self._path.stat()
+            # systemd sets this variable for an installed node. Its mount may refuse even root.
+            sudo = "sudo -u qkms " if os.environ.get("USER") == "qkms" else ""
             raise FolderUnknown(
                 errno.ENODEV,
                 "this is not the folder that this node has used, so it writes nothing there; mount the right "
-                f"disk, or adopt this folder with `touch {shlex.quote(str(mark))}`",
+                f"disk, or adopt this folder with `{sudo}touch {shlex.quote(str(mark))}`",
                 str(self._path),
             )
 

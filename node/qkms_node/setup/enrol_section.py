@@ -6,7 +6,9 @@ from pathlib import Path
 import tomli_w
 
 from qkms.addresses import split_address
+from qkms.fs.atomic import sync_folder, write_temporary
 from qkms.fs.text import to_utf8
+from qkms_node.config.layout import find_layout
 from qkms_node.config.listeners import list_listeners
 from qkms_node.config.node import Config
 from qkms_node.setup.join_listeners import MAX_PORT, is_bound, split_listen
@@ -25,6 +27,7 @@ def add_enrol_section(path: Path, config: Config) -> str:
     address = f"{config.me.rpc_address.rpartition(':')[0]}:{free}"
     section = tomli_w.dumps({"enrol": {"listen": f"{format_host(host)}:{free}", "address": address}})
     try:
+        path = _choose_file(path)
         with path.open("r+b") as file:  # in place, which keeps the file's owner and mode
             if to_utf8(content := file.read()) == content:
                 file.write(f"\n{section}".encode())
@@ -34,3 +37,19 @@ def add_enrol_section(path: Path, config: Config) -> str:
     except OSError:
         pass
     return f"No node can join until you add this to {path}, which could not be changed:\n{section}"
+
+
+def _choose_file(path: Path) -> Path:
+    """Returns the file that the next start will read.
+
+    A copy of an installed node's home still links to that node's file, so it first gets a file of its own.
+    """
+    layout = find_layout(path)
+    original = find_layout(layout.config_file)
+    if original.secrets is None or original.home == layout.home:
+        return layout.config_file
+    temporary = path.with_name(f"{path.name}.new")
+    write_temporary(temporary, path.read_bytes())
+    temporary.rename(path)
+    sync_folder(path.parent)
+    return path

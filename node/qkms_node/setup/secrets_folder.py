@@ -1,8 +1,8 @@
 """Keeps a node's secrets off its volume (`qkms-node serve --secrets`).
 
 The folder that `init` wrote is mounted read-only, as a Kubernetes Secret is. The node's own folder, on the volume,
-gets a link to each of its files. There are two copies, neither of them secret: node.toml, whose paths are relative
-to its real place, and the node's certificate, which the node renews for the linked key.
+gets a link to each of its files, node.toml included. Only the node's certificate is a copy, because the node
+renews it for the linked key. `config/layout.py` explains how commands find both folders.
 
 A volume that was used without this has its secrets as files. Each becomes a link once that loses nothing:
 
@@ -34,7 +34,8 @@ from qkms.pki.pem_pair import PairInvalid, check_pair
 from qkms.pki.renewal import validity
 from qkms.tls.pair_files import recover_replacement
 from qkms_node.config.fields import ConfigError
-from qkms_node.config.node import Config, decode
+from qkms_node.config.layout import find_started, locate_record
+from qkms_node.config.node import Config, decode, load
 from qkms_node.consensus.journal.newcomer import is_new
 from qkms_node.service.cluster.bootstrap_mark import demand_permit
 from qkms_node.service.root_store.seals.seal import SealError
@@ -69,21 +70,39 @@ class SecretsFolder:
             self._move_seal()
             recover_replacement(self._config.tls)
             self.link()
-            replace_durably(self._config_file, self._supplied(self._config_file).read_bytes())
+            replace_durably(locate_record(self._config_file), self._supplied(self._config_file).read_bytes())
+            self._link(self._config_file)
             with suppress(OSError):  # nor can the mark be written then, which the node reports
                 demand_permit(self._config, self._source / PERMIT)
 
+    def preview(self) -> Config:
+        """Returns the configuration with the files that the next start will use, and changes nothing.
+
+        A file that the start has yet to link or copy appears at its supplied place. Raises ConfigError, OSError.
+        """
+        self._check()
+        self._check_volume()
+        tls = self._config.tls
+        kept = {path for path in self._list_guarded() if self._differs(path)} | {tls.certificate}
+        if self._offers_identity():
+            kept -= {tls.ca, tls.certificate, tls.private_key}
+
+        def relocate(path: Path) -> Path:
+            is_pending = self._is_supplied(path) and path not in kept and not self._is_linked(path)
+            return self._supplied(path) if is_pending else path
+
+        return load(self._supplied(self._config_file), self._home, relocate)
+
     def link(self) -> None:
         """Links the supplied files, and takes a newer certificate. The node may be running. Raises OSError."""
-        tls, seal, cas = self._config.tls, self._config.seal, self._list_cas()
+        cas = self._list_cas()
         self._take_identity()
         for files in cas:
             self._take_intermediate(files)
-        careful = {tls.ca, tls.private_key, seal.key_file, seal.secret_file}
-        careful.update(path for files in cas for path in (*files, files.chain))
+        guarded = self._list_guarded()
         for path in self._list_supplied():
-            is_copy = path in (self._config_file, tls.certificate)
-            if not is_copy and not (path in careful and self._differs(path)):
+            has_own_step = path in (self._config_file, self._config.tls.certificate)
+            if not has_own_step and not (path in guarded and self._differs(path)):
                 self._link(path)
         # Even to nothing: otherwise the node would create this passphrase on the volume, beside its key.
         if self._is_inside(passphrase := cas[0].passphrase) and not lookup.exists(passphrase):
@@ -145,7 +164,7 @@ class SecretsFolder:
         own = given = self._config
         ca = given.tls.ca
         with suppress(ConfigError):  # a new volume has no configuration
-            own = decode(self._config_file, self._home)
+            own = decode(find_started(self._config_file), self._home)
         if (own.cluster.id, own.node.id) != (given.cluster.id, given.node.id):
             problem = f"belongs to {own.node.id} of cluster {own.cluster.id}"
         elif self._has_other_seal_key() and self._differs(ca) and not _share_ca(ca, self._supplied(ca)):
@@ -172,20 +191,25 @@ class SecretsFolder:
         except SealError as error:
             raise ConfigError(f"--secrets: {error}") from None
 
-    def _take_identity(self) -> None:
+    def _offers_identity(self) -> bool:
+        """Whether the supplied certificate should replace the node's own."""
         tls = self._config.tls
         if not self._is_supplied(tls.certificate):
-            return
+            return False
         certificate = self._supplied(tls.certificate)
         key = self._supplied(tls.private_key) if self._is_supplied(tls.private_key) else tls.private_key
         if _is_pair(tls.certificate, tls.private_key):
             is_better = self._differs(tls.certificate) and _is_as_new(certificate, tls.certificate)
         else:
             is_better = True
-        if not lookup.exists(tls.certificate) or (is_better and _is_pair(certificate, key)):
+        return not lookup.exists(tls.certificate) or (is_better and _is_pair(certificate, key))
+
+    def _take_identity(self) -> None:
+        tls = self._config.tls
+        if self._offers_identity():
             for path in filter(self._is_supplied, (tls.ca, tls.private_key)):
                 self._link(path)
-            replace_durably(tls.certificate, certificate.read_bytes())
+            replace_durably(tls.certificate, self._supplied(tls.certificate).read_bytes())
 
     def _take_intermediate(self, files: CaFiles) -> None:
         paths = (*files, files.chain)  # the certificate last, because it decides whether to repeat this
@@ -194,6 +218,13 @@ class SecretsFolder:
             files.next_key.unlink(missing_ok=True)  # it may be under the previous passphrase
             for path in paths:
                 self._link(path)
+
+    def _list_guarded(self) -> set[Path]:
+        """Returns the files that a link must not simply replace, because the node may need their content."""
+        tls = self._config.tls
+        seal = self._config.seal
+        found = {path for path in (tls.ca, tls.private_key, seal.key_file, seal.secret_file) if path is not None}
+        return found | {path for files in self._list_cas() for path in (*files, files.chain)}
 
     def _list_cas(self) -> list[CaFiles]:
         section, found = self._config.ca, [CaFiles.beside(self._config.tls.private_key)]
@@ -214,6 +245,9 @@ class SecretsFolder:
     def _is_supplied(self, path: Path) -> bool:
         return self._is_inside(path) and lookup.is_file(self._supplied(path))
 
+    def _is_linked(self, path: Path) -> bool:
+        return lookup.is_symlink(path) and path.readlink() == self._supplied(path)
+
     def _differs(self, path: Path) -> bool:
         """Whether the volume has a file of its own that is not the supplied one."""
         return (
@@ -223,7 +257,7 @@ class SecretsFolder:
     def _link(self, path: Path) -> None:
         """Replaces a file with a link, and then overwrites its content."""
         target = self._supplied(path)
-        if lookup.is_symlink(path) and path.readlink() == target:
+        if self._is_linked(path):
             return
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         temporary = path.with_name(f"{path.name}.new")

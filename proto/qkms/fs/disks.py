@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from qkms.fs import lookup
 
+_REMOTE = ("9p", "autofs", "ceph", "cifs", "fuse", "lustre", "nfs", "smb")
 _IN_MEMORY = ("tmpfs", "ramfs")
 _ESCAPE = re.compile(r"\\([0-7]{3})")
 
@@ -44,6 +45,11 @@ class Disks:
             return stolen.stat().st_dev == secret.stat().st_dev
         taken = set(self._list_devices(one, decrypts=True))
         return not taken.isdisjoint(self._list_devices(other, decrypts=False))
+
+    def is_remote(self, path: Path) -> bool:
+        """Whether an absolute path is on a mount that needs a server. It follows no link, and so cannot hang."""
+        mount = self._find_mount(path)
+        return mount is not None and mount.kind.startswith(_REMOTE)
 
     def _find_mount(self, path: Path) -> _Mount | None:
         """Of several mounts at one point, the last hides the others."""

@@ -80,4 +80,6 @@ def describe_exposure(path: Path) -> str:
     allowed = 0o640 if status.st_uid == _ROOT and (os.geteuid() != _ROOT or is_secret) else 0o600
     if not mode & 0o077 & ~allowed:
         return ""
+    if status.st_uid == os.geteuid() == _ROOT and status.st_gid != _ROOT and status.st_gid in os.getgroups():
+        allowed = 0o440  # 0600 would lock out the service that reads the file through its group
     return f"mode {mode:04o} lets other users access it; set it to {allowed:04o}"

@@ -91,7 +91,7 @@ def test_a_new_volume_gets_no_secret(node):
     node.add_seal_key()
     node.start()
     node.open_roots()
-    assert node.list_files() == {"node.toml", "node.pem"}
+    assert node.list_files() == {".node.toml.started", "node.pem"}
     assert node.list_exposed() == []
 
 
@@ -111,7 +111,7 @@ def test_the_folder_of_a_company_ca_needs_no_intermediate(tmp_path):
     shutil.copy(node.ca / "ca.pem", node.given)
     node.replace_key(node.given)
     node.start()
-    assert node.list_files() == {"node.toml", "node.pem"}
+    assert node.list_files() == {".node.toml.started", "node.pem"}
 
 
 def test_a_folder_with_data_or_on_the_volume_is_refused(node):
@@ -156,7 +156,7 @@ def test_an_old_volume_works_with_its_old_secret(node):
     assert node.list_exposed() == ["node.key", "seal.key"]
 
 
-@pytest.mark.parametrize("crash_before", [None, *range(10)])
+@pytest.mark.parametrize("crash_before", [None, *range(11)])
 async def test_an_old_volume_moves_to_new_secrets(node, monkeypatch, crash_before):
     shutil.copytree(node.given, node.home)
     old = node.open_roots()
@@ -176,7 +176,7 @@ async def test_an_old_volume_moves_to_new_secrets(node, monkeypatch, crash_befor
             patched.setattr(Path, "rename", crash)
             node.start()
     node.start()
-    assert node.list_files() == {"node.toml", "node.pem"}
+    assert node.list_files() == {".node.toml.started", "node.pem"}
     new = node.open_roots()
     assert new.held() == old.held()
     assert new.envelope_key.public != old.envelope_key.public
@@ -224,7 +224,7 @@ def test_a_node_creates_no_passphrase_on_its_volume(tmp_path):
         NodeCa(node.start().tls, None).create_request("node-3")
     write_durably(node.given / "node-ca.passphrase", os.urandom(16).hex().encode())
     NodeCa(node.start().tls, None).create_request("node-3")
-    assert node.list_files() == {"node.toml", "node.pem", "node-ca.key.next"}
+    assert node.list_files() == {".node.toml.started", "node.pem", "node-ca.key.next"}
 
 
 @pytest.mark.parametrize("age_s", [None, 3700, -3700, "soon"])
