@@ -69,6 +69,8 @@ items:
         - {name: data, persistentVolumeClaim: {claimName: data-qkms-0}}
         - {name: secret, secret: {secretName: qkms-0, defaultMode: 0440}}
         - {name: listeners, secret: {secretName: listeners, optional: true, defaultMode: 0440}}
+        # A pod cannot start while one of its volumes is unavailable. So each node has a backup claim of its own, and
+        # no two may depend on one server: docs/operate/containers.md#the-backup-folder.
         # - {name: backups, persistentVolumeClaim: {claimName: qkms-backups}}  # ReadWriteMany, on other storage
         <<: &node
           subdomain: qkms
@@ -160,7 +162,7 @@ items:
         - {name: data, persistentVolumeClaim: {claimName: data-qkms-1}}
         - {name: secret, secret: {secretName: qkms-1, defaultMode: 0440}}
         - {name: listeners, secret: {secretName: listeners, optional: true, defaultMode: 0440}}
-        # - {name: backups, persistentVolumeClaim: {claimName: qkms-backups}}
+        # - {name: backups, persistentVolumeClaim: {claimName: qkms-backups-1}}
         <<: *node
 - apiVersion: apps/v1
   kind: ReplicaSet
@@ -180,5 +182,5 @@ items:
         - {name: data, persistentVolumeClaim: {claimName: data-qkms-2}}
         - {name: secret, secret: {secretName: qkms-2, defaultMode: 0440}}
         - {name: listeners, secret: {secretName: listeners, optional: true, defaultMode: 0440}}
-        # - {name: backups, persistentVolumeClaim: {claimName: qkms-backups}}
+        # - {name: backups, persistentVolumeClaim: {claimName: qkms-backups-2}}
         <<: *node

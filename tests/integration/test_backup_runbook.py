@@ -8,9 +8,10 @@ import pytest
 from qkms_client.cli.failure import REFUSED, UNTRUSTED
 from qkms_dev.cluster.waits import NotYet, wait_for
 from runbook_cluster import NODES, open_runbook_cluster
-from walkthrough import read_blocks
+from walkthrough import by_hand, read_blocks
 
 PAGE = "operate/backup.md"
+CONFIG = "example/node-1/node.toml"
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -39,7 +40,9 @@ def test_backups_are_scheduled_saved_and_checked(tmp_path):
         shell.run(*read_blocks(PAGE, "Create recovery shares"))
         wait_for_signatures(1)
         shell.wait_until("qkms status --json", r'"failure": "no backup', 0)
-        assert re.search(r"intact, signed by spiffe://example/node/node-\d; 2 keys", shell.run(show))
+        assert re.search(
+            r"intact, signed by spiffe://example/node/node-\d; 2 keys", shell.run(by_hand(show, CONFIG))
+        )
         statuses = json.loads(shell.run("qkms status --json"))
         assert all(statuses[node]["backup"]["last_time"] for node in NODES)
 
@@ -69,4 +72,4 @@ def test_backups_are_scheduled_saved_and_checked(tmp_path):
         shell.wait_until(f"cat {folder}/audit/* | grep -m1 rotate_key; true", "rotate_key")
         shell.run(f"rm {' '.join(map(str, (damaged, *others)))}")
         command = read_blocks(PAGE, "Check a folder")[0].replace("/mnt/backups", str(folder))
-        assert "history 0 of cluster example: current" in shell.run(command)
+        assert "history 0 of cluster example: current" in shell.run(by_hand(command, CONFIG))

@@ -36,10 +36,23 @@ STEPS = (
     "Check the result",
 )
 SCP = '#!/bin/sh\nmkdir -p "hosts/${3##*.}" && cp -r "$2" "hosts/${3##*.}"\n'
+SUDO = """#!/bin/sh
+[ "$1" = -u ] || exec "$@"
+user=$2
+shift 2
+exec setpriv --reuid $user --regid $(id -g $user) --init-groups "$@"
+"""
+# The host's key stands in for the TPM.
+CREDS = '#!/bin/bash\nmkdir -p /var/lib/systemd\nexec /usr/bin/systemd-creds "${@/=tpm2/=host}"\n'
 SYSTEMCTL = r"""#!/bin/sh -e
 # Runs the last ExecStart of the installed unit, as its user, and waits for the node as Type=notify does.
-[ "$1" = restart ] || exit 0
+case $1 in start | stop | restart) ;; *) exit 0 ;; esac
 node=${2#*@}
+if [ -e /run/node.pid ]; then
+    kill $(cat /run/node.pid)
+    flock /var/lib/qkms/$node/data/lock rm -rf /run/node.pid /run/credentials/$2.service
+fi
+[ "$1" != stop ] || exit 0
 command=$(cat /etc/systemd/system/qkms-node@.service /etc/systemd/system/$2.service.d/*.conf |
     sed -n "s|%S|/var/lib|g; s|%i|$node|g; s|^ExecStart=||p" | tail -n 1)
 mkdir -p -m 700 /var/lib/qkms/$node
@@ -50,7 +63,8 @@ for line in $(sed -n 's/^LoadCredentialEncrypted=//p' /etc/systemd/system/$2.ser
     chown qkms /run/credentials/$2.service/*
 done
 : > ~/node.log
-runuser -u qkms -- $command 2> ~/node.log &
+sudo -u qkms $command 2> ~/node.log &
+echo $! > /run/node.pid
 until grep -q node.ready ~/node.log; do kill -0 $! || { cat ~/node.log; exit 1; }; sleep 0.1; done
 """
 
@@ -74,7 +88,7 @@ class Hosts:
     def __init__(self, folder, memory, cleanup):
         self._folder, self._memory, self._cleanup = folder, memory, cleanup
         self._running = {}
-        (memory / "backups").mkdir()
+        (memory / "backups/lost+found").mkdir(mode=0o700, parents=True)  # as on a new ext4 disk
 
     def locate_data(self, number):
         return self._folder / f"hosts/{number}:/disk"
@@ -102,22 +116,35 @@ class Hosts:
         options += ["--bind", self.locate_data(number), "/var/lib/qkms"]
         options += ["--bind", self._memory / "backups", "/mnt/backups", "--bind", home, "/home/me"]
         options += ["--ro-bind", self._folder / "bin", "/opt/bin", "--chdir", ROOT]
-        script = f"{command.removeprefix('sudo ')}; echo ended with $?; sleep infinity"
-        variables = {"HOME": "/home/me", "PATH": "/opt/bin:/usr/sbin:/usr/bin:/sbin:/bin"}
+        script = 'while read -r line; do sh -ec "$(cat ~/typed)" < /dev/null; echo ended with $?; done <> ~/enter'
+        (home / "enter").unlink(missing_ok=True)
+        os.mkfifo(home / "enter")
+        variables = {"HOME": "/home/me", "PATH": "/opt/bin:/usr/sbin:/usr/bin:/sbin:/bin:/opt/qkms/bin"}
         log = home / "host.log"
         log.unlink(missing_ok=True)
         words = [shutil.which("bwrap"), *map(str, options), "sh", "-c", script]
         host = self._running[number] = Process(f"host-{number}", words, log, variables)
         host.start()
         self._cleanup.callback(host.kill)
+        return self.type(number, command)
 
-        def require_end():
-            if "ended with" not in log.read_text():
-                raise NotYet(log.read_text())
+    def type(self, number, command, status=0):
+        """Runs a command as root on a host that has booted, and returns its output."""
+        home = self.locate_data(number).parent
+        log = home / "host.log"
+        begin = len(log.read_text())
+        (home / "typed").write_text(command)
 
-        host.wait_ready(require_end, timeout_s=60)
-        assert "ended with 0" in log.read_text(), log.read_text()
-        return log.read_text()
+        def read_output():
+            if "ended with" not in (output := log.read_text()[begin:]):
+                raise NotYet(output)
+            return output
+
+        with (home / "enter").open("r+b", 0) as keyboard:
+            keyboard.write(b"\n")
+            self._running[number].wait_ready(read_output, timeout_s=90)
+        assert f"ended with {status}\n" in read_output(), f"{command}\n{read_output()}"
+        return read_output()
 
 
 @pytest.fixture
@@ -126,7 +153,7 @@ def site(tmp_path, monkeypatch):
         pytest.skip(reason)
     for name in ("bin", "safe"):
         (tmp_path / name).mkdir()
-    for name, text in (("scp", SCP), ("systemctl", SYSTEMCTL)):
+    for name, text in (("scp", SCP), ("sudo", SUDO), ("systemd-creds", CREDS), ("systemctl", SYSTEMCTL)):
         (tmp_path / "bin" / name).write_text(text)
         (tmp_path / "bin" / name).chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path / 'bin'}:{os.environ['PATH']}")
@@ -151,7 +178,7 @@ def test_the_path_ends_at_ok(site):
 
     billing = "qkms --profile billing/profile.toml"
     shell.run(f"{billing} keys create billing.cards && echo -n kept | {billing} encrypt billing.cards > card")
-    assert list((memory / "backups").glob("**/*.backup"))
+    assert ": current" in hosts.type(1, read_blocks("operate/backup.md", "Check a folder")[0])
     prometheus = shell.folder / "example/prometheus"
     context = ssl.create_default_context(cafile=prometheus / "ca.pem")
     context.load_cert_chain(prometheus / "prometheus.pem", prometheus / "prometheus.key")
@@ -172,18 +199,86 @@ def test_the_path_ends_at_ok(site):
     shell.wait_until(check, r"^WARNING: .*1 node failure|^warning \[disk-opens-keys\] node-1: ", 2)
     assert wait_for("the key", lambda: shell.run(f"{billing} decrypt billing.cards < card"), 30) == "kept"
 
+    # Two hosts are lost, and the third continues alone under plain sudo.
+    for number in (1, 2, 3):
+        hosts.type(number, f"systemctl stop qkms-node@node-{number}")
+    alone, start = split_commands(read_blocks("operate/troubleshooting.md", "Losing a majority of the nodes")[1])
+    assert "is now the only member" in hosts.type(3, alone)
+    assert hosts.type(3, "find /var/lib/qkms/node-3 ! -user qkms") == "ended with 0\n"
+    hosts.type(3, start)
+    assert shell.run(f"{billing} decrypt billing.cards < card").endswith("kept")
+
+
+def list_runbook_commands():
+    """Returns the commands of `qkms-node` that the pages give for an installed node, for node-1."""
+    pages = [*ROOT.glob("docs/operate/*.md"), *ROOT.glob("docs/qkd/*.md")]
+    found = re.findall(r"sudo qkms-node [^`#\n]*--config[^`#\n]*", "".join(page.read_text() for page in pages))
+    return sorted({re.sub(r"/etc/qkms/[\w-]+", "/etc/qkms/node-1", line.strip()) for line in found})
+
+
+def type_runbook_commands(hosts, expected):
+    for line in list_runbook_commands():
+        if (name := line.split()[2]) in expected:
+            output = hosts.type(1, f"cd; {line} || true")
+            assert re.search(expected[name], output), f"{line}\n{output}"
+            assert "qkms-node: warning" not in output
+            assert hosts.type(1, "find /var/lib/qkms/node-1 /mnt/audit-archive ! -user qkms") == "ended with 0\n"
+
+
+# What each command says once it has reached the node or its data. Other tests stage the disasters.
+ON_RUNNING_NODE = {
+    "archive-audit": "files moved to /mnt/audit-archive/node-1",
+    "health": "live: healthy",
+    "keep-history": "has not been told to stop",
+    "recover-admin": "is the profile of",
+    "trust-witness": "changed nothing: node-1 leads",
+    "unseal": "was not sealed",
+}
+ON_STOPPED_NODE = {
+    "accept-loss": "To accept the loss|to vote|may vote|starts a new history",
+    "check": "valid; node node-1",
+    "continue-alone": "log ends with entry|is the only member already",
+    "inspect-journal": "term",
+}
+
 
 @pytest.mark.cluster
-def test_a_machine_with_one_disk_keeps_its_secrets_in_credentials(site):
-    """The host's key stands in for the TPM. It is in memory here, as are the credentials."""
+def test_the_runbooks_work_on_a_node_whose_secrets_are_credentials(site):
     shell, hosts, _ = site
     shell.run("qkms-node init --cluster example --node node-1=10.0.0.1\nscp -r example/node-1 10.0.0.1:")
-    [block] = read_blocks("operate/seals.md", "A machine with one disk")
-    script = f"set -e; mkdir /var/lib/systemd; cp -r ~/node-1 /dev/shm\n{block.replace('=tpm2', '=host')}"
-    assert "warning" not in hosts.run(1, f"({script})", etc := shell.folder / "etc")
+    [install] = read_blocks("operate/seals.md", "A machine with one disk")
+    assert "warning" not in hosts.run(1, f"cp -r ~/node-1 /dev/shm\n{install}", etc := shell.folder / "etc")
     shell.run("qkms --profile example/operator/profile.toml keys create first --timeout 2m")
-    key = (shell.folder / "example/node-1/node.key").read_bytes()
-    assert not [path for path in etc.rglob("*") if path.is_file() and path.read_bytes() == key]
+    assert {line.split()[2] for line in list_runbook_commands()} - {"rehearse"} <= {
+        *ON_RUNNING_NODE,
+        *ON_STOPPED_NODE,
+    }
+    hosts.type(1, "install -d -o qkms /mnt/audit-archive")
+    type_runbook_commands(hosts, ON_RUNNING_NODE)
+    config = "--config /etc/qkms/node-1/node.toml"
+    assert "sudo systemctl stop qkms-node@node-1" in hosts.type(1, f"qkms-node serve {config}", status=1)
+
+    hosts.type(1, "systemctl stop qkms-node@node-1")
+    for user in ("nobody", "qkms"):
+        refused = hosts.type(
+            1, f"sudo -u {user} qkms-node check --config /var/lib/qkms/node-1/node.toml", status=2
+        )
+        assert f"\n  sudo /opt/qkms/bin/qkms-node check {config}\n" in refused
+    type_runbook_commands(hosts, ON_STOPPED_NODE)
+    hosts.type(1, "test ! -e /etc/qkms/node-1/seal.key")
+
+    # A new folder, as for a restore, gives the stopped node a new TLS key. The seal key stays.
+    keys = [(shell.folder / "example/node-1/node.key").read_bytes()]
+    shell.run(
+        "qkms-node init --ca example/ca --dir example --node node-1=10.0.0.1\nscp -r example/node-1 10.0.0.1:"
+    )
+    keys.append((shell.folder / "example/node-1/node.key").read_bytes())
+    assert "warning" not in hosts.type(1, "examples/systemd/install-node ~/node-1")
+    hosts.type(1, "cmp ~/node-1/node.key /var/lib/qkms/node-1/node.key")
+    shell.run("echo kept | qkms --profile hosts/1:/new-admin/profile.toml encrypt first > kept")
+    assert not [path for path in etc.rglob("*") if path.is_file() and path.read_bytes() in keys]
+    replacing = "ln -s /elsewhere ~/node-1/seal.key; examples/systemd/install-node ~/node-1"
+    assert "would replace" in hosts.type(1, replacing, status=2)
 
 
 @pytest.mark.cluster

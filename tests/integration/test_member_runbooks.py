@@ -17,7 +17,7 @@ from qkms_client import MemberRole
 from qkms_client.cli.failure import DONE_UNSEEN
 from runbook_cluster import open_runbook_cluster
 from typed_joins import join, replace_while_joining
-from walkthrough import read_blocks, split_commands
+from walkthrough import by_hand, read_blocks, split_commands
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -132,8 +132,8 @@ def test_a_survivor_that_neither_enrols_nor_signs_grows_back_to_three_voters(tmp
             shutil.rmtree(tmp_path / "example" / node)
         shell.stop("example/node-3")
 
-        assert "nothing was changed" in shell.run(inspect, "example/node-3", status=1)
-        assert "has a new section [enrol]" in shell.run(continue_alone, "example/node-3")
+        assert "nothing was changed" in shell.run(by_hand(inspect), "example/node-3", status=1)
+        assert "has a new section [enrol]" in shell.run(by_hand(continue_alone), "example/node-3")
         service.wait_until_served()
         sign, *returns = split_commands(grow)
         shell.run(sign)

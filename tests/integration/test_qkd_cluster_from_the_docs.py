@@ -16,7 +16,7 @@ import tomli_w
 from installed_wheel import programs as programs
 from qkms_client.cli.failure import REFUSED
 from qkms_dev.cluster.config import overlay_file
-from walkthrough import Shell, read_blocks, split_commands
+from walkthrough import Shell, by_hand, read_blocks, split_commands
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -139,6 +139,7 @@ def test_attaching_vendor_kmes_to_a_running_cluster(shell):
     start_vendor_kmes(shell)
 
     request, split_p12, settings, restart, use = read_blocks("qkd/attach-kme.md", "Attach the nodes")
+    restart = by_hand(restart)
     for n in SITES:
         home = f"host-{n}/node-{n}"
         shell.run(renumber(request, n), home)

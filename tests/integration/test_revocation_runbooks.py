@@ -15,7 +15,7 @@ from attached_service import KEY, AttachedService
 from qkms_client import Client, errors, load_profile
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from runbook_cluster import NODES, SERVICE, open_runbook_cluster
-from walkthrough import read_blocks
+from walkthrough import by_hand, read_blocks
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -23,7 +23,7 @@ ADMIN = "spiffe://example/operator/operator"
 
 
 def runbook(heading):
-    return read_blocks("operate/revocation.md", heading)[0]
+    return by_hand(read_blocks("operate/revocation.md", heading)[0])
 
 
 def connect_to_each(cleanup, profile, nodes=NODES):

@@ -20,6 +20,7 @@ from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from qkms_node.ledger.members.cluster_version import SUPPORTED
 from qkms_qkd.topology import parse_topology
 from qkms_qkd.topology.examples import read_example
+from walkthrough import by_hand
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -141,7 +142,8 @@ def lose_leader(world):
 
 def trust_witness(world, node, *, confirmed):
     """Runs the command of the manual beside a node."""
-    [line] = [line for line in WITNESS_PAGE.read_text().splitlines() if line.startswith("qkms-node trust-witness")]
+    page = by_hand(WITNESS_PAGE.read_text())
+    [line] = [line for line in page.splitlines() if line.startswith("qkms-node trust-witness")]
     words = line.removesuffix("" if confirmed else " --yes").split()[1:]
     home = world.cluster.layout.home(node)
     return subprocess.run([sys.executable, "-m", "qkms_node", *words], cwd=home, capture_output=True, text=True)

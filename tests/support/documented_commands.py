@@ -67,7 +67,7 @@ def elsewhere(path: Path) -> Iterator[str]:
         if language == "bash":
             for line in Block("", textwrap.dedent(body)).lines:
                 plain = re.split(" (?:>>?|<) ", re.sub(r"\$\(cat \S+?\)", "CONTENT", line))[0]
-                yield from re.findall(r"(?:^|&& |\| |\()(qkms(?:-\w+)? [^|&)]+)", plain)
+                yield from re.findall(r"(?:^(?:sudo (?:-u qkms )?)?|&& |\| |\()(qkms(?:-\w+)? [^|&)]+)", plain)
 
 
 def in_help() -> Iterator[Block]:

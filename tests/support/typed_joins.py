@@ -4,7 +4,7 @@ import re
 from concurrent.futures import ThreadPoolExecutor
 
 from qkms_dev.cluster.waits import NotYet, wait_for
-from walkthrough import read_blocks
+from walkthrough import by_hand, read_blocks
 
 
 def join(cluster, printed, host):
@@ -18,7 +18,7 @@ def join(cluster, printed, host):
 
 def replace_while_joining(cluster, line, host, node, supply=lambda output: None):
     """Types `line` in one terminal, and on the new host what that prints; returns the first terminal's output."""
-    [_, serve] = read_blocks("operate/members.md", "Replace a node")
+    [_, install] = read_blocks("operate/members.md", "Replace a node")
     screen = cluster.folder / f"{host}.out"
     screen.touch()
     with ThreadPoolExecutor() as terminal:
@@ -29,5 +29,5 @@ def replace_while_joining(cluster, line, host, node, supply=lambda output: None)
             return join(cluster, screen.read_text(), host)
 
         supply(wait_for("the join command", join_once_printed, 60))
-        cluster.shell.run(serve.replace("node-4", node), host)
+        cluster.shell.run(by_hand(install, f"{node}/node.toml"), host)
         return typed.result()
