@@ -22,6 +22,8 @@ PACKAGES := gcc libc6-dev softhsm2 iproute2 iputils-ping nftables faketime wireg
 	strongswan-swanctl libstrongswan-standard-plugins libcharon-extra-plugins prometheus systemd age chromium \
 	radosgw postgresql protobuf-compiler libprotobuf-dev bubblewrap wrk syslog-ng-core haproxy nginx-light \
 	$(if $(shell command -v npm),,nodejs npm)
+# For the guest of test-guest.
+GUEST_PACKAGES := mmdebstrap qemu-system-x86 qemu-utils swtpm e2fsprogs python3-pip
 OTHERS := vault cosign go-sops kubernetes-server kubernetes-client etcd mongodb
 SOURCE := proto node qkd_adapter client chaos scripts examples
 PROTOS ?= build/protos
@@ -34,7 +36,7 @@ export UV_PYTHON_DOWNLOADS := never
 export PYTHONDONTWRITEBYTECODE :=
 
 .DEFAULT_GOAL := help
-.PHONY: help demo up unit test test-all test-slow test-tools lint docs reference coverage chaos soak fuzz bench-consensus bench-snapshots \
+.PHONY: help demo up unit test test-all test-slow test-guest test-tools lint docs reference coverage chaos soak fuzz bench-consensus bench-snapshots \
 	bench-api bench-services bench-logins bench-keys bench-pulses diagrams pictures stubs protos go sync-client check-types check-source check-stubs dist packages wireguard toxiproxy h2spec others compiler softhsm tunnels
 
 help: ## show the targets
@@ -58,6 +60,11 @@ test-all: test ## run `test`, then `test-slow`
 
 test-slow: .venv/.synced ## run the slow tests, and list the ten slowest; tests that need a missing tool are skipped
 	$(TESTS) -m "slow and not soak" --durations=10
+
+test-guest: .venv/.synced ## follow the deployment guide in an emulated Debian with systemd; needs root on Debian
+	@$(MAKE) --no-print-directory packages PACKAGES="$(GUEST_PACKAGES)"
+	tests/guest/build-image var/guest
+	$(RUN) pytest --exitfirst --verbose --capture=no tests/guest/installed_node.py
 
 test-tools: packages go wireguard toxiproxy h2spec others ## install tools for some tests: Debian packages (as root) and others
 
