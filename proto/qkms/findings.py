@@ -108,6 +108,8 @@ _KINDS = (
          "Save the keys that only it has, then erase it", "operate/recovery.md"),
     Kind("second-cluster", _WARNING, "a node of another history still runs",
          "Keep clients away from it, save the keys that only it has, then erase it", "operate/recovery.md"),
+    Kind("loss-unrecorded", _WARNING, "only a witness has accepted a loss",
+         "Beside another voter, run qkms-node accept-loss --of-witness --yes", _TROUBLE),
     Kind("site-not-served", _WARNING, "a site is cut off from the quorum",
          "Reconnect its nodes. Clients that may not leave the site have no keys", "operate/sites.md", NO_ALERT),
     Kind("connection-broken", _WARNING, "two running members have no Raft connection",
@@ -187,6 +189,8 @@ _KINDS = (
          "Schedule backups, or run qkms backup save", _BACKUP, "QkmsBackupOld"),
     Kind("backup-failing", _WARNING, "backups or changes do not reach the backup folder",
          "Remove the cause in the message; if it is the folder, check its disk", _BACKUP, "QkmsBackupsFail"),
+    Kind("backup-forked", _WARNING, "a clone of the cluster has written to the backup folder",
+         "Stop the clone or give it a folder of its own, then delete its files", "operate/recovery.md"),
 
     Kind("certificate-expiring", _WARNING, "a certificate of a node or listener expires", "Renew it",
          _CERTIFICATES),

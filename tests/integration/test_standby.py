@@ -1,15 +1,13 @@
 """Types docs/operate/standby.md beside a running service, and lets the nodes that were given up return."""
 
-import os
 import shutil
-import signal
 
 import pytest
 
 from qkms_client.cli.failure import UNAVAILABLE
 from runbook_cluster import NODES, open_runbook_cluster
 from typed_joins import join, replace_while_joining
-from walkthrough import read_blocks
+from walkthrough import by_hand, read_blocks
 
 PAGE = "operate/standby.md"
 STATUS = "qkms status"
@@ -27,16 +25,35 @@ def write_profile(cluster, name, nodes):
     return f"qkms --profile example/operator/{name}.toml"
 
 
-def signal_voters(cluster, number):
-    for node in NODES:
-        os.kill(cluster.shell.servers[f"example/{node}"].pid, number)
+def run_drill(cluster, service):
+    shell = cluster.shell
+    encrypt, rehearse, _, write_drill_profile, use = read_blocks(PAGE, "Run a drill")
+    rehearse = by_hand(rehearse, "../host-4/standby-1/node.toml")
+    scratch = cluster.folder / "drill"
+    scratch.mkdir()
+    shell.run(f"export TMPDIR={scratch}\n{encrypt}")
+    assert "give another --port" in shell.run(f"env {rehearse.strip()} --port 9201", "drill", status=1)
+    shell.run(rehearse, "drill")
+    output = shell.run(f"{write_drill_profile}\n{use}")
+    assert output.startswith("from production")
+    assert "keys are served and writes work" in output
+    assert "history: a node continued alone" in output
+    members = shell.run("qkms --profile example/operator/drill.toml cluster members --json")
+    assert ":9291" in members
+    assert cluster.require_watched(service) < 100, "production must not have the numbers of a new history"
+    assert "history:" not in shell.run(STATUS)
+    assert list(scratch.glob("qkms-rehearsal-*"))
+    shell.stop("drill")
+    assert not list(scratch.glob("qkms-rehearsal-*"))
 
 
 def test_a_standby_takes_over_and_the_old_site_stops_when_it_returns(tmp_path):
     with open_runbook_cluster(tmp_path) as cluster:
         shell, service = cluster.shell, cluster.attach()
-        add, sign = read_blocks(PAGE, "Set it up")
-        [fail_over] = read_blocks(PAGE, "Fail over")
+        add, sign, _ = read_blocks(PAGE, "Set it up")
+        _, preview, _, fail_over, _ = (
+            by_hand(block, "standby-1/node.toml") for block in read_blocks(PAGE, "Fail over")
+        )
         join(cluster, shell.run(add), "host-4")
         shell.run("qkms-node serve --config standby-1/node.toml", "host-4")
         shell.wait_until(STATUS, r"^standby-1 .* PQC .* standby +learner")
@@ -45,23 +62,33 @@ def test_a_standby_takes_over_and_the_old_site_stops_when_it_returns(tmp_path):
         main = write_profile(cluster, "main", {"node-1": 1, "node-2": 2})
         standby = write_profile(cluster, "standby", {"standby-1": 4})
 
-        # A rehearsal in a copy, at the very address that production dials.
+        run_drill(cluster, service)
+
+        # A copy would have the very address that services and voters dial.
         shell.stop("host-4")
         shutil.copytree(tmp_path / "host-4", tmp_path / "trial", symlinks=True)
         config = tmp_path / "trial/standby-1/node.toml"
         config.write_text(config.read_text().replace("/host-4/", "/trial/"))
-        signal_voters(cluster, signal.SIGSTOP)  # or their leader would take the copy back before it has led
-        assert "counts as a rehearsal" in shell.run(fail_over, "trial")
-        shell.wait_until(f"{standby} status", r"^history: a node continued alone")
-        signal_voters(cluster, signal.SIGCONT)
-        shell.wait_until(f"{standby} status", r"^warning .* does not tell the old", 3)
+        command = fail_over.splitlines()[0]
+        assert "the cluster still has a quorum" in shell.run(command, "trial", status=1)
+        reachable = config.read_text()
+        config.write_text(reachable.replace(":9201", ":9209"))  # as if a firewall passed only Raft
+        assert "still accepts Raft connections" in shell.run(command, "trial", status=1)
+        config.write_text(reachable.replace(":9201", ":9209").replace(":9101", ":9109"))
+        for remembered in config.parent.glob("*.members.json"):
+            remembered.unlink()
+        assert "now the only member" in shell.run(command, "trial")
+        config.write_text(reachable)
+        assert "does not start" in shell.run(f"env qkms-node serve --config {config}", status=1)
         shell.run(f"{main} keys create late")
         shell.run(f"echo -n secret | {main} encrypt late > late.bin")
-        shell.stop("trial")
 
         for node in NODES:
             cluster.kill(node)
-        assert "rehearsal" not in shell.run(fail_over, "host-4")
+        data = tmp_path / "host-4/standby-1/data"
+        shutil.copytree(data.rename(tmp_path / "old-disk"), data)
+        assert "This node's log ends with entry" in shell.run(preview, "host-4", status=1)
+        shell.run(fail_over, "host-4")
         cluster.require_watched(service)
 
         for node in NODES[:2]:
@@ -89,7 +116,7 @@ def test_a_standby_takes_over_and_the_old_site_stops_when_it_returns(tmp_path):
 
         for node in NODES[:2]:
             shell.stop(f"example/{node}")
-        [back] = read_blocks(PAGE, "The way back")
+        [back] = read_blocks(PAGE, "Return to the main site")
         output = replace_while_joining(cluster, back.strip().replace("qkms", standby, 1), "new-1", "node-1")
         assert output.endswith("as a voter\n"), output
         assert "node-1 was given up" not in shell.run(f"{standby} status")
@@ -118,3 +145,4 @@ def test_old_nodes_stop_when_a_restored_node_has_an_old_address(tmp_path):
         for node in NODES[:2]:
             assert "votes again" in shell.run(keep, f"example/{node}")
         shell.run(f"{old} keys rotate payments")
+        shell.wait_until(f"{old} status", r"^history: this side was kept at ")

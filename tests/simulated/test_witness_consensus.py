@@ -200,6 +200,9 @@ async def test_another_voter_records_the_loss_that_a_witness_accepts(sim, monkey
     witness, lost = sim.hosts[WITNESS], sim.leader
     [survivor] = set(sim.holders) - {lost}
 
+    async def is_reminded():
+        return any(each.code == "loss-unrecorded" for each in (await sim.operator.status(WITNESS)).findings)
+
     async def accept():
         accept_loss(witness.config.node.data_dir, confirmed=True)
 
@@ -215,6 +218,11 @@ async def test_another_voter_records_the_loss_that_a_witness_accepts(sim, monkey
             command.kill()
         assert await sim.wait_until(lambda: sim.leader is survivor)
         assert not await sim.wait_until(lambda: sim.truth.latest.history, 3)
+        witness.kill()
+        await asyncio.sleep(5)
+        assert await is_reminded()
         accept_loss(survivor.config.node.data_dir, confirmed=True, of_witness=True)
         assert await sim.wait_until(lambda: sim.truth.latest.history, 3)
         assert (await sim.operator.status(survivor.name)).history.cause is HistoryCause.LOSS_ACCEPTED
+        await asyncio.sleep(3)
+        assert not await is_reminded()

@@ -115,6 +115,7 @@ ELSEWHERE = {
     "files that the node has written itself": {
         *("qkms_node.service.root_store.seals.hsm", "qkms_node.service.cluster.supersession_files"),
     },
+    "names and last records of audit copies: test_branches": {"qkms.fs.places"},
     "audit records that a node has returned: test_retirement": {"qkms_client.flows.audit_coverage"},
     "between a node and its own worker processes": {"qkms_node.service.work.messages"},
     "this KME's own database": {

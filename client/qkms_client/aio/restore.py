@@ -19,6 +19,7 @@ from qkms_client.formats.backup_file import (
     make_seekable,
     open_backup,
 )
+from qkms_client.formats.inventory import choose_branch
 from qkms_client.formats.segments import SegmentChain
 from qkms_client.types.arguments import Octets
 from qkms_client.types.names import key_name
@@ -37,6 +38,7 @@ class AsyncRestoreCalls(AsyncRunner):
         passphrase: Octets | None = None,
         shares: Sequence[str] = (),
         segments: str | Path | None = None,
+        branch: str = "",
         audit: Sequence[str | Path] = (),
         audit_until: datetime | None = None,
         skip_records: Sequence[int] = (),
@@ -50,6 +52,7 @@ class AsyncRestoreCalls(AsyncRunner):
         or folders with the audit log after those; what it withdrew stays withdrawn. Both end before `audit_until`,
         but later revocations, denies and compromises stay in effect, unless `skip_records` has their numbers.
         `renew_tokens`: gives issued tokens that have expired since the backup their TTL again.
+        `branch` says whose segments to take if a clone has written to the folder; `qkms backup check` has the ids.
         `progress` gets a stage, how much of it is done, and its total.
         Raises ClusterNotEmpty, BackupInvalid, BackupNotAccepted, RecoveryFailed, ExportInvalid, UpgradeRequired.
         """
@@ -60,7 +63,7 @@ class AsyncRestoreCalls(AsyncRunner):
             head = await self._run(restoring.upload(backup, source))
             if head is None and not audit and not renew_tokens and audit_until is None:
                 return await self._run(restoring.commit_unprepared(backup, source))
-        warnings = await self._continue(restoring, backup, head, shares, segments, audit, audit_until)
+        warnings = await self._continue(restoring, backup, head, shares, segments, branch, audit, audit_until)
         report = await self._report(restoring, warnings, bool(audit), audit_until, skip_records, renew_tokens)
         return await self._run(restoring.commit(report))
 
@@ -72,6 +75,7 @@ class AsyncRestoreCalls(AsyncRunner):
         passphrase: Octets | None = None,
         shares: Sequence[str] = (),
         segments: str | Path | None = None,
+        branch: str = "",
         audit: Sequence[str | Path] = (),
         audit_until: datetime | None = None,
         skip_records: Sequence[int] = (),
@@ -89,7 +93,7 @@ class AsyncRestoreCalls(AsyncRunner):
         with await self._compute(make_seekable, file) as source:
             backup = await self._open_backup(source, passphrase, shares, bool(audit or segments), audit_until)
             head = await self._run(restoring.upload(backup, source))
-        warnings = await self._continue(restoring, backup, head, shares, segments, audit, audit_until)
+        warnings = await self._continue(restoring, backup, head, shares, segments, branch, audit, audit_until)
         return await self._report(restoring, warnings, bool(audit), audit_until, skip_records, renew_tokens)
 
     async def recover_versions(
@@ -101,6 +105,7 @@ class AsyncRestoreCalls(AsyncRunner):
         passphrase: Octets | None = None,
         shares: Sequence[str] = (),
         segments: str | Path | None = None,
+        branch: str = "",
         audit: Sequence[str | Path] = (),
         at: datetime | None = None,
         replace_destroyed: bool = False,
@@ -113,7 +118,7 @@ class AsyncRestoreCalls(AsyncRunner):
 
         `names`: versions such as `payments/versions/2`, or keys for all their versions. `segments` continue the
         backup up to `at`; later compromises come from `audit`, also those of later histories. A missing key comes
-        back disabled.
+        back disabled. `branch` is as in `restore_backup`.
         `replace_destroyed`: also undoes destructions and deletions in this cluster. Repeating the call is safe.
         `skip_missing`: leaves out the names that the backup lacks, which nodes before 0.5.0 refuse.
         Raises VersionDestroyed, KeyDeleted, KeyExists, BackupInvalid, BackupNotAccepted, UpgradeRequired.
@@ -126,7 +131,9 @@ class AsyncRestoreCalls(AsyncRunner):
             head = await self._run(restoring.upload(backup, source))
         if restoring.position is None:
             raise UpgradeRequired(f"{node} cannot recover versions; upgrade every node to 0.4.0")
-        warnings = await self._continue(restoring, backup, head, shares, segments, audit, at, with_marks=True)
+        warnings = await self._continue(
+            restoring, backup, head, shares, segments, branch, audit, at, with_marks=True
+        )
         if not audit:
             warnings.append("no audit log was given: repeat later compromises that this cluster does not know")
         wanted = [key_name(name) for name in names]
@@ -157,6 +164,7 @@ class AsyncRestoreCalls(AsyncRunner):
         head: Head | None,
         shares: Sequence[str],
         segments: str | Path | None,
+        branch_id: str,
         audit: Sequence[str | Path],
         until: datetime | None,
         *,
@@ -165,11 +173,18 @@ class AsyncRestoreCalls(AsyncRunner):
         """Sends the frames and audit records after the backup, and returns warnings about them."""
         if head is None:
             raise UpgradeRequired("this node's release has no dry run, replays no audit log and renews no tokens")
+        if branch_id and segments is None:
+            raise ValueError("branch needs segments")
+        branch = (
+            None if segments is None else await self._compute(choose_branch, Path(segments), backup, branch_id)
+        )
         merged, merged_time, warnings = None, None, []
         if segments is not None and restoring.position is None:
             warnings.append(f"the changes in {segments} are not restored: this node's release reads no segments")
         elif segments is not None and restoring.position is not None:
-            chain = await self._compute(SegmentChain, Path(segments), backup.info, restoring.position, until)
+            chain = await self._compute(
+                SegmentChain, Path(segments), backup.info, restoring.position, until, branch
+            )
             if backup.info.recovery_set_id:
                 merged = await self._run(restoring.merge(chain, join_share_texts(shares)))
             merged_time = chain.end_time if merged else None
@@ -177,7 +192,7 @@ class AsyncRestoreCalls(AsyncRunner):
         if audit:
             sources = list(map(Path, audit))
             origin = backup.info.cluster_id, backup.info.history
-            read = partial(read_tail, begun=backup.history_start, with_marks=with_marks)
+            read = partial(read_tail, begun=backup.history_start, with_marks=with_marks, branch=branch)
             tail = await self._compute(read, sources, merged or head, until, merged_time, *origin)
             if until is not None and restoring.position is None:
                 tail = cut_tail(tail, until)

@@ -16,14 +16,23 @@ from qkms_client.types.enums import HistoryCause
 from qkms_client.types.history import lacks_base
 
 _ADVICE = "name the backup to restore"
+_BRANCH_ADVICE = "choose one with --branch"
+
+branch_option = click.option(
+    "--branch",
+    default="",
+    metavar="ID",
+    help="If a clone has written to the folder, take this branch. `qkms backup check` lists them.",
+)
 
 
-def choose_backup(folder: Path, before: datetime | None) -> Path:
+def choose_backup(folder: Path, before: datetime | None, branch: str = "") -> Path:
     """Returns the backup that reaches furthest. Raises click.UsageError if that could be the wrong one."""
     inventory, saved = _read_folder(folder, before, "--audit-until")
-    *rivals, history = inventory.list_current(saved[0].cluster_id)
+    *rivals, history = _select_branch(folder, saved, branch) or inventory.list_current(saved[0].cluster_id)
     if rivals:
-        raise click.UsageError(f"{describe_rivals(folder, [*rivals, history])}; {_ADVICE}")
+        advice = _BRANCH_ADVICE if all(each.branch for each in (*rivals, history)) else _ADVICE
+        raise click.UsageError(f"{describe_rivals(folder, [*rivals, history])}; {advice}")
     best = history.reaches[0] if history.reaches else None
     # Passing over a backup could restore an older state unnoticed.
     for path, problem, revision in _list_unusable(inventory, history):
@@ -38,9 +47,14 @@ def choose_backup(folder: Path, before: datetime | None) -> Path:
     return best.backup.path
 
 
-def choose_each_history(folder: Path, before: datetime | None) -> list[Path]:
+def choose_each_history(folder: Path, before: datetime | None, branch: str = "") -> list[Path]:
     """Returns the backup that reaches furthest in each history, newest first. Raises click.UsageError."""
     inventory, saved = _read_folder(folder, before, "--at")
+    # Two branches give the same version numbers to different material, so only one can be searched.
+    chosen = _select_branch(folder, saved, branch)
+    if not chosen and (forked := [each for each in inventory.histories if each.branch]):
+        raise click.UsageError(f"{describe_rivals(folder, forked)}; {_BRANCH_ADVICE}")
+    saved = [each for each in saved if not each.branch or each in chosen]
     for path, problem in {path: why for each in saved for path, why, _ in _list_unusable(inventory, each)}.items():
         warn(f"{path} is not searched: {problem}")
     if not (paths := [each.reaches[0].backup.path for each in reversed(saved) if each.reaches]):
@@ -50,8 +64,18 @@ def choose_each_history(folder: Path, before: datetime | None) -> list[Path]:
 
 def describe_rivals(folder: Path, histories: list[StoredHistory]) -> str:
     """Names histories of which the folder cannot tell the right one."""
+    if all(history.branch for history in histories):
+        each = "; ".join(f"branch {history.branch_id}: {_describe(history)}" for history in histories)
+        return f"a cluster and its clone have both written to {folder} ({each})"
     each = "; ".join(f"history {history.id}: {_describe(history)}" for history in histories)
     return f"{len(histories)} histories wrote to {folder} at the same time, as after a rehearsal ({each})"
+
+
+def _select_branch(folder: Path, saved: list[StoredHistory], branch: str) -> list[StoredHistory]:
+    chosen = [each for each in saved if branch and each.branch_id == branch]
+    if branch and not chosen:
+        raise click.UsageError(f"--branch: {folder} has no backup of such a branch; see qkms backup check")
+    return chosen
 
 
 def find_segments(backup: Path) -> Path | None:

@@ -14,6 +14,7 @@ from qkms_client.console.view import View
 from qkms_client.types import HistoryCause, Member, NodeStatus, Role
 from qkms_client.types.roots import RecoveryInfo
 from qkms_client.verdict.checks import describe_duration
+from qkms_client.verdict.histories import describe_history
 from qkms_client.verdict.members import Condition, has_quorum, survey
 from qkms_client.verdict.sites import describe_encryptor_keys
 
@@ -86,6 +87,8 @@ def describe_past(view: View, now: datetime) -> list[str]:
             texts.append(f"{node} makes a backup every {describe_duration(backup.interval)}.{failure}")
     if (history := found.reference.history) is None:
         return [*texts, "No restore or continue-alone is recorded."]
+    if history.cause is HistoryCause.HISTORY_KEPT:
+        return [*texts, f"History {history.id}: {describe_history(history)}."]
     return [
         *texts,
         f"History {history.id} began at {shown(history.start_time)}, when "

@@ -10,14 +10,17 @@ import math
 import re
 import zlib
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from itertools import takewhile
 from pathlib import Path
 
 from qkms.audit import AuditBroken, Head, append, fields_of, follow, head_of, number_of
+from qkms.branches import Branch
 from qkms.fs import lookup
 from qkms.fs.parts import parse_part
+from qkms.fs.places import place_audit_copy
 from qkms_client.errors import ExportInvalid
 from qkms_client.formats.audit_export import ANCHORS_FILE, CALLS, MUTATIONS, read_anchors
 from qkms_client.formats.audit_gaps import Gap, describe_gaps, find_gaps, read_revision, read_time
@@ -64,6 +67,7 @@ def read_tail(
     *,
     begun: History | None = None,
     with_marks: bool = False,
+    branch: Branch | None = None,
 ) -> AuditTail:
     """Returns the verified records after `start`. Damage after `until` only gives a warning.
 
@@ -71,9 +75,12 @@ def read_tail(
     later records of the cluster's other histories follow, because they may hold a defence too.
     `history`: that of `start`; `begun`: how it began, if its backup tells. A warning names what it gave up then.
     `with_marks`: adds the compromises and revocations of versions that it gave up, and those of later histories.
+    With a `branch`, it leaves out the copies that a clone has written in the same history.
     Raises ExportInvalid if a source cannot be read, or a record of the chain is missing or altered.
     """
     files = [file for source in sources for file in _list_files(source)]
+    if branch is not None:
+        files = [file for file in files if not _is_of_clone(file.path, f"{cluster_id}@{history}@", branch)]
     copies: dict[int, list[Path]] = {}
     for file in files:
         if named := re.match(f"{re.escape(cluster_id)}@([0-9]+)@", file.path.name):
@@ -208,6 +215,12 @@ def _list_files(source: Path) -> list[_File]:
         return [_File(source / f"{MUTATIONS}.jsonl", is_required=True, ends=read_anchors(source).ends)]
     found = (path for suffix in ("jsonl", "jsonl.gz") for path in lookup.list_tree(source, f"*.{suffix}"))
     return [_File(path, is_required=False) for path in sorted(found) if not path.name.startswith(f"{CALLS}-")]
+
+
+def _is_of_clone(path: Path, prefix: str, branch: Branch) -> bool:
+    with suppress(OSError):  # reading its records reports the error
+        return path.name.startswith(prefix) and not branch.has(place_audit_copy(path))
+    return False
 
 
 def _read_lines(path: Path) -> Iterator[bytes]:

@@ -15,6 +15,7 @@ from typing import BinaryIO
 
 from google.protobuf.message import DecodeError
 
+from qkms.branches import Place
 from qkms.crypto.backup import (
     CHUNK_BYTES,
     MAGIC,
@@ -36,6 +37,7 @@ from qkms.fs.passphrases import (
     list_windows_candidates,
     parse_passphrase,
 )
+from qkms.fs.places import place_backup
 from qkms.fs.segment_files import decode_position
 from qkms.positions import Position
 from qkms.redacted import Redacted
@@ -60,6 +62,7 @@ class OpenedBackup(Redacted):
     before: bytes
     file_key: bytes
     history_start: History | None
+    place: Place
     passphrase_truncated: bool = False
 
 
@@ -87,6 +90,11 @@ def read_position(file: BinaryIO) -> Position | None:
     """Reads where a backup ends, without verifying it; None for one from before 0.4.0. Raises BackupInvalid."""
     header = _header(file)[0]
     return decode_position(header.position) if header.HasField("position") else None
+
+
+def read_place(file: BinaryIO) -> Place:
+    """Reads what tells a backup's branch, without verifying it. Raises BackupInvalid."""
+    return place_backup(_header(file)[0])
 
 
 def read_history_start(file: BinaryIO) -> History | None:
@@ -121,7 +129,14 @@ def open_backup(file: BinaryIO, passphrase: bytes | None, shares: Sequence[str])
             file_key = unwrap_file_key(
                 private, header.sealed_file_key, header.cluster_id, header.recovery_set_id, secret
             )
-            return OpenedBackup(_info(header), before, file_key, _history_start(header), candidate in truncated)
+            return OpenedBackup(
+                _info(header),
+                before,
+                file_key,
+                _history_start(header),
+                place_backup(header),
+                candidate in truncated,
+            )
     raise BackupInvalid("the key does not open this backup: wrong passphrase, or altered header")
 
 

@@ -1,25 +1,34 @@
 """Lists what a backup folder holds: each history, where it forked, and how far a restore of it would reach.
 
-A restore, `continue-alone` and a rehearsal each add a history to the folder, and the newest file need not be the
-best one. This needs no key, so it finds damage but no forgery.
+A restore and `continue-alone` each add a history to the folder, and a clone adds a branch to a history. So the
+newest file need not be the best one. This needs no key, so it finds damage but no forgery.
 """
 
 import re
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
 
+from qkms.branches import Branch, Place, list_branches
 from qkms.errors import BackupRejected
 from qkms.fs import lookup
+from qkms.fs.places import place_audit_copy, place_segment
 from qkms.fs.segment_files import FOLDER, Segment
 from qkms.pki.backup_signature import locate_signature, read_signature, verify_content
 from qkms.positions import Position
 from qkms_client.errors import BackupInvalid
-from qkms_client.formats.backup_file import is_made_before, read_history_start, read_info, read_position
-from qkms_client.formats.segments import SegmentChain, convert_time, list_segments
+from qkms_client.formats.backup_file import (
+    OpenedBackup,
+    is_made_before,
+    read_history_start,
+    read_info,
+    read_place,
+    read_position,
+)
+from qkms_client.formats.segments import SegmentChain, convert_time, format_time, list_segments
 from qkms_client.types.history import History
 from qkms_client.types.roots import BackupInfo
 
@@ -36,6 +45,7 @@ class StoredBackup:
     time: datetime
     position: Position | None
     start: History | None
+    place: Place
 
 
 @dataclass(frozen=True)
@@ -56,6 +66,9 @@ class StoredHistory:
     """The files of one history. `first_time`, `last_time` and `revision` span them all, whatever their state.
 
     `reaches`: of the backups worth restoring, best first. `damaged`: newer ones, each with its problem.
+
+    A history to which a clone has written is listed once for each `branch`. The files from before the fork count
+    for each of them, and `own_files` are those that no other branch needs.
     """
 
     cluster_id: str
@@ -67,6 +80,13 @@ class StoredHistory:
     backups: Sequence[StoredBackup]
     reaches: list[Reach] = field(default_factory=list)
     damaged: dict[StoredBackup, str] = field(default_factory=dict)
+    branch: Branch | None = None
+    own_files: list[Path] = field(default_factory=list)
+
+    @property
+    def branch_id(self) -> str:
+        """The id of its branch; empty if the history has only one."""
+        return self.branch.id if self.branch else ""
 
     @property
     def start(self) -> History | None:
@@ -87,12 +107,17 @@ class Inventory:
     unreadable: dict[Path, str]
 
     def list_current(self, cluster_id: str) -> list[StoredHistory]:
-        """Returns the newest history with a backup, after those that went on when it had begun."""
+        """Returns each branch of the newest history with a backup, after those that went on when it had begun."""
         saved = [
             each for each in self.histories if each.cluster_id == cluster_id and (each.reaches or each.damaged)
         ]
         saved = [each for each in saved if each.has_keys] or saved
-        return [each for each in saved if each is saved[-1] or each.last_time > saved[-1].first_time]
+        if not saved:
+            return []
+        newest = saved[-1]
+        # A branch without a backup cannot be restored, but it may still be the right one.
+        branches = [each for each in self.histories if (each.cluster_id, each.id) == (cluster_id, newest.id)]
+        return [each for each in saved if each.id != newest.id and each.last_time > newest.first_time] + branches
 
     def find_parent(self, history: StoredHistory) -> StoredHistory | None:
         """Returns the history from which another has forked. Revisions begin at the id of their history."""
@@ -103,6 +128,40 @@ class Inventory:
 
 def take_inventory(folder: Path, before: datetime | None = None) -> Inventory:
     """Reads a folder, as far as a restore to just `before` a time would. Raises BackupInvalid."""
+    inventory = _list_histories(folder, folder / FOLDER)
+    for history in inventory.histories:
+        history.reaches = sorted(_follow_newest(history, folder / FOLDER, before), key=_rank, reverse=True)
+    return inventory
+
+
+def choose_branch(segments: Path, backup: OpenedBackup, branch_id: str = "") -> Branch | None:
+    """Returns the branch on which a folder of segments continues a backup; None if no clone has written there.
+
+    Raises:
+        BackupInvalid: Several branches continue the backup and `branch_id` is empty, or it names none of them.
+    """
+    origin = backup.info.cluster_id, backup.info.history
+    listed = _list_histories(segments.parent, segments, {origin: backup.place}).histories
+    if branch_id and all(each.branch_id != branch_id for each in listed):
+        raise BackupInvalid(f"{segments.parent} has no such branch; `qkms backup check` lists those that it has")
+    forked = {each.branch: each for each in listed if each.branch and (each.cluster_id, each.id) == origin}
+    fitting = [branch for branch in forked if branch.has(backup.place)]
+    if not fitting:
+        return Branch(backup.place.marks) if forked else None
+    chosen = [branch for branch in forked if branch.id == branch_id] or fitting
+    if len(chosen) == 1 and chosen[0] in fitting:
+        return chosen[0]
+    choices = "; ".join(f"{each.id}, up to {format_time(forked[each].last_time)}" for each in fitting)
+    raise BackupInvalid(
+        f"a clone has written to {segments.parent}; name a branch that continues this backup with --branch "
+        f"({choices}). `qkms backup check` describes them"
+    )
+
+
+def _list_histories(
+    folder: Path, segment_folder: Path, elsewhere: Mapping[tuple[str, int], Place] | None = None
+) -> Inventory:
+    """Reads only headers and ends of files. `elsewhere` has a backup that may be stored outside the folder."""
     backups: defaultdict[tuple[int, str], list[StoredBackup]] = defaultdict(list)
     segments: defaultdict[tuple[int, str], list[Segment]] = defaultdict(list)
     unreadable = {}
@@ -117,11 +176,13 @@ def take_inventory(folder: Path, before: datetime | None = None) -> Inventory:
             unreadable[path] = error.message if isinstance(error, BackupInvalid) else error.strerror or str(error)
         else:
             backups[backup.info.history, backup.info.cluster_id].append(backup)
-    for segment in list_segments(folder / FOLDER):
+    for segment in list_segments(segment_folder):
         segments[segment.header.history, segment.header.cluster_id].append(segment)
-    histories = [_summarize(*key, backups[key], segments[key]) for key in sorted({*backups, *segments})]
-    for history in histories:
-        history.reaches = sorted(_follow_newest(history, folder / FOLDER, before), key=_rank, reverse=True)
+    histories: list[StoredHistory] = []
+    for key in sorted({*backups, *segments}):
+        history_id, cluster_id = key
+        outside = (elsewhere or {}).get((cluster_id, history_id))
+        histories += _split(folder, history_id, cluster_id, backups[key], segments[key], outside)
     return Inventory(histories, unreadable)
 
 
@@ -136,24 +197,67 @@ def _read_backup(path: Path) -> StoredBackup:
         info = read_info(file)
         if info.create_time is None:
             raise BackupInvalid("its header has no time")
-        return StoredBackup(path, info, info.create_time, read_position(file), read_history_start(file))
+        return StoredBackup(
+            path, info, info.create_time, read_position(file), read_history_start(file), read_place(file)
+        )
 
 
-def _summarize(
-    history_id: int, cluster_id: str, backups: list[StoredBackup], segments: list[Segment]
-) -> StoredHistory:
-    """Leaves out recovery sets without any key, such as that of a new cluster before its restore."""
+def _split(
+    folder: Path,
+    history_id: int,
+    cluster_id: str,
+    backups: list[StoredBackup],
+    segments: list[Segment],
+    outside: Place | None,
+) -> Iterator[StoredHistory]:
+    """Yields a history, or each of its branches.
+
+    Leaves out recovery sets without any key, such as that of a new cluster before its restore.
+    """
     with_keys = {each.info.recovery_set_id for each in backups if each.info.key_count}
     with_keys |= {each.header.recovery_set_id for each in segments if each.last.key_count}
     if with_keys:
         backups = [each for each in backups if each.info.recovery_set_id in with_keys]
         segments = [each for each in segments if each.header.recovery_set_id in with_keys]
+    places = {each.path: each.place for each in backups} | {each.path: place_segment(each) for each in segments}
+    branches = list_branches([*places.values(), *filter(None, [outside])])
+    if len(branches) == 1 or not with_keys:
+        yield _summarize(history_id, cluster_id, backups, segments, has_keys=bool(with_keys))
+        return
+    places |= _place_other_files(folder, f"{cluster_id}@{history_id}@*.jsonl", backups)
+    owners = {path: [branch for branch in branches if branch.has(place)] for path, place in places.items()}
+    for branch in branches:
+        its_backups = [each for each in backups if branch in owners[each.path]]
+        its_segments = [each for each in segments if branch in owners[each.path]]
+        if its_backups or its_segments:
+            history = _summarize(history_id, cluster_id, its_backups, its_segments, has_keys=True)
+            history.branch = branch
+            history.own_files = sorted(path for path in owners if owners[path] == [branch])
+            yield history
+
+
+def _place_other_files(folder: Path, audit_pattern: str, backups: list[StoredBackup]) -> dict[Path, Place]:
+    """Returns the places of the signatures and audit files. Raises BackupInvalid."""
+    try:
+        signatures = {locate_signature(each.path): each.place for each in backups}
+        places = {path: place for path, place in signatures.items() if lookup.exists(path)}
+        for path in lookup.list_folder(folder / "audit", audit_pattern):
+            with suppress(FileNotFoundError):
+                places[path] = place_audit_copy(path)
+    except OSError as error:
+        raise BackupInvalid(f"{error.filename} cannot be read: {error.strerror}; make it readable") from None
+    return places
+
+
+def _summarize(
+    history_id: int, cluster_id: str, backups: list[StoredBackup], segments: list[Segment], *, has_keys: bool
+) -> StoredHistory:
     times = [each.time for each in backups] + [convert_time(each.last.time_ms) for each in segments]
     revision = max([each.info.revision for each in backups] + [each.last.revision for each in segments])
     # The ledger's time at its first frame may still be that of the history before it.
     begun = datetime.fromtimestamp(history_id / 1e6, UTC) if history_id in _TIMED_IDS else min(times)
     first_time = min([begun, *(each.time for each in backups)])
-    return StoredHistory(cluster_id, history_id, first_time, max(times), revision, bool(with_keys), backups)
+    return StoredHistory(cluster_id, history_id, first_time, max(times), revision, has_keys, backups)
 
 
 def _follow_newest(history: StoredHistory, segments: Path, before: datetime | None) -> Iterator[Reach]:
@@ -170,7 +274,7 @@ def _follow_newest(history: StoredHistory, segments: Path, before: datetime | No
             continue
         if kind not in kinds:
             kinds.add(kind)
-            yield _follow(backup, is_signed, segments, before)
+            yield _follow(backup, is_signed, segments, before, history.branch)
         if is_signed and is_continued:
             return
 
@@ -178,7 +282,7 @@ def _follow_newest(history: StoredHistory, segments: Path, before: datetime | No
 def _verify(path: Path) -> bool:
     """Returns whether a backup has a signature. Raises BackupRejected if it does not match, and OSError."""
     signature = None
-    with suppress(OSError, BackupRejected):
+    with suppress(FileNotFoundError, BackupRejected):
         signature = read_signature(locate_signature(path))
     if signature is not None:
         with path.open("rb") as file:
@@ -186,10 +290,12 @@ def _verify(path: Path) -> bool:
     return signature is not None
 
 
-def _follow(backup: StoredBackup, is_signed: bool, segments: Path, before: datetime | None) -> Reach:
+def _follow(
+    backup: StoredBackup, is_signed: bool, segments: Path, before: datetime | None, branch: Branch | None
+) -> Reach:
     if backup.position is None:
         return Reach(backup, is_signed, backup.info.revision, backup.time, backup.info.key_count)
-    chain = SegmentChain(segments, backup.info, backup.position, before)
+    chain = SegmentChain(segments, backup.info, backup.position, before, branch)
     while (run := chain.take_run()) is not None:
         chain.advance(run, run.frames[-1].head.end)
     time = max(chain.end_time or backup.time, backup.time)

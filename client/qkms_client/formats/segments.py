@@ -9,9 +9,11 @@ from datetime import UTC, datetime
 from itertools import dropwhile
 from pathlib import Path
 
+from qkms.branches import Branch
 from qkms.crypto.backup import unwrap_file_key
 from qkms.crypto.recovery import RecoveryKey
 from qkms.errors import BackupRejected, CryptoError
+from qkms.fs.places import place_segment
 from qkms.fs.segment_files import Segment, StoredFrame, list_paths, read_segment, scan_segment
 from qkms.positions import Position
 from qkms_client.errors import BackupInvalid
@@ -51,12 +53,19 @@ class Run:
 class SegmentChain:
     """The frames after a backup's `position`, and before `until`. Raises BackupInvalid if a file cannot be read.
 
-    `position`, `end_time`, `revision` and `key_count` say how far the frames so far reach.
+    `position`, `end_time`, `revision` and `key_count` say how far the frames so far reach. If a clone has
+    written to the folder, `branch` says whose files to take.
     """
 
     def __init__(
-        self, folder: Path, backup: BackupInfo, position: Position, until: datetime | None = None
+        self,
+        folder: Path,
+        backup: BackupInfo,
+        position: Position,
+        until: datetime | None = None,
+        branch: Branch | None = None,
     ) -> None:
+        self._branch = branch
         self.position = position
         self.end_time = backup.create_time
         self.revision, self.key_count = backup.revision, backup.key_count
@@ -119,6 +128,8 @@ class SegmentChain:
     def _read_runs(self, path: Path) -> list[Run]:
         try:
             scan = scan_segment(path, self.position)
+            if self._branch and scan.segment and not self._branch.has(place_segment(scan.segment)):
+                return []
             if scan.problems and scan.end is not None:
                 self._damaged_ends.append(scan.end.end)
             elif scan.problems:
@@ -154,9 +165,10 @@ def list_segments(folder: Path) -> list[Segment]:
 
 def _build_unreadable(error: OSError, path: Path) -> BackupInvalid:
     """Passing over a segment could lose keys."""
-    return BackupInvalid(
-        f"{error.filename or path} cannot be read: {error.strerror or error}; make it readable, or move it away"
-    )
+    advice = "make it readable"
+    if isinstance(error, PermissionError):
+        advice = "run this as the node's user (sudo -u qkms), or on a copy of the folder that you can read"
+    return BackupInvalid(f"{error.filename or path} cannot be read: {error.strerror or error}; {advice}")
 
 
 def convert_time(time_ms: int) -> datetime:

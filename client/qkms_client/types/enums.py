@@ -264,6 +264,7 @@ class HistoryCause(_Number):
     BACKUP_RESTORED = 1
     CONTINUED_ALONE = 2
     LOSS_ACCEPTED = 3
+    HISTORY_KEPT = 4
 
 
 class AlarmSeverity(_Number):

@@ -52,6 +52,10 @@ def describe_history(history: History) -> str:
         f"{time:%Y-%m-%d %H:%M:%S} UTC" if time else "an unknown time"
         for time in (history.start_time, history.base_time)
     )
+    if history.cause is HistoryCause.HISTORY_KEPT:
+        return (
+            f"this side was kept at {start}; it has all its own changes, but none of the side that had replaced it"
+        )
     if lacks_base(history):
         return f"{cause} at {start}; earlier changes may be lost, and it is unknown since when"
     return f"{cause} at {start}; changes between {base} (revision {history.base_revision}) and then may be lost"

@@ -5,6 +5,7 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any
 
+from qkms.findings import Report
 from qkms_node.access.rule_warnings import RuleWarnings
 from qkms_node.assembly.foundation import Foundation, monotonic_ms, now_ms
 from qkms_node.assembly.signers import NodeSigners
@@ -127,7 +128,16 @@ class Background:
         self._schedule: BackupSchedule | None = None
         if config.backup is not None:
             self._schedule = BackupSchedule(
-                config, config.backup, base.members, store, roots, freshness, self.backup, now_ms, time.monotonic
+                config,
+                config.backup,
+                base.members,
+                store,
+                roots,
+                freshness,
+                proposer,
+                self.backup,
+                now_ms,
+                time.monotonic,
             )
         base.metrics.collect_from(BackupState(self.read_backups, now_ms))
         rewrapper = Rewrapper(store, roots, survey, proposer, monotonic_ms)
@@ -141,6 +151,7 @@ class Background:
         settings = SettingsReporter(config, store, proposer, lambda: self.certificates.signs)
         inheritance = AlarmInheritance(config.node.id, links, store, freshness, attachment.follow)
         linking = LinkMaintenance(attachment, base.reports, reporter, inheritance)
+        self.loss = AcceptedLoss(config, store, freshness, proposer, base.supersession)
         tasks = (
             # A step that lacks the quorum ends the pass, so those that propose nothing come first.
             keys.sweep,
@@ -148,7 +159,7 @@ class Background:
             members.reset,
             epochs.reset,
             partial(search_exposed_keys, self.exposure),
-            partial(record_loss, AcceptedLoss(config, store, freshness, proposer, base.supersession)),
+            partial(record_loss, self.loss),
             linking.step,
             RootMaintenance(roots, self.voter, self.recovery, redistribution, survey, base.reports).step,
             keys.validate,
@@ -168,7 +179,7 @@ class Background:
         )
         roots.on_seal = self._wipe_keys
 
-    def loops(self) -> dict[str, Coroutine[Any, Any, None]]:
+    def loops(self, *, renews_certificate: bool = True) -> dict[str, Coroutine[Any, Any, None]]:
         """Returns the loops to run until the node stops, by name."""
         base = self._base
         loops: dict[str, Callable[[], Coroutine[Any, Any, None]]] = {
@@ -181,6 +192,8 @@ class Background:
             "certificates": self.certificates.run,
             "rule warnings": self.rule_warnings.run,
         }
+        if not renews_certificate:
+            del loops["certificates"]
         if base.config.qkd is not None:
             loops["fresh keys"] = self._collector.run
         if base.roots.mode == "pkcs11":
@@ -211,6 +224,10 @@ class Background:
         return BackupView(
             last_ms, schedule.interval_ms, schedule.failure, changes.unwritten_s, changes.buffered_bytes
         )
+
+    def list_backup_warnings(self) -> list[Report]:
+        """Warns if a clone has written to this node's backup folder."""
+        return [] if self._schedule is None else list(self._schedule.branching.list_warnings())
 
     def describe_waiting(self) -> str:
         """Returns what the root epochs wait for at this node; empty: nothing."""

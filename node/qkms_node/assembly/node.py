@@ -35,11 +35,23 @@ CANCEL_AGAIN_S = 0.2
 
 
 class Node:
-    """A complete node, built around a replica and links that the caller creates."""
+    """A complete node, built around a replica and links that the caller creates.
 
-    def __init__(self, config: Config, make_replica: Callable[[StateMachine], Replica], links: Links) -> None:
+    A rehearsal is a copy of a member. It must neither send its clients to that member nor replace its private key.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        make_replica: Callable[[StateMachine], Replica],
+        links: Links,
+        *,
+        is_rehearsal: bool = False,
+    ) -> None:
+        self._is_rehearsal = is_rehearsal
         self._config = config
         self.base = Foundation(config, make_replica, links)
+        self.base.members.is_rehearsal = is_rehearsal
         self._background = Background(self.base)
         self._health = Health(self.base, self._background)
         self._listeners = Listeners(self.base, self._background, self._health.service)
@@ -55,7 +67,7 @@ class Node:
         await self.base.replica.start()
         self._follow_role()
         await self._listeners.start()
-        loops = self._background.loops() | {
+        loops = self._background.loops(renews_certificate=not self._is_rehearsal) | {
             "health": self._health.run(),
             "rejoining": self.base.rejoining.run(),
             "inventory": supervise("inventory", self.base.inventory.run),

@@ -32,6 +32,8 @@ def build_status(
 
     def list_warnings() -> Iterator[Report]:
         yield from base.supersession.list_warnings()
+        yield from report_all("loss-unrecorded", background.loss.reminder)
+        yield from background.list_backup_warnings()
         yield from report_all("awaiting-restore", *base.gate.list_warnings())
         yield from report_all("token-failed", *base.roots.list_warnings())
         yield from report_all("ledger-filling", *base.capacity.warnings)

@@ -1,5 +1,6 @@
 """Implements the commands on a node's Raft journal: `inspect-journal`, `accept-loss` and `continue-alone`."""
 
+import asyncio
 from contextlib import closing
 from pathlib import Path
 
@@ -11,8 +12,7 @@ from qkms_node.cli.options import NodeCommand, config_option, find_config, load_
 from qkms_node.config.node import Config
 from qkms_node.consensus.journal.listing import list_journal
 from qkms_node.ledger.history.doubtful import Doubtful
-from qkms_node.service.cluster import losses
-from qkms_node.service.cluster.supersession_files import locate_rehearsal_mark
+from qkms_node.service.cluster import failover, losses
 from qkms_node.setup.enrol_section import add_enrol_section
 
 _LOSS_WARNING = """\
@@ -25,11 +25,12 @@ _ALONE_WARNING = """\
 nothing was changed. This node's log ends with entry {index} of term {term}; the members are {members}.
 
 Continue alone only if a majority of the voters is lost for good. Otherwise start the others again.
+A broken network or a firewall looks the same from here. For a drill, use `qkms-node rehearse` instead.
 1. Keep the other nodes from starting with their old data, if you can. They stop serving when they reach this
    one. Until then, a majority of them is a second cluster with different keys.
 2. Run this on every survivor, and choose the one with the highest term, and among those the highest entry.
    A witness cannot be chosen. What only it and the lost nodes held is gone.
-3. Keep a copy of its data folder. Run this again on the original with --yes, and start the node. It is
+3. Keep a copy of its data folder. Run this again with --yes, and start the node. It is
    then a cluster of one, with all keys; its audit log shows the removal of the others.
 4. Bring back each other node in a new folder: qkms cluster replace OLD NEW. For that, --yes adds a section
    [enrol] to this node's configuration if it has none."""
@@ -37,10 +38,6 @@ Continue alone only if a majority of the voters is lost for good. Otherwise star
 _NO_RETURN = """\
 Keep this node at its address: the old nodes stop serving when they reach it there. Where they cannot, or run a
 release before 0.5.0, a majority of them forms a second cluster. See docs/operate/recovery.md."""
-
-_REHEARSAL = """\
-This data folder is a copy, so this counts as a rehearsal, and the other nodes are not told to stop. If this node
-is to replace them, delete {mark}"""
 
 _DOUBTFUL = """
 This node does not know whether these versions were committed. The lost nodes may have given their numbers to
@@ -96,23 +93,26 @@ def accept_loss(data_dir: Path, *, confirmed: bool, of_witness: bool = False) ->
 @click.command("continue-alone", cls=NodeCommand)
 @config_option
 @_yes_option
-def continue_alone_command(config_file: Path | None, yes: bool) -> None:
+@click.option("--take-over", is_flag=True, help="Replace the cluster even if it still has a quorum.")
+def continue_alone_command(config_file: Path | None, yes: bool, take_over: bool) -> None:
     """Make this node the only member, after a majority was lost for good.
+
+    It first asks the other members, and refuses while they have a quorum. For a drill, use rehearse.
 
     Without --yes it only explains the consequences. If the configuration has no section [enrol], --yes adds one,
     so that other nodes can join.
     """
     path = find_config(config_file)
     config = load_config(path)
-    print(continue_alone(config, confirmed=yes))
+    print(continue_alone(config, confirmed=yes, takes_over=take_over))
     if config.enrol is None:
         print(add_enrol_section(path, config))
 
 
-def continue_alone(config: Config, *, confirmed: bool) -> str:
+def continue_alone(config: Config, *, confirmed: bool, takes_over: bool = False) -> str:
     """Makes this stopped node the only member; returns the result as a message.
 
-    Raises NotChanged, and the errors of Survivor.
+    Raises NotChanged, QuorumAlive, and the errors of Survivor.
     """
     if config.me.witness:
         raise NotChanged(
@@ -123,16 +123,17 @@ def continue_alone(config: Config, *, confirmed: bool) -> str:
     with keep_owner(raft), closing(losses.open_survivor(config)) as survivor:
         log, doubtful = survivor.log, _describe_doubtful(losses.find_doubtful(survivor))
         if not confirmed:
+            if not takes_over:
+                asyncio.run(failover.require_lost_quorum(config, survivor))
             members = ", ".join(sorted(log.members))
             warning = _ALONE_WARNING.format(index=log.index, term=log.term, members=members)
             raise NotChanged("\n".join([warning, *doubtful]))
-        losses.continue_alone(config, survivor)
+        asyncio.run(failover.fail_over(config, survivor, takes_over=takes_over))
     lines = [f"{me} is now the only member of {config.cluster.id}. Start it, and then:"]
     if config.ca is None or config.ca.key_file is None:
         lines.append(f"  qkms cert intermediate {me} --ca FOLDER    # unless it signs certificates already")
     lines += [f"  qkms cluster replace {other} {other}" for other in sorted(log.members) if other != me]
-    mark = locate_rehearsal_mark(config.node.data_dir)
-    return "\n".join([*lines, _REHEARSAL.format(mark=mark) if lookup.exists(mark) else _NO_RETURN, *doubtful])
+    return "\n".join([*lines, _NO_RETURN, *doubtful])
 
 
 def _describe_doubtful(found: list[Doubtful]) -> list[str]:

@@ -44,7 +44,7 @@ from qkms_node.frontends.descriptors import raise_limit
 from qkms_node.memory_protection import protect_memory
 from qkms_node.pki.tls_files import recover_replacement
 from qkms_node.service.cluster.bootstrap_mark import require_data
-from qkms_node.service.cluster.supersession_files import record_origin
+from qkms_node.service.cluster.failover import confirm_failover
 from qkms_node.setup.secrets_folder import SecretsFolder
 
 log = structlog.get_logger(__name__)
@@ -96,7 +96,6 @@ def serve(config: Config, layout: Layout, supplied: SecretsFolder | None = None)
     require_data(config)
     # Lock the folder before opening anything in it: a second process would overwrite the files of the first.
     with locked_folder(config.node.data_dir):
-        record_origin(config.node.data_dir)
         _run(_serve(config, layout, supplied))
 
 
@@ -104,6 +103,7 @@ async def _serve(config: Config, layout: Layout, supplied: SecretsFolder | None)
     stop = asyncio.Event()
     failure = Failure(stop, config.rpc.drain_ms / 1000)
     recover_replacement(config.tls)
+    await confirm_failover(config)
     links = make_links(config)
     node = Node(config, make_replica_factory(config, links), links)
     loop = asyncio.get_running_loop()

@@ -45,6 +45,7 @@ class Log:
     time_ms: int
     members: Members
     uncommitted: tuple[bytes, ...]
+    voters: tuple[str, ...]
 
 
 class Survivor:
@@ -74,21 +75,31 @@ class Survivor:
         return 0 <= position < len(self._journal) and bool(self._journal[position][2] == snapshot.term)
 
     def _read(self, snapshot: Meta | None, initial_members: Members) -> Log:
-        members, time_ms = initial_members, 0
+        configuration = Configuration(dict(initial_members), {})
+        time_ms = 0
         committed = max(self._journal.getRaftCommitIndex(), snapshot.index if snapshot else 0)
         uncommitted: list[bytes] = []
         if snapshot is not None:
             time_ms = snapshot.time_ms
-            members = snapshot.configuration.configuration.members if snapshot.configuration else initial_members
+            configuration = snapshot.configuration.configuration if snapshot.configuration else configuration
         for entry in self._journal[1:]:
             placed = decode_configuration(entry)
             if placed is not None:
-                members = placed.configuration.members
+                configuration = placed.configuration
             elif (batch := decode_batch(entry)) is not None:
                 time_ms = batch[0]
                 uncommitted += batch[1] if entry[1] > committed else ()
         _, index, term = self._journal[-1]
-        return Log(term, index, time_ms, members, tuple(uncommitted))
+        return Log(term, index, time_ms, configuration.members, tuple(uncommitted), tuple(configuration.voters))
+
+    def require_others(self) -> list[str]:
+        """Returns the members that this one would give up. Raises NotASurvivor."""
+        members = self.log.members
+        if self._id not in members:
+            raise NotASurvivor(f"{self._id} is not a member of the cluster; use one of {', '.join(members)}")
+        if len(members) == 1:
+            raise NotASurvivor(f"{self._id} is the only member already; start it")
+        return sorted(members.keys() - {self._id})
 
     def continue_alone(self, commands: Commands) -> None:
         """Makes this member the only one. `commands`: for the state machine, given the others' ids.
@@ -96,11 +107,7 @@ class Survivor:
         Raises NotASurvivor, DiskFault.
         """
         log, journal = self.log, self._journal
-        if self._id not in log.members:
-            raise NotASurvivor(f"{self._id} is not a member of the cluster; use one of {', '.join(log.members)}")
-        others = sorted(log.members.keys() - {self._id})
-        if not others:
-            raise NotASurvivor(f"{self._id} is the only member already; start it")
+        others = self.require_others()
         term = max(journal.getCurrentTerm(), log.term) + 1
         alone = Configuration({self._id: log.members[self._id]}, {})
         # The ledger's time stands still: a wrong clock here must not destroy keys early.

@@ -20,6 +20,7 @@ from qkms_node.ledger.backups import rules as backup_rules  # noqa: F401
 from qkms_node.ledger.certificates import inventory, revocations  # noqa: F401
 from qkms_node.ledger.clock import redating, stamping
 from qkms_node.ledger.clock import rules as clock
+from qkms_node.ledger.history import marks  # noqa: F401
 from qkms_node.ledger.history import rules as history_rules  # noqa: F401
 from qkms_node.ledger.issuers import rules as issuer_rules  # noqa: F401
 from qkms_node.ledger.keys import (

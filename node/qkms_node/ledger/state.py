@@ -16,6 +16,7 @@ from msgspec import UNSET
 from sortedcontainers import SortedList
 
 from qkms.audit import MUTATIONS_GENESIS
+from qkms.branches import Mark
 from qkms.positions import END_OF_ENTRY
 from qkms_node.ledger.access.records import (
     AnchorRecord,
@@ -167,6 +168,8 @@ class State:
     rewinds: Table[str, RewindRecord] = field(default_factory=Table)
     # By id; empty until the first loss of changes.
     histories: Table[int, HistoryRecord] = field(default_factory=Table)
+    # By number, from cluster version 14 on (`history.marks`).
+    branch_marks: Table[int, Mark] = field(default_factory=Table)
     # The newest backup to each recovery key, by its set id; to any passphrase, by an empty one.
     backups: Table[str, BackupRecord] = field(default_factory=Table)
     mounts: CountedTable[str, MountRecord] = field(

@@ -133,6 +133,8 @@ class _HistoryCauseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_HistoryC
     """A survivor continued alone."""
     LOSS_ACCEPTED: _HistoryCause.ValueType  # 3
     """A voter that had lost its disk voted without catching up (`accept-loss`)."""
+    HISTORY_KEPT: _HistoryCause.ValueType  # 4
+    """Nodes that had been given up went on after all (`keep-history`). LOSS_ACCEPTED until every node runs 0.6.0."""
 
 class HistoryCause(_HistoryCause, metaclass=_HistoryCauseEnumTypeWrapper): ...
 
@@ -143,6 +145,8 @@ CONTINUED_ALONE: HistoryCause.ValueType  # 2
 """A survivor continued alone."""
 LOSS_ACCEPTED: HistoryCause.ValueType  # 3
 """A voter that had lost its disk voted without catching up (`accept-loss`)."""
+HISTORY_KEPT: HistoryCause.ValueType  # 4
+"""Nodes that had been given up went on after all (`keep-history`). LOSS_ACCEPTED until every node runs 0.6.0."""
 Global___HistoryCause: _TypeAlias = HistoryCause  # noqa: Y015
 
 class _FindingSeverity:
@@ -1730,6 +1734,7 @@ class BackupHeader(_message.Message):
     POSITION_FIELD_NUMBER: _builtins.int
     IS_EXTRA_FIELD_NUMBER: _builtins.int
     HISTORY_START_FIELD_NUMBER: _builtins.int
+    MARKS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     node_id: _builtins.str
     revision: _builtins.int
@@ -1756,6 +1761,10 @@ class BackupHeader(_message.Message):
     def history_start(self) -> Global___History:
         """How `history` began; absent for a cluster's first history, in segments, and before 0.5.0."""
 
+    @_builtins.property
+    def marks(self) -> _containers.RepeatedCompositeFieldContainer[Global___BranchMark]:
+        """The newest marks in the writer's ledger, oldest first; absent until every node runs 0.6.0."""
+
     def __init__(
         self,
         *,
@@ -1773,16 +1782,66 @@ class BackupHeader(_message.Message):
         position: Global___LedgerPosition | None = ...,
         is_extra: _builtins.bool = ...,
         history_start: Global___History | None = ...,
+        marks: _abc.Iterable[Global___BranchMark] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "history_start", b"history_start", "key", b"key", "passphrase", b"passphrase", "position", b"position", "recovery_set_id", b"recovery_set_id"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_epoch", b"active_epoch", "cluster_id", b"cluster_id", "create_time", b"create_time", "has_secret", b"has_secret", "history", b"history", "history_start", b"history_start", "is_extra", b"is_extra", "key", b"key", "key_count", b"key_count", "node_id", b"node_id", "passphrase", b"passphrase", "position", b"position", "recovery_set_id", b"recovery_set_id", "revision", b"revision", "sealed_file_key", b"sealed_file_key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_epoch", b"active_epoch", "cluster_id", b"cluster_id", "create_time", b"create_time", "has_secret", b"has_secret", "history", b"history", "history_start", b"history_start", "is_extra", b"is_extra", "key", b"key", "key_count", b"key_count", "marks", b"marks", "node_id", b"node_id", "passphrase", b"passphrase", "position", b"position", "recovery_set_id", b"recovery_set_id", "revision", b"revision", "sealed_file_key", b"sealed_file_key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_key: _TypeAlias = _typing.Literal["recovery_set_id", "passphrase"]  # noqa: Y015
     _WhichOneofArgType_key: _TypeAlias = _typing.Literal["key", b"key"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_key) -> _WhichOneofReturnType_key | None: ...
 
 Global___BackupHeader: _TypeAlias = BackupHeader  # noqa: Y015
+
+@_typing.final
+class BranchMark(_message.Message):
+    """A random id in the ledger, which tells the files of a cluster from those of its clone (see qkms.branches)."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NUMBER_FIELD_NUMBER: _builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    IS_FORK_FIELD_NUMBER: _builtins.int
+    ENTRY_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    RECENT_REVISION_FIELD_NUMBER: _builtins.int
+    RECENT_MS_FIELD_NUMBER: _builtins.int
+    TIME_MS_FIELD_NUMBER: _builtins.int
+    number: _builtins.int
+    """Counts the marks of a history, from 1."""
+    id: _builtins.bytes
+    is_fork: _builtins.bool
+    """Whether a node made it because it found another branch, and not because it started."""
+    entry: _builtins.int
+    """The last log entry before the mark."""
+    revision: _builtins.int
+    """The last revision before the mark."""
+    recent_revision: _builtins.int
+    """The revisions from this one up to the mark were made between `recent_ms` and `time_ms`."""
+    recent_ms: _builtins.int
+    """In milliseconds since 1970, by the ledger's time."""
+    time_ms: _builtins.int
+    """The ledger's time at the mark."""
+    def __init__(
+        self,
+        *,
+        number: _builtins.int = ...,
+        id: _builtins.bytes = ...,
+        is_fork: _builtins.bool = ...,
+        entry: _builtins.int = ...,
+        revision: _builtins.int = ...,
+        recent_revision: _builtins.int = ...,
+        recent_ms: _builtins.int = ...,
+        time_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["entry", b"entry", "id", b"id", "is_fork", b"is_fork", "number", b"number", "recent_ms", b"recent_ms", "recent_revision", b"recent_revision", "revision", b"revision", "time_ms", b"time_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BranchMark: _TypeAlias = BranchMark  # noqa: Y015
 
 @_typing.final
 class LedgerPosition(_message.Message):

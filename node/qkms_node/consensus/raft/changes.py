@@ -59,6 +59,7 @@ class Changes:
         self._told = LoggedConfiguration(0, 0, NOBODY)  # the newest configuration received from a peer
         self._announced_version = 0
         self._passed_on: LoggedConfiguration | None = None
+        self._at_start: LoggedConfiguration | None = None
         self._seen = (-1, -1, -1, False, False)
         self._takes_part = False
 
@@ -80,6 +81,10 @@ class Changes:
                 self._announce_to(peer)
         # A member stays in until its removal is committed, so that it can learn of it.
         everyone = log.members_since(core.commit_index)
+        self._at_start = self._at_start or log.newest
+        if log.newest == self._at_start and set(log.newest.configuration.members) == {core.id} and not is_newcomer:
+            # A survivor must not meet the members that it has given up. Their leader would overwrite its log.
+            everyone = dict(log.newest.configuration.members)
         self._leading.set_followers(sorted(peer for peer in everyone if peer != core.id))
         known = self._told.configuration.members if self._told.is_newer_than(log.newest) else {}
         admitted = {**known, **everyone} or self._seeds

@@ -1,6 +1,6 @@
-"""The command that records a backup."""
+"""The commands that record a backup, and that tell its files from those of a clone."""
 
-from qkms_node.ledger.command import ClientCommand
+from qkms_node.ledger.command import ClientCommand, Command
 from qkms_node.ledger.facts import Facts, Restore, Room, Safeguard
 
 
@@ -17,3 +17,16 @@ class ReportBackup(ClientCommand, frozen=True, tag="report_backup"):
         return {"recovery_set": self.recovery_set, "sha256": self.sha256.hex()}
 
     FACTS = Facts(since=8, room=Room.NONE, restore=Restore.LISTED, safeguard=Safeguard.NONE, detail=_select_detail)
+
+
+class MarkBranch(Command, frozen=True, tag="mark_branch"):
+    """Adds a random mark, which a clone of this ledger will lack (`qkms.branches`).
+
+    The mark dates the changes from `since_ms` on, which is when its node started.
+    """
+
+    mark_id: bytes
+    is_fork: bool
+    since_ms: int
+
+    FACTS = Facts(since=14, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())

@@ -18,7 +18,7 @@ class StartHistory(Mutation, frozen=True, tag="start_history"):
     """
 
     node_id: str
-    cause: HistoryCause
+    cause: Annotated[HistoryCause, Since(14, when=lambda cause: cause is HistoryCause.HISTORY_KEPT)]
     now_ms: int
     doubtful: Annotated[tuple[tuple[str, int], ...] | UnsetType, Since(12)] = UNSET
     base: Annotated[tuple[int, int] | UnsetType, Since(13)] = UNSET

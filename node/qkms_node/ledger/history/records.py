@@ -11,6 +11,7 @@ class HistoryCause(IntEnum):
     BACKUP_RESTORED = 1
     CONTINUED_ALONE = 2
     LOSS_ACCEPTED = 3
+    HISTORY_KEPT = 4
 
 
 class HistoryRecord(Record, frozen=True):

@@ -56,6 +56,7 @@ def start_history(state: State, cause: HistoryCause, now_ms: int, base_revision:
     state.histories[history_id] = HistoryRecord(history_id, cause, now_ms, base_revision, base_ms, first_version)
     state.revision = history_id - 1
     state.forget_events()
+    state.branch_marks.clear()
     mark_used(state)  # the lost machines know the roots, and the lost history may have exposed them
     # The cluster may have been lost before anybody had read a published version.
     for key_id in sorted(key.key_id for key in state.keys.values() if key.staged):

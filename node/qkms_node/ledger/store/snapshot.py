@@ -15,6 +15,7 @@ from typing import Annotated, Any
 
 import msgspec
 
+from qkms.branches import Mark
 from qkms_node.ledger.access.records import (
     AnchorRecord,
     AuditKeyRecord,
@@ -118,6 +119,7 @@ TABLES: dict[str, tuple[Any, Any]] = {
     "rewinds": (str, RewindRecord),
     "compromises": (str, VersionRecord),
     "partner_keys": (str, tuple[str, int]),
+    "branch_marks": (int, Mark),
 }
 
 

@@ -1,25 +1,30 @@
 """Copies the audit records of mutations to the backup folder, within about a second.
 
 After the loss of every node, a restore needs them to destroy and revoke again what the backup brings back. Each
-node writes its own files, `audit/CLUSTER@HISTORY@RECOVERY_SET@NODE@FIRST-LAST.jsonl`, so nodes that share the
+node writes its own files, which `qkms.fs.places` names after it and its branch. So nodes that share the
 folder need no lock, and their files overlap. A sealed node and one without a quorum copy what they have.
 The copy needs no recovery key, so it goes on after one was removed: the earlier backups still need it.
 """
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 from itertools import groupby, islice
 from pathlib import Path
 
 import structlog
 
-from qkms.audit import AuditBroken, Head, fields_of, follow, head_of
+from qkms.audit import AuditBroken, Head, follow, head_of
+from qkms.branches import Branch, Place
 from qkms.fs import lookup
 from qkms.fs.parts import Part
+from qkms.fs.places import label_audit_copy, place_audit_copy, read_last_record
 from qkms_node.audit.segments import segments
 from qkms_node.config.node import Config
+from qkms_node.ledger.history.marks import read_branch
 from qkms_node.service.audit.anchoring import FOLDER
 from qkms_node.service.audit.reader import Window, mutation_lines
+from qkms_node.service.backups.branching import Branching
 from qkms_node.service.backups.folder import BackupFolder
 from qkms_node.service.backups.part_folder import PartFolder
 from qkms_node.service.backups.series import Series, find_latest_series
@@ -32,7 +37,6 @@ PERIOD_S = 1.0
 FILE_RECORDS = 2_000
 """A file with so many records is not joined with others, so that retention can delete it."""
 LINES_AT_ONCE = 10_000
-_TAIL_BYTES = 16 * 1024
 _LASTING = (b'"method":"compromise_version"', b'"method":"revoke_certificates"')
 """Retention keeps the files with these records. The backups of other histories do not expire, and lack them.
 Revocations of tokens and grants are left out, because they may be in every file."""
@@ -41,7 +45,8 @@ Revocations of tokens and grants are left out, because they may be in every file
 class AuditCopy:
     """This node's copy. `failure`: why it cannot be written; empty if it can."""
 
-    def __init__(self, config: Config, backups: BackupFolder, store: LedgerStore) -> None:
+    def __init__(self, config: Config, backups: BackupFolder, branching: Branching, store: LedgerStore) -> None:
+        self._branching = branching
         self._cluster_id = config.cluster.id
         self._node_id = config.node.id
         self._spool = config.node.data_dir / FOLDER
@@ -57,28 +62,43 @@ class AuditCopy:
     async def run(self) -> None:
         """Runs forever."""
         while True:
-            await self.flush()
+            window = self._read_window()
+            await self._branching.wait_for_mark()
+            await self._copy(window)
             await asyncio.sleep(PERIOD_S)
 
     async def flush(self) -> None:
         """Copies the new records, or sets `failure`."""
+        await self._copy(self._read_window())
+
+    async def _copy(self, window: tuple[Series, Window] | None) -> None:
         async with self._copying:
             failure = ""
             try:
-                await self._step()
+                with self._store.view() as state:
+                    history = state.history_id
+                    branch = read_branch(state)
+                if window is not None and window[0].history == history:  # another history has other marks
+                    series, records = window
+                    self._copied = series, await run_detached(self._write, series, branch, records)
             except OSError as error:
                 failure = f"the audit log is not copied: {self._backups.describe_failure(error)}"
             if failure and failure != self.failure:
                 log.error("backup.audit_not_copied", reason=failure)
             self.failure = failure
 
-    def compact(self, own: set[Series], now_s: float) -> None:
+    def compact(self, own: set[Series], now_s: float, *, is_forked: bool) -> None:
         """Joins this node's small files of these series. Blocks; raises OSError."""
-        if self._copied is not None:
-            stems = {self._name_own(series) for series in own}
-            self._parts.compact(stems.__contains__, self._name_own(self._copied[0]), FILE_RECORDS, now_s)
+        prefixes = tuple(f"{self._name_own(series)}@" for series in own)
 
-    def delete_before(self, revision: int, own: set[Series]) -> None:
+        def is_own(stem: str) -> bool:
+            return self._parts.has_written(stem) if is_forked else f"{stem}@".startswith(prefixes)
+
+        if self._copied is not None:
+            growing = self._name_own(self._copied[0]) + label_audit_copy(self._branching.own.marks)
+            self._parts.compact(is_own, growing, FILE_RECORDS, now_s)
+
+    def delete_before(self, revision: int, own: set[Series], may_delete: Callable[[Place], bool]) -> None:
         """Deletes the files of these series, by any node, that end before `revision` and have nothing lasting.
 
         Blocks; raises OSError.
@@ -86,7 +106,8 @@ class AuditCopy:
         for series in own:
             for path in set(lookup.list_folder(self._parts.path, f"{self._name(series)}@*.jsonl")) - self._lasting:
                 with suppress(FileNotFoundError):
-                    if not 0 < _read_last(path, "revision") < revision:
+                    place = place_audit_copy(path)
+                    if not (0 < place.revision < revision and may_delete(place)):
                         continue
                     if any(map(path.read_bytes().__contains__, _LASTING)):
                         self._lasting.add(path)
@@ -94,18 +115,19 @@ class AuditCopy:
                         path.unlink()
         self._parts.delete_abandoned()
 
-    async def _step(self) -> None:
+    def _read_window(self) -> tuple[Series, Window] | None:
+        """Returns the newest records of the ledger; None if there is nothing to copy."""
         with self._store.view() as state:
             series = find_latest_series(state)
             if not series.recovery_set or self._copied == (series, state.audit_length):
-                return
+                return None
             base = Head(state.audit_length - len(state.audit), state.audit_base)
-            window = Window(base, list(state.audit), Head(state.audit_length, state.audit_head))
-        self._copied = series, await run_detached(self._write, self._name_own(series), window)
+            return series, Window(base, list(state.audit), Head(state.audit_length, state.audit_head))
 
-    def _write(self, stem: str, window: Window) -> int:
+    def _write(self, series: Series, branch: Branch, window: Window) -> int:
         """Writes the records that the files lack, and returns the number of the last one."""
-        last = self._find_end(stem) or window.base.length
+        stem = self._name_own(series) + label_audit_copy(branch.marks)
+        last = self._find_end(self._name_own(series), branch) or window.base.length
         lines = islice(mutation_lines(self._spool, last, window), LINES_AT_ONCE)
         # Records that this node skipped with a snapshot leave a gap, and a new file begins after it.
         for _, pairs in groupby(enumerate(lines), lambda pair: pair[1].number - pair[0]):
@@ -114,15 +136,17 @@ class AuditCopy:
             self._written = self._parts.write(stem, run[0].number, last, [b"".join(x.text + b"\n" for x in run)])
         return last
 
-    def _find_end(self, stem: str) -> int:
+    def _find_end(self, name: str, branch: Branch) -> int:
         """Looks each time, because another program may have moved the files."""
-        own = (part for part in self._parts.list_parts() if part.stem == stem)
+        own = [part for part in self._parts.list_parts() if f"{part.stem}@".startswith(f"{name}@")]
+        if self._written is not None and self._written in own:
+            return self._written.last
         for part in sorted(own, key=lambda part: -part.last):
             with suppress(FileNotFoundError):
-                if part == self._written or _is_intact(part):
+                if branch.has(place_audit_copy(part.path)) and _is_intact(part):
                     return part.last
-        appended = segments(self._parts.path, stem)  # by release 0.4.0 or earlier
-        return max((_read_last(path, "n") for path in appended[-2:]), default=0)
+        appended = segments(self._parts.path, name)  # by release 0.4.0 or earlier
+        return max((read_last_record(path, "n")[0] for path in appended[-2:]), default=0)
 
     def _name(self, series: Series) -> str:
         return f"{self._cluster_id}@{series.history}@{series.recovery_set}"
@@ -142,14 +166,3 @@ def _is_intact(part: Part) -> bool:
     except AuditBroken:
         return False
     return head.length == part.last
-
-
-def _read_last(path: Path, field: str) -> int:
-    """Returns a number from the last complete record of a file; 0 if it cannot be read."""
-    with path.open("rb") as file:
-        file.seek(max(0, path.stat().st_size - _TAIL_BYTES))
-        lines = file.read().split(b"\n")
-    try:
-        return int(fields_of(lines[-2])[field])
-    except (ValueError, KeyError, TypeError, IndexError, OverflowError):
-        return 0

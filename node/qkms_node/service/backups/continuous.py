@@ -10,9 +10,11 @@ from collections.abc import Callable
 
 import structlog
 
+from qkms.branches import Branch
 from qkms.positions import Position
 from qkms_node.errors import QkmsError
-from qkms_node.service.backups.buffer import FrameBuffer
+from qkms_node.service.backups.branching import Branching
+from qkms_node.service.backups.buffer import FrameBuffer, Waiting
 from qkms_node.service.backups.segment_folder import OpenSegment, SegmentFolder
 from qkms_node.service.backups.series import Lineage, read_lineage
 from qkms_node.service.cluster.backup import Backup
@@ -35,6 +37,7 @@ class ContinuousBackup:
     def __init__(
         self,
         folder: SegmentFolder,
+        branching: Branching,
         store: LedgerStore,
         roots: RootStore,
         backup: Backup,
@@ -42,6 +45,8 @@ class ContinuousBackup:
         clock_s: Callable[[], float],
     ) -> None:
         self._folder = folder
+        self._branching = branching
+        self._branch = Branch(())
         self._store = store
         self._roots = roots
         self._backup = backup
@@ -89,7 +94,9 @@ class ContinuousBackup:
         while True:
             await self._is_cut.wait()
             self._is_cut.clear()
-            await self._write_waiting()
+            held = len(self._buffer.waiting)
+            is_marked = await self._branching.wait_for_mark()
+            await self._write_waiting(None if is_marked else held)
 
     async def flush(self) -> None:
         """Writes the changes up to now, or sets `failure`."""
@@ -118,11 +125,17 @@ class ContinuousBackup:
             self._open = None
         self._is_cut.set()
 
-    async def _write_waiting(self) -> None:
+    async def _write_waiting(self, limit: int | None = None) -> None:
+        """Writes the waiting frames, or only the oldest `limit` of them."""
         async with self._writing:
+            if (branch := self._branching.own) != self._branch:
+                # A header must have every mark of its frames, and files that seemed to be ours may not be.
+                self._branch = branch
+                self._open = None
+                self._reach = None
             failure = ""
             try:
-                await self._append()
+                await self._append(list(self._buffer.waiting)[:limit])
                 if self._buffer.unwritten_since_s is not None and self._buffer.lineage.series.recovery_set:
                     await self._confirm()
             except OSError as error:
@@ -132,9 +145,9 @@ class ContinuousBackup:
                 log.error("backup.failed", reason=failure)
             self._error = failure
 
-    async def _append(self) -> None:
+    async def _append(self, frames: list[Waiting]) -> None:
         buffer, self._refusal = self._buffer, ""
-        if not buffer.waiting:
+        if not frames:
             return
         start = buffer.start
         try:
@@ -144,7 +157,7 @@ class ContinuousBackup:
             return
         if opened is None:
             return
-        if not await run_detached(self._folder.write, opened, list(buffer.waiting)):
+        if not await run_detached(self._folder.write, opened, frames):
             self._reach = None
         self._open = opened
         buffer.drop_frames(opened.end)
@@ -171,7 +184,10 @@ class ContinuousBackup:
 
     async def _measure_folder(self) -> bool:
         lineage, start = self._buffer.lineage, self._buffer.start
-        reach = await run_detached(self._folder.find_reach, lineage)
+        branch = self._branching.own
+        reach = await run_detached(self._folder.find_reach, lineage, branch)
+        if branch != self._branching.own:
+            return await self._measure_folder()
         self._reach = None if reach is None else (lineage, reach)
         if reach is not None and lineage == self._buffer.lineage:
             self._buffer.confirm(reach)

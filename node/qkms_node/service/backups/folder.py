@@ -15,10 +15,12 @@ from pathlib import Path
 
 from google.protobuf.message import DecodeError
 
+from qkms.branches import Branch, Place
 from qkms.crypto.backup import MAGIC, MAX_HEADER_BYTES, read_preamble
 from qkms.errors import BackupRejected
 from qkms.fs import lookup
 from qkms.fs.atomic import Stamp, stamp, sync_folder, write_durably
+from qkms.fs.places import place_backup
 from qkms.fs.segment_files import decode_position
 from qkms.pki.backup_signature import locate_signature, read_signature, verify_content
 from qkms.positions import Position
@@ -49,6 +51,7 @@ class Stored:
     lineage: Lineage = field(compare=False)
     position: Position | None = field(compare=False)
     is_extra: bool
+    place: Place = field(default=Place((), 0, 0), compare=False)
 
 
 class BackupFolder:
@@ -72,10 +75,19 @@ class BackupFolder:
         """Says what failed, and what to do. Does not block."""
         return describe_failure(error, self.path, "[backup] dir")
 
+    def list_paths(self) -> list[Path]:
+        """Returns the files that are named like backups of this cluster."""
+        self.require_identity()
+        return [path for path in self.path.iterdir() if path.match(f"{self._cluster_id}-*Z-r*.backup")]
+
+    def read_place(self, path: Path) -> tuple[Series, Place] | None:
+        """Returns where a backup ends; None if its header cannot be read."""
+        stored = self._read(path, is_strict=False)
+        return None if stored is None else (stored.lineage.series, stored.place)
+
     def list_backups(self, *, is_strict: bool = False) -> list[Stored]:
         """Returns the backups, newest first. One that cannot be read is left out, or raises if `is_strict`."""
-        self.require_identity()
-        paths = [path for path in self.path.iterdir() if path.match(f"{self._cluster_id}-*Z-r*.backup")]
+        paths = self.list_paths()
         self._checked = {path: known for path in paths if (known := self._checked.get(path))}
         return sorted(filter(None, (self._read(path, is_strict) for path in paths)), reverse=True)
 
@@ -119,6 +131,8 @@ class BackupFolder:
     def write(self, header: pb.BackupHeader, pieces: Iterable[bytes], sign: Callable[[], bytes]) -> Stored:
         """Stores a backup and its signature. After an error, nothing of them remains."""
         stored, partial = self._describe(header), self._partial
+        if forks := Branch(stored.place.marks).forks:  # the clone has a node with the same id
+            partial = partial.with_suffix(f".{forks[-1].id.hex()}.partial")
         self.require_identity()
         try:
             partial.unlink(missing_ok=True)
@@ -131,6 +145,10 @@ class BackupFolder:
             write_durably(locate_signature(partial), sign())
             if not _matches_signature(partial):
                 raise OSError(errno.EIO, "the backup does not read back as it was written")
+            if (
+                namesake := self._read(stored.path, is_strict=False)
+            ) and namesake.place.marks != stored.place.marks:
+                raise FileExistsError(errno.EEXIST, "another backup was made in the same second", str(stored.path))
             partial.rename(stored.path)
             locate_signature(partial).rename(locate_signature(stored.path))
             sync_folder(self.path)
@@ -184,7 +202,15 @@ class BackupFolder:
         name = f"{header.cluster_id}-{made.ToDatetime():%Y%m%dT%H%M%SZ}-r{header.revision}-{header.node_id}.backup"
         lineage = Lineage(Series(header.history, header.recovery_set_id), header.active_epoch)
         position = decode_position(header.position) if header.HasField("position") else None
-        return Stored(header.revision, made.ToMilliseconds(), self.path / name, lineage, position, header.is_extra)
+        return Stored(
+            header.revision,
+            made.ToMilliseconds(),
+            self.path / name,
+            lineage,
+            position,
+            header.is_extra,
+            place_backup(header),
+        )
 
 
 def stamp_reading(*paths: Path) -> tuple[Stamp, int]:

@@ -41,6 +41,7 @@ class PartFolder:
         self._measure_header = measure_header
         self._seen_s: dict[Part, float] = {}
         self._damaged: set[Part] = set()
+        self._written_stems: set[str] = set()
 
     def list_parts(self) -> list[Part]:
         """Returns the parts of all logs."""
@@ -54,6 +55,7 @@ class PartFolder:
             self.path.mkdir(mode=0o700, exist_ok=True)
             sync_folder(self._backups.path)
         part = name_part(self.path, stem, first, last, self._suffix)
+        self._written_stems.add(stem)
         temporary = self.path / f".{part.path.name}.partial"
         temporary.unlink(missing_ok=True)
         try:
@@ -71,6 +73,10 @@ class PartFolder:
         sync_folder(self.path)
         self._backups.require_identity()  # the disk may have left meanwhile
         return part
+
+    def has_written(self, stem: str) -> bool:
+        """Whether this process has written to a log. A clone's node has the same id, so names do not tell."""
+        return stem in self._written_stems
 
     def compact(self, is_own: Callable[[str], bool], growing: str, full_span: int, now_s: float) -> None:
         """Joins and deletes parts of the logs whose stem `is_own`. Only the log `growing` gets further parts.

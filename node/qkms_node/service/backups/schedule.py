@@ -3,7 +3,7 @@
 Each node decides by what it sees in its folder. So nodes that share a folder make one backup between them, nodes
 with their own folders make one each, and a restart changes nothing. If two race, there is one backup more.
 An extra backup is due when segments cannot continue the last one: after a gap, or under a new root. One is also
-due when a later history appears in the folder, such as a rehearsal's: it shows a restore that this one went on.
+due when a later history or a clone's branch appears in the folder: it shows a restore that this cluster went on.
 """
 
 import asyncio
@@ -15,11 +15,13 @@ from typing import Any
 
 import structlog
 
+from qkms.branches import Place
 from qkms_node.config.backup import BackupSection
 from qkms_node.config.node import Config
 from qkms_node.errors import QkmsError
 from qkms_node.pki.tls_files import TlsFilesInvalid
 from qkms_node.service.backups.audit_copy import AuditCopy
+from qkms_node.service.backups.branching import Branching
 from qkms_node.service.backups.continuous import ContinuousBackup
 from qkms_node.service.backups.folder import BackupFolder, Stored
 from qkms_node.service.backups.retention import list_expired
@@ -30,6 +32,7 @@ from qkms_node.service.cluster.members import Members
 from qkms_node.service.detached import run_detached
 from qkms_node.service.folder_identity import FolderUnknown
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
+from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
 
@@ -61,6 +64,7 @@ class BackupSchedule:
         store: LedgerStore,
         roots: RootStore,
         freshness: Freshness,
+        proposer: Proposer,
         backup: Backup,
         now_ms: Callable[[], int],
         clock_s: Callable[[], float],
@@ -76,9 +80,12 @@ class BackupSchedule:
         self._backup = backup
         self._now_ms = now_ms
         self._folder = BackupFolder(section.dir, config.cluster.id, config.node)
-        self._audit = AuditCopy(config, self._folder, store)
         self._segments = SegmentFolder(self._folder, config.cluster.id, config.node.id)
-        self.continuous = ContinuousBackup(self._segments, store, roots, backup, self.interval_ms / 1000, clock_s)
+        self.branching = Branching(self._folder, self._segments, store, freshness, proposer, now_ms)
+        self._audit = AuditCopy(config, self._folder, self.branching, store)
+        self.continuous = ContinuousBackup(
+            self._segments, self.branching, store, roots, backup, self.interval_ms / 1000, clock_s
+        )
         self._clock_s = clock_s
         self._last_extra: tuple[Lineage | None, float] = None, 0.0
         self._unreported: Capture | None = None
@@ -96,6 +103,7 @@ class BackupSchedule:
         """Returns the loops to run until the node stops, by name."""
         loops = {"backups": self._run, "frames": self.continuous.cut, "segments": self.continuous.write}
         loops["backup folder"] = self._tidy
+        loops["branch mark"] = self.branching.mark_start
         return loops | ({"audit copy": self._audit.run} if self._section.copy_audit else {})
 
     async def flush(self, limit_s: float) -> None:
@@ -128,8 +136,12 @@ class BackupSchedule:
                     log.warning("backup.folder_shared", history=newest, folder=str(self._section.dir))
                     self._rival = newest
                     self._store.wake()
+                await self.branching.survey(with_new_files=False)
+                is_forked = bool(self.branching.list_others())
                 for files in (self._segments, self._audit):
-                    await run_detached(files.compact, own, self._clock_s())
+                    await run_detached(partial(files.compact, own, self._clock_s(), is_forked=is_forked))
+            except QkmsError as error:  # only the quorum knows whose files these are
+                log.info("backup.folder_not_compared", code=error.code)
             except OSError as error:
                 failure = f"the backup folder is not compacted: {self._folder.describe_failure(error)}"
             if failure and failure != self._unjoined:
@@ -150,7 +162,7 @@ class BackupSchedule:
                 failure = f"no backup is made, because it cannot be signed: {error}"
             except OSError as error:
                 failure = f"backups fail: {self._folder.describe_failure(error)}"
-                if not isinstance(error, FileNotFoundError | PermissionError | FolderUnknown):
+                if not isinstance(error, FileNotFoundError | FileExistsError | PermissionError | FolderUnknown):
                     pause_s = min(POLL_S, self.interval_ms / 1000)
             except Exception:
                 self._failure = "backups fail with an internal error; see the log of this node"
@@ -169,6 +181,7 @@ class BackupSchedule:
             return min(left_s, POLL_S)
         await asyncio.sleep(self._find_rank() * STAGGER_S)
         await self._freshness.ensure(LINEARIZABLE)
+        await self.branching.wait_for_mark()
         if self._read_series() != series:
             return 0
         if not series.recovery_set:
@@ -182,6 +195,7 @@ class BackupSchedule:
         made = await self._make(is_extra=regular_s > 0)
         self._outlived = rival
         try:
+            await self.branching.survey(with_new_files=True)
             await run_detached(self._delete_old, made)
         except OSError as error:
             self._undeleted = f"old backups are not deleted: {error.filename}: {error.strerror}"
@@ -203,13 +217,20 @@ class BackupSchedule:
     async def _find_time_left(self, series: Series) -> tuple[float, float]:
         """Returns the seconds until a regular backup is due, and until an extra one is."""
         now_ms = self._now_ms()
+        branch = self.branching.own
+
+        def is_own(each: Stored) -> bool:
+            return each.lineage.series == series and branch.has(each.place)
+
+        def is_after_fork(each: Stored) -> bool:
+            return is_own(each) and branch.forks[-1] in each.place.marks
 
         def is_recent(each: Stored) -> bool:
-            is_regular = each.lineage.series == series and not each.is_extra
+            is_regular = is_own(each) and not each.is_extra
             return is_regular and -CLOCK_SKEW_MS < now_ms - each.create_ms < self.interval_ms
 
         def is_after_rival(each: Stored) -> bool:  # the id of a history is its start, in microseconds
-            return each.lineage.series == series and each.create_ms * 1000 > self._rival
+            return is_own(each) and each.create_ms * 1000 > self._rival
 
         newest = await run_detached(next, self._folder.list_intact(is_recent), None)
         if newest is None:
@@ -217,6 +238,8 @@ class BackupSchedule:
         regular_s = (newest.create_ms + self.interval_ms - now_ms) / 1000
         has_rival = self._rival > max(series.history, self._outlived)
         if has_rival and await run_detached(next, self._folder.list_intact(is_after_rival), None) is None:
+            return regular_s, 0
+        if branch.forks and await run_detached(next, self._folder.list_intact(is_after_fork), None) is None:
             return regular_s, 0
         if not await self.continuous.find_gap():
             return regular_s, regular_s
@@ -249,26 +272,39 @@ class BackupSchedule:
         """Deletes old backups, and the segments and audit records before the oldest that stays. Blocks."""
         with self._store.view() as state:
             own = list_own_series(state)
-        backups = [each for each in self._folder.list_backups() if each.lineage.series in own]
-        for each in list(list_expired(backups, made, self._section.keep, self._folder.is_intact)):
-            self._folder.delete(each)
-            log.info("backup.deleted", file=str(each.path))
+        branch = self.branching.own
+        others = self.branching.list_others()
+
+        def may_delete(place: Place) -> bool:
+            return branch.has(place) and not any(other.has(place) for other in others)
+
+        def is_own(each: Stored) -> bool:
+            return each.lineage.series in own and branch.has(each.place)
+
+        backups = [each for each in self._folder.list_backups() if is_own(each)]
+        expired = list(list_expired(backups, made, self._section.keep, self._folder.is_intact))
+        for each in expired:
+            if may_delete(each.place):
+                self._folder.delete(each)
+                log.info("backup.deleted", file=str(each.path))
         self._folder.delete_abandoned()
         # A backup that cannot be read now may be the oldest, and still needs its segments.
-        backups = [each for each in self._folder.list_backups(is_strict=True) if each.lineage.series in own]
+        backups = [
+            each for each in self._folder.list_backups(is_strict=True) if is_own(each) and each not in expired
+        ]
         if backups:
-            self._segments.delete_before(min(backups), own)
-            self._audit.delete_before(min(backups).revision, own)
+            self._segments.delete_before(min(backups), own, may_delete)
+            self._audit.delete_before(min(backups).revision, own, may_delete)
 
-    async def _pause(self, series: Series, news: tuple[int, int], seconds: float) -> None:
+    async def _pause(self, series: Series, news: object, seconds: float) -> None:
         await self._store.wait_for(
             lambda state: (read_series(state), self._read_news()) != (series, news), seconds
         )
         if self._read_series() != series:
             self._failure, self._delayed_ms = "", 0  # its reason may be gone, and a large backup takes a while
 
-    def _read_news(self) -> tuple[int, int]:
-        return self.continuous.gaps, self._rival
+    def _read_news(self) -> object:
+        return self.continuous.gaps, self._rival, self.branching.own.forks
 
     def _read_series(self) -> Series:
         with self._store.view() as state:

@@ -2,18 +2,20 @@
 
 import sys
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import chain
 from pathlib import Path
 
 import structlog
 
+from qkms.branches import Branch, Place
 from qkms.crypto import segment
 from qkms.crypto.segment import FrameCipher
 from qkms.errors import BackupRejected
 from qkms.fs import lookup
 from qkms.fs.parts import Part
+from qkms.fs.places import place_segment
 from qkms.fs.segment_files import (
     FOLDER,
     SUFFIX,
@@ -81,53 +83,69 @@ class SegmentFolder:
         self._fresh = fresh | {self._written.path: (time.monotonic(), [(frames[0].frame.start, opened.end)])}
         return before is None or lookup.exists(before.path)
 
-    def compact(self, own: set[Series], now_s: float) -> None:
+    def compact(self, own: set[Series], now_s: float, *, is_forked: bool) -> None:
         """Joins this node's small files of these series. A segment that has ended becomes one file."""
         prefixes = tuple(f"{self._cluster_id}@{series.history}@{series.recovery_set}@" for series in own)
 
         def is_own(stem: str) -> bool:
+            if is_forked:
+                return self._parts.has_written(stem)
             return stem.startswith(prefixes) and stem.split("@")[-2] == self._node_id
 
         self._parts.compact(is_own, self._written.stem if self._written else "", sys.maxsize, now_s)
 
+    def list_paths(self) -> list[Path]:
+        """Returns the files of all histories."""
+        return list_paths(self.path, self._cluster_id)
+
+    def read_place(self, path: Path) -> tuple[Series, Place] | None:
+        """Returns where a file ends; None if it is damaged or gone."""
+        for found in _read_all([path]):
+            return Series(found.header.history, found.header.recovery_set_id), place_segment(found)
+        return None
+
     def find_newest_history(self) -> int:
         """Returns the highest id of a history that has segments here."""
-        ids = (path.name.split("@")[1] for path in list_paths(self.path, self._cluster_id))
+        ids = (path.name.split("@")[1] for path in self.list_paths())
         return max((int(each) for each in ids if each.isdecimal()), default=0)
 
-    def find_reach(self, lineage: Lineage) -> Position | None:
-        """Returns how far a restore of a lineage's newest backup would reach; None without such a backup."""
-        backups = self._backups.list_intact(lambda each: each.lineage == lineage and each.position is not None)
+    def find_reach(self, lineage: Lineage, branch: Branch) -> Position | None:
+        """Returns how far a restore of this branch would reach; None if it has no backup of this lineage."""
+        backups = self._backups.list_intact(
+            lambda each: each.lineage == lineage and each.position is not None and branch.has(each.place)
+        )
         reach = next((each.position for each in backups), None)
         if reach is None:
             return None
         series = lineage.series
         paths = list_paths(self.path, self._cluster_id, series.history, series.recovery_set, lineage.epoch)
-        scanned = self._scanned = {path: self._scan(path, reach) for path in paths}
+        scanned = self._scanned = {path: self._scan(path, reach, branch) for path in paths}
         for start, end in sorted(span for _, spans in scanned.values() for span in spans):
             if reach.reaches(start):
                 reach = max(reach, end)
         return reach
 
-    def delete_before(self, oldest: Stored, own: set[Series]) -> None:
+    def delete_before(self, oldest: Stored, own: set[Series], may_delete: Callable[[Place], bool]) -> None:
         """Deletes the segments of these series that add nothing to a backup, and old ones without any frame."""
         for series in own:
             for path in list_paths(self.path, self._cluster_id, series.history, series.recovery_set):
                 with suppress(FileNotFoundError):
-                    if _is_obsolete(path, oldest):
+                    if _is_obsolete(path, oldest, may_delete):
                         path.unlink()
         self._parts.delete_abandoned()
 
-    def _scan(self, path: Path, after: Position) -> tuple[object, _Spans]:
+    def _scan(self, path: Path, after: Position, branch: Branch) -> tuple[object, _Spans]:
         if (fresh := self._fresh.get(path)) is not None and _is_fresh(fresh[0]):
             return fresh
-        current = stamp_reading(path), after
+        current = stamp_reading(path), after, branch
         if (known := self._scanned.get(path)) is not None and known[0] == current:
             return known
         try:
             scan = scan_segment(path, after)
         except FileNotFoundError:
             return None, []
+        if scan.segment is not None and not branch.has(place_segment(scan.segment)):
+            return current, []
         if scan.problems:
             log.warning("backup.segment_damaged", file=str(path), reason=scan.problems[0])
         return current, [(run[0].head.start, run[-1].head.end) for run in scan.runs]
@@ -154,10 +172,12 @@ def _read_all(paths: Iterable[Path]) -> Iterator[Segment]:
                 yield found
 
 
-def _is_obsolete(path: Path, oldest: Stored) -> bool:
+def _is_obsolete(path: Path, oldest: Stored, may_delete: Callable[[Place], bool]) -> bool:
     found = next(_read_all([path]), None)
     if found is None:
         return path.stat().st_mtime < min(time.time(), oldest.create_ms / 1000) - ABANDONED_S
+    if not may_delete(place_segment(found)):
+        return False
     if oldest.position is None:
         return found.last.revision < oldest.revision
     return oldest.position.reaches(found.last.end)

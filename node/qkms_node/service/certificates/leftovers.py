@@ -171,7 +171,9 @@ ACCESS: dict[str, _Access | str] = {
     **dict.fromkeys(("requests", "audit_keys", "anchors", "former_members", "cluster_versions"), _BOOKKEEPING),
     **dict.fromkeys(("unconfirmed", "rotation_due", "awaiting_qkd", "compromises", "partner_keys"), _BOOKKEEPING),
     **dict.fromkeys(("qkd_key_epochs", "link_alarms", "root_refusals", "exposures"), _BOOKKEEPING),
-    **dict.fromkeys(("restores", "restore_parts", "histories", "backups", "rewinds"), _BOOKKEEPING),
+    **dict.fromkeys(
+        ("restores", "restore_parts", "histories", "branch_marks", "backups", "rewinds"), _BOOKKEEPING
+    ),
 }
 """By table: what lists the suspects' records, or why no record in it needs to be listed."""
 

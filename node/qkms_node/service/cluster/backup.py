@@ -20,6 +20,7 @@ from qkms.crypto.backup import FILE_KEY_BYTES, encrypt_chunks, frame, preamble, 
 from qkms.crypto.kem import HybridPublicKey
 from qkms.crypto.segment import derive_branch
 from qkms.errors import CryptoError
+from qkms.fs.places import encode_marks
 from qkms.fs.segment_files import encode_position
 from qkms.net.sockets import is_own_address
 from qkms.pki.backup_signature import Signer
@@ -31,6 +32,7 @@ from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.ledger.backups.frames import read_position
 from qkms_node.ledger.backups.rules import find_last_backup_ms
 from qkms_node.ledger.commands import ExposeRoots, ReportBackup
+from qkms_node.ledger.history.marks import read_branch
 from qkms_node.ledger.history.records import HistoryRecord
 from qkms_node.ledger.keys.internal import count_keys
 from qkms_node.ledger.roots import exposure
@@ -227,6 +229,7 @@ class Backup:
             history=state.history_id,
             active_epoch=state.active_epoch,
             position=encode_position(position),
+            marks=encode_marks(read_branch(state).marks),
         )
 
     def _add_file_key(self, header: pb.BackupHeader, public: HybridPublicKey, secret: bytes) -> bytes:

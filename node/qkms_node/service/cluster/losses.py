@@ -26,11 +26,18 @@ from qkms_node.consensus.survivor import Survivor
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.history.doubtful import Doubtful, list_doubtful
 from qkms_node.ledger.history.records import HistoryCause
-from qkms_node.ledger.members.cluster_version import RECOVERY, RELEASE_0_4, RELEASE_0_5, SUPPORTED, cluster_version
+from qkms_node.ledger.members.cluster_version import (
+    RECOVERY,
+    RELEASE_0_4,
+    RELEASE_0_5,
+    RELEASE_0_6,
+    SUPPORTED,
+    cluster_version,
+)
 from qkms_node.ledger.sites.topology import get_declaration
 from qkms_node.pki.csr import node_uri
 from qkms_node.service.cluster.supersession import Supersession
-from qkms_node.service.cluster.supersession_files import Mark, is_copy, load_mark, locate_rehearsal_mark, save_mark
+from qkms_node.service.cluster.supersession_files import Mark, load_mark, save_mark
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.ledger.store import LedgerStore
@@ -41,6 +48,9 @@ _MARK = "loss-accepted"
 FOR_WITNESS = (
     "a witness cannot record the loss; unless another voter has accepted it too, run this beside one: "
     "qkms-node accept-loss --of-witness --yes"
+)
+_UNRECORDED = (
+    "this witness has accepted a loss, but no new history has begun, so version numbers may be given twice"
 )
 
 
@@ -58,7 +68,7 @@ def find_doubtful(survivor: Survivor) -> list[Doubtful]:
 def continue_alone(config: Config, survivor: Survivor) -> None:
     """Starts a history, promotes this node and removes the others. Raises NotASurvivor, DiskFault.
 
-    In a copy of the data folder this is a rehearsal, which must not stop the other nodes.
+    It does not ask whether the others still work; `failover` does.
     """
     start = _start_history(config, HistoryCause.CONTINUED_ALONE, str(uuid4()))
     doubtful = tuple((each.key_id, each.number) for each in find_doubtful(survivor))
@@ -73,8 +83,6 @@ def continue_alone(config: Config, survivor: Survivor) -> None:
         return [c.encode_command(command) for command in commands]
 
     data_dir = config.node.data_dir
-    if is_copy(data_dir):
-        store(locate_rehearsal_mark(data_dir), b"")
     survivor.continue_alone(encode)
     # This side may be one that was told to stop. Its new history is later than that claim.
     if (mark := load_mark(data_dir)) is not None:
@@ -113,20 +121,30 @@ class AcceptedLoss:
         self._freshness = freshness
         self._proposer = proposer
         self._mark = config.node.data_dir / "raft" / _MARK
+        self.reminder = ""
+        """For the status of a witness that has accepted a loss, until another voter has started the history."""
 
     async def record(self) -> None:
         """Does nothing unless a loss is still to be recorded. Raises QkmsError."""
         if (mark := self._fence.mark) is not None and mark.effect == "kept":
             await self._overtake(mark.claim.history)
         if not lookup.exists(self._mark):
+            self.reminder = ""
             return
-        await self._freshness.ensure(LINEARIZABLE)
+        if not self.reminder:
+            await self._freshness.ensure(LINEARIZABLE)
+        request_id, *times = self._mark.read_text().split(" ")
         with self._ledger.view() as state:
             version, is_witness = cluster_version(state), self._config.node.id in get_declaration(state).witnesses
+            last_start_ms = state.history.start_ms if state.history else 0
         if is_witness and version >= RELEASE_0_4:
-            log.warning("history.not_started", cluster_version=version, advice=FOR_WITNESS)
+            new_ms = int(times[0]) if times else self._mark.stat().st_mtime * 1000
+            if last_start_ms <= new_ms:
+                if not self.reminder:
+                    log.warning("history.not_started", cluster_version=version, advice=FOR_WITNESS)
+                self.reminder = _UNRECORDED
+                return
         elif version >= RECOVERY:
-            request_id, *times = self._mark.read_text().split(" ")
             start = _start_history(self._config, HistoryCause.LOSS_ACCEPTED, request_id)
             if times and version >= RELEASE_0_5:
                 start = replace(start, base=self._find_fork(*map(int, times)))
@@ -155,7 +173,10 @@ class AcceptedLoss:
         if is_due():
             await self._freshness.ensure(LINEARIZABLE)
         if is_due():
-            start = _start_history(self._config, HistoryCause.LOSS_ACCEPTED, str(uuid4()))
+            with self._ledger.view() as state:
+                has_own_cause = cluster_version(state) >= RELEASE_0_6
+            cause = HistoryCause.HISTORY_KEPT if has_own_cause else HistoryCause.LOSS_ACCEPTED
+            start = _start_history(self._config, cause, str(uuid4()))
             await self._proposer.execute(replace(start, now_ms=max(start.now_ms, history // 1000 + 1)))
 
 

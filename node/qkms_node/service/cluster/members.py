@@ -4,6 +4,8 @@ The configured list bootstraps the cluster. The first leader records it in the l
 decide on every node, and the configured list is ignored. The same holds for the sites and links.
 """
 
+from msgspec.structs import replace
+
 from qkms_node.config.node import Config
 from qkms_node.config.sections import ClusterSection, Member
 from qkms_node.ledger.members.records import MemberRecord, MemberRole
@@ -25,6 +27,8 @@ class Members:
         enrol = config.enrolment
         self.enrol_addresses = {config.node.id: enrol.address or enrol.listen if enrol else ""}
         """The enrolment listeners that this node knows, by member: only its own; empty if it has none."""
+        self.is_rehearsal = False
+        """Whether this node is a copy for a drill, whose ledger still has the addresses of production."""
         self.remembered = remembered
         self.sites = sites
         self.initial = () if config.cluster.joining else tuple(map(_record, config.cluster.members))
@@ -38,6 +42,9 @@ class Members:
 
     def of(self, state: State) -> dict[str, MemberRecord]:
         """Members by id."""
+        if self.is_rehearsal:
+            me = state.members.get(self._node_id) or _record(self._me)
+            return {self._node_id: replace(me, rpc_address=self._me.rpc_address)}
         return dict(sorted(state.members.items())) or {m.node_id: m for m in self.initial}
 
     def topology(self, state: State) -> Topology:

@@ -83,7 +83,7 @@ class Supersession(Fence):
             self._heard_s = time.monotonic()
         if not is_news or self.claim is not None:
             return
-        # A restore is for the loss of every node. If these have run throughout, it was a rehearsal or a mistake.
+        # A working quorum is replaced only on request, and a restore has no way to make that request.
         has_outlived = claim.is_restore and has_quorum and self._start_ms < claim.start_ms
         mark = Mark(claim, "outlived" if has_outlived else "stopped")
         try:

@@ -159,7 +159,12 @@ def _check_folder(folder: Path, results: list[Checked], *, is_quiet: bool) -> tu
         for place, result in enumerate(results):
             if result.file == history.backup:
                 until = history.end_time if find_segments(Path(result.file)) else None
-                results[place] = replace(result, segments_until=until, history=history)
+                described = replace(result, segments_until=until, history=history)
+                if result.history is None:
+                    results[place] = described
+                else:  # two branches continue this backup
+                    results.append(described)
+                break
     for cluster_id in ends:
         if len(current := inventory.list_current(cluster_id)) > 1:
             warn(

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import datetime
+from functools import partial
 
 from qkms_client.formats.inventory import Inventory, StoredHistory
 from qkms_client.formats.segments import format_time
@@ -13,6 +14,7 @@ _CAUSES = {
     HistoryCause.BACKUP_RESTORED: "a restore",
     HistoryCause.CONTINUED_ALONE: "continue-alone",
     HistoryCause.LOSS_ACCEPTED: "accept-loss",
+    HistoryCause.HISTORY_KEPT: "keep-history",
 }
 
 
@@ -22,6 +24,7 @@ class CheckedHistory:
 
     `is_current`: no later history has replaced it. `start` and `parent`: how and from which history it forked, if
     the folder tells. `problem`: why a restore would lack changes; empty if it would not.
+    If a clone has written to it, it is listed for each `branch`, with the `own_files` that no other one needs.
     """
 
     cluster_id: str
@@ -36,6 +39,8 @@ class CheckedHistory:
     revision: int = 0
     end_time: datetime | None = None
     key_count: int = 0
+    branch: str = ""
+    own_files: tuple[str, ...] = ()
 
 
 def judge_history(inventory: Inventory, history: StoredHistory) -> CheckedHistory:
@@ -45,11 +50,12 @@ def judge_history(inventory: Inventory, history: StoredHistory) -> CheckedHistor
     is_current = is_newest or history in current  # the newest may have only segments
     known = history.cluster_id, history.id, is_current, history.first_time, history.start
     facts = *known, parent.id if parent else None, len(history.backups)
+    build = partial(CheckedHistory, branch=history.branch_id, own_files=tuple(map(str, history.own_files)))
     if not history.reaches:
-        return CheckedHistory(*facts, "it has no intact backup, so it cannot be restored")
+        return build(*facts, "it has no intact backup, so it cannot be restored")
     best = history.reaches[0]
     problem = "" if history.is_complete else "later changes are damaged, or need a file that the folder lacks"
-    return CheckedHistory(*facts, problem, str(best.backup.path), best.revision, best.time, best.key_count)
+    return build(*facts, problem, str(best.backup.path), best.revision, best.time, best.key_count)
 
 
 def describe_history(history: CheckedHistory) -> Iterator[str]:
@@ -57,6 +63,8 @@ def describe_history(history: CheckedHistory) -> Iterator[str]:
     state = "current" if history.is_current else "replaced"
     yield f"history {history.id} of cluster {history.cluster_id}: {state}"
     fields = {"began": _describe_start(history), "backups": str(history.backups)}
+    if history.branch:
+        fields["branch"] = f"{history.branch}, with {len(history.own_files)} files of its own"
     if history.backup is not None:
         fields["restore from"] = history.backup
         fields["reaches"] = (

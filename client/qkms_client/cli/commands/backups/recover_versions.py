@@ -11,7 +11,7 @@ from qkms.cli.parameters import STREAM, DiskPath
 from qkms.cli.times import TimeType
 from qkms.fs import lookup
 from qkms_client.cli import options, secrets
-from qkms_client.cli.backup_choice import choose_each_history, find_audit_copy, find_segments
+from qkms_client.cli.backup_choice import branch_option, choose_each_history, find_audit_copy, find_segments
 from qkms_client.cli.backup_input import open_seekable, read_backup_secret, read_secrets_of
 from qkms_client.cli.backup_search import search_backups
 from qkms_client.cli.commands.backups.restore import STEP_S, build_progress, check_signature
@@ -36,6 +36,7 @@ from qkms_client.types.restore import VersionRecovery
     help="The audit log after the backup, for later compromises; may be repeated. Default: `audit` beside FILE.",
 )
 @click.option("--no-audit", is_flag=True, help="Do not read the folder `audit` beside FILE.")
+@branch_option
 @click.option("--node", help="Recover through this node, in your site. Default: the profile's first.")
 @secrets.passphrase_file
 @secrets.share_files
@@ -49,6 +50,7 @@ def recover(
     dry_run: bool,
     audit: tuple[Path, ...],
     no_audit: bool,
+    branch: str,
     node: str | None,
     passphrase_file: str | None,
     share_files: tuple[str, ...],
@@ -67,7 +69,7 @@ def recover(
     if no_audit and audit:
         raise click.UsageError("--no-audit cannot be combined with --audit")
     is_folder = file != STREAM and lookup.is_dir(Path(file))
-    backups = choose_each_history(Path(file), at) if is_folder else [Path(file)]
+    backups = choose_each_history(Path(file), at, branch) if is_folder else [Path(file)]
     file = str(backups[0]) if is_folder else file
     if is_folder and len(backups) == 1:
         print_lines(f"using {file}, which reaches furthest{' before that time' if at else ''}", err=True)
@@ -88,6 +90,7 @@ def recover(
             passphrase=passphrase,
             shares=shares,
             segments=None if file == STREAM else find_segments(Path(file)),
+            branch=branch,
             audit=audit,
             at=at,
             replace_destroyed=replace_destroyed,

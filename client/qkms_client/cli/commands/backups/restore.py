@@ -12,7 +12,7 @@ from qkms.cli.times import TimeType
 from qkms.fs import lookup
 from qkms.pki.backup_signature import locate_signature
 from qkms_client.cli import options, secrets
-from qkms_client.cli.backup_choice import choose_backup, find_audit_copy, find_segments
+from qkms_client.cli.backup_choice import branch_option, choose_backup, find_audit_copy, find_segments
 from qkms_client.cli.backup_input import open_seekable, read_backup_secret
 from qkms_client.cli.commands.backups.backup_check import check_file, load_cas
 from qkms_client.cli.commands.backups.restore_report import describe_report
@@ -63,6 +63,7 @@ OLDER_NODE = (
 @click.option(
     "--renew-tokens", is_flag=True, help="Give issued tokens that have expired since the backup their TTL again."
 )
+@branch_option
 @click.option("--node", help="Restore through this node, in your site. Default: the profile's first.")
 @secrets.passphrase_file
 @secrets.share_files
@@ -76,6 +77,7 @@ def restore(
     skip_records: tuple[int, ...],
     no_audit: bool,
     renew_tokens: bool,
+    branch: str,
     node: str | None,
     passphrase_file: str | None,
     share_files: tuple[str, ...],
@@ -94,7 +96,7 @@ def restore(
       qkms backup restore /mnt/backups --audit-until 2026-12-26T09:30:00Z --skip-record 812
     """
     if is_folder := file != STREAM and lookup.is_dir(Path(file)):
-        file = str(choose_backup(Path(file), audit_until))
+        file = str(choose_backup(Path(file), audit_until, branch))
         print_lines(f"using {file}, which reaches furthest{' before that time' if audit_until else ''}", err=True)
     if no_audit and audit:
         raise click.UsageError("--no-audit cannot be combined with --audit")
@@ -122,6 +124,7 @@ def restore(
             passphrase=passphrase,
             shares=shares,
             segments=segments,
+            branch="" if is_folder and not segments else branch,
             audit=audit,
             audit_until=audit_until,
             skip_records=skip_records,

@@ -1,0 +1,96 @@
+"""Lets a node continue alone only while no quorum answers, unless its operator asks for a takeover.
+
+The members are asked twice: by `continue-alone`, and when the node first starts afterwards, which may be days
+later or in another network. From then on the node has acknowledged writes, so nothing may keep it from starting.
+"""
+
+from collections.abc import Collection
+from contextlib import closing
+from pathlib import Path
+
+from qkms.fs import lookup
+from qkms_node.config.node import Config
+from qkms_node.consensus.model.files import remove, store, sync_folder
+from qkms_node.consensus.survivor import Survivor
+from qkms_node.service.cluster import losses
+from qkms_node.service.cluster.member_file import load_members
+from qkms_node.service.cluster.old_quorum import find_live_quorum
+from qkms_node.service.cluster.supersession_files import locate_rehearsal_mark
+
+_TAKE_OVER = """\
+To replace the cluster anyway, run continue-alone with --yes --take-over. Its clients then move to this node, its
+voters stop, and every change that this node lacks is lost."""
+
+_BEFORE_COMMAND = f"""\
+nothing was changed, because {{evidence}}.
+For a drill, start this node again and use `qkms-node rehearse` (docs/operate/standby.md).
+{_TAKE_OVER}"""
+
+_BEFORE_START = f"""\
+this node does not start: it has continued alone, but {{evidence}}.
+If this folder is a copy for a drill, delete it and use `qkms-node rehearse`. If the cluster is back and should go
+on, rebuild this node (docs/operate/troubleshooting.md).
+{_TAKE_OVER}"""
+
+
+class QuorumAlive(Exception):
+    """The cluster that this node would replace still works; the message says what to do."""
+
+    code = "QUORUM_ALIVE"
+
+
+async def require_lost_quorum(config: Config, survivor: Survivor) -> None:
+    """Raises QuorumAlive if the other members of a stopped node work without it, and TlsFilesInvalid."""
+    if len(survivor.log.members) > 1 and (evidence := await _ask(config, survivor.log.voters)):
+        raise QuorumAlive(_BEFORE_COMMAND.format(evidence=evidence))
+
+
+async def fail_over(config: Config, survivor: Survivor, *, takes_over: bool = False) -> None:
+    """Makes this stopped node the only member. Raises QuorumAlive, NotASurvivor, TlsFilesInvalid, DiskFault."""
+    unconfirmed = _locate_unconfirmed(config)
+    if not takes_over:
+        survivor.require_others()
+        await require_lost_quorum(config, survivor)
+        store(unconfirmed, " ".join(survivor.log.voters).encode())
+        losses.continue_alone(config, survivor)
+        return
+    marks = list(filter(lookup.exists, (unconfirmed, locate_rehearsal_mark(config.node.data_dir))))
+    if not (marks and _is_alone(config, survivor)):
+        losses.continue_alone(config, survivor)
+    for mark in marks:
+        _remove_durably(mark)
+
+
+async def confirm_failover(config: Config) -> None:
+    """Raises QuorumAlive if this starting node would begin to serve alone beside its working cluster."""
+    unconfirmed = _locate_unconfirmed(config)
+    stored = lookup.read_optional(unconfirmed)
+    if stored is None and not lookup.exists(locate_rehearsal_mark(config.node.data_dir)):
+        return
+    with closing(losses.open_survivor(config)) as survivor:
+        is_alone = _is_alone(config, survivor)
+    voters = (stored or b"").decode(errors="replace").split()
+    if is_alone and (evidence := await _ask(config, voters)):
+        raise QuorumAlive(_BEFORE_START.format(evidence=evidence))
+    if stored is not None:
+        _remove_durably(unconfirmed)
+
+
+async def _ask(config: Config, voters: Collection[str]) -> str:
+    known = {member.id: member for member in (*config.cluster.members, *load_members(config))}
+    del known[config.node.id]
+    return await find_live_quorum(config, list(known.values()), voters)
+
+
+def _is_alone(config: Config, survivor: Survivor) -> bool:
+    return set(survivor.log.members) == {config.node.id}
+
+
+def _locate_unconfirmed(config: Config) -> Path:
+    """This file lists the old voters, from `continue-alone` until the node's next start."""
+    return config.node.data_dir / "raft" / "unconfirmed"
+
+
+def _remove_durably(path: Path) -> None:
+    remove(path)
+    sync_folder(path.parent)
