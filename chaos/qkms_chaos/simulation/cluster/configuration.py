@@ -21,12 +21,13 @@ CLUSTER_ID = "simulated"
 OPERATOR = Identity("operator", "admin")
 """May do everything, by a rule of the configuration. Services get their permissions from the ledger."""
 PASSPHRASE = b"correct horse battery staple"
+RPC_PORT = 9201
 ENROL_PORT = 9203
 
 
 def get_member(name: str) -> sections.Member:
     """The addresses of a machine."""
-    return sections.Member(id=name, raft_address=f"{name}:9101", rpc_address=f"{name}:9201", sae_id=name)
+    return sections.Member(id=name, raft_address=f"{name}:9101", rpc_address=f"{name}:{RPC_PORT}", sae_id=name)
 
 
 def get_enrol_address(name: str) -> str:

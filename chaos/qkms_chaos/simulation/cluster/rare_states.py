@@ -33,6 +33,7 @@ RARE_STATES = (
     "a pod has no fresh token",
     "a pod outlives the node that it lists",
     "a survivor continues alone",
+    "a copy runs beside the cluster",
     "an old majority returns",
     "a ciphertext's version is lost",
     "a watch continues into a new history",

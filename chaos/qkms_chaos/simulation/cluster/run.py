@@ -29,6 +29,7 @@ from qkms_chaos.simulation.cluster.episodes.schedule import (
     KINDS,
     LEADER,
     Episode,
+    add_copy,
     add_disasters,
     add_encryptors,
     add_failover,
@@ -116,7 +117,8 @@ def draw(runtime: Runtime) -> tuple[Plan, list[Episode]]:
     episodes = add_recovery_keys(runtime.make_rng("recovery keys"), plan, episodes)
     episodes = add_witness_faults(runtime.make_rng("witnesses"), plan, episodes)
     episodes = add_lost_minority(runtime.make_rng("minority"), episodes)
-    return plan, add_encryptors(runtime.make_rng("encryptors"), plan, episodes)
+    episodes = add_encryptors(runtime.make_rng("encryptors"), plan, episodes)
+    return plan, add_copy(runtime.make_rng("copies"), plan, episodes)
 
 
 def run(task: Task, *, trace: bool = False) -> Outcome:

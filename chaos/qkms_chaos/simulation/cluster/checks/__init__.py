@@ -18,6 +18,8 @@ INVARIANTS = {
     "histories-differ": "a new history reuses no revision, and no version number for other material, unless "
     "`continue-alone` has named that version and has it replaced",
     "one-cluster": "nodes that a survivor has given up stop once they have heard of it",
+    "copies-do-no-harm": "beside a copy of a member, each acknowledged write is in production, "
+    "and comes back from its backup folder",
     "fresh-keys-agree": "the slave gets the master's key, at most once",
     "fresh-keys-erased": "nothing that is left opens a fresh key that was delivered",
     "sessions-agree": "both ends of a session get the same keys",

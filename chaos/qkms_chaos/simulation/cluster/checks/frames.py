@@ -24,6 +24,8 @@ class Frames:
 
         def watch(store: LedgerStore, index: int, time_ms: int, command: bytes) -> bytes:
             outcome = apply(store, index, time_ms, command)
+            if self._runtime.current.name in cluster.transport.unobserved:
+                return outcome
             with store.view() as state:
                 if not state.changes.limit:
                     frames.begin_frame(state, LIMIT_BYTES)

@@ -20,7 +20,7 @@ SERVING_S = 2.0
 async def lose_minority(episode: EpisodeContext) -> None:
     """Holds `majority-serves`. It needs a phase to itself."""
     cluster = episode.cluster
-    if not await cluster.wait_until(partial(_is_whole, episode), SETTLE_S) or not (lost := _choose(episode)):
+    if not await cluster.wait_until(partial(is_whole, episode), SETTLE_S) or not (lost := _choose(episode)):
         return
     needs_trust = _needs_trust(episode, lost)
     election_s = DETECTION_S + ELECTIONS * cluster.plan.election_timeout_ms / 1000
@@ -40,7 +40,8 @@ async def lose_minority(episode: EpisodeContext) -> None:
     cluster.runtime.reach("a majority serves beside a lost minority")
 
 
-def _is_whole(episode: EpisodeContext) -> bool:
+def is_whole(episode: EpisodeContext) -> bool:
+    """Whether every member runs and has caught up, and no change of the voters is pending."""
     cluster, leader = episode.cluster, episode.cluster.leader
     if not is_healthy(cluster) or leader is None or leader.node is None:
         return False

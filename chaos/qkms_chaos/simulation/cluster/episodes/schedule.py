@@ -7,6 +7,7 @@ from functools import partial
 
 from qkms_chaos.simulation.cluster.episodes import (
     clients,
+    copies,
     disasters,
     encryptors,
     keys,
@@ -85,6 +86,7 @@ KINDS["seal-node-in-use"] = 0, clients.seal_node_in_use
 KINDS["lose-minority"] = 0, minority.lose_minority
 KINDS["withhold-tokens"] = 0, clients.withhold_tokens
 KINDS["cut-then-lose-site"] = 0, witnesses.cut_then_lose_site
+KINDS["run-copy"] = 0, copies.run_copy
 KINDS["rekey"] = 0, encryptors.rekey
 KINDS["forge-frames"] = 0, witnesses.forge_frames
 KINDS |= {kind: (0, partial(revocations.revoke_certificates, n)) for n, kind in enumerate(revocations.KINDS)}
@@ -216,6 +218,14 @@ def add_lost_minority(rng: random.Random, episodes: list[Episode]) -> list[Episo
         return episodes
     phase = max(each.phase for each in episodes) + 1
     return [*episodes, Episode(len(episodes), 0.0, "lose-minority", 0.0, rng.choice((LEADER, 0, 1)), phase)]
+
+
+def add_copy(rng: random.Random, plan: Plan, episodes: list[Episode]) -> list[Episode]:
+    """Ends some runs with a copy of a member beside the cluster, in a phase of its own."""
+    if rng.random() >= 0.1:
+        return episodes
+    phase = max(each.phase for each in episodes) + 1
+    return [*episodes, Episode(len(episodes), 0.0, "run-copy", 0.0, rng.randrange(len(plan.machines)), phase)]
 
 
 def add_revocations(rng: random.Random, episodes: list[Episode]) -> list[Episode]:

@@ -13,7 +13,7 @@ import grpc.aio
 from cryptography import x509
 
 from qkms.pki.leaf import list_uris
-from qkms_chaos.simulation.cluster.configuration import ENROL_PORT
+from qkms_chaos.simulation.cluster.configuration import RPC_PORT
 from qkms_chaos.simulation.cluster.rpc.call import (
     REFUSED,
     RESET,
@@ -32,6 +32,7 @@ from qkms_client.aio.runner import AsyncRunner
 from qkms_client.transport.status import NotSent
 from qkms_node.frontends.grpc.credentials import ReloadingCredentials
 from qkms_node.frontends.grpc.eviction import Eviction
+from qkms_node.service.cluster import old_quorum
 
 LOCAL_S = 0.0003
 """The delay within a site."""
@@ -65,7 +66,7 @@ class _Path:
 
 
 class Transport:
-    """The servers of all nodes, by host name; those for enrolment, by address.
+    """The servers of all nodes, by host name; those at other ports, by address.
 
     `sites`: for a client's machine, the node whose latency and partitions it shares; others reach every node.
     Each of `disturbers` gets the node and the client's end of each call that arrives.
@@ -76,6 +77,8 @@ class Transport:
         self.servers: dict[str, Server] = {}
         self.sites: dict[str, str] = {}
         self.observers: list[Observer] = []
+        self.unobserved: set[str] = set()
+        """The machines that are no part of the cluster, such as that of a copy."""
         self.disturbers: list[Callable[[str, ClientCall], None]] = []
         self._network = network
         self._created: dict[str, list[Server]] = {}  # also those that no longer listen
@@ -89,6 +92,9 @@ class Transport:
         runtime.patch(AsyncRunner, "_probe", lambda _, address, timeout_s, _node: self._probe(address, timeout_s))
         runtime.substitute(ReloadingCredentials, lambda *_, **__: SimpleNamespace(credentials=lambda: None))
         runtime.patch(Eviction, "run", lambda _: asyncio.Event().wait())
+        # These two would open real sockets. The call that follows the first shows whether the member answers.
+        runtime.patch(old_quorum, "node_certificate", lambda *_: "")
+        runtime.patch(old_quorum, "identify_raft_peer", lambda *_: "")
 
     def open_pipes(self, node: str) -> tuple[Pipe, Pipe]:
         """Returns the pipes from the running process to `node`, and back."""
@@ -129,6 +135,11 @@ class Server:
         self._services: list[Any] = []
         self._calls: dict[ServerCall, Callable[[Status], None]] = {}
 
+    @property
+    def observers(self) -> list[Observer]:
+        """Those that see the calls of this server."""
+        return [] if self._process.name in self._transport.unobserved else self._transport.observers
+
     def accept(self, call: ServerCall, end: Callable[[Status], None]) -> None:
         """Runs the handler of a call, and then sends its status with `end`."""
         self._calls[call] = end
@@ -142,7 +153,8 @@ class Server:
             end(RESET)
 
     async def _handle(self, call: ServerCall) -> None:
-        node, observers = self._process.name, self._transport.observers
+        node = self._process.name
+        observers = self.observers
         handler = next(filter(None, (service.service(call) for service in self._services)))
         for observer in observers:
             observer.call_began(node, call)
@@ -166,7 +178,7 @@ class Server:
     # The interface of grpcio.
 
     def add_secure_port(self, address: str, *_: object) -> None:
-        self.name = _name_server(self._process.name, address)
+        self.name = _name_server(address)
 
     def add_generic_rpc_handlers(self, services: Iterable[Any]) -> None:
         self._services += services
@@ -188,11 +200,11 @@ class Channel:
     def __init__(self, transport: Transport, address: str, certificate: bytes | None) -> None:
         self._transport = transport
         self._node = address.partition(":")[0]
-        self._server = _name_server(self._node, address)
+        self._server = _name_server(address)
         self._certificate = {} if certificate is None else _describe_certificate(certificate)
         self._calls: dict[ClientCall, None] = {}
 
-    def unary_unary(self, method: str, request_serializer: Any, response_deserializer: Any) -> Any:
+    def unary_unary(self, method: str, request_serializer: Any, response_deserializer: Any, **_: object) -> Any:
         return partial(self._call, method, request_serializer, response_deserializer)
 
     unary_stream = stream_stream = unary_unary
@@ -237,7 +249,8 @@ class Channel:
             disturb(self._node, call)
 
     def _respond(self, call: ClientCall, back: Pipe, response: bytes) -> None:
-        for observer in self._transport.observers:
+        server = self._transport.servers.get(self._server)
+        for observer in (server or self._transport).observers:
             observer.responded(self._node, call.served, response)
         back.send(partial(call.responses.put, response))
 
@@ -253,8 +266,8 @@ def draw_moment(rng: random.Random) -> float:
     return float(10 ** rng.uniform(-6, 0))
 
 
-def _name_server(host: str, address: str) -> str:
-    return f"{host}:{ENROL_PORT}" if address.endswith(f":{ENROL_PORT}") else host
+def _name_server(address: str) -> str:
+    return address.removesuffix(f":{RPC_PORT}")
 
 
 @lru_cache(maxsize=256)

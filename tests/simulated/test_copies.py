@@ -1,0 +1,139 @@
+"""A copy of a member never harms its cluster, and a real failover still works, also twice."""
+
+import asyncio
+import random
+from contextlib import ExitStack
+from functools import partial
+
+import pytest
+from msgspec.structs import replace
+
+from directed import simulated
+from qkms.branches import Branch
+from qkms_chaos.simulation.cluster.configuration import OPERATOR
+from qkms_chaos.simulation.cluster.episodes.budget import FaultBudget
+from qkms_chaos.simulation.cluster.episodes.context import EpisodeContext, RunContext
+from qkms_chaos.simulation.cluster.episodes.copies import WAYS, fail_over, run_copy, type_command
+from qkms_client.formats.inventory import take_inventory
+from qkms_node.config.backup import BackupSection
+from qkms_node.service.cluster import failover
+
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
+
+def begin_episode(sim, host):
+    return EpisodeContext(RunContext(sim, None, FaultBudget(sim)), host, 0, random.Random(0))
+
+
+def list_stopped(sim):
+    return {name for name, host in sim.hosts.items() if host.node and host.node.base.supersession.claim}
+
+
+async def is_warned(sim, name):
+    return any(each.code == "backup-forked" for each in (await sim.operator.status(name)).findings)
+
+
+@pytest.mark.parametrize("way", WAYS)
+@simulated(policy="pqc_only")
+async def test_a_copy_of_the_leader_does_no_harm(sim, way):
+    host = sim.leader
+    await run_copy(begin_episode(sim, host), way)
+    assert sim.runtime.reached["a copy runs beside the cluster"]
+    assert await is_warned(sim, host.name) == (way == "clone")
+
+
+@pytest.mark.parametrize("way", ["continue-alone", "clone"])
+def test_the_invariant_notices_a_missing_guard(monkeypatch, way):
+    monkeypatch.setattr(failover, "find_live_quorum", lambda *_: asyncio.sleep(0, ""))
+    monkeypatch.setattr(Branch, "has", lambda *_: True)
+
+    @simulated(policy="pqc_only")
+    async def run(sim):
+        sim.transport.observers.clear()  # other invariants would notice it first
+        await run_copy(begin_episode(sim, sim.leader), way)
+
+    with pytest.raises(pytest.fail.Exception, match="copies-do-no-harm"):
+        run()
+
+
+@pytest.mark.parametrize("was_refused_at_start", [False, True])
+@simulated(policy="pqc_only")
+async def test_a_takeover_replaces_a_working_cluster(sim, was_refused_at_start):
+    host = sim.hosts["node-3"]
+    with host.keep_down():
+        await host.stop()
+        if was_refused_at_start:
+            with sim.isolate(host.name):
+                await type_command(sim, host, fail_over)
+        with pytest.raises(failover.QuorumAlive, match="according to node-1, node-2"):
+            await type_command(sim, host, failover.confirm_failover if was_refused_at_start else fail_over)
+        sim.truth.lose_entries()
+        sim.truth.given_up.update(["node-1", "node-2"])
+        await type_command(sim, host, partial(fail_over, takes_over=True))
+        await type_command(sim, host, failover.confirm_failover)
+    assert await sim.wait_until(lambda: list_stopped(sim) == {"node-1", "node-2"}, 10)
+    await sim.operator.create_key("afterwards")
+
+
+@simulated(policy="pqc_only", nodes=5)
+async def test_a_minority_that_has_just_lost_its_leader_does_not_prevent_a_failover(sim):
+    survivor, remaining = [host for host in sim.members if host is not sim.leader][:2]
+    with ExitStack() as down:
+        for host in set(sim.members) - {remaining}:
+            down.enter_context(host.keep_down())
+            host.lose_power()
+        await type_command(sim, survivor, fail_over)
+        await type_command(sim, survivor, failover.confirm_failover)
+
+
+@simulated(policy="pqc_only", spares=1)
+async def test_a_cluster_fails_over_twice_and_both_old_sides_stop(sim):
+    client = sim.connect(OPERATOR, pin_endpoints=False)
+    await client.create_key("payments")
+    ciphertexts = [await client.encrypt("payments", b"secret")]
+
+    async def give_up(lost, survivor, down):
+        await asyncio.sleep(3)
+        for name in lost:
+            down.enter_context(sim.hosts[name].keep_down())
+            sim.hosts[name].lose_power()
+        sim.truth.lose_entries()
+        sim.truth.given_up.update(lost)
+        with survivor.keep_down():
+            survivor.kill()
+            await type_command(sim, survivor, fail_over)
+            await type_command(sim, survivor, failover.confirm_failover)
+        await sim.retry(lambda: client.rotate_key("payments"))
+        ciphertexts.append(await client.encrypt("payments", b"secret"))
+
+    with ExitStack() as first_site:
+        await give_up(["node-1", "node-2"], sim.hosts["node-3"], first_site)
+        await sim.operator.add_member("node-4", "node-4:9101", "node-4:9201")
+        sim.install("node-4", ["node-3", "node-4"], joining=True)
+        assert await sim.wait_until(lambda: all(map(sim.hosts["node-4"].holds, sim.truth.roots_in_use)))
+        with ExitStack() as second_site:
+            await give_up(["node-3"], sim.hosts["node-4"], second_site)
+    # The first site has never known node-4, and hears of it from node-3.
+    assert await sim.wait_until(lambda: list_stopped(sim) == {"node-1", "node-2", "node-3"}, 10)
+    assert len({each.version for each in ciphertexts}) == 3
+    for each in ciphertexts:
+        assert (await client.decrypt("payments", each)).plaintext == b"secret"
+
+
+def test_restarts_elections_and_a_lagging_node_are_no_fork(tmp_path):
+    @simulated(policy="pqc_only", configure=lambda config: replace(config, backup=BackupSection(dir=tmp_path)))
+    async def run(sim):
+        await sim.operator.init_recovery(3, 2)
+        await asyncio.sleep(5)
+        with sim.isolate("node-3"):  # it still sees the folder, with marks and changes that its ledger lacks
+            for number in range(4):
+                await sim.retry(partial(sim.operator.create_key, f"key-{number}"))
+                sim.leader.lose_power()
+                await asyncio.sleep(7)
+        sim.hosts["node-3"].replace_disk()
+        await asyncio.sleep(25)
+        assert not [event for event in sim.runtime.timeline if event[2] == "backup.folder_forked"]
+        [history] = take_inventory(tmp_path).histories
+        assert history.reaches[0].key_count == 4
+
+    run()
