@@ -23,11 +23,11 @@ PAUSE_S = 0.1
 SITES = {"east": ["sae:fresh-a"], "west": ["sae:fresh-b"]}
 
 
-async def measure(world: World) -> dict[str, list[float]]:
+async def measure(world: World, rounds: int) -> dict[str, list[float]]:
     """Milliseconds by kind of key and step. The two kinds take turns."""
     times: dict[str, list[float]] = {}
     pairs = {kind: [encryptor_of(world, f"sae:{kind}-{end}") for end in "ab"] for kind in ("plain", "fresh")}
-    for number in range(-10, ROUNDS):
+    for number in range(-rounds // 10, rounds):
         for kind, (master, slave) in pairs.items():
             begun = time.perf_counter()
             drawn = await master.draw("east-1", slave.sae)
@@ -46,8 +46,14 @@ async def measure(world: World) -> dict[str, list[float]]:
 
 
 def main() -> None:
-    """Prints the medians, without and with prefetching."""
-    for name, qkd in (("no prefetching", {}), ("prefetching", {"prefetch": {"low": 16, "high": 48}})):
+    """Prints the medians without prefetching, with it, and with nodes that also take turns at their KMEs."""
+    prefetch = {"prefetch": {"low": 16, "high": 48}}
+    for name, qkd, rounds in (
+        ("no prefetching", {}, ROUNDS),
+        ("prefetching", prefetch, ROUNDS),
+        ("prefetching, taking turns", {**prefetch, "take_turns": True}, ROUNDS // 5),
+        ("no prefetching, taking turns", {"take_turns": True}, ROUNDS // 5),
+    ):
         settings = {"node": {"northbound": {"sites": SITES}, "qkd": qkd}}
         with tempfile.TemporaryDirectory() as folder:
             layout = open_layout(Path(folder), topology=parse_topology(read_example("one-link")))
@@ -57,7 +63,7 @@ def main() -> None:
                     world.observer.wait_root(1)
                     saes = [f"sae:{kind}-{end}" for kind in ("plain", "fresh") for end in "ab"]
                     allow(world, "bench", [Rule(("northbound.*",), ("saePairs/*",))], *saes)
-                    times = asyncio.run(measure(world))
+                    times = asyncio.run(measure(world, rounds))
         print(name, *(f"\n  {step}: {statistics.median(each):.1f} ms" for step, each in sorted(times.items())))
 
 

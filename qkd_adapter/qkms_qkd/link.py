@@ -102,6 +102,8 @@ class LinkStatus:
     """Why the KME delivers no key although it gives a status (see `draw_watch`)."""
     qber_doubt: str = ""
     """Why the QBER is probably read in the wrong unit."""
+    may_have_more: bool = field(default=False, compare=False)
+    """The KME may deliver more keys than it counts (see `zero_count`)."""
 
     @property
     def measured_qber(self) -> float | None:

@@ -208,7 +208,8 @@ class NodeStatus:
     `exposure`: None before release 0.4.0. `findings`: from then on, the `warnings` with their codes, and more.
     `configured_access`: None before release 0.5.0, and unless the caller may `policies.list`.
     `encryptor_keys`: the keys for encryptors in two sites since `start_time`, as fresh, fallback or refused;
-    mismatch counts the fresh keys that could not be collected because the KMEs delivered different keys.
+    mismatch counts the fresh keys that could not be collected because the KMEs delivered different keys,
+    lost those that no node can deliver, and failed the others that this node could not deliver.
     """
 
     node_id: str

@@ -3,6 +3,7 @@
 Clients may be bound to their site, so keys that are served somewhere are not served everywhere.
 """
 
+from collections import Counter
 from collections.abc import Iterator
 from datetime import timedelta
 
@@ -24,12 +25,16 @@ def list_unserved_sites(found: Survey) -> list[str]:
 def describe_encryptor_keys(responses: Responses) -> str:
     """Says how many keys for encryptors in two sites were fresh; empty if no node has such encryptors."""
     counts = [each.encryptor_keys for each in responses.values() if isinstance(each, NodeStatus)]
-    fresh, fallback, refused, mismatch = (
-        sum(each.get(name, 0) for each in counts) for name in ("fresh", "fallback", "refused", "mismatch")
-    )
-    text = f"{fresh:,} fresh, {fallback:,} under the root alone, {refused:,} refused, since the nodes started"
-    if mismatch:
-        text += f"; {mismatch:,} could not be collected, because the KMEs delivered different keys"
+    total = sum(map(Counter, counts), Counter[str]())
+    text = f"{total['fresh']:,} fresh, {total['fallback']:,} under the root alone, {total['refused']:,} refused"
+    text += ", since the nodes started"
+    for result, what in (
+        ("mismatch", "could not be collected, because the KMEs delivered different keys"),
+        ("failed", "could not be collected at the node that was asked"),
+        ("lost", "could not be collected at any node"),
+    ):
+        if total[result]:
+            text += f"; {total[result]:,} {what}"
     return text if any(counts) else ""
 
 

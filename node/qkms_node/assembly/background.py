@@ -9,6 +9,7 @@ from qkms.findings import Report
 from qkms_node.access.rule_warnings import RuleWarnings
 from qkms_node.assembly.foundation import Foundation, monotonic_ms, now_ms
 from qkms_node.assembly.signers import NodeSigners
+from qkms_node.config.encryptor_checks import find_idle_patterns
 from qkms_node.service.audit.anchoring import Anchorer
 from qkms_node.service.backups.schedule import BackupSchedule
 from qkms_node.service.cluster.backup import Backup
@@ -22,7 +23,9 @@ from qkms_node.service.cluster.settings_report import SettingsReporter
 from qkms_node.service.cluster.signing import Signing
 from qkms_node.service.cluster.successors import Successors
 from qkms_node.service.encryptors.collector import Collector
+from qkms_node.service.encryptors.erasure import ErasureCheck
 from qkms_node.service.encryptors.fresh_keys import FreshKeys
+from qkms_node.service.encryptors.placement import Placement
 from qkms_node.service.keys.evidence import VersionValidator
 from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.keys.rotation import Rotator
@@ -106,9 +109,13 @@ class Background:
             monotonic_ms,
         )
         base.metrics.collect_from(RootPolicyState(self._read_policy, seeder.is_below_policy))
-        self._collector = Collector(config.node.id, store, links, roots)
+        erasure = ErasureCheck(links, is_enabled=config.qkd is not None and config.qkd.check_erasure)
+        self._collector = Collector(config.node.id, store, links, roots, erasure)
+        placement = Placement(
+            config.northbound.sites if config.northbound else {}, dict(find_idle_patterns(config))
+        )
         self.fresh_keys = FreshKeys(
-            *(config.node.id, config.northbound.sites if config.northbound else {}, base.members, store, links),
+            *(config.node.id, placement, base.members, store, links),
             *(base.reports, self._collector, attachment.get_policy),
         )
         base.reports.serves_encryptors = config.northbound is not None
@@ -145,13 +152,11 @@ class Background:
         self.seeder, self._seed_keys = seeder, seed_keys
         validator = VersionValidator(config.node.id, store, roots, self.materials, proposer)
         keys = KeyMaintenance(roots, self.versions, validator)
-        reporter = AlarmReporter(config.node.id, links.monitor, store, proposer, time.monotonic)
         members = MemberMaintenance(self.membership, base.versions, now_ms)
         epochs = EpochMaintenance(roots, seeder, rewrapper, EpochPruner(store, proposer))
         settings = SettingsReporter(config, store, proposer, lambda: self.certificates.signs)
-        inheritance = AlarmInheritance(config.node.id, links, store, freshness, attachment.follow)
-        linking = LinkMaintenance(attachment, base.reports, reporter, inheritance)
         self.loss = AcceptedLoss(config, store, freshness, proposer, base.supersession)
+        linking = _build_link_maintenance(base, attachment)
         tasks = (
             # A step that lacks the quorum ends the pass, so those that propose nothing come first.
             keys.sweep,
@@ -185,6 +190,7 @@ class Background:
         loops: dict[str, Callable[[], Coroutine[Any, Any, None]]] = {
             "links": base.links.watch,
             "link keys": partial(follow_exemptions, base.config, base.members, base.store, base.replica),
+            "reports": partial(base.reports.keep_alive, lambda: base.replica.status().connected),
             "upkeep": self.maintenance.run,
             "leadership": self._leadership.run,
             "rotation": self._rotator.run,
@@ -262,3 +268,15 @@ class Background:
         self._base.links.wipe_kept()
         self._collector.wipe()
         self._base.work.wipe()
+
+
+def _build_link_maintenance(base: Foundation, attachment: Attachment) -> LinkMaintenance:
+    """The alarms of the cluster's links and those of each partner's take the same way through the ledger."""
+    node_id = base.config.node.id
+    partners = [(each.peer, each.links, each.follow) for each in base.partners.values()]
+    reporters = []
+    inheritances = []
+    for partner, links, follow in (("", base.links, attachment.follow), *partners):
+        reporters.append(AlarmReporter(node_id, links.monitor, base.store, base.proposer, time.monotonic, partner))
+        inheritances.append(AlarmInheritance(node_id, links, base.store, base.freshness, follow))
+    return LinkMaintenance(attachment, base.reports, reporters, inheritances)

@@ -38,6 +38,7 @@ from qkms_node.cli.options import BAD_INPUT, NodeCommand, config_errors, config_
 from qkms_node.cli.start_checks import find_start_errors, find_start_warnings
 from qkms_node.cli.unit import become_owner
 from qkms_node.config.disk_secrets import check_secret_files
+from qkms_node.config.encryptor_checks import find_idle_patterns
 from qkms_node.config.kme_checks import find_kme_errors, find_kme_warnings
 from qkms_node.config.listeners import ListenerSettings, build_rpc_tls, list_listeners, list_own_listeners
 from qkms_node.config.node import Config, decode
@@ -166,6 +167,7 @@ def warnings(config: Config, placed: Config | None = None) -> Iterator[str]:
     yield from find_bundle_warnings(config.tls, config.access.admin)
     yield from find_kme_warnings(config)
     yield from find_site_warnings(config)
+    yield from (text for _, text in find_idle_patterns(config))
     with suppress(QkmsError):  # `errors` reports it
         if config.integrations.xks is not None and not Credentials(config.integrations.xks.credentials_file):
             yield "integrations.xks.credentials_file: has no credentials, so every request of AWS is refused"

@@ -139,6 +139,9 @@ class QkdSection(SourceFields, frozen=True):
     allow_shared_kme: bool | None = None
     """Whether a declared link seeds roots although the same KME answers at both ends.
     `init` writes false. Without this field it does, and `qkms status` warns."""
+    check_erasure: bool = True
+    """Whether a node with fresh keys asks its KME once a day for a key that it has collected, to prove that the
+    KME erases them. Turn it off for a device that treats such a request as an attack."""
     max_stock_age_ms: Annotated[int, msgspec.Meta(ge=0, le=MAX_STOCK_AGE_LIMIT_MS)] = MAX_STOCK_AGE_MS
     """Maximum age of the stored keys that a link supplies while it is down; 0: it supplies none. Otherwise the
     limit is a day. Must be equal at both ends."""

@@ -37,6 +37,8 @@ def _list_disabled(config: Config, qkd: QkdSection | None) -> Iterator[str]:
         yield "raft.link_keys: is off, so Raft's traffic between sites has TLS alone"
     if qkd.allow_relays:
         yield "qkd.allow_relays: the operators of relays see the QKD keys of the root"
+    if not qkd.check_erasure:
+        yield "qkd.check_erasure: is false, so it is unknown whether the KME erases the QKD keys of fresh keys"
     if qkd.allow_shared_kme:
         yield "qkd.allow_shared_kme: a link counts as QKD even if one KME serves both ends"
     for field in ("on_qber_rise", "on_telemetry_loss"):

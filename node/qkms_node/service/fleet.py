@@ -46,7 +46,7 @@ class Fleet:
 
     def _has_root(self, peer: MemberView) -> bool:
         """The ledger only knows that a peer has once confirmed the root. Nodes before 0.2.0 send no report."""
-        if not peer.connected or peer.silent or not peer.holds_root:
+        if not peer.connected or self.reports.may_hang(peer.node_id) or not peer.holds_root:
             return False
         report = self.reports.of(peer.node_id)
         with self.store.view() as state:

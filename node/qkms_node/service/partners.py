@@ -6,6 +6,7 @@ before the KME is asked, and a fetched key waits in memory until the ledger has 
 
 import asyncio
 from collections.abc import Mapping
+from itertools import takewhile
 
 from msgspec.structs import replace
 
@@ -21,7 +22,7 @@ from qkms_node.keys.ticket import Ticket, is_same, read_ticket, write_ticket
 from qkms_node.ledger.access.quotas import check_quota
 from qkms_node.ledger.apply import replay
 from qkms_node.ledger.commands import DisputePartnerKey, NewVersion, Outcome, Request, StagePartnerVersion
-from qkms_node.ledger.keys.numbers import next_number
+from qkms_node.ledger.keys.numbers import iterate_numbers, next_number
 from qkms_node.ledger.keys.partners import choose_grade, find_staged, plan_version
 from qkms_node.ledger.keys.records import PartnerRecord
 from qkms_node.ledger.roots.records import QBER_UNREPORTED
@@ -34,6 +35,7 @@ from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.qkd.link_policy import AdmittedKey
+from qkms_node.service.qkd.monitoring.inheritance import AlarmInheritance
 from qkms_node.service.qkd.partner_link import PartnerLink
 from qkms_node.service.root_store.roots import RootStore
 
@@ -84,6 +86,8 @@ class PartnerStaging:
         if link is None:
             raise QkmsError("LINK_NOT_FOUND", f"{self._config.node.id} has no partner {partner_id}", peer=resource)
 
+        # A node that has just been rebuilt may get this call before its maintenance loop has read the alarms.
+        await AlarmInheritance(self._config.node.id, link.links, self._store, self._freshness, link.follow).step()
         await self._freshness.ensure(LINEARIZABLE)
         self._guard.still(request.principal, "keys.import", key_id)
         self._guard.still(request.principal, "partners.use", resource)
@@ -124,6 +128,15 @@ class PartnerStaging:
         outcome = await self._materials.submit(propose, request)
         link.release(name)
         return _require_same(outcome, ticket)
+
+    def count_skipped(self, key_id: str, version: int) -> int:
+        """Returns how many numbers directly below a version its ticket has made the key skip."""
+        with self._store.view() as state:
+            key = state.keys.get(key_id)
+            if key is None or version not in (key.run_starts or ()):
+                return 0
+            earlier = takewhile(lambda number: number < version, iterate_numbers(state, key_id))
+            return version - 1 - max(earlier, default=0)
 
     async def _find_staged_elsewhere(self, draft: StagePartnerVersion, ticket: Ticket) -> Outcome | None:
         """The KME may lack a key because another node with this link got the same ticket a moment earlier."""

@@ -16,7 +16,8 @@ class EncryptorState(Collector):
         """Yields the metrics of one scrape."""
         what = (
             "Keys that encryptors in two sites asked this node for, by result: fresh, fallback or refused for a "
-            "draw; mismatch for a fresh key that was not collected because the KMEs delivered different keys."
+            "draw. A fresh key that this node could not deliver is mismatch if the KMEs delivered different keys, "
+            "lost if no node can deliver it, and otherwise failed."
         )
         keys = CounterMetricFamily("qkms_sae_keys_between_sites", what, labels=("result",))
         for result, count in sorted(self._counts.items()):

@@ -889,6 +889,7 @@ class NodeStatus(_message.Message):
     def encryptor_keys(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """Keys that pairs of encryptors in two sites have asked this node for since `start_time`, by result: fresh,
         fallback or refused; and mismatch, for fresh keys that the KMEs made undeliverable by giving different keys.
+        Other fresh keys that this node could not deliver count as lost if no node can, and otherwise as failed.
         Empty without `northbound.sites`.
         """
 

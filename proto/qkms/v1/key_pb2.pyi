@@ -1968,9 +1968,12 @@ class StagePartnerVersionResponse(_message.Message):
     VERSION_FIELD_NUMBER: _builtins.int
     REPLAYED_FIELD_NUMBER: _builtins.int
     ALREADY_STAGED_FIELD_NUMBER: _builtins.int
+    SKIPPED_COUNT_FIELD_NUMBER: _builtins.int
     replayed: _builtins.bool
     already_staged: _builtins.bool
     """Nothing changed: the ticket was used before. `version` is in its present state."""
+    skipped_count: _builtins.int
+    """How many numbers directly below the version the key has skipped for this ticket. Nodes before 0.6.0 leave it out."""
     @_builtins.property
     def header(self) -> _common_pb2.ResponseHeader: ...
     @_builtins.property
@@ -1982,10 +1985,11 @@ class StagePartnerVersionResponse(_message.Message):
         version: Global___KeyVersion | None = ...,
         replayed: _builtins.bool = ...,
         already_staged: _builtins.bool = ...,
+        skipped_count: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "version", b"version"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["already_staged", b"already_staged", "header", b"header", "replayed", b"replayed", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["already_staged", b"already_staged", "header", b"header", "replayed", b"replayed", "skipped_count", b"skipped_count", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

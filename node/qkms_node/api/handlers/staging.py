@@ -48,9 +48,11 @@ class StagingHandlers(Handlers):
         outcome = await self._partners.stage(
             mutation_request(caller.principal, request), key_id, partner_id, ticket
         )
+        version = convert_version(self._keys, key_id, outcome)
         return pb.StagePartnerVersionResponse(
             header=self._headers.make(),
-            version=convert_version(self._keys, key_id, outcome),
+            version=version,
+            skipped_count=self._partners.count_skipped(key_id, version.version),
             replayed=outcome.replayed,
             already_staged=not outcome.changed,
         )

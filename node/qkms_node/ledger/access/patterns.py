@@ -27,6 +27,15 @@ def any_matches(patterns: tuple[str, ...], value: str) -> bool:
     return any(matches(pattern, value) for pattern in patterns)
 
 
+def patterns_overlap(one: str, other: str) -> bool:
+    """Returns True if some value matches both patterns. If both have a `*`, only their two ends can disagree."""
+    if "*" not in one or "*" not in other:
+        return matches(one, other) or matches(other, one)
+    short_start, long_start = sorted((each.partition("*")[0] for each in (one, other)), key=len)
+    short_end, long_end = sorted((each.rpartition("*")[2] for each in (one, other)), key=len)
+    return long_start.startswith(short_start) and long_end.endswith(short_end)
+
+
 def allows_key(pattern: str, key_id: str) -> bool:
     """Like `matches`, for an allow. Only `*` and patterns with a colon reach into mounts: `app*` is not `app:*`.
 

@@ -17,6 +17,7 @@ import structlog
 from qkms_node.keys.secret import QkdSecret
 from qkms_node.ledger.sessions.records import SaeKeyRecord, ShareRecord
 from qkms_node.ledger.state import State
+from qkms_node.service.encryptors.erasure import ErasureCheck
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.qkd.links import Links
 from qkms_node.service.root_epochs.voter import TRANSIENT
@@ -40,6 +41,8 @@ class _Holding:
     task: asyncio.Task[None] | None = None
     key: QkdSecret | None = None
     problem: str = "its KME has not responded yet"
+    kme: str | None = None
+    """The KME that has delivered the key."""
 
     def wipe(self, why: str) -> None:
         if self.key is not None:
@@ -57,7 +60,10 @@ def find_share(record: SaeKeyRecord, node_id: str) -> ShareRecord | None:
 class Collector:
     """Run it on every node that has links, whether or not it serves encryptors now."""
 
-    def __init__(self, node_id: str, store: LedgerStore, links: Links, roots: RootStore) -> None:
+    def __init__(
+        self, node_id: str, store: LedgerStore, links: Links, roots: RootStore, erasure: ErasureCheck
+    ) -> None:
+        self.erasure = erasure
         self._node_id = node_id
         self._store = store
         self._links = links
@@ -91,6 +97,10 @@ class Collector:
             async with asyncio.timeout(timeout_s):
                 await holding.settled.wait()
         return holding.problem if holding.key is None else holding.key
+
+    def is_collecting(self, key_id: str) -> bool:
+        """Whether this node still tries to get its QKD key for a fresh key."""
+        return key_id in self._holdings and not self._holdings[key_id].settled.is_set()
 
     def wipe(self) -> None:
         """Wipes every QKD key, because the node is sealed or stops."""
@@ -139,6 +149,8 @@ class Collector:
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, LAST_RETRY_S)
         holding.settled.set()
+        if holding.kme is not None:
+            await self.erasure.check_if_due(drawer, holding.kme, qkd_key_id)
 
     async def _attempt(self, holding: _Holding, drawer: str, qkd_key_id: str) -> bool:
         """Returns whether to try again."""
@@ -147,7 +159,7 @@ class Collector:
             return True
         try:
             async with self._slots:
-                holding.key = (await self._links.collect(drawer, qkd_key_id)).secret
+                collected = await self._links.collect(drawer, qkd_key_id)
         except LinkError as error:
             is_first = holding.problem != str(error)
             holding.problem = str(error)
@@ -157,6 +169,8 @@ class Collector:
             if is_first and error.code not in NOT_ARRIVED:
                 log.warning("northbound.share_not_collected", key_id=holding.record.key_id, reason=str(error))
             return error.code in TRANSIENT or error.code in NOT_ARRIVED
+        holding.key = collected.secret
+        holding.kme = collected.kme
         if self._roots.sealed or not holding.record.sealed:
             holding.wipe("it was sealed since the draw")
         return False

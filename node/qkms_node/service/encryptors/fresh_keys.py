@@ -8,17 +8,16 @@ import asyncio
 import secrets
 import time
 from collections import Counter, deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
-from itertools import combinations
 
 import structlog
 
+from qkms.durations import describe_duration
 from qkms.findings import Report
 from qkms_node.errors import QkmsError
 from qkms_node.keys.errors import WrapRejected
 from qkms_node.keys.sae_key import ShareBinding, unwrap_share, wrap_share
-from qkms_node.ledger.access.patterns import any_matches
 from qkms_node.ledger.members.cluster_version import RELEASE_0_5, cluster_version
 from qkms_node.ledger.sessions.records import FreshRecord, SaeKeyRecord, ShareRecord
 from qkms_node.ledger.sites.records import RootPolicy
@@ -26,6 +25,7 @@ from qkms_node.ledger.sites.topology import Topology
 from qkms_node.ledger.state import State
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.encryptors.collector import Collector, find_share
+from qkms_node.service.encryptors.placement import Placement
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.qkd.links import Links
 from qkms_node.service.sites.reports import Reports
@@ -41,6 +41,9 @@ LATE_S = 5.0
 """How long a collection waits for a QKD key. Taking turns at a KME alone may cost three seconds."""
 REPORTED_S = 300.0
 RETRY_AFTER_S = 1.0
+RESULTS = ("fresh", "fallback", "refused", "mismatch", "failed", "lost")
+"""The first three are results of draws. The others are collections that this node could not serve: the KMEs gave
+different keys, another node or a retry may still deliver the key, or nothing can."""
 
 
 @dataclass(frozen=True)
@@ -52,13 +55,12 @@ class Freshener:
 
 
 class FreshKeys:
-    """`sites`: `northbound.sites`. `counts`: the keys that this node has drawn for pairs in two sites, as
-    fresh, fallback or refused; and as mismatch, the fresh keys that it could not open because the KMEs differ."""
+    """`counts` has the keys for pairs in two sites that this node was asked for, by their RESULTS."""
 
     def __init__(
         self,
         node_id: str,
-        sites: Mapping[str, tuple[str, ...]],
+        placement: Placement,
         members: Members,
         store: LedgerStore,
         links: Links,
@@ -67,21 +69,21 @@ class FreshKeys:
         get_policy: Callable[[State], RootPolicy],
     ) -> None:
         self._node_id = node_id
-        self._sites = sites
+        self._placement = placement
         self._members = members
         self._store = store
         self._links = links
         self._reports = reports
         self._collector = collector
         self._get_policy = get_policy
-        self._last_failure = self._last_mismatch = float("-inf"), ""
-        self._mismatched: deque[str] = deque(maxlen=1000)
-        """The latest keys that did not open, so that an encryptor's retries count once."""
-        self.counts = Counter(dict.fromkeys(("fresh", "fallback", "refused", "mismatch") if sites else (), 0))
+        self._last_failure = self._last_undelivered = float("-inf"), ""
+        self._undelivered: deque[str] = deque(maxlen=1000)
+        """The latest keys that were not delivered, so that an encryptor's retries count once."""
+        self.counts = Counter(dict.fromkeys(RESULTS if placement.sites else (), 0))
 
     def find_far_site(self, master: str, slaves: Sequence[str]) -> str:
         """The slaves' site, if the keys are to be fresh; otherwise empty. Raises QkmsError for a bad request."""
-        near, far = self._find_site(master), {self._find_site(slave) for slave in slaves}
+        near, far = self._placement.find_site(master), {self._placement.find_site(slave) for slave in slaves}
         if not near or far <= {near, ""}:
             return ""
         if len(far) > 1:
@@ -93,7 +95,7 @@ class FreshKeys:
 
     def spans_sites(self, master: str, slave: str) -> bool:
         """Whether the two are listed in different sites. Raises QkmsError."""
-        return len({self._find_site(master), self._find_site(slave)} - {""}) == 2
+        return len({self._placement.find_site(master), self._placement.find_site(slave)} - {""}) == 2
 
     @property
     def is_required(self) -> bool:
@@ -103,7 +105,8 @@ class FreshKeys:
 
     def expects_keys(self, site: str) -> bool:
         """Whether the last statuses of the links allow a fresh key for this site."""
-        return any(not self._links.explain_no_spare(peer) for peer in self._choose_receivers(site)[0])
+        receivers, _ = self._choose_receivers(site)
+        return any(not self._links.explain_no_spare(peer, len(receivers)) for peer in receivers)
 
     async def draw(self, site: str, key_ids: Sequence[str]) -> list[Freshener]:
         """Returns one for each key, or none at all if the policy allows that. Raises QkmsError QKD_UNAVAILABLE."""
@@ -112,7 +115,7 @@ class FreshKeys:
 
         async def make_shares(peer: str) -> list[ShareRecord]:
             try:
-                keys = await self._links.draw_spare(peer, len(key_ids), self._is_used)
+                keys = await self._links.draw_spare(peer, len(key_ids), self._is_used, len(receivers))
             except LinkError as error:
                 problems.append(f"{peer}: {error}")
                 return []
@@ -137,64 +140,94 @@ class FreshKeys:
             raise QkmsError("QKD_UNAVAILABLE", f"{problem}; retry, or see qkms links", RETRY_AFTER_S)
         return []
 
+    def record_draw(self, parties: Sequence[str], number: int, is_fresh: bool | None) -> None:
+        """Counts the keys of a committed draw. `is_fresh` is None unless the parties are in two sites."""
+        self._placement.record_draw(parties)
+        if is_fresh is not None:
+            self.counts["fresh" if is_fresh else "fallback"] += number
+
     async def open_secret(self, record: SaeKeyRecord, slave: str) -> bytes:
         """The secret of a fresh key; empty for any other. Raises QkmsError SAE_KEY_ELSEWHERE."""
         if not (fresh := record.fresh):
             self._require_slaves_site(record, slave)
             return b""
+        others = ", ".join(each.node_id for each in fresh.shares if each.node_id != self._node_id)
+        result = "failed"
         last_resort = "retry, or let the master draw another key"
         if (share := find_share(record, self._node_id)) is None:
             problem = "it was not among the nodes that the key was drawn for"
+            if fresh.drawer in self._links.peers and (cause := self._links.problem(fresh.drawer)):
+                problem += f" ({cause})"
         elif isinstance(key := await self._collector.wait_for_key(record, LATE_S), str):
             problem = key
+            if not others and not self._collector.is_collecting(record.key_id):
+                result = "lost"
+                last_resort = "let the master draw another key"
         else:
             try:
                 bound = ShareBinding(record.key_id, share.qkd_key_id, fresh.drawer, self._node_id)
                 return unwrap_share(key, share.wrapped, bound)
             except WrapRejected as error:
-                problem, last_resort = str(error), "let the master draw another key, and check the KMEs"
-                self._last_mismatch = time.monotonic(), problem
-                if record.key_id not in self._mismatched:
-                    self._mismatched.append(record.key_id)
-                    self.counts["mismatch"] += 1
-        others = ", ".join(each.node_id for each in fresh.shares if each.node_id != self._node_id)
+                problem = str(error)
+                result = "mismatch"
+                last_resort = "let the master draw another key, and check the KMEs"
+        self._record_undelivered(record.key_id, slave, result, problem)
         advice = f"collect it at {others}" if others else last_resort
         message = f"{self._node_id} lacks the QKD key for saeKeys/{record.key_id}: {problem}; {advice}"
         raise QkmsError("SAE_KEY_ELSEWHERE", message, RETRY_AFTER_S)
+
+    def _record_undelivered(self, key_id: str, slave: str, result: str, problem: str) -> None:
+        with self._store.view() as state:
+            record = state.sae_keys.get(key_id)
+        if record is None or not record.sealed:  # another node has delivered it meanwhile
+            return
+        text = f"{self._node_id} could not deliver a fresh key to {slave}, because {problem}"
+        self._last_undelivered = time.monotonic(), text
+        if key_id not in self._undelivered:
+            self._undelivered.append(key_id)
+            self.counts[result] += 1
 
     def _require_slaves_site(self, record: SaeKeyRecord, slave: str) -> None:
         """A key that fell back still has the grade of the root, so it must not cross under TLS alone either."""
         if not self.spans_sites(record.master, slave):
             return
-        site, topology = self._find_site(slave), self._read_topology()
+        site, topology = self._placement.find_site(slave), self._read_topology()
         nodes = [node for node in topology.sites.get(site, ()) if node not in topology.witnesses]
         if nodes and self._node_id not in nodes:
             problem = f"SAE {slave} is in site {site}, but {self._node_id} is not"
             advice = f"collect it at {', '.join(nodes)}, so that the key does not cross under TLS alone"
             raise QkmsError("SAE_KEY_ELSEWHERE", f"{problem}; {advice}", RETRY_AFTER_S)
 
-    def list_findings(self) -> list[Report]:
-        """Reports recent draws and collections without a QKD key, and listed sites that can never get one."""
+    def list_findings(self) -> Iterator[Report]:
+        """Reports whatever keeps encryptors from getting fresh keys, or those keys from having their guarantee."""
         failed_s, problem = self._last_failure
-        found = []
         if time.monotonic() - failed_s < REPORTED_S:
             effect = "were refused keys" if self.is_required else "got keys under the root alone"
-            found.append(Report("encryptors-without-qkd", f"encryptors {effect}, because {problem}"))
-        failed_s, problem = self._last_mismatch
+            yield Report("encryptors-without-qkd", f"encryptors {effect}, because {problem}")
+        failed_s, text = self._last_undelivered
         if time.monotonic() - failed_s < REPORTED_S:
-            text = f"encryptors could not collect their keys, because {problem}; check the KMEs of that link"
-            found.append(Report("encryptors-without-qkd", text, "collection"))
-        topology = self._read_topology()
-        if not topology.attachments:
-            return found
-        for site in sorted(self._sites.keys() - topology.sites.keys()):
-            text = f"northbound.sites lists {site}, but the cluster has only {', '.join(topology.sites)}"
-            found.append(Report("encryptor-sites", text))
-        for pair in combinations(sorted(self._sites.keys() & topology.sites.keys()), 2):
-            if not any(set(link.sites) == set(pair) for link in topology.links):
-                text = f"no QKD link joins {' and '.join(pair)} directly, so their encryptors get no fresh keys"
-                found.append(Report("encryptor-sites", text))
-        return found
+            yield Report("encryptors-without-qkd", text, "collection")
+        with self._store.view() as state:
+            topology = self._members.topology(state)
+            placed = list(self._placement.list_findings(state, topology))
+        yield from placed
+        yield from self._collector.erasure.list_findings()
+        if topology.site_of.get(self._node_id) in self._placement.sites:
+            yield from self._list_stocks(topology)
+
+    def _list_stocks(self, topology: Topology) -> Iterator[Report]:
+        for site in sorted(self._placement.sites):
+            stocks = (self._links.estimate_stock(peer) for peer in topology.sites.get(site, ()))
+            if (stock := next(filter(None, stocks), None)) is None:
+                continue
+            link = "link " + " - ".join(sorted((topology.site_of[self._node_id], site)))
+            if stock.lasts_s is None:
+                outlook = "it is too early to say how long they last"
+            else:
+                minutes = max(1, round(stock.lasts_s / 60))
+                outlook = f"they last about {describe_duration(60 * minutes)} at the demand since then"
+            text = f"{link}: it went down, and {stock.keys:,} stored keys are left for encryptors; {outlook}"
+            yield Report("encryptors-on-stock", text, link)
 
     def _choose_receivers(self, site: str) -> tuple[list[str], list[str]]:
         """The nodes of a site that would collect a QKD key now, and why the others would not."""
@@ -209,6 +242,8 @@ class FreshKeys:
         return ready, reasons if nodes else ["the cluster has no node there (qkms sites)"]
 
     def _explain_unready(self, node: str, epoch: int) -> str:
+        if self._reports.may_hang(node):  # its QKD keys would stay at the KME
+            return "it does not respond"
         if (report := self._reports.of(node)) is None:
             return "it is not connected"
         if not report.serves_encryptors:
@@ -224,12 +259,6 @@ class FreshKeys:
     def _is_used(self, qkd_key_id: str) -> bool:
         with self._store.view() as state:
             return qkd_key_id in state.qkd_key_epochs
-
-    def _find_site(self, sae: str) -> str:
-        found = [site for site, patterns in self._sites.items() if any_matches(patterns, sae)]
-        if len(found) > 1:
-            raise _refuse(f"northbound.sites lists SAE {sae} in {' and '.join(found)}; correct its patterns")
-        return found[0] if found else ""
 
     def _read_topology(self) -> Topology:
         with self._store.view() as state:

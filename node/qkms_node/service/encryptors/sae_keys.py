@@ -166,8 +166,7 @@ class SaeKeys:
                     raise
                 await self._freshness.ensure(LINEARIZABLE)
             else:
-                if far_site:
-                    self.fresh.counts["fresh" if fresheners else "fallback"] += number
+                self.fresh.record_draw((master, *slaves), number, is_fresh)
                 return drawn
         raise QkmsError(
             "ROOT_NOT_READY", "the root epoch changes too often to draw keys; retry", retry_after_s=1.0

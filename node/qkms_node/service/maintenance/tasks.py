@@ -1,7 +1,7 @@
 """The tasks of the maintenance loop, by subject. Each decides whether this node takes its steps in a pass."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from qkms_node.ledger.clock.rules import is_ahead
 from qkms_node.ledger.commands import AdvanceTime
@@ -62,12 +62,16 @@ class LinkMaintenance:
     """Keeps this node's QKD links open, and reports them and their alarms to the cluster."""
 
     def __init__(
-        self, attachment: Attachment, reports: Reports, reporter: AlarmReporter, inheritance: AlarmInheritance
+        self,
+        attachment: Attachment,
+        reports: Reports,
+        reporters: Sequence[AlarmReporter],
+        inheritances: Sequence[AlarmInheritance],
     ) -> None:
         self._attachment = attachment
-        self._inheritance = inheritance
+        self._inheritances = inheritances
         self._reports = reports
-        self._reporter = reporter
+        self._reporters = reporters
 
     async def step(self, current: Pass) -> None:
         """Opens links even without a leader: Raft may need their keys to elect one."""
@@ -75,9 +79,11 @@ class LinkMaintenance:
         self._reports.publish(current.status.connected)
         if current.has_leader and current.is_member:
             await current.attempt("recording this node's KMEs", self._attachment.record())
-            await current.attempt("reading this node's earlier link alarms", self._inheritance.step())
+            for inheritance in self._inheritances:
+                await current.attempt("reading this node's earlier link alarms", inheritance.step())
             self._reports.publish(current.status.connected)
-            await current.attempt("reporting link alarms", self._reporter.step())
+            for reporter in self._reporters:
+                await current.attempt("reporting link alarms", reporter.step())
 
     async def refresh(self, current: Pass) -> None:
         """Runs right before the leader seeds, which must know of every KME recorded during this pass."""

@@ -18,6 +18,7 @@ import structlog
 from qkms_node.ledger.roots.records import LinkEnds
 from qkms_node.service.qkd.drawing import KEY_BITS, draw_admitted, draw_many
 from qkms_node.service.qkd.link_policy import AdmittedKey, EndQber, LinkPolicy, LinkTerms, combine_qbers
+from qkms_node.service.qkd.monitoring.figures import measure_drain
 from qkms_node.service.qkd.monitoring.link_view import LinkView, blame_down_link
 from qkms_node.service.qkd.monitoring.monitor import LinkMonitor
 from qkms_qkd.admission import AdmissionRules
@@ -44,6 +45,14 @@ class LastStatus:
     status: LinkStatus | None
     error: str
     time_s: float
+
+
+@dataclass(frozen=True)
+class Stock:
+    """The keys that a link which is down can spare, and for how long; None if the demand is not known yet."""
+
+    keys: int
+    lasts_s: float | None
 
 
 class Links:
@@ -303,13 +312,18 @@ class Links:
         far = self._find_far_qber(peer, told.target_kme)
         return key._replace(ends=ends, qber=combine_qbers(key.qber, told, far))
 
-    async def draw_spare(self, peer: str, number: int, used: Callable[[str], bool]) -> list[AdmittedKey]:
-        """QKD keys for encryptors, as master: only those that the cluster itself can spare. Raises LinkError."""
+    async def draw_spare(
+        self, peer: str, number: int, used: Callable[[str], bool], peers: int
+    ) -> list[AdmittedKey]:
+        """QKD keys for encryptors, as master: only those that the cluster itself can spare. Raises LinkError.
+
+        `peers` is the number of nodes for which as many keys are drawn at once, perhaps from the same store.
+        """
         link, policy = self._link(peer)
         status = self._get_prefetched_status(peer)
         if status is None or status.prefetched < number:
             status = await self._fetch(peer, link)
-        if why := self._refuse_spare(peer, status, number):
+        if why := self._refuse_spare(peer, status, number, peers):
             raise why
         policy.reserve.promised += number
         try:
@@ -333,20 +347,32 @@ class Links:
                 raise why
         return keys
 
-    def explain_no_spare(self, peer: str) -> str:
+    def explain_no_spare(self, peer: str, peers: int) -> str:
         """Why `draw_spare` would fail by the last status; empty if it would not."""
         seen = self.last_statuses.get(peer)
         if seen is None or seen.status is None:
             return self.problem(peer)
-        return str(self._refuse_spare(peer, seen.status, 1) or "")
+        return str(self._refuse_spare(peer, seen.status, 1, peers) or "")
 
-    def _refuse_spare(self, peer: str, status: LinkStatus, number: int) -> LinkError | None:
+    def estimate_stock(self, peer: str) -> Stock | None:
+        """Returns what is left for encryptors; None unless the link is down and still supplies them."""
+        seen = self.last_statuses.get(peer)
+        if seen is None or seen.status is None or seen.status.up is not False or self.explain_no_spare(peer, 1):
+            return None
+        keys = self._policies[peer].reserve.count_spare(seen.status) or 0
+        per_second = measure_drain(list(self.view(peer).samples()))
+        return Stock(keys, keys / per_second if per_second else None)
+
+    def _refuse_spare(self, peer: str, status: LinkStatus, number: int, peers: int) -> LinkError | None:
         if why := self._refusal(peer, status, for_root=False) or self._policies[peer].check_quantum(status):
             return why
-        if status.up is False:
-            why_not = f"the link to {peer} is down, and its stored keys are left for the root"
+        if self.monitor.awaits_ledger:
+            return LinkError(status.source_kme, "QBER_UNKNOWN", "this node has not read its earlier alarms yet")
+        spare = self._policies[peer].reserve.count_spare(status)
+        if status.up is False and (spare or 0) < number * peers:
+            why_not = f"the link to {peer} is down, and the rest of its stored keys is left for the root"
             return LinkError(status.source_kme, "LINK_DOWN", why_not)
-        if (spare := self._policies[peer].reserve.count_spare(status)) is not None and spare < number:
+        if spare is not None and spare < number:
             why_not = f"can spare {spare} keys for {peer}, not {number}; its last ones are left for the cluster"
             return LinkError(status.source_kme, "STORE_EXHAUSTED", why_not)
         return None
@@ -382,6 +408,19 @@ class Links:
         [key] = await link.collect([key_id], KEY_BITS)
         policy.record_use(key, drawn=False)
         return policy.admitted(key, asked_s, lambda _: False, for_root=for_root)
+
+    async def delivers_again(self, peer: str, kme: str, key_id: str) -> bool:
+        """Whether `kme` still delivers a key that was collected from it. Raises LinkError if that is unknown."""
+        link, _ = self._link(peer)
+        try:
+            await link.collect([key_id], KEY_BITS)
+        except LinkError as error:
+            # Devices refuse a spent key with any status, even 401 or 500. That counts if the KME works otherwise.
+            await self._sample(peer, link)
+            if error.code == "KME_UNREACHABLE" or kme not in self.list_answers(peer):
+                raise
+            return False
+        return True
 
     async def poll(self) -> None:
         """Polls the status of every link once."""

@@ -22,7 +22,7 @@ _FOREIGN_IDS = {
 
 
 class PartnerLink:
-    """`links` has this link alone, so that roots, sites and the ledger's alarms never see it."""
+    """`links` has this link alone, so that roots and sites never see it."""
 
     def __init__(self, section: PartnerSection, links: Links) -> None:
         self.section = section
@@ -74,10 +74,14 @@ class PartnerLink:
         """Why no key can be drawn now; empty if one can."""
         return self.links.problem(self.peer).replace("qkd.allow_shared_kme", "partners.allow_shared_kme")
 
-    async def _sample(self) -> None:
+    def follow(self) -> None:
+        """Opens the link with the current certificate."""
         section = self.section
         terms = LinkTerms({section.kme_id: ()}, frozenset(), allow_shared_kme=section.allow_shared_kme)
         self.links.follow(section.local_sae_id, {self.peer: section.sae_id}, {self.peer: terms})
+
+    async def _sample(self) -> None:
+        self.follow()
         await self.links.poll()
 
     async def _request(self, qkd_key_id: str, is_used: Callable[[str], bool]) -> AdmittedKey:

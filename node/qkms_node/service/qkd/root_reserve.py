@@ -44,8 +44,12 @@ class RootReserve(Generic[Key]):
         return is_scarce and (status.up is False or self._is_root_due())
 
     def count_spare(self, status: LinkStatus) -> int | None:
-        """How many keys encryptors may take, who never get the last ones. None: the KME reports no count."""
-        if status.stored_key_count is not None or status.failure is not None:
+        """How many keys encryptors may take, who never get the last ones. None: only a draw can tell.
+
+        A link that is down makes no new keys, so it spares only what its KME is known to have.
+        """
+        has_count = status.stored_key_count is not None and not status.may_have_more
+        if has_count or status.failure is not None or status.up is False:
             return max(0, (status.stored_key_count or 0) + status.prefetched - RESERVED - self.promised)
         ran_dry = time.monotonic() < self._scarce_until_s - SCARCE_S + YIELD_S
         return 0 if ran_dry or self.is_claimed(status) else None

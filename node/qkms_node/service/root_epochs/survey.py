@@ -40,7 +40,7 @@ class Survey:
             receivers={
                 n: r for n, r in registered.items() if r and _is_valid_key(r.mlkem_public, r.x25519_public)
             },
-            connected=status.connected | {self._node_id},
+            connected=(status.connected - self._reports.expired) | {self._node_id},
             reports=self._reports.collect(),
         )
 

@@ -3,6 +3,7 @@
 Notes may be lost, and are sent again. Unknown fields and kinds are ignored, so that later releases can add some.
 """
 
+import time
 from collections.abc import Callable
 
 import msgspec
@@ -13,6 +14,9 @@ from qkms_node.service.qkd.link_policy import EndQber
 from qkms_qkd.unreadable import UNREADABLE
 
 log = structlog.get_logger(__name__)
+
+EXPIRES_S = 15.0
+"""A report counts for this long. A peer that hangs keeps its connection open, but stops repeating its report."""
 
 
 class LinkCondition(msgspec.Struct, frozen=True):
@@ -69,17 +73,34 @@ def decode_note(data: bytes) -> Report | DirectEnvelope | None:
 class Notes:
     """Sends notes, and keeps the latest that have arrived. `on_news` is called when there is a new one.
 
-    `reports`: by connected peer. `envelopes`: by epoch, with the sender; whoever opens one removes it.
+    `envelopes`: by epoch, with the sender; whoever opens one removes it.
     """
 
     MAX_ENVELOPES = 64
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
-        self.reports: dict[str, Report] = {}
+        self._reports: dict[str, Report] = {}
+        self._arrived_s: dict[str, float] = {}
         self.envelopes: dict[int, tuple[str, DirectEnvelope]] = {}
         self.on_news: Callable[[], None] = lambda: None
         replica.listen_for_notes(self._receive)
+
+    @property
+    def reports(self) -> dict[str, Report]:
+        """The reports that have not expired, by connected peer."""
+        expired = self.expired
+        return {peer: report for peer, report in self._reports.items() if peer not in expired}
+
+    @property
+    def expired(self) -> frozenset[str]:
+        """The connected peers that have stopped reporting."""
+        oldest_s = time.monotonic() - EXPIRES_S
+        return frozenset(peer for peer in self._reports if self._arrived_s[peer] < oldest_s)
+
+    def is_silent(self, peer: str) -> bool:
+        """Whether a peer has stopped answering Raft, which shows some seconds before its report expires."""
+        return peer in self._replica.status().silent
 
     def send(self, peer: str, note: Report | DirectEnvelope) -> None:
         """Sends a note over the connection to `peer`, if there is one."""
@@ -87,11 +108,14 @@ class Notes:
 
     def _receive(self, peer: str, data: bytes | None) -> None:
         if data is None:
-            self.reports.pop(peer, None)
+            self._reports.pop(peer, None)
+            self._arrived_s.pop(peer, None)
         elif isinstance(note := decode_note(data), Report):
-            if self.reports.get(peer) == note:
+            is_known = self.reports.get(peer) == note
+            self._arrived_s[peer] = time.monotonic()
+            if is_known:
                 return
-            self.reports[peer] = note
+            self._reports[peer] = note
         elif note is not None:
             self.envelopes[note.epoch] = peer, note
             if len(self.envelopes) > self.MAX_ENVELOPES:

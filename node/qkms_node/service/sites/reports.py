@@ -1,5 +1,6 @@
 """Tells the other nodes which roots this node holds and which of its links work, and knows the same of them."""
 
+import asyncio
 from collections.abc import Callable, Collection, Mapping
 
 from qkms_node.service.qkd.link_policy import EndQber
@@ -8,7 +9,7 @@ from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.sites.notes import LinkCondition, Notes, Report
 
 REPEAT_MS = 2_000
-"""An unchanged report is sent again after this time, in case the connection lost it."""
+"""An unchanged report is sent again after this time, so that it does not expire."""
 
 MAX_TEXT = 1_000
 MAX_EPOCHS = 1_000
@@ -37,8 +38,17 @@ class Reports:
         links.get_far_qbers = self._get_far_qbers
 
     def of(self, peer: str) -> Report | None:
-        """The last report of a peer; None if it is not connected, or runs a release that sends none."""
+        """The last report of a peer; None if it is not connected, hangs, or runs a release that sends none."""
         return self._notes.reports.get(peer)
+
+    @property
+    def expired(self) -> frozenset[str]:
+        """The peers that are connected but have stopped reporting. They count as down."""
+        return self._notes.expired
+
+    def may_hang(self, peer: str) -> bool:
+        """Whether there is any sign that a connected peer hangs."""
+        return peer in self.expired or self._notes.is_silent(peer)
 
     def collect(self) -> dict[str, Report]:
         """Every report, this node's included."""
@@ -54,6 +64,12 @@ class Reports:
             if own != report or theirs is not self.of(peer) or now_ms - sent_ms >= REPEAT_MS:
                 self._notes.send(peer, report)
                 self._sent[peer] = report, self.of(peer), now_ms
+
+    async def keep_alive(self, list_connected: Callable[[], Collection[str]]) -> None:
+        """Repeats the report forever, also while the maintenance loop waits for a KME or for the quorum."""
+        while True:
+            await asyncio.sleep(2 * REPEAT_MS / 1000)
+            self.publish(list_connected())
 
     def _describe_self(self) -> Report:
         return Report(

@@ -21,6 +21,7 @@ from qkms_node.ledger import commands as c
 from qkms_node.ledger.access.records import RuleRecord
 from qkms_node.service.encryptors import sae_keys
 from qkms_node.service.encryptors.fresh_keys import FreshKeys
+from qkms_node.service.encryptors.placement import Placement
 from qkms_node.service.encryptors.sae_keys import SaeKeyLimits, SaeKeys, pair_name
 from qkms_node.service.ledger.freshness import Freshness
 from qkms_node.service.ledger.proposer import Proposer
@@ -76,7 +77,7 @@ class Node:
             Proposer(self.replica, 1.0),
             Freshness(self.replica, self.store, 1.0),
             SaeKeyLimits(10, 60_000),
-            FreshKeys("node-1", {}, *[None] * 6),
+            FreshKeys("node-1", Placement({}, {}), *[None] * 6),
         )
 
     def apply(self, command: c.AnyCommand) -> c.Outcome:

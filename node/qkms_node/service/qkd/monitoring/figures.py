@@ -7,6 +7,7 @@ store: they affect the trend of the store, but not the consumption.
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from itertools import takewhile
 
 from qkms_node.service.qkd.monitoring.sample import LinkSample
 
@@ -50,6 +51,18 @@ def figures(samples: Sequence[LinkSample], used: Iterable[tuple[float, int]]) ->
         exhaustion_s=last.time_s + last.stored / -growth if growth < 0 else None,
         falling=growth < 0,
     )
+
+
+def measure_drain(samples: Sequence[LinkSample]) -> float | None:
+    """Returns the keys per second that all users have taken since the link went down; None if it is too early."""
+    answered = (sample for sample in reversed(samples) if not sample.problem)
+    while_down = takewhile(lambda sample: sample.up is False, answered)
+    counts = [(sample.time_s, sample.stored) for sample in while_down if sample.stored is not None]
+    if not counts:
+        return None
+    last_s, last = counts[0]
+    first_s, first = counts[-1]
+    return (first - last) / (last_s - first_s) if last < first and last_s - first_s >= TREND_S else None
 
 
 def _consumption(answered: Sequence[LinkSample], taken: Iterable[tuple[float, int]]) -> float | None:

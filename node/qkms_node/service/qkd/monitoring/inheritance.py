@@ -5,8 +5,9 @@ alarm, and use the keys that were distilled meanwhile.
 """
 
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 
+from qkms.access_patterns import PARTNERS
 from qkms_node.ledger.members.succession import find_predecessor
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.roots.records import AlarmKind, AlarmSeverity, alarm_name
@@ -31,35 +32,42 @@ class AlarmInheritance:
         self._follow = follow
 
     async def step(self) -> None:
-        """Does its work once. Call it before the node asks for a root or reports alarms. Raises QkmsError."""
+        """Does its work once. Call it before the node uses a QKD key or reports alarms. Raises QkmsError."""
         monitor = self._links.monitor
         if not monitor.awaits_ledger:
             return
         await self._freshness.ensure(LINEARIZABLE)
+        self._follow()
         with self._store.view() as state:
-            found = list_past_alarms(state, self._node_id)
+            found = list_past_alarms(state, self._node_id, self._links.peers)
         if found:
-            self._follow()
             await self._links.poll()  # so that the monitor knows every KME
-        monitor.inherit({peer: alarms for peer, alarms in found.items() if peer in self._links.peers})
+        if monitor.awaits_ledger:  # a caller may have done it meanwhile
+            monitor.inherit(found)
 
 
-def list_past_alarms(state: State, node_id: str) -> dict[str, list[PastAlarm]]:
-    """By peer, the alarms of a node and of its predecessor that may have made keys suspect."""
+def list_past_alarms(state: State, node_id: str, peers: Collection[str]) -> dict[str, list[PastAlarm]]:
+    """Returns, by peer, the alarms that may have made keys suspect.
+
+    For a link to a member, those are the alarms of this node and its predecessor. A partner's link may have been
+    at any node, so the alarms of all present and former members count.
+    """
     member = state.members.get(node_id)
     old = find_predecessor(state, member) if member else None
-    owners = {node_id, old.member.node_id} if old else {node_id}
-    found = defaultdict(list)
-    for alarm in (*((old and old.alarms) or ()), *state.link_alarms.values()):
-        if alarm.node_id in owners and alarm.kind in IMMEDIATE:
-            past = PastAlarm(alarm.kind, alarm.severity, alarm.raise_ms / 1000, baseline=alarm.baseline or None)
-            found[alarm.peer_node_id].append(past)
+    own = {node_id, old.member.node_id} if old else {node_id}
+    everybody = {*state.members, *state.former_members}
     names: dict[str, tuple[str, AlarmKind]] = {
         alarm_name(owner, peer, kind): (peer, kind)
-        for owner in sorted(owners)
-        for peer in state.members
+        for peer in peers
+        for owner in (everybody if peer.startswith(PARTNERS) else own)
         for kind in IMMEDIATE
     }
+    former = (alarm for each in state.former_members.values() for alarm in each.alarms or ())
+    found = defaultdict(list)
+    for alarm in (*former, *state.link_alarms.values()):
+        if alarm_name(alarm.node_id, alarm.peer_node_id, alarm.kind) in names:
+            past = PastAlarm(alarm.kind, alarm.severity, alarm.raise_ms / 1000, baseline=alarm.baseline or None)
+            found[alarm.peer_node_id].append(past)
     worst: dict[str, int] = {}
     for event in (event for event in state.events if event.name in names):
         if event.type is EventType.LINK_ALARM_RAISED:

@@ -9,6 +9,7 @@ from collections.abc import Callable
 
 from msgspec import UNSET
 
+from qkms.access_patterns import PARTNERS
 from qkms_node.ledger.commands import ReportLinkAlarm
 from qkms_node.ledger.members.cluster_version import RELEASE_0_5, SITES, cluster_version
 from qkms_node.ledger.roots.records import AlarmKind, AlarmSeverity
@@ -23,7 +24,10 @@ _AlarmId = tuple[str, AlarmKind]
 
 
 class AlarmReporter:
-    """Updates this node's alarms in the ledger from the monitor."""
+    """Updates this node's alarms in the ledger from one monitor.
+
+    `partner`: the peer of a partner's link, whose monitor has that link alone; empty for the cluster's own links.
+    """
 
     def __init__(
         self,
@@ -32,7 +36,9 @@ class AlarmReporter:
         store: LedgerStore,
         proposer: Proposer,
         monotonic_s: Callable[[], float],
+        partner: str = "",
     ) -> None:
+        self._partner = partner
         self._node_id = node_id
         self._monitor = monitor
         self._store = store
@@ -42,6 +48,8 @@ class AlarmReporter:
 
     async def step(self) -> None:
         """Reports each difference that may be reported now. Raises QkmsError."""
+        if self._monitor.awaits_ledger:  # it would clear the alarms that it has yet to inherit
+            return
         # Least severe first, so that the worst wins when several KMEs are configured and none serves.
         found = [a for a in reversed(self._monitor.raised_in_use) if a.severity >= AlarmSeverity.MAJOR]
         with self._store.view() as state:
@@ -50,7 +58,7 @@ class AlarmReporter:
             known = {
                 (a.peer_node_id, a.kind): a.severity
                 for a in state.link_alarms.values()
-                if a.node_id == self._node_id
+                if a.node_id == self._node_id and self._covers(a.peer_node_id)
             }
         raised = {(a.peer, stand_ins.get(a.kind, a.kind)): a.severity for a in found}
         baselines = {
@@ -66,6 +74,10 @@ class AlarmReporter:
                     ReportLinkAlarm(self._node_id, *alarm_id, severity, baselines.get(alarm_id) or UNSET)
                 )
                 self._reported_s[alarm_id] = self._monotonic_s()
+
+    def _covers(self, peer: str) -> bool:
+        """No reporter covers a partner whose section is missing, so its alarms wait in the ledger."""
+        return peer == self._partner if self._partner else not peer.startswith(PARTNERS)
 
     def _may_raise(self, alarm_id: _AlarmId) -> bool:
         reported_s = self._reported_s.get(alarm_id)

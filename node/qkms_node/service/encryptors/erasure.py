@@ -1,0 +1,63 @@
+"""Tests whether this node's KMEs erase a key once they have delivered it.
+
+A fresh key survives the theft of a node's folder only if its QKD key is gone from the KME, because the folder has
+the certificate to ask for it. So the node asks as that thief would: once more, for a key that it has collected.
+Some devices raise an alarm at such a request, so each KME is asked only once a day.
+"""
+
+import asyncio
+import time
+from collections.abc import Iterator
+
+import structlog
+
+from qkms.findings import Report
+from qkms_node.service.qkd.links import Links
+from qkms_qkd.errors import LinkError
+
+log = structlog.get_logger(__name__)
+
+DELAY_S = 10.0
+"""A KME may keep a key for a moment, in case its response was lost."""
+INTERVAL_S = 24 * 3600.0
+RETRY_S = 300.0
+"""The interval after any result but a refusal, so that a finding ends soon after the repair."""
+
+
+class ErasureCheck:
+    """Keeps the result of the last test of each KME, until the node stops."""
+
+    def __init__(self, links: Links, *, is_enabled: bool) -> None:
+        self._links = links
+        self._is_enabled = is_enabled
+        self._due_s: dict[str, float] = {}
+        self._keeping: set[str] = set()
+        self._untested: dict[str, str] = {}
+
+    async def check_if_due(self, peer: str, kme: str, qkd_key_id: str) -> None:
+        """Call it with every key that `kme` has just delivered from `peer`."""
+        now_s = time.monotonic()
+        if not self._is_enabled or now_s < self._due_s.get(kme, now_s):
+            return
+        self._due_s[kme] = now_s + RETRY_S
+        await asyncio.sleep(DELAY_S)
+        try:
+            is_kept = await self._links.delivers_again(peer, kme, qkd_key_id)
+        except LinkError as error:
+            self._untested[kme] = error.message
+            return
+        self._untested.pop(kme, None)
+        log.info("northbound.erasure_checked", kme=kme, qkd_key_id=qkd_key_id, erased=not is_kept)
+        if is_kept:
+            self._keeping.add(kme)
+        else:
+            self._keeping.discard(kme)
+            self._due_s[kme] = now_s + INTERVAL_S
+
+    def list_findings(self) -> Iterator[Report]:
+        """Reports the KMEs that failed the test, and those that gave it no answer."""
+        for kme in sorted(self._keeping):
+            effect = "so a node's folder and access to that KME open the fresh keys that were delivered"
+            yield Report("kme-keeps-keys", f"KME {kme} delivers a collected key again, {effect}")
+        for kme in sorted(self._untested.keys() - self._keeping):
+            yield Report("kme-erasure-unknown", f"KME {kme} could not be tested: {self._untested[kme]}")
