@@ -1,13 +1,17 @@
 """Two clusters with their own CAs, joined only by two KMEs, follow docs/qkd/partners.md."""
 
 import re
+import runpy
 import shutil
 import sys
-from contextlib import closing
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
 
+from documented_commands import ROOT
 from qkms_client import Client
 from qkms_client.cli.failure import REFUSED
 from qkms_client.errors import ActivationTooEarly
@@ -95,6 +99,66 @@ def activate(client, key, version):
     wait_for("the activation", attempt, 30)
 
 
+class Interrupted(Exception):
+    pass
+
+
+class Interrupting:
+    """A client whose program dies once after each kind of call. `traffic` runs after every call."""
+
+    def __init__(self, client, traffic):
+        self._client = client
+        self._traffic = traffic
+        self.survived = set()
+
+    def __getattr__(self, name):
+        def call(*arguments, **options):
+            result = getattr(self._client, name)(*arguments, **options)
+            self._traffic()
+            if name not in self.survived:
+                self.survived.add(name)
+                raise Interrupted
+            return result
+
+        return call
+
+
+def rotate_from_cron(banks, a, b, traffic):
+    """Rotates to version 3 with interruptions, and to 4 with the page's commands."""
+    folder = banks.shell.folder / "exchange"
+    folder.mkdir()
+    script = runpy.run_path(str(ROOT / "examples/rotate_with_partner.py"))
+    sender = Interrupting(a, traffic)
+    receiver = Interrupting(b, traffic)
+
+    def require_primary(version):
+        traffic()
+        if a.get_key("a-to-b").primary_version != version:
+            raise NotYet(f"version {version} is not the primary one")
+
+    def run_interrupted():
+        with suppress(Interrupted):
+            script["receive"](receiver, "a-to-b", "bank-a", folder)
+        with suppress(Interrupted):
+            script["send"](sender, "a-to-b", "bank-b", folder, timedelta())
+        require_primary(3)
+
+    wait_for("the interrupted rotation", run_interrupted, 30)
+    assert "activate_version" in sender.survived & receiver.survived
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(lambda _: script["send"](a, "a-to-b", "bank-b", folder, timedelta()), range(2)))
+    send, receive = (each.replace(" examples/", f" {ROOT}/examples/") for each in read_blocks(PAGE, "Rotate"))
+
+    def run_as_typed():
+        banks.run("bank-b", receive)
+        banks.run("bank-a", send)
+        require_primary(4)
+
+    wait_for("the rotation", run_as_typed, 30)
+    assert banks.run("bank-a", send) == banks.run("bank-b", receive) == ""
+    assert len(a.list_versions("a-to-b")) == 4
+
+
 def test_two_banks_follow_the_page(banks):
     _, links = read_blocks(PAGE, "Name the partner")
     for bank, partner in (("bank-a", "bank-b"), ("bank-b", "bank-a")):
@@ -106,11 +170,11 @@ def test_two_banks_follow_the_page(banks):
         block.replace("--no-version", "--no-version --max-staleness 1s")
         for block in read_blocks(PAGE, "Share a key")
     )
-    draw, collect, finish, encrypt, decrypt = blocks
+    draw, collect, confirm, finish, encrypt, decrypt = blocks
     for sender, receiver, adapt in (("bank-a", "bank-b", str), ("bank-b", "bank-a", mirror)):
         banks.run(sender, adapt(draw))
         banks.run(receiver, adapt(collect))
-        banks.run(receiver, adapt(finish))
+        banks.run(receiver, adapt(confirm))
         banks.run(sender, adapt(finish + encrypt))
         assert banks.run(receiver, adapt(decrypt)) == "pay 100"
     assert "nothing changed" in banks.run("bank-a", mirror(collect).splitlines()[1])
@@ -132,6 +196,8 @@ def test_two_banks_follow_the_page(banks):
             step()
             exchange()
         assert [each.version for each in sent] == [1, 1, 1, 2]
+        rotate_from_cron(banks, a, b, exchange)
+        assert sent[-1].version == 4
         [link] = a.list_links()
         assert a.list_link_samples("node-1", link.peer_node_id)
 

@@ -90,14 +90,19 @@ class LifecycleCalls(Runner):
         key: str | Key | KeyVersion,
         version: int | None = None,
         *,
+        ticket: str | None = None,
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> KeyVersion:
         """Validates a staged version once a quorum of nodes has unwrapped it; see `staging` of the result.
 
-        Raises VersionNotValidated if that takes more than a few seconds, and IllegalTransition.
+        For a version that is shared with a partner, pass the `ticket` that the partner's side shows for its own
+        version; that needs `keys.get` too. Without it, nothing checks that the partner has the same key.
+        Raises VersionNotValidated if the nodes take more than a few seconds, TicketRejected and IllegalTransition.
         """
         request = pb.ValidateVersionRequest(request_id=new_request_id(request_id), name=version_name(key, version))
+        if ticket is not None:
+            return self._run(partners.validate_with_ticket(self._rules, request, ticket, timeout))
         return self._run(flows.change_version(self._rules, request, pb.ValidateVersionResponse, timeout))
 
     def activate_version(

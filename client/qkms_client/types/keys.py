@@ -160,12 +160,14 @@ class KeyVersion:
 @frozen
 class PartnerStaging:
     """The result of staging a partner's version. `already_staged`: the ticket was used before, so nothing changed,
-    and `version` is in its present state.
+    and `version` is in its present state. `skipped_count`: how many numbers directly below the version the key
+    has skipped. If the partner has used such a version, this side cannot decrypt its data.
     """
 
     version: KeyVersion
     ticket: str
     already_staged: bool
+    skipped_count: int = 0
 
 
 @frozen

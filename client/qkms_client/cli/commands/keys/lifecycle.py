@@ -1,11 +1,15 @@
 """`qkms keys update`, `delete`, `stage`, `validate`, `activate`, `abort`, `compromise`: the lifecycle of keys."""
 
 from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 import click
 
+from qkms.fs import lookup
+from qkms.fs.bounded import read_file
+from qkms.fs.text import decode_if_text
 from qkms_client.cli import options
 from qkms_client.cli.commands.keys.settings import arguments, review_settings, update_options
 from qkms_client.cli.commands.keys.tables import show_keys, show_versions
@@ -20,6 +24,20 @@ if TYPE_CHECKING:
 
 _version = click.argument("version", type=click.IntRange(1))
 _reason = click.option("--reason", default="", help="Reason to store with the version; up to 256 characters.")
+_MAX_TICKET_BYTES = 1024
+
+
+def _read_ticket(given: str | None) -> str | None:
+    """Returns the content if `given` names a file. A file must hold a whole ticket, so that no secret is sent."""
+    if not given or given.startswith("qkt1:") or not lookup.is_visible(given):
+        return given
+    try:
+        text = (decode_if_text(read_file(Path(given), _MAX_TICKET_BYTES)) or "").strip()
+    except OSError as error:
+        raise click.UsageError(f"--ticket: the file {given} cannot be read: {error.strerror or error}") from None
+    if not text.startswith("qkt1:"):
+        raise click.UsageError(f"--ticket: the file {given} holds no ticket; give a bare key_ID itself")
+    return text
 
 
 @click.command()
@@ -81,7 +99,10 @@ def delete(settings: Settings, key: str, etag: str, request_id: UUID | None) -> 
     metavar="ID",
     help="Take a QKD key from the link to this partner, and print the ticket with which it gets the same one.",
 )
-@click.option("--ticket", help="With --partner: take the key that the partner drew, by its ticket or key_ID.")
+@click.option(
+    "--ticket",
+    help="With --partner: take the key that the partner drew, by its ticket, a file with it, or its key_ID.",
+)
 @options.request_id
 @options.common
 def stage(settings: Settings, key: str, partner: str | None, ticket: str | None, request_id: UUID | None) -> None:
@@ -102,14 +123,23 @@ def stage(settings: Settings, key: str, partner: str | None, ticket: str | None,
         if partner is None:
             show_versions(settings, [client.stage_version(key, request_id=request_id)], single=True)
             return
-        done = client.stage_partner_version(key, partner, ticket=ticket, request_id=request_id)
+        done = client.stage_partner_version(key, partner, ticket=_read_ticket(ticket), request_id=request_id)
     version = done.version
+    if done.skipped_count:
+        last = version.version - 1
+        first = version.version - done.skipped_count
+        numbers = f"version {last}" if first == last else f"versions {first} to {last}"
+        warn(
+            f"{key} has skipped {numbers}. That is harmless after an abort or a restore at {partner}; "
+            "otherwise a ticket was missed, and what it protects cannot be decrypted here"
+        )
     if settings.json:
         print_json(done)
     elif done.already_staged:
         click.echo(f"nothing changed: this QKD key is {version.name} already, which is {version.state.name}")
     elif ticket is not None:
         click.echo(f"staged {version.name}; validate it, then activate it")
+        print_lines(f"once it is active, confirm that to {partner} with this ticket: {done.ticket}", err=True)
     else:
         print_lines(f"staged {version.name}; send this ticket to {partner}", err=True)
         print_lines(done.ticket)
@@ -118,15 +148,23 @@ def stage(settings: Settings, key: str, partner: str | None, ticket: str | None,
 @click.command()
 @click.argument("key")
 @_version
+@click.option(
+    "--ticket",
+    help="For a shared key: the ticket that the partner shows for its version, or a file with it. "
+    "Refuse if ours is a different one.",
+)
 @options.request_id
 @options.common
-def validate(settings: Settings, key: str, version: int, request_id: UUID | None) -> None:
+def validate(settings: Settings, key: str, version: int, ticket: str | None, request_id: UUID | None) -> None:
     """Mark a staged version as valid.
 
     A quorum of nodes must have unwrapped it.
     """
     with settings.client() as client:
-        show_versions(settings, [client.validate_version(key, version, request_id=request_id)], single=True)
+        done = client.validate_version(key, version, ticket=_read_ticket(ticket), request_id=request_id)
+    show_versions(settings, [done], single=True)
+    if done.partner and ticket is None:
+        warn(f"it was not checked that {done.partner.partner_id} has the same version; --ticket does that")
 
 
 @click.command()

@@ -140,7 +140,8 @@ def _note(version: KeyVersion) -> str:
     protection = f"protected by {version.protection_grade}" if is_shown and version.protection_grade else ""
     partner = version.partner
     shared = f"shared with {partner.partner_id}" if partner else ""
-    ticket = f"ticket {partner.ticket}" if partner and version.state is VersionState.PRE_ACTIVATION else ""
+    is_current = version.state in (VersionState.PRE_ACTIVATION, VersionState.ACTIVE)
+    ticket = f"ticket {partner.ticket}" if partner and is_current else ""
     return "; ".join(filter(None, (_describe_state(version), protection, shared, ticket)))
 
 
