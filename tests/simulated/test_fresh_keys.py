@@ -4,6 +4,7 @@ import asyncio
 from functools import partial
 
 import pytest
+from msgspec.structs import replace
 
 from directed import simulated, wait_for_root
 from qkms_chaos.simulation.cluster.plan import Plan
@@ -14,8 +15,10 @@ from qkms_chaos.simulation.cluster.workload.encryptors import Encryptors, serve_
 from qkms_client.verdict.sites import describe_encryptor_keys
 from qkms_node.errors import QkmsError
 from qkms_node.ledger.members.cluster_version import RELEASE_0_4
+from qkms_node.service.encryptors import erasure
 from qkms_node.service.encryptors.collector import Collector
 from qkms_node.service.qkd.root_reserve import RESERVED
+from qkms_node.service.sites.notes import EXPIRES_S
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -70,6 +73,8 @@ async def test_one_of_two_nodes_delivers_and_every_qkd_key_is_erased(sim, plan):
         "fallback": 0,
         "refused": 0,
         "mismatch": 0,
+        "failed": 0,
+        "lost": 0,
     }
     await pairs.steal()
 
@@ -127,7 +132,9 @@ async def test_another_node_delivers_after_a_fault_in_between(sim, fault):
 @with_encryptors()
 async def test_without_qkd_the_policy_refuses_or_falls_back_visibly(sim, plan, fault):
     pairs, one, _, east = await begin(sim)
-    async with sim.qkd.cut("west", "east") if fault == "is down" else sim.qkd.hold(EXHAUSTED, "east"):
+    async with (
+        sim.qkd.cut("west", "east", drained=True) if fault == "is down" else sim.qkd.hold(EXHAUSTED, "east")
+    ):
         await asyncio.sleep(15)
         if plan["policy"] == "require_qkd":
             with pytest.raises(QkmsError, match=fault) as caught:
@@ -212,6 +219,126 @@ async def test_greedy_encryptors_leave_keys_for_the_root(sim):
     for task in greedy:
         task.cancel()
     assert {getattr(each, "code", "OK") for each in results} == {"OK", "QKD_UNAVAILABLE"}
+
+
+@with_encryptors()
+async def test_a_node_that_hangs_gets_no_share_until_it_reports_again(sim):
+    pairs, one, two, east = await begin(sim)
+    await sim.operator.transfer_leadership(one.name)
+
+    async def list_receivers():
+        key_id, _ = await draw(pairs, east)
+        return [share.node_id for share in pairs._logged[key_id].fresh.shares]
+
+    two.process.paused = True
+    await asyncio.sleep(5)
+    assert await list_receivers() == [one.name]
+    await asyncio.sleep(EXPIRES_S)
+    routes = one.node._background.survey.take()
+    assert (routes.is_running(two.name), two.name in routes.connected) == (False, False)
+    assert routes.is_running(east.name)
+    two.process.resume()
+    await asyncio.sleep(5)
+    assert await list_receivers() == [one.name, two.name]
+
+
+@pytest.fixture
+def larger_stores(monkeypatch):
+    monkeypatch.setattr("qkms_chaos.simulation.cluster.qkd.plan._MIN_STORED", 40)
+
+
+@pytest.mark.usefixtures("larger_stores")
+@with_encryptors()
+async def test_a_cut_fibre_supplies_encryptors_down_to_the_roots_reserve(sim):
+    pairs, one, _, east = await begin(sim)
+    assert not await list_findings(sim, east, "encryptors-on-stock")
+    async with sim.qkd.cut("west", "east"):
+        await asyncio.sleep(15)
+        assert "too early" in (await list_findings(sim, east, "encryptors-on-stock"))[0]
+        for _ in range(4):
+            await pairs.collect(one, EAST, WEST, (await draw(pairs, east))[0])
+            await asyncio.sleep(15)
+        spare = sim.qkd.get_site("east").count_keys("kme-west") - RESERVED
+        [message] = await list_findings(sim, east, "encryptors-on-stock")
+        assert f"{spare} stored keys are left for encryptors; they last about 2 minutes" in message
+        assert "left for the root" in (await refusal(pairs.draw(east, EAST, WEST, number=spare // 2 + 1))).message
+        await pairs.draw(east, EAST, WEST, number=spare // 2)
+        assert "left for the root" in (await refusal(draw(pairs, east))).message
+        assert sim.qkd.get_site("east").count_keys("kme-west") == RESERVED
+        await sim.operator.rotate_root()
+        await wait_for_root(sim, 2)
+
+
+@with_encryptors()
+async def test_an_eavesdropper_stops_encryptors_even_if_it_then_cuts_the_fibre(sim):
+    pairs, _, _, east = await begin(sim)
+    await asyncio.sleep(10)
+    async with sim.qkd.disturb("west", "east", intercept_resend=0.1):
+        await asyncio.sleep(10)
+        async with sim.qkd.cut("west", "east"):
+            await asyncio.sleep(15)
+            assert "QBER_RISE" in (await refusal(draw(pairs, east))).message
+            assert not await list_findings(sim, east, "encryptors-on-stock")
+
+
+@with_encryptors()
+async def test_failed_and_lost_collections_are_counted_once_and_reported(sim):
+    pairs, one, two, east = await begin(sim)
+    async with sim.qkd.hold(("unreachable", two.name), "west"):
+        await asyncio.sleep(5)
+        key_id, _ = await draw(pairs, east)
+        await asyncio.sleep(1)
+        one.kill()
+        await asyncio.sleep(5)
+        for host in (one, two, one, two):
+            await refusal(pairs.collect(host, EAST, WEST, key_id))
+        assert "KME_UNREACHABLE" in (await list_findings(sim, two, "encryptors-without-qkd"))[0]
+    statuses = {host.name: await sim.operator.status(host.name) for host in (one, two)}
+    assert describe_encryptor_keys(statuses).endswith(
+        "1 could not be collected at the node that was asked; 1 could not be collected at any node"
+    )
+
+
+@with_encryptors(qkd=QkdPlan(spent_status=500))
+async def test_a_node_asks_rarely_whether_its_kme_keeps_keys_unless_it_has_opted_out(sim, monkeypatch):
+    monkeypatch.setattr(erasure, "RETRY_S", erasure.DELAY_S + 2)
+    two = sim.hosts["node-2"]
+    two.config = replace(two.config, qkd=replace(two.config.qkd, check_erasure=False))
+    await two.stop()
+    pairs, one, two, east = await begin(sim)
+
+    async def draw_and_list_findings(condition):
+        await draw(pairs, east)
+        await asyncio.sleep(1)
+        async with sim.qkd.hold(condition, "west"):
+            await asyncio.sleep(erasure.RETRY_S)
+        await asyncio.sleep(5)
+        statuses = [await sim.operator.status(host.name) for host in (one, two)]
+        codes = ("kme-keeps-keys", "kme-erasure-unknown")
+        return [(each.node_id, found.code) for each in statuses for found in each.findings if found.code in codes]
+
+    sound = ("sound", "")
+    assert await draw_and_list_findings(("unreachable", one.name)) == [(one.name, "kme-erasure-unknown")]
+    async with sim.qkd.hold(REDELIVER, "west"):
+        assert await draw_and_list_findings(sound) == [(one.name, "kme-keeps-keys")]
+    assert await draw_and_list_findings(sound) == []
+    async with sim.qkd.hold(REDELIVER, "west"):
+        assert await draw_and_list_findings(sound) == [], "it asks again only after a day"
+
+
+@with_encryptors()
+async def test_the_status_names_idle_patterns_and_encryptors_without_a_site(sim):
+    east = sim.hosts["node-3"]
+    sites = {"east": ("enc-east/*",), "west": ("west/*",)}
+    east.config = replace(east.config, northbound=replace(east.config.northbound, sites=sites))
+    await east.stop()
+    pairs, *_ = await begin(sim)
+    await draw(pairs, east)
+    await draw(pairs, east, "enc-lab/a", "enc-lab/b")
+    pattern, unplaced = await list_findings(sim, east, "encryptor-sites")
+    assert pattern.startswith("northbound.sites.west: west/* matches no SAE")
+    assert unplaced.startswith(f"keys for {WEST} were not fresh")
+    assert "enc-lab/a, enc-lab/b" in (await list_findings(sim, east, "encryptors-without-site"))[0]
 
 
 @pytest.mark.soak

@@ -22,7 +22,6 @@ ELSEWHERE = {
         "CertificateHandlers.RecoverAdministrator",
     ),
     "needs a failure beyond what a seed draws; directed cases have it": ("RecoveryHandlers.OpenRecovery",),
-    "needs the KME of a partner; directed cases have it": ("StagingHandlers.StagePartnerVersion",),
     "concerns QKD links, which one node lacks, and no key": (
         "LinkHandlers.ListLinks",
         "LinkHandlers.ListLinkAlarms",

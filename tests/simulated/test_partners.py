@@ -17,6 +17,7 @@ from qkms_chaos.simulation.cluster.qkd.network import QkdNetwork, QkdPlan
 from qkms_chaos.simulation.cluster.qkd.plan import build_url
 from qkms_chaos.simulation.cluster.qkd.site import DEAD, REDELIVER, WRONG_KEY
 from qkms_client import Rule, errors
+from qkms_client.types import LinkAlarmKind
 from qkms_node.assembly.links import link_source
 from qkms_node.config.partners import PartnerSection
 from qkms_node.errors import QkmsError
@@ -104,7 +105,8 @@ async def test_a_ticket_that_is_repeated_late_altered_or_for_another_key_changes
     await partner.activate(1, partner.key.key)
     first = partner.key.key_id
 
-    await partner.stage(await partner.draw(7))
+    assert {each.skipped_count for each in both} == {0}
+    assert (await partner.stage(await partner.draw(7))).skipped_count == 5
     await partner.activate(7, partner.key.key)
     async with partner.network.hold(REDELIVER, "ours"):
         for text in (ticket, first.upper()):
@@ -281,7 +283,7 @@ async def test_an_unusable_link_stages_nothing(sim):
         assert any("partners/bank" in each.message and each.code == "qber-high" for each in findings), findings
         assert {each.peer_node_id for each in await sim.operator.list_link_alarms(HOME)} == {"partners/bank"}
         with sim.leader.node.base.store.view() as state:
-            assert not state.link_alarms
+            assert {alarm.peer_node_id for alarm in state.link_alarms.values()} == {"partners/bank"}
 
 
 @simulated(policy="pqc_only")
@@ -301,3 +303,46 @@ async def test_a_partner_is_unusable_until_every_node_is_upgraded(sim, monkeypat
     await connect(sim)
     await asyncio.sleep(10)
     assert "0.5.0 on every node" in (await sim.operator.status(HOME)).partner_links["bank"]
+
+
+@pytest.mark.parametrize("heir", [HOME, "node-3"])
+@simulated(policy="pqc_only")
+async def test_an_alarm_outlives_the_node_with_the_link(sim, heir):
+    partner = await connect(sim)
+    await asyncio.sleep(10)
+    async with partner.network.disturb("ours", "theirs", intercept_resend=0.1):
+        await asyncio.sleep(10)
+        host = sim.hosts[heir]
+        if heir == HOME:
+            host.replace_disk()
+        else:
+            await sim.operator.remove_member(HOME)
+            host.config = replace(host.config, partners=sim.hosts[HOME].config.partners)
+            await host.stop()
+        await asyncio.sleep(30)
+        client = sim.connect(OPERATOR, [heir])
+        [link] = await client.list_links(heir)
+        assert [alarm.kind for alarm in link.alarms] == [LinkAlarmKind.QBER_RISE]
+        assert link.qber_baseline == pytest.approx(0.02)
+        with pytest.raises(errors.LinkUnusable, match="QBER_RISE"):
+            await client.stage_partner_version(KEY, "bank")
+    await asyncio.sleep(20)
+    assert not (await client.list_links(heir))[0].alarms
+
+
+@simulated(policy="pqc_only")
+async def test_a_version_is_not_validated_if_the_partner_has_drawn_another_key(sim):
+    partner = await connect(sim)
+    theirs = await partner.draw(1)
+    ours = (await partner.stage()).ticket
+    await sim.operator.stage_version("other")
+    for key_id, number, ticket, error in (
+        (KEY, 1, theirs, errors.TicketRejected),
+        (KEY, 1, "", errors.InvalidField),
+        (KEY, 2, ours, errors.VersionNotFound),
+        ("other", 1, ours, errors.TicketRejected),
+    ):
+        with pytest.raises(error):
+            await sim.operator.validate_version(key_id, number, ticket=ticket)
+    assert (await sim.operator.list_versions(KEY))[0].staging.validate_time is None
+    assert (await sim.operator.validate_version(KEY, 1, ticket=f"{ours}\n")).staging.validate_time

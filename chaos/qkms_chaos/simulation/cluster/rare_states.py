@@ -6,6 +6,7 @@ from qkms_chaos.simulation.cluster.qkd.network import RARE_STATES as OF_KMES
 
 SERVED = (
     "KeyService/WatchKeys",
+    "KeyService/StagePartnerVersion",
     *(f"CryptoService/{name}" for name in ("LeaseKey", "Batch", "Stream")),
     *(f"SessionService/{verb}Session" for verb in ("Open", "Join", "Confirm", "Close")),
     *(f"ClusterService/{verb}Member" for verb in ("Add", "Promote", "Remove")),
@@ -47,6 +48,7 @@ RARE_STATES = (
     "a certificate is served beside a revocation",
     "a session is established",
     "a fresh key is delivered",
+    "a partner's version is used",
     "a version signs after its lead time",
     "a root passes within a site",
     "a root takes three hops",

@@ -25,6 +25,7 @@ from qkms_chaos.simulation.cluster.episodes import revocations
 from qkms_chaos.simulation.cluster.episodes.budget import FaultBudget
 from qkms_chaos.simulation.cluster.episodes.context import EpisodeContext, RunContext
 from qkms_chaos.simulation.cluster.episodes.operators import keep_unsealed
+from qkms_chaos.simulation.cluster.episodes.partners import name_partner
 from qkms_chaos.simulation.cluster.episodes.schedule import (
     KINDS,
     LEADER,
@@ -128,10 +129,12 @@ def run(task: Task, *, trace: bool = False) -> Outcome:
     episodes = [episode for episode in drawn if task.only is None or episode.number in task.only]
     has_vendors = any(episode.kind in revocations.KINDS for episode in drawn)
     has_encryptors = any(episode.kind == "rekey" for episode in drawn)
+    has_partner = any(episode.kind == "share-key" for episode in drawn)
     recovered_in_s = 0.0
 
     def configure(config: Config) -> Config:
         config = trust_vendors(config) if has_vendors else config
+        config = name_partner(plan, config) if has_partner else config
         return serve_encryptors(plan, config) if has_encryptors else config
 
     async def main() -> None:

@@ -22,6 +22,7 @@ INVARIANTS = {
     "and comes back from its backup folder",
     "fresh-keys-agree": "the slave gets the master's key, at most once",
     "fresh-keys-erased": "nothing that is left opens a fresh key that was delivered",
+    "partner-keys-agree": "a ticket becomes at most one version, which has the partner's key",
     "sessions-agree": "both ends of a session get the same keys",
     "ledgers-agree": "all nodes get the same outcomes and the same state",
     "frames-merge": "a backup plus the changed rows of any nodes equals the committed state",

@@ -5,6 +5,7 @@ from contextlib import suppress
 
 from qkms_chaos.simulation.cluster.episodes.context import EpisodeContext
 from qkms_chaos.simulation.cluster.host import Host
+from qkms_chaos.simulation.cluster.workload.encryptors import HANG_NOTICED_S
 from qkms_node.errors import QkmsError
 
 
@@ -19,7 +20,10 @@ async def rekey(episode: EpisodeContext) -> None:
             await encryptors.collect(host, master, slave, key_id)
 
     for _ in range(4):
-        if len(running := [host for host in cluster.holders if host.node]) > 1:
+        if (
+            len(running := [host for host in cluster.holders if host.node and host.name not in encryptors.hung])
+            > 1
+        ):
             near, far = rng.sample(running, 2)
             master, slave = encryptors.name(near), encryptors.name(far, 1)
             beside = [host for host in running if encryptors.name(host, 1) == slave]
@@ -28,3 +32,20 @@ async def rekey(episode: EpisodeContext) -> None:
                     asked = far, rng.choice(beside)
                     await asyncio.gather(*(collect(host, master, slave, each.key.key_id) for host in asked))
         await asyncio.sleep(rng.uniform(0, episode.seconds / 2))
+
+
+async def rekey_beside_hung_node(episode: EpisodeContext) -> None:
+    """Stops a node like SIGSTOP, and rekeys once the others must have noticed. No key may have a share for it."""
+    encryptors = episode.run.encryptors
+    assert encryptors is not None
+    await episode.run.workload.is_ready.wait()
+    host = episode.rng.choice(episode.cluster.holders)
+    if (process := host.process) is None:
+        return
+    process.paused = True
+    if await episode.cluster.wait_until(lambda: not process.paused, HANG_NOTICED_S):
+        return  # another episode has resumed it
+    encryptors.hung[host.name] = process
+    await rekey(episode)
+    del encryptors.hung[host.name]
+    process.resume()

@@ -16,6 +16,7 @@ from qkms_chaos.simulation.cluster.episodes import (
     minority,
     network,
     operators,
+    partners,
     revocations,
     sites,
     witnesses,
@@ -88,6 +89,8 @@ KINDS["withhold-tokens"] = 0, clients.withhold_tokens
 KINDS["cut-then-lose-site"] = 0, witnesses.cut_then_lose_site
 KINDS["run-copy"] = 0, copies.run_copy
 KINDS["rekey"] = 0, encryptors.rekey
+KINDS["rekey-beside-hung-node"] = 0, encryptors.rekey_beside_hung_node
+KINDS["share-key"] = 0, partners.share_key
 KINDS["forge-frames"] = 0, witnesses.forge_frames
 KINDS |= {kind: (0, partial(revocations.revoke_certificates, n)) for n, kind in enumerate(revocations.KINDS)}
 _COUNT_VERSIONS = ("contend", "stage-version")
@@ -186,13 +189,16 @@ def add_witness_faults(rng: random.Random, plan: Plan, episodes: list[Episode]) 
 
 
 def add_encryptors(rng: random.Random, plan: Plan, episodes: list[Episode]) -> list[Episode]:
-    """Lets encryptors rekey in half of the runs with QKD, once close to another episode."""
-    first = [each.start for each in episodes if not each.phase]
-    if not plan.has_kmes or rng.random() >= 0.5:
+    """Lets encryptors rekey in every run with QKD, once close to another episode. Half have a partner too."""
+    if not plan.has_kmes:
         return episodes
-    starts = rng.uniform(0, LAST_START_S), max(0.0, rng.choice(first) - rng.uniform(0, 1))
-    drawn = enumerate(starts, len(episodes))
-    return [*episodes, *(Episode(number, start, "rekey", rng.uniform(1, 4), LEADER) for number, start in drawn)]
+    first = [each.start for each in episodes if not each.phase]
+    drawn = [(rng.uniform(0, LAST_START_S), "rekey"), (max(0.0, rng.choice(first) - rng.uniform(0, 1)), "rekey")]
+    for kind, share in (("share-key", 0.5), ("rekey-beside-hung-node", 0.3)):
+        if rng.random() < share:
+            drawn.append((rng.uniform(0, LAST_START_S), kind))
+    numbered = enumerate(drawn, len(episodes))
+    return [*episodes, *(Episode(number, *each, rng.uniform(1, 4), LEADER) for number, each in numbered)]
 
 
 def add_token_faults(rng: random.Random, plan: Plan, episodes: list[Episode]) -> list[Episode]:

@@ -79,9 +79,17 @@ class Frontend:
             self._runtime.reach("a KME is asked for a spent key")
         if self._plan.delay_s:
             await asyncio.sleep(self._rng.uniform(0, self._plan.delay_s))
-        response = apply_quirks(self._plan, route.operation, response, is_spent)
+        response = apply_quirks(
+            self._plan, route.operation, response, is_spent, self._count_uncollected(node, request.name)
+        )
         sent = self._defects.apply(site, route.operation, request.path, response)
         return sent, keys if sent is response else []
+
+    def _count_uncollected(self, node: str, peer: str) -> int:
+        log = self._key_log
+        deliveries = log.deliveries if self._plan.key_count == "uncollected" else {}
+        own = (key_id for key_id, each in deliveries.items() if {each.master, each.slave} == {node, peer})
+        return sum(not log.was_collected(key_id) for key_id in own)
 
     def _record_draw(self, site: Site, master: str, slave: str, keys: _Keys, may_repeat: bool) -> None:
         if any(key_id in self._key_log.deliveries for key_id, _ in keys):

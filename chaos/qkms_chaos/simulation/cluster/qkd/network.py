@@ -15,6 +15,7 @@ from qkms_chaos.simulation.cluster.qkd.node_client import NodeClient
 from qkms_chaos.simulation.cluster.qkd.peer_transport import PeerTransport
 from qkms_chaos.simulation.cluster.qkd.plan import (
     BLOCK_S,
+    PARTNERS_SITES,
     QkdPlan,
     build_network_files,
     build_section,
@@ -35,6 +36,8 @@ from qkms_qkd.http.client import KmeHttpClient
 from qkms_qkd.kme import assembly
 from qkms_qkd.kme.faults import Faults
 from qkms_qkd.kme.link import quantum_link
+from qkms_qkd.link import Link
+from qkms_qkd.skip.client import SkipLink
 from qkms_qkd.storage import open_database
 
 __all__ = ["RARE_STATES", "RECOVERY_S", "Delivery", "QkdNetwork", "QkdPlan", "draw_qkd_plan"]
@@ -92,6 +95,20 @@ class QkdNetwork:
         while not (self.plan.secret_bps or all(site.is_full for site in self._sites.values())):  # noqa: ASYNC110
             await asyncio.sleep(BLOCK_S / 4)
 
+    async def start_partner(self) -> Link:
+        """Starts the two KMEs of a partner's link, which have this network's quirks. Returns the partner's end."""
+        connect = partial(PeerTransport, self._wire, self._key_log, self._sites)
+        [file] = build_network_files(QkdPlan(), PARTNERS_SITES, 0)
+        for kme in file.names():
+            self._sites[kme] = Site(self._runtime, file.settings(kme), connect)
+        while not all(self._sites[kme].is_full for kme in file.names()):  # noqa: ASYNC110
+            await asyncio.sleep(BLOCK_S / 4)
+        return self._open(name_kme(PARTNERS_SITES, "theirs"), "theirs", "ours")
+
+    def hold_partners_link(self, condition: Condition) -> AbstractAsyncContextManager[None]:
+        """Like `hold`, for the cluster's KME on the partner's link."""
+        return self._faults.hold([(self._sites[name_kme(PARTNERS_SITES, "ours")], condition)])
+
     def section(self, node: str) -> QkdSection | None:
         """Returns [qkd] of this node's configuration; None if it has no KME."""
         return build_section(self.plan, self._topology, node, self._ca)
@@ -137,10 +154,13 @@ class QkdNetwork:
         async with self.hold(DEAD, place, towards=towards):
             self._databases.delete(self.get_site(place, towards=towards).folder)
 
-    def open_link(self, node: str, peer: str) -> Etsi014Link:
+    def open_link(self, node: str, peer: str) -> Link:
         """Opens a link as another program at the site of `node` would, which obeys none of a node's rules."""
-        kme, unused = self.get_site(node, towards=peer).name, self._ca
-        return Etsi014Link(
+        return self._open(self.get_site(node, towards=peer).name, node, peer)
+
+    def _open(self, kme: str, node: str, peer: str) -> Link:
+        unused = self._ca
+        return (SkipLink if self.plan.protocol == "skip" else Etsi014Link)(
             kme_id=kme,
             url=build_url(kme, node),
             local_sae=node,

@@ -29,8 +29,9 @@ class NodeClient:
         self._frontend = frontend
         kme, _, node = url.netloc.partition(".")
         # A URL that names no caller is that of one server, which answers as each caller's KME.
-        self._site = sites[kme if node else kme_id]
-        self._node = node or self._site.nodes[0]
+        self._kme = kme if node else kme_id
+        self._sites = sites
+        self._node = node or sites[kme_id].nodes[0]
         self._base = url.path.rstrip("/")
         self._timeout_s = timeout_s
         self._closed = False
@@ -47,11 +48,13 @@ class NodeClient:
         """Sends one request and returns the response, whatever its status. Raises LinkError."""
         if self._closed:
             raise LinkError(self.kme_id, "KME_UNREACHABLE", f"{operation} was cancelled: the link is closed")
+        if (site := self._sites.get(self._kme)) is None:
+            raise LinkError(self.kme_id, "KME_UNREACHABLE", f"{operation} failed: the KME has not started")
         try:
             async with asyncio.timeout(self._timeout_s):
                 response = await self._frontend.send(
                     self._node,
-                    self._site,
+                    site,
                     method,
                     f"{self._base}/{path or operation}",
                     [*(query or {}).items()],
@@ -64,7 +67,7 @@ class NodeClient:
         except ConnectionError as error:
             raise LinkError(self.kme_id, "KME_UNREACHABLE", f"{operation} failed: {error}") from error
         content_type = response.headers.get("Content-Type", "application/json" if response.body else "")
-        return HttpResponse(response.status, content_type, response.body, self._site.certificate)
+        return HttpResponse(response.status, content_type, response.body, site.certificate)
 
     async def close(self) -> None:
         """Refuses further requests."""

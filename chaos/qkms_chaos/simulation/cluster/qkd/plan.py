@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Literal
 
 from qkms_chaos.simulation.cluster.sites import Sites
+from qkms_node.config.partners import PartnerSection
 from qkms_node.config.qkd import KmeSection, PrefetchSection, QkdSection
 from qkms_qkd.kme.config.network_file import NetworkFile, RelayingSection, SiteLinkSection, SiteSection
 from qkms_qkd.kme.config.settings import KeysSection, TlsSection
@@ -20,6 +21,10 @@ _MIN_STORED = 10
 _MIN_STORED_SHARED = 40
 _KEYS_PER_PAIR = 4
 _PREFETCHED = 2
+PARTNER = "bank"
+SHARED_KEY = "shared"
+PARTNERS_SITES = Sites({"ours": "ours", "theirs": "theirs"}, (("ours", "theirs"),), declared="none")
+"""The two ends of the link to that partner, each with its own KME."""
 
 
 @dataclass(frozen=True)
@@ -34,8 +39,8 @@ class QkdPlan:
     take_turns: bool = False
     spent_status: int = 400
     """The HTTP status for a key that was collected before."""
-    key_count: Literal["true", "absent", "zero"] = "true"
-    """What the status says about the stored keys."""
+    key_count: Literal["true", "absent", "zero", "uncollected"] = "true"
+    """What the status says about the stored keys. Seeds do not draw "uncollected"."""
     reports_qber: bool = True
     vendor_errors: bool = False
     """Refusals have a vendor's words and lack our stable codes."""
@@ -187,3 +192,16 @@ def build_section(plan: QkdPlan, sites: Sites, node: str, ca: Path) -> QkdSectio
         prefetch=PrefetchSection(low=1, high=_PREFETCHED) if plan.prefetch else None,
     )
     return section if kmes else None
+
+
+def build_partner_section(plan: QkdPlan) -> PartnerSection:
+    """Returns [[partners]] for the cluster's end of the partner's link."""
+    kme = name_kme(PARTNERS_SITES, "ours")
+    return PartnerSection(
+        id=PARTNER,
+        sae_id="theirs",
+        local_sae_id="ours",
+        protocol=plan.protocol,
+        kme_id=kme,
+        kme_url=build_url(kme, "ours"),
+    )

@@ -8,11 +8,13 @@ from qkms_qkd.serving.messages import Response, encode_response, refusal
 _UNKNOWN_COUNT = -1
 
 
-def apply_quirks(plan: QkdPlan, operation: str, response: Response, is_spent: bool) -> Response:
+def apply_quirks(plan: QkdPlan, operation: str, response: Response, is_spent: bool, uncollected: int) -> Response:
     """Returns what the plan's KME sends. `is_spent`: the request names a key that was collected before."""
     if response.status == 200:
         return (
-            _rewrite_status(plan, response) if operation == "status" and plan.protocol == "etsi014" else response
+            _rewrite_status(plan, response, uncollected)
+            if operation == "status" and plan.protocol == "etsi014"
+            else response
         )
     if is_spent and plan.spent_status != response.status:
         return Response(plan.spent_status)
@@ -23,10 +25,12 @@ def apply_quirks(plan: QkdPlan, operation: str, response: Response, is_spent: bo
     return response
 
 
-def _rewrite_status(plan: QkdPlan, response: Response) -> Response:
+def _rewrite_status(plan: QkdPlan, response: Response, uncollected: int) -> Response:
     status = msgspec.json.decode(response.body)
     if plan.key_count != "true":
-        status["stored_key_count"] = 0 if plan.key_count == "zero" else _UNKNOWN_COUNT
+        status["stored_key_count"] = {"zero": 0, "absent": _UNKNOWN_COUNT, "uncollected": uncollected}[
+            plan.key_count
+        ]
     if plan.look_alike:
         status |= {"source_KME_ID": "KME_A", "target_KME_ID": "KME_B"}
     if not plan.reports_qber:

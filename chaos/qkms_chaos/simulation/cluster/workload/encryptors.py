@@ -15,6 +15,7 @@ from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_chaos.simulation.cluster.host import Host
 from qkms_chaos.simulation.cluster.plan import Plan
 from qkms_chaos.simulation.cluster.qkd.plan import list_kmes
+from qkms_chaos.simulation.cluster.runtime.process import Process
 from qkms_node.api.caller import Caller
 from qkms_node.api.handlers.sae import Collect, Draw
 from qkms_node.config.node import Config
@@ -26,10 +27,12 @@ from qkms_node.ledger.commands import AnyCommand, DrawSaeKeys, Outcome
 from qkms_node.ledger.sessions.records import SaeKeyRecord, ShareRecord
 from qkms_node.ledger.state import State
 from qkms_node.service.encryptors.collector import LAST_RETRY_S
+from qkms_node.service.sites.notes import EXPIRES_S
 from qkms_qkd.errors import LinkError
 from qkms_qkd.serving.supply import DeliveredKeys, Demand
 
 CALL_S = 15.0
+HANG_NOTICED_S = EXPIRES_S + 1
 
 
 def serve_encryptors(plan: Plan, config: Config) -> Config:
@@ -56,6 +59,8 @@ class Encryptors:
         self._cluster = cluster
         self._keys: dict[str, _Key] = {}
         self._logged: dict[str, SaeKeyRecord] = {}  # as the journals keep them
+        self.hung: dict[str, Process] = {}
+        """The processes that have been stopped for so long that the other nodes must know."""
         cluster.truth.listeners.append(self._note)
 
     def name(self, host: Host, number: int = 0) -> str:
@@ -69,14 +74,24 @@ class Encryptors:
         """Raises QkmsError, or TimeoutError if the node does not respond."""
 
         async def draw() -> DeliveredKeys:
+            hung = dict(self.hung)
             drawn = await self._call(host, "etsi014_draw", Draw(master, Demand(slaves, number, 256)))
             assert host.node is not None
             for each in drawn.keys:
                 root = self._cluster.truth.roots[(each.extension or {})["root_epoch"]]
                 self._keys[each.key.key_id] = _Key(each.key.key, bytes(host.node.base.roots.kek(root).reveal()))
+                self._check_shares(each.key.key_id, hung)
             return drawn
 
         return await _run_at(host, draw())
+
+    def _check_shares(self, key_id: str, hung: dict[str, Process]) -> None:
+        fresh = self._logged[key_id].fresh
+        for share in fresh.shares if fresh else ():
+            process = hung.get(share.node_id)
+            if process is not None and process.paused and process is self._cluster.hosts[share.node_id].process:
+                problem = f"saeKeys/{key_id} has a share for {share.node_id}, which hangs and cannot take its key"
+                self._cluster.runtime.breach("fresh-keys-erased", problem)
 
     async def collect(self, host: Host, master: str, slave: str, key_id: str) -> DeliveredKeys:
         """Raises like `draw`."""

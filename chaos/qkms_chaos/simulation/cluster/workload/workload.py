@@ -5,10 +5,12 @@ from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
 from datetime import timedelta
 from functools import partial
+from typing import Any
 from uuid import uuid4
 
 from qkms_chaos.simulation.cluster.cluster import Cluster
 from qkms_chaos.simulation.cluster.configuration import OPERATOR
+from qkms_chaos.simulation.cluster.qkd.plan import SHARED_KEY
 from qkms_chaos.simulation.cluster.workload.changes import ALLOWED, POLICY, Changes
 from qkms_chaos.simulation.cluster.workload.histories import Histories
 from qkms_chaos.simulation.cluster.workload.imports import import_password
@@ -161,8 +163,17 @@ class Workload:
         ) as client:
             results = await client.batch(batch.decrypt(each.key, each.data, context=CONTEXT) for each in chosen)
             keys = self._cluster.truth.latest.keys
-            uses = (batch.sign(key, b"") if key == SIGNING_KEY else batch.encrypt(key, b"") for key in keys)
-            for key, made in zip(keys, await client.batch(uses), strict=True):
+            special: dict[str, batch.Item[Any]] = {
+                SIGNING_KEY: batch.sign(SIGNING_KEY, b""),
+                SHARED_KEY: batch.mac(SHARED_KEY, b""),
+            }
+            uses = {key: special.get(key) or batch.encrypt(key, b"") for key in keys}
+            if (
+                SHARED_KEY in keys
+                and states.get((SHARED_KEY, keys[SHARED_KEY].primary)) is not VersionState.ACTIVE
+            ):
+                del uses[SHARED_KEY]  # only the partner can give it a version
+            for key, made in zip(uses, await client.batch(uses.values()), strict=True):
                 if isinstance(made, QkmsError):
                     self._cluster.runtime.breach("recovers", f"{service.site} does not serve keys/{key}: {made}")
         for each, result in zip(chosen, results, strict=True):
