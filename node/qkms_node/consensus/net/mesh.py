@@ -43,6 +43,8 @@ from qkms_node.consensus.net.sockets import Sockets
 _MAX_UNIDENTIFIED = 32
 _MAX_EARLY_MESSAGES = 1024
 _TRUST_CHECK_S = 1.0
+_IN_USE_S = 1.0
+"""A route that has delivered a message this recently is not given to another caller with the same id."""
 _UNTRUSTED = "the CA file no longer trusts the peer's certificate"
 _HALTED = "a later history has superseded that of this node"
 _DEMANDED = (
@@ -108,6 +110,7 @@ class _Route:
     demanded: bool = False
     up: bool = False
     ends: float = math.inf
+    heard_at: float = -math.inf
     early: list[Message] = field(default_factory=list)
 
 
@@ -353,6 +356,7 @@ class Mesh:
         route.dialed = route.accepted = None
         route.greeted = route.demanded = route.up = False
         route.ends = math.inf
+        route.heard_at = -math.inf
         route.early.clear()
         route.backoff.failed(time.monotonic())
         if was_up:
@@ -394,8 +398,12 @@ class Mesh:
             )
         if not self._requires_keys(found):
             connection.allow_plain()
-        del self._young[connection]
         route = self._routes[found]
+        if connection.accepted and time.monotonic() - route.heard_at < _IN_USE_S:
+            raise PeerRefused(
+                f"{found} is connected already; if this repeats, stop the copy of it that is calling"
+            )
+        del self._young[connection]
         if connection.accepted:
             if route.accepted is not None:
                 # The peer dropped a route that we still considered up.
@@ -457,6 +465,7 @@ class Mesh:
             raise PeerRefused("a message that does not belong on this connection")
         route = self._routes[connection.peer]
         if route.up and self._events is not None:
+            route.heard_at = time.monotonic()
             self._events.on_message(connection.peer, message)
         elif len(route.early) < _MAX_EARLY_MESSAGES:
             route.early.append(message)

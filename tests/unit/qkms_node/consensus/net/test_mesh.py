@@ -16,6 +16,7 @@ from consensus_rigs.meshes import TIMING, Recorder, Reports, closing, run, start
 from qkms_dev.cluster.waits import patient
 from qkms_node.consensus.model.messages import Claim, Forward, Hello, Message, Probe
 from qkms_node.consensus.model.settings import Limits, Tls
+from qkms_node.consensus.net import mesh
 from qkms_node.consensus.net.frames import frame
 from qkms_node.consensus.net.identity import PeerRefused, node_id
 from qkms_node.consensus.net.mesh import LINES, WINDOW_S, Mesh, ReportLimit
@@ -45,6 +46,22 @@ def test_a_member_that_restarts_is_connected_again(authority: Any, three_members
             run([one, two], lambda: "node-2" in one.up and "node-1" in two.up)
             two.mesh.send("node-1", [Probe(1, 1)])
             run([one, two], lambda: one.messages == [("node-2", Probe(1, 1))])
+
+
+def test_a_copy_of_a_member_does_not_break_a_route_that_is_in_use(authority, three_members, monkeypatch):
+    monkeypatch.setattr(mesh, "_IN_USE_S", 3600)
+    members = {name: three_members[name] for name in ("node-1", "node-2")}
+    one, reports = start(members, "node-1", authority.node("node-1"))
+    two = start(members, "node-2", authority.node("node-2"))[0]
+    copy = start(members | {"node-2": three_members["node-3"]}, "node-2", authority.node("node-2"))[0]
+    with closing(one, two, copy):
+        run([one, two], lambda: one.up and two.up)
+        two.mesh.send("node-1", [Probe(1, 1)])
+        run([one, two], lambda: one.messages)
+        run([one, two, copy], lambda: any("connected already" in each.get("problem", "") for _, each in reports))
+        assert not one.losses
+        monkeypatch.setattr(mesh, "_IN_USE_S", 0)  # the member has fallen silent, as after a loss of power
+        run([one, two, copy], lambda: one.losses)
 
 
 def test_a_removed_member_is_disconnected_and_reported_when_it_dials_again(authority, three_members):
