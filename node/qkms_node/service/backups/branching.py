@@ -136,15 +136,16 @@ class Branching:
 
     def _read_files(self, with_new_files: bool) -> _Files:
         """Reads each file once, because none is ever changed. Blocks."""
+        with self._store.view() as state:
+            own_series = list_own_series(state)
+        readers = dict.fromkeys(self._backups.list_paths(), self._backups.read_place)
+        readers |= dict.fromkeys(self._segments.list_paths(own_series), self._segments.read_place)
         files: _Files = {}
-        listed = set()
-        for folder in (self._backups, self._segments):
-            for path in folder.list_paths():
-                listed.add(path)
-                is_due = with_new_files or path in self._listed
-                if is_due and (file := self._files.get(path) or folder.read_place(path)):
-                    files[path] = file
-        self._listed = listed
+        for path, read in readers.items():
+            is_due = with_new_files or path in self._listed
+            if is_due and (file := self._files.get(path) or read(path)):
+                files[path] = file
+        self._listed = set(readers)
         return files
 
     async def _find_foreign(self) -> _Files:

@@ -85,7 +85,7 @@ class SegmentFolder:
 
     def compact(self, own: set[Series], now_s: float, *, is_forked: bool) -> None:
         """Joins this node's small files of these series. A segment that has ended becomes one file."""
-        prefixes = tuple(f"{self._cluster_id}@{series.history}@{series.recovery_set}@" for series in own)
+        prefixes = self._list_prefixes(own)
 
         def is_own(stem: str) -> bool:
             if is_forked:
@@ -94,9 +94,10 @@ class SegmentFolder:
 
         self._parts.compact(is_own, self._written.stem if self._written else "", sys.maxsize, now_s)
 
-    def list_paths(self) -> list[Path]:
-        """Returns the files of all histories."""
-        return list_paths(self.path, self._cluster_id)
+    def list_paths(self, own: set[Series]) -> list[Path]:
+        """Returns the files of these series. Those of an earlier cluster may belong to another user."""
+        prefixes = self._list_prefixes(own)
+        return [path for path in list_paths(self.path) if path.name.startswith(prefixes)]
 
     def read_place(self, path: Path) -> tuple[Series, Place] | None:
         """Returns where a file ends; None if it is damaged or gone."""
@@ -106,7 +107,7 @@ class SegmentFolder:
 
     def find_newest_history(self) -> int:
         """Returns the highest id of a history that has segments here."""
-        ids = (path.name.split("@")[1] for path in self.list_paths())
+        ids = (path.name.split("@")[1] for path in list_paths(self.path, self._cluster_id))
         return max((int(each) for each in ids if each.isdecimal()), default=0)
 
     def find_reach(self, lineage: Lineage, branch: Branch) -> Position | None:
@@ -133,6 +134,9 @@ class SegmentFolder:
                     if _is_obsolete(path, oldest, may_delete):
                         path.unlink()
         self._parts.delete_abandoned()
+
+    def _list_prefixes(self, own: set[Series]) -> tuple[str, ...]:
+        return tuple(f"{self._cluster_id}@{series.history}@{series.recovery_set}@" for series in own)
 
     def _scan(self, path: Path, after: Position, branch: Branch) -> tuple[object, _Spans]:
         if (fresh := self._fresh.get(path)) is not None and _is_fresh(fresh[0]):
