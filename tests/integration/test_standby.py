@@ -1,10 +1,12 @@
 """Types docs/operate/standby.md beside a running service, and lets the nodes that were given up return."""
 
+import os
 import shutil
+import signal
 
 import pytest
 
-from qkms_client.cli.failure import UNAVAILABLE
+from qkms_client.cli.failure import REFUSED, UNAVAILABLE
 from runbook_cluster import NODES, open_runbook_cluster
 from typed_joins import join, replace_while_joining
 from walkthrough import by_hand, read_blocks
@@ -130,12 +132,22 @@ def test_old_nodes_stop_when_a_restored_node_has_an_old_address(tmp_path):
         (tmp_path / "phrase").write_text("a passphrase for the backup")
         shell.run("qkms backup save keys.backup --passphrase-file phrase")
         old = write_profile(cluster, "old", {"node-1": 1, "node-2": 2})
-        for node in NODES:
-            cluster.kill(node)
+        cluster.kill("node-3")
 
         shell.run("qkms-node init --ca example/ca --dir new --for-restore --node node-3=10.0.0.3")
+        old_voters = [shell.servers[f"example/{node}"].pid for node in NODES[:2]]
+        for pid in old_voters:  # a node that they dial would bootstrap no cluster
+            os.kill(pid, signal.SIGSTOP)
         cluster.start("node-3", "new")
-        shell.run("qkms --profile new/operator/profile.toml backup restore keys.backup --passphrase-file phrase")
+        shell.wait_until("qkms --profile new/operator/profile.toml status", r"^node-3 .* leader .* PQC")
+        for pid in old_voters:
+            os.kill(pid, signal.SIGCONT)
+        shell.run(f"{old} keys create alive")
+        restore = "qkms --profile new/operator/profile.toml backup restore keys.backup --passphrase-file phrase"
+        assert "still has a quorum" in shell.run(restore, status=REFUSED)
+        for node in NODES[:2]:
+            cluster.kill(node)
+        shell.run(restore)
         for node in NODES[:2]:
             cluster.start(node)
         shell.wait_until(f"{old} status", r"\ACRITICAL: these nodes have stopped")

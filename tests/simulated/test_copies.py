@@ -14,6 +14,8 @@ from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_chaos.simulation.cluster.episodes.budget import FaultBudget
 from qkms_chaos.simulation.cluster.episodes.context import EpisodeContext, RunContext
 from qkms_chaos.simulation.cluster.episodes.copies import WAYS, fail_over, run_copy, type_command
+from qkms_chaos.simulation.cluster.episodes.operators import keep_unsealed
+from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client.formats.inventory import take_inventory
 from qkms_node.config.backup import BackupSection
 from qkms_node.service.cluster import failover
@@ -40,6 +42,15 @@ async def test_a_copy_of_the_leader_does_no_harm(sim, way):
     await run_copy(begin_episode(sim, host), way)
     assert sim.runtime.reached["a copy runs beside the cluster"]
     assert await is_warned(sim, host.name) == (way == "clone")
+
+
+@simulated(sites=Sites.parse("a:1 b:2 w:3!", "a-b"), seal="typed passphrase")
+async def test_a_rehearsal_serves_without_a_kme_once_it_is_unsealed(sim):
+    episode = begin_episode(sim, sim.leader)
+    unsealing = asyncio.create_task(keep_unsealed(episode.run))
+    await run_copy(episode, "rehearsal")
+    unsealing.cancel()
+    assert sim.runtime.reached["a copy runs beside the cluster"]
 
 
 @pytest.mark.parametrize("way", ["continue-alone", "clone"])

@@ -82,7 +82,7 @@ ONLY_PARSED = {
     "qkms-node join": "is for another machine, with a token: test_member_runbooks.py",
     "qkms-node keep-history": "needs a cluster that was given up: test_standby.py",
     "qkms cluster add standby-1": "would stay in the shared cluster: test_standby.py",
-    "qkms-node continue-alone --config standby-1": "needs a lost site: test_standby.py",
+    "qkms-node rehearse": "runs until Ctrl-C: test_standby.py",
     "qkms-node recover-admin": "revokes the administrator: test_revocation_runbooks.py",
     "qkms-node serve": "runs until Ctrl-C",
     "qkms-node trust-witness": "needs a double failure: test_rolling_upgrade.py",

@@ -9,6 +9,7 @@ refused. The consensus layer ensures integrity and durability of the file.
 
 import hashlib
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from itertools import islice
 from types import GenericAlias
 from typing import Annotated, Any
@@ -218,6 +219,17 @@ def split(chunk: bytes, limit: int) -> Iterator[bytes]:
         some.append(row)
         size += len(row)
     yield encode((name, some))
+
+
+def read_members(chunks: Iterable[bytes]) -> list[MemberRecord]:
+    """Returns the members in some chunks, without decoding the other tables. Damage is left for `restore`."""
+    members: list[MemberRecord] = []
+    start = encode(("members", []))[:-1]
+    for chunk in chunks:
+        if chunk.startswith(start):
+            with suppress(*UNREADABLE):
+                members += (record for _, record in _rows["members"].decode(chunk[len(start) :]))
+    return members
 
 
 def restore(chunks: Iterable[bytes], keep: Keep = in_memory) -> State:

@@ -7,7 +7,7 @@ they have a quorum. The question is `ListEndpoints`, which nodes since 0.2.0 ans
 
 import asyncio
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from enum import Enum, auto
 
@@ -60,6 +60,15 @@ async def find_live_quorum(config: Config, members: Sequence[Member], voters: Co
     return ""
 
 
+async def is_in_use(config: Config, members: Sequence[str], addresses: Collection[str]) -> bool:
+    """Whether another cluster works at the addresses `members`, and sends its clients to one of `addresses`."""
+
+    def overlaps(listed: set[str]) -> bool:  # a node that lists nothing else is one of ours, under another name
+        return not listed.isdisjoint(addresses) and not listed.issubset(addresses)
+
+    return _Answer.HAS_QUORUM in await asyncio.gather(*(_ask(config, each, overlaps) for each in members))
+
+
 async def _question(config: Config, member: Member) -> _Answer:
     ca = tls_files.read(config.tls).ca
     raft_address = config.raft.dial.get(member.id, member.raft_address)
@@ -69,7 +78,7 @@ async def _question(config: Config, member: Member) -> _Answer:
     return _Answer.ONLY_RUNS if answer is _Answer.NONE and found == member.id else answer
 
 
-async def _ask(config: Config, address: str) -> _Answer:
+async def _ask(config: Config, address: str, is_meant: Callable[[set[str]], bool] = lambda _: True) -> _Answer:
     """Only a quorum after the question counts: a member still names its leader just after all voters have died."""
     began_s = time.monotonic()
     pem = tls_files.read(config.tls)
@@ -84,6 +93,8 @@ async def _ask(config: Config, address: str) -> _Answer:
             while True:
                 waited_s = time.monotonic() - began_s
                 response = await stub.ListEndpoints(pb.ListEndpointsRequest(), timeout=TIMEOUT_S)
+                if not is_meant({each.address for each in response.endpoints}):
+                    return _Answer.NONE
                 header = response.header
                 if header.HasField("staleness") and header.staleness.ToTimedelta().total_seconds() < waited_s:
                     return _Answer.HAS_QUORUM

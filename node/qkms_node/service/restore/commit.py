@@ -21,13 +21,15 @@ from qkms_node.ledger.keys.internal import count_keys
 from qkms_node.ledger.members.cluster_version import RECOVERY, cluster_version
 from qkms_node.ledger.roots.restore import assemble_backup, require_empty
 from qkms_node.ledger.store.references import missing_record
-from qkms_node.ledger.store.snapshot import SnapshotRejected, split
+from qkms_node.ledger.store.snapshot import SnapshotRejected, read_members, split
 from qkms_node.service.cluster.members import Members
+from qkms_node.service.cluster.old_quorum import is_in_use
 from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.restore.preparation import Preparation
 from qkms_node.service.restore.upload import Upload, rejected
 from qkms_node.service.root_store.roots import RootStore
+from qkms_node.shared_work import wait_shared
 
 log = structlog.get_logger(__name__)
 
@@ -44,6 +46,7 @@ class _Progress:
     upload: Upload
     parts: int = 0
     pending: deque[RestorePart] = field(default_factory=deque)
+    asking: asyncio.Task[bool] | None = None
 
     def take_rows(self) -> None:
         """Turns what has arrived into parts."""
@@ -116,6 +119,7 @@ class Restore:
                 )
             progress, upload = self._progress, self._progress.upload
             upload.feed(part)
+            await self._require_own_addresses(progress)
             progress.take_rows()
             await self._propose_parts(progress, PARTS_AT_ONCE if part.prepared else len(progress.pending))
             if progress.pending or not (upload.is_complete and (part.last or part.prepared)):
@@ -132,6 +136,23 @@ class Restore:
                 return True
             require_empty(state)
         return False
+
+    async def _require_own_addresses(self, progress: _Progress) -> None:
+        """Refuses a restore at an address of the backup's cluster, while that cluster still works."""
+        with self._store.view() as state:
+            own = {member.rpc_address for member in self._members.of(state).values()}
+        old = {member.rpc_address for member in read_members(progress.upload.rows)}
+        if old.isdisjoint(own):
+            return
+        # Asking lost machines may take longer than the caller's attempt, whose retry must not begin anew.
+        progress.asking = progress.asking or asyncio.create_task(is_in_use(self._config, sorted(old - own), own))
+        if await wait_shared(progress.asking):
+            self._progress = None
+            shared = ", ".join(sorted(old & own))
+            raise rejected(
+                f"the backup's cluster still has a quorum, and would lose its clients to {shared}. "
+                "For a trial, use other addresses. To replace that cluster, stop its nodes first"
+            )
 
     async def _propose_parts(self, progress: _Progress, limit: int) -> None:
         for part in list(progress.pending)[:limit]:
