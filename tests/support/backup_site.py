@@ -4,6 +4,7 @@ import asyncio
 import shutil
 import subprocess
 import sys
+import time
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
@@ -13,10 +14,15 @@ from msgspec.structs import replace
 import local_node as support
 from clocks import ShiftedClock
 from eventually import eventually
+from ledger_world import request
 from qkms.fs.segment_files import read_segment
 from qkms_client import AsyncClient
 from qkms_node.assembly import background
 from qkms_node.config.backup import BackupSection
+from qkms_node.ledger.apply import apply
+from qkms_node.ledger.commands import StartHistory
+from qkms_node.ledger.history.records import HistoryCause
+from qkms_node.ledger.store.snapshot import restore, snapshot
 from qkms_node.service.backups import audit_copy, continuous, schedule, segment_folder
 
 HOUR_MS = 3_600_000
@@ -24,6 +30,14 @@ HOUR_MS = 3_600_000
 
 async def until(condition):
     await eventually(lambda: asyncio.sleep(0, condition()))
+
+
+def continue_alone(ledger):
+    """Returns a ledger with a new history, as its only surviving node would start it."""
+    state = restore(ledger)
+    now_ms = int(time.time() * 1000)
+    assert apply(state, StartHistory(request(), "node-1", HistoryCause.CONTINUED_ALONE, now_ms), now_ms).changed
+    return list(snapshot(state))
 
 
 class BackupSite:

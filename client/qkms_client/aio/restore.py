@@ -1,17 +1,19 @@
 """Restores of backups, and their dry runs."""
 
 from collections.abc import Callable, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
 from qkms.audit import Head
+from qkms.fs.segment_files import FOLDER
+from qkms.v1 import cluster_pb2 as pb
 from qkms_client.aio.runner import AsyncRunner
-from qkms_client.errors import UpgradeRequired
-from qkms_client.flows.restore import Restoring
-from qkms_client.formats.audit_tail import cut_tail, read_tail
+from qkms_client.errors import BackupInvalid, BackupNotAccepted, UpgradeRequired
+from qkms_client.flows.restore import Restoring, build_options
+from qkms_client.formats.audit_tail import AuditTail, cut_tail, describe_left_out, read_tail
 from qkms_client.formats.backup_file import (
     OpenedBackup,
     is_made_before,
@@ -19,12 +21,25 @@ from qkms_client.formats.backup_file import (
     make_seekable,
     open_backup,
 )
+from qkms_client.formats.history_ends import End, Survey, describe_uncompared, find_folders, survey_folders
 from qkms_client.formats.inventory import choose_branch
 from qkms_client.formats.segments import SegmentChain
 from qkms_client.types.arguments import Octets
 from qkms_client.types.names import key_name
 from qkms_client.types.restore import RestoreReport, VersionRecovery
 from qkms_client.types.roots import RestoreResult
+
+
+@dataclass(frozen=True, repr=False)
+class _Sources:
+    """Where to find what followed a backup, and what opens it."""
+
+    passphrase: Octets | None
+    shares: Sequence[str]
+    segments: str | Path | None
+    branch: str
+    audit: Sequence[str | Path]
+    folders: Sequence[str | Path] | None
 
 
 class AsyncRestoreCalls(AsyncRunner):
@@ -40,6 +55,7 @@ class AsyncRestoreCalls(AsyncRunner):
         segments: str | Path | None = None,
         branch: str = "",
         audit: Sequence[str | Path] = (),
+        folders: Sequence[str | Path] | None = None,
         audit_until: datetime | None = None,
         skip_records: Sequence[int] = (),
         renew_tokens: bool = False,
@@ -53,18 +69,21 @@ class AsyncRestoreCalls(AsyncRunner):
         but later revocations, denies and compromises stay in effect, unless `skip_records` has their numbers.
         `renew_tokens`: gives issued tokens that have expired since the backup their TTL again.
         `branch` says whose segments to take if a clone has written to the folder; `qkms backup check` has the ids.
+        The last state of each history in the backup `folders` is compared with the restored one, and the report
+        has what it withdrew. By default, these are the folders that contain `segments` and `audit`.
         `progress` gets a stage, how much of it is done, and its total.
         Raises ClusterNotEmpty, BackupInvalid, BackupNotAccepted, RecoveryFailed, ExportInvalid, UpgradeRequired.
         """
-        _check_skipped(skip_records, audit, audit_until)
+        options = build_options(audit_until, skip_records, has_audit=bool(audit), renew_tokens=renew_tokens)
+        sources = _Sources(passphrase, shares, segments, branch, audit, folders)
         restoring = Restoring(self._rules, self._check_node(node) or node, timeout, progress, dry_run=False)
         with await self._compute(make_seekable, file) as source:
             backup = await self._open_backup(source, passphrase, shares, bool(audit or segments), audit_until)
             head = await self._run(restoring.upload(backup, source))
             if head is None and not audit and not renew_tokens and audit_until is None:
                 return await self._run(restoring.commit_unprepared(backup, source))
-        warnings = await self._continue(restoring, backup, head, shares, segments, branch, audit, audit_until)
-        report = await self._report(restoring, warnings, bool(audit), audit_until, skip_records, renew_tokens)
+        warnings = await self._continue(restoring, backup, head, sources, audit_until, options)
+        report = await self._report(restoring, warnings, options)
         return await self._run(restoring.commit(report))
 
     async def plan_restore(
@@ -77,6 +96,7 @@ class AsyncRestoreCalls(AsyncRunner):
         segments: str | Path | None = None,
         branch: str = "",
         audit: Sequence[str | Path] = (),
+        folders: Sequence[str | Path] | None = None,
         audit_until: datetime | None = None,
         skip_records: Sequence[int] = (),
         renew_tokens: bool = False,
@@ -88,13 +108,14 @@ class AsyncRestoreCalls(AsyncRunner):
         Works on any cluster; the report says whether this one would refuse.
         Raises BackupInvalid, BackupNotAccepted, RecoveryFailed, ExportInvalid, UpgradeRequired.
         """
-        _check_skipped(skip_records, audit, audit_until)
+        options = build_options(audit_until, skip_records, has_audit=bool(audit), renew_tokens=renew_tokens)
+        sources = _Sources(passphrase, shares, segments, branch, audit, folders)
         restoring = Restoring(self._rules, self._check_node(node) or node, timeout, progress, dry_run=True)
         with await self._compute(make_seekable, file) as source:
             backup = await self._open_backup(source, passphrase, shares, bool(audit or segments), audit_until)
             head = await self._run(restoring.upload(backup, source))
-        warnings = await self._continue(restoring, backup, head, shares, segments, branch, audit, audit_until)
-        return await self._report(restoring, warnings, bool(audit), audit_until, skip_records, renew_tokens)
+        warnings = await self._continue(restoring, backup, head, sources, audit_until, options)
+        return await self._report(restoring, warnings, options)
 
     async def recover_versions(
         self,
@@ -107,6 +128,7 @@ class AsyncRestoreCalls(AsyncRunner):
         segments: str | Path | None = None,
         branch: str = "",
         audit: Sequence[str | Path] = (),
+        folders: Sequence[str | Path] | None = None,
         at: datetime | None = None,
         replace_destroyed: bool = False,
         skip_missing: bool = False,
@@ -117,25 +139,22 @@ class AsyncRestoreCalls(AsyncRunner):
         """Brings key versions from a backup into the running cluster, suspended or compromised.
 
         `names`: versions such as `payments/versions/2`, or keys for all their versions. `segments` continue the
-        backup up to `at`; later compromises come from `audit`, also those of later histories. A missing key comes
-        back disabled. `branch` is as in `restore_backup`.
+        backup up to `at`; compromises also come from `audit`, and from each history in `folders`. A missing key
+        comes back disabled. `branch` and `folders` are as in `restore_backup`.
         `replace_destroyed`: also undoes destructions and deletions in this cluster. Repeating the call is safe.
         `skip_missing`: leaves out the names that the backup lacks, which nodes before 0.5.0 refuse.
         Raises VersionDestroyed, KeyDeleted, KeyExists, BackupInvalid, BackupNotAccepted, UpgradeRequired.
         """
         if isinstance(names, str) or not names:
             raise ValueError("names must be a list of at least one key or version")
+        sources = _Sources(passphrase, shares, segments, branch, audit, folders)
         restoring = Restoring(self._rules, self._check_node(node) or node, timeout, progress, dry_run=False)
         with await self._compute(make_seekable, file) as source:
             backup = await self._open_backup(source, passphrase, shares, True, at)
             head = await self._run(restoring.upload(backup, source))
         if restoring.position is None:
             raise UpgradeRequired(f"{node} cannot recover versions; upgrade every node to 0.4.0")
-        warnings = await self._continue(
-            restoring, backup, head, shares, segments, branch, audit, at, with_marks=True
-        )
-        if not audit:
-            warnings.append("no audit log was given: repeat later compromises that this cluster does not know")
+        warnings = await self._continue(restoring, backup, head, sources, at, None)
         wanted = [key_name(name) for name in names]
         flow = restoring.recover(
             wanted, replace_destroyed=replace_destroyed, skip_missing=skip_missing, dry_run=dry_run
@@ -162,58 +181,87 @@ class AsyncRestoreCalls(AsyncRunner):
         restoring: Restoring,
         backup: OpenedBackup,
         head: Head | None,
-        shares: Sequence[str],
-        segments: str | Path | None,
-        branch_id: str,
-        audit: Sequence[str | Path],
+        sources: _Sources,
         until: datetime | None,
-        *,
-        with_marks: bool = False,
+        options: pb.RestoreOptions | None,
     ) -> list[str]:
-        """Sends the frames and audit records after the backup, and returns warnings about them."""
+        """Sends the frames, audit records and other states, and returns warnings. A recovery has no `options`."""
         if head is None:
             raise UpgradeRequired("this node's release has no dry run, replays no audit log and renews no tokens")
-        if branch_id and segments is None:
+        segments = None if sources.segments is None else Path(sources.segments)
+        if sources.branch and segments is None:
             raise ValueError("branch needs segments")
-        branch = (
-            None if segments is None else await self._compute(choose_branch, Path(segments), backup, branch_id)
-        )
-        merged, merged_time, warnings = None, None, []
+        branch = await self._compute(choose_branch, segments, backup, sources.branch) if segments else None
+        merged = merged_time = None
+        revision = backup.info.revision
+        warnings = []
         if segments is not None and restoring.position is None:
             warnings.append(f"the changes in {segments} are not restored: this node's release reads no segments")
         elif segments is not None and restoring.position is not None:
-            chain = await self._compute(
-                SegmentChain, Path(segments), backup.info, restoring.position, until, branch
-            )
+            chain = await self._compute(SegmentChain, segments, backup.info, restoring.position, until, branch)
             if backup.info.recovery_set_id:
-                merged = await self._run(restoring.merge(chain, join_share_texts(shares)))
+                merged = await self._run(restoring.merge(chain, join_share_texts(sources.shares)))
             merged_time = chain.end_time if merged else None
+            revision = chain.revision
             warnings += chain.list_warnings()
-        if audit:
-            sources = list(map(Path, audit))
+        folders = sources.folders
+        if folders is None:
+            folders = await self._compute(find_folders, segments, sources.audit)
+        passphrase = None if sources.passphrase is None else bytes(sources.passphrase)
+        survey = await self._compute(survey_folders, folders, backup, revision, branch, passphrase, sources.shares)
+        survey.has_own_end &= restoring.can_compare
+        tail = AuditTail([], [])
+        if sources.audit:
             origin = backup.info.cluster_id, backup.info.history
-            read = partial(read_tail, begun=backup.history_start, with_marks=with_marks, branch=branch)
-            tail = await self._compute(read, sources, merged or head, until, merged_time, *origin)
+            read = partial(read_tail, survey=survey, with_marks=options is None, branch=branch)
+            paths = list(map(Path, sources.audit))
+            tail = await self._compute(read, paths, merged or head, until, merged_time, *origin)
             if until is not None and restoring.position is None:
                 tail = cut_tail(tail, until)
             await self._run(restoring.send_audit(tail.lines))
-            warnings += tail.warnings
-        return warnings
+        elif options is None and not survey.has_own_end:
+            warnings.append("no audit log was given: repeat later compromises that this cluster does not know")
+        for end in survey.ends:
+            if problem := await self._compare(restoring, end, sources.shares, options, survey):
+                warnings.append(describe_uncompared(end.history, problem))
+        if options is not None:
+            warnings += (*survey.losses, *describe_left_out(tail, survey.covered))
+        return [*warnings, *tail.warnings, *survey.warnings]
 
-    async def _report(
+    async def _compare(
         self,
         restoring: Restoring,
-        warnings: Sequence[str],
-        has_audit: bool,
-        until: datetime | None,
-        skip_records: Sequence[int],
-        renew_tokens: bool,
+        end: End,
+        shares: Sequence[str],
+        options: pb.RestoreOptions | None,
+        survey: Survey,
+    ) -> str:
+        """Sends the last state of a history. Returns why some of it was not compared; empty if all was."""
+        if not restoring.can_compare:
+            return "this node's release compares no states, which needs 0.6.0"
+        restoring.begin_comparison()
+        info = end.backup.info
+        try:
+            with end.path.open("rb") as file:
+                await self._run(restoring.upload(end.backup, file))
+            assert restoring.position is not None
+            folder = end.path.parent / FOLDER
+            chain = await self._compute(SegmentChain, folder, info, restoring.position, None, end.history.branch)
+            if info.recovery_set_id:
+                await self._run(restoring.merge(chain, join_share_texts(shares)))
+            await self._run(restoring.compare(options, end.is_clone))
+        except BackupNotAccepted as error:
+            return f"{end.path}: {error.message.removesuffix('; nothing has changed')}"
+        except (FileNotFoundError, PermissionError) as error:
+            raise BackupInvalid(f"{end.path} cannot be read: {error.strerror}; try again") from None
+        if not end.is_clone:
+            survey.covered.append(chain.revision)
+        if chain.revision < end.history.revision or chain.is_cut():
+            return end.problem or "some of its files are damaged or missing, as `qkms backup check` shows"
+        return ""
+
+    async def _report(
+        self, restoring: Restoring, warnings: Sequence[str], options: pb.RestoreOptions
     ) -> RestoreReport:
-        plan = restoring.plan(until, skip_records, has_audit=has_audit, renew_tokens=renew_tokens)
-        report = await self._run(plan)
+        report = await self._run(restoring.plan(options))
         return replace(report, warnings=(*report.warnings, *warnings))
-
-
-def _check_skipped(numbers: Sequence[int], audit: Sequence[str | Path], until: datetime | None) -> None:
-    if numbers and (until is None or not audit or not all(0 < number < 2**63 for number in numbers)):
-        raise ValueError("skip_records takes the numbers of audit records, and needs audit and audit_until")

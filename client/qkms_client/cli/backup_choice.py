@@ -1,5 +1,6 @@
 """Chooses what to restore or recover from a folder, and finds the segments and audit log beside a backup."""
 
+import errno
 import os
 from collections.abc import Iterator
 from datetime import datetime
@@ -9,11 +10,10 @@ import click
 
 from qkms.fs import lookup
 from qkms.fs.segment_files import FOLDER
+from qkms.pki.backup_signature import locate_signature
 from qkms_client.cli.output import warn
 from qkms_client.formats.inventory import Inventory, Reach, StoredHistory, read_named_revision, take_inventory
 from qkms_client.formats.segments import format_time
-from qkms_client.types.enums import HistoryCause
-from qkms_client.types.history import lacks_base
 
 _ADVICE = "name the backup to restore"
 _BRANCH_ADVICE = "choose one with --branch"
@@ -39,7 +39,7 @@ def choose_backup(folder: Path, before: datetime | None, branch: str = "") -> Pa
         if best is None or revision is None or revision > best.revision:
             older = next((each for each in reversed(saved) if each.reaches), None)
             way = f"copy it again, or name the best other one: {_describe(older)}" if older else "copy it again"
-            raise click.UsageError(f"{path} cannot be read: {problem}; {way}")
+            raise click.UsageError(f"{path} cannot be read: {problem}; {advise_access(problem) or way}")
         warn(f"{path} is passed over, because another backup and its segments reach as far: {problem}")
     assert best is not None
     for warning in _list_warnings(inventory, history, best, before):
@@ -90,6 +90,18 @@ def find_audit_copy(backup: Path) -> Path | None:
     )
 
 
+def find_signature(backup: Path) -> Path:
+    """Returns the place of a backup's signature, which may be beside the target of a link. Raises OSError."""
+    places = [locate_signature(backup), locate_signature(Path(os.path.realpath(backup)))]
+    return next(filter(lookup.exists, places), places[0])
+
+
+def advise_access(problem: str) -> str:
+    """Returns what to do if the problem is a missing permission; otherwise nothing."""
+    advice = "run this as the node's user (sudo -u qkms), or on a copy of the folder that you can read"
+    return advice if os.strerror(errno.EACCES) in problem else ""
+
+
 def _list_beside(backup: Path, name: str) -> list[Path]:
     """A backup may be named through a symbolic link."""
     return [backup.parent / name, Path(os.path.realpath(backup)).parent / name]
@@ -103,7 +115,7 @@ def _read_folder(folder: Path, before: datetime | None, option: str) -> tuple[In
     if saved := [each for each in inventory.histories if each.has_keys and (each.reaches or each.damaged)]:
         return inventory, saved
     for path, problem in inventory.unreadable.items():
-        raise click.UsageError(f"{path} cannot be read: {problem}; {_ADVICE}")
+        raise click.UsageError(f"{path} cannot be read: {problem}; {advise_access(problem) or _ADVICE}")
     when = f" from before {option}" if before else ""
     raise click.UsageError(f"{folder} has no file *.backup with keys{when}; {_ADVICE}")
 
@@ -119,26 +131,10 @@ def _list_warnings(
 ) -> Iterator[str]:
     if not best.is_signed and (signed := next((each for each in history.reaches if each.is_signed), None)):
         yield f"{best.backup.path} has no signature; if it is incomplete, name {_describe_reach(signed)}"
-    yield from _describe_losses(inventory, history)
     for later in inventory.histories:
         is_later = later.cluster_id == history.cluster_id and later.id > history.id
         if is_later and later.has_keys and before is None:
             yield f"history {later.id} has changes up to {format_time(later.last_time)}, but no backup to restore"
-
-
-def _describe_losses(inventory: Inventory, history: StoredHistory) -> Iterator[str]:
-    """Names the changes that a history and its ancestors gave up."""
-    advice = "`qkms backup recover` brings their key versions back"
-    while (start := history.start) and (parent := inventory.find_parent(history)) and parent.id < history.id:
-        if lacks_base(start):
-            yield f"this history may have given up changes from before {format_time(start.start_time)}; {advice}"
-        elif start.cause is not HistoryCause.BACKUP_RESTORED and parent.revision > start.base_revision:
-            verb = "gave up" if start.cause is HistoryCause.CONTINUED_ALONE else "may have given up"
-            yield (
-                f"this history {verb} the changes of history {parent.id} from {format_time(start.base_time)} to "
-                f"{format_time(parent.last_time)}; {advice}"
-            )
-        history = parent
 
 
 def _describe(history: StoredHistory) -> str:

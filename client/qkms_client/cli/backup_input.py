@@ -14,18 +14,24 @@ from qkms_client.formats.backup_file import make_seekable, read_info
 
 
 def read_backup_secret(
-    source: BinaryIO, passphrase_file: str | None, share_files: tuple[str, ...]
+    source: BinaryIO, passphrase_file: str | None, share_files: tuple[str, ...], *, has_others: bool = False
 ) -> tuple[bytes | None, list[str]]:
-    """Asks for the passphrase or the recovery shares, whichever the backup's header names."""
+    """Asks for the passphrase or the recovery shares, whichever the backup's header names.
+
+    If it `has_others` to be compared with, the other kind of secret is read too, provided its files were named.
+    """
     info = read_info(source)
     if info.recovery_set_id:
         click.echo(f"this backup needs shares of recovery set {info.recovery_set_id}", err=True)
-        if passphrase_file is not None:
+        if passphrase_file is not None and not has_others:
             warn("--passphrase-file is not used: this backup has no passphrase")
-        return None, secrets.read_shares(share_files)
-    if share_files:
+        shares = secrets.read_shares(share_files)
+        is_wanted = has_others and passphrase_file is not None
+        return secrets.read_secret(passphrase_file, "Passphrase") if is_wanted else None, shares
+    if share_files and not has_others:
         warn("--share-file is not used: this backup needs a passphrase")
-    return secrets.read_secret(passphrase_file, "Passphrase"), []
+    passphrase = secrets.read_secret(passphrase_file, "Passphrase")
+    return passphrase, secrets.read_shares(share_files) if share_files and has_others else []
 
 
 def read_secrets_of(

@@ -44,9 +44,22 @@ Progress = Callable[[str, int, int], object]
 """Gets the name of a stage, how much of it is done, and its total."""
 
 
-class Restoring:
-    """One restore or dry run: `upload`, `merge`, `send_audit`, `plan`, `commit`. `timeout` applies to each call.
+def build_options(
+    until: datetime | None, skip_records: Sequence[int], *, has_audit: bool, renew_tokens: bool
+) -> pb.RestoreOptions:
+    """Returns the options of a restore. Raises ValueError."""
+    if skip_records and (until is None or not all(0 < number < 2**63 for number in skip_records)):
+        raise ValueError("skip_records takes the numbers of a dry run's later records, and needs audit_until")
+    options = pb.RestoreOptions(has_audit=has_audit, renew_tokens=renew_tokens, skip_records=skip_records)
+    if until is not None:
+        options.until.FromMilliseconds(convert_to_ms(until))
+    return options
 
+
+class Restoring:
+    """One restore or dry run: `upload`, `merge`, `send_audit`, comparisons, `plan`, `commit`.
+
+    A comparison is `begin_comparison`, `upload`, `merge` and `compare`. `timeout` applies to each call.
     `position`: where the uploaded backup ends; None if the node is too old to merge segments.
     """
 
@@ -60,7 +73,9 @@ class Restoring:
         self._dry_run = dry_run
         self._id = str(uuid4())
         self._segment_parts = 0
+        self._compared: pb.ComparedState | None = None
         self.position: Position | None = None
+        self.can_compare = False
 
     def upload(self, opened: OpenedBackup, file: BinaryIO) -> Flow[Head | None]:
         """Sends the backup, and returns the head of its audit log; None if the node is too old to prepare one."""
@@ -72,6 +87,7 @@ class Restoring:
                 if is_unimplemented(error):
                     return None
                 raise
+        self.can_compare = response.can_compare and response.HasField("position")
         self.position = decode_position(response.position) if response.HasField("position") else None
         return Head(response.audit_length, response.audit_head)
 
@@ -114,15 +130,20 @@ class Restoring:
                 self._progress("sending the audit log", count, len(lines))
                 request, size = pb.PrepareRestoreRequest(), 0
 
-    def plan(
-        self, until: datetime | None, skip_records: Sequence[int], *, has_audit: bool, renew_tokens: bool
-    ) -> Flow[RestoreReport]:
+    def begin_comparison(self) -> None:
+        """From now on, `upload` and `merge` send the last state of another history."""
+        self._compared = pb.ComparedState(number=self._compared.number + 1 if self._compared else 1)
+        self._segment_parts = 0
+
+    def compare(self, options: pb.RestoreOptions | None, is_clone: bool) -> Flow[None]:
+        """Lets the node compare that state with the restored one. A recovery has no options."""
+        step = pb.ComparedState(is_complete=True, is_clone=is_clone, options=options)
+        yield from self._prepare(pb.PrepareRestoreRequest(compared=step))
+
+    def plan(self, options: pb.RestoreOptions) -> Flow[RestoreReport]:
         """Returns the report. A node that is too old for `until` must have got no later record."""
-        options = pb.RestoreOptions(has_audit=has_audit, renew_tokens=renew_tokens, skip_records=skip_records)
-        if until is not None:
-            options.until.FromMilliseconds(convert_to_ms(until))
         report = (yield from self._prepare(pb.PrepareRestoreRequest(options=options))).report
-        if until is not None and self.position is not None and not report.HasField("until"):
+        if options.HasField("until") and self.position is not None and not report.HasField("until"):
             raise UpgradeRequired(f"{self._node} ignores the time to restore to; upgrade it. Nothing has changed")
         return mapping.record(RestoreReport, report)
 
@@ -221,6 +242,8 @@ class Restoring:
 
     def _prepare(self, request: pb.PrepareRestoreRequest) -> Flow[pb.PrepareRestoreResponse]:
         request.part.restore_id, request.dry_run = self._id, self._dry_run
+        if self._compared is not None and not request.HasField("options"):
+            request.compared.MergeFrom(self._compared)
         return call(self._rules, request, pb.PrepareRestoreResponse, timeout=self._timeout, only=self._node)
 
     def _commit(self, request: pb.RestoreBackupRequest) -> Flow[pb.RestoreBackupResponse]:

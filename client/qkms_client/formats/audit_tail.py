@@ -3,15 +3,15 @@
 A source is a file, an export, or a folder that nodes have written: their own audit folder, an archive, or the
 copies beside scheduled backups. Such files overlap, may end in a torn line, and may belong to other chains. After
 `continue-alone`, two branches continue one head; the one that ends later counts. A restore begins another chain.
+What other histories have withdrawn is found by comparing states (`history_ends`), because these files expire.
 """
 
 import gzip
-import math
 import re
 import zlib
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from itertools import takewhile
 from pathlib import Path
@@ -23,27 +23,26 @@ from qkms.fs.parts import parse_part
 from qkms.fs.places import place_audit_copy
 from qkms_client.errors import ExportInvalid
 from qkms_client.formats.audit_export import ANCHORS_FILE, CALLS, MUTATIONS, read_anchors
-from qkms_client.formats.audit_gaps import Gap, describe_gaps, find_gaps, read_revision, read_time
-from qkms_client.formats.given_up import (
-    advise_repeating,
-    describe_given_up,
-    find_given_up,
-    is_version_mark,
-    read_starts,
-)
+from qkms_client.formats.history_ends import Survey, find_covered
 from qkms_client.types.frozen import frozen
-from qkms_client.types.history import History
 
 MAX_LINE_BYTES = 64 * 1024
 _DEFENCES = "revocation, deny and compromise"
+_MAX_NAMED = 20
+_VERSION_MARKS = ("compromise_version", "deactivate_version", "change_object")
+WITHDRAWALS = (
+    *("revoke_", "compromise_", "destroy_", "disable_", "deactivate_", "delete_", "discard_", "close_", "remove_"),
+    *("update_", "change_", "configure_", "expose_", "create_policy", "create_role", "set_recovery"),
+)
 
 
 @frozen
 class AuditTail:
-    """The lines after the backup's head."""
+    """The lines after the backup's head. `left_out` has the other records of the nodes' copies, by history."""
 
     lines: list[bytes]
     warnings: list[str]
+    left_out: dict[int, set[bytes]] = field(default_factory=dict)
 
 
 @dataclass
@@ -65,7 +64,7 @@ def read_tail(
     cluster_id: str = "",
     history: int = 0,
     *,
-    begun: History | None = None,
+    survey: Survey | None = None,
     with_marks: bool = False,
     branch: Branch | None = None,
 ) -> AuditTail:
@@ -73,73 +72,77 @@ def read_tail(
 
     `merged`: the time of `start`, if segments have led there. The log may then end before it. With `until`, the
     later records of the cluster's other histories follow, because they may hold a defence too.
-    `history`: that of `start`; `begun`: how it began, if its backup tells. A warning names what it gave up then.
-    `with_marks`: adds the compromises and revocations of versions that it gave up, and those of later histories.
+    `history` is that of `start`, and `survey` says which records of the other histories it has inherited.
+    `with_marks` adds the compromises and revocations of versions among the rest.
     With a `branch`, it leaves out the copies that a clone has written in the same history.
     Raises ExportInvalid if a source cannot be read, or a record of the chain is missing or altered.
     """
     files = [file for source in sources for file in _list_files(source)]
     if branch is not None:
         files = [file for file in files if not _is_of_clone(file.path, f"{cluster_id}@{history}@", branch)]
-    copies: dict[int, list[Path]] = {}
+    survey = survey or Survey()
+    copies: dict[int, list[_File]] = {}
     for file in files:
         if named := re.match(f"{re.escape(cluster_id)}@([0-9]+)@", file.path.name):
-            copies.setdefault(int(named[1]), []).append(file.path)
-    later = {path for each, paths in copies.items() if with_marks and each > history for path in paths}
-    tail = _read_chain(files, sources, start, until, merged, cluster_id, later)
-    starts = [*read_starts(copies, cluster_id), *([begun] if begun else [])]
-    given_up, gaps, undated = find_given_up(copies, history, starts, _read_lines)
-    earlier = [line for line in given_up if until is None or read_time(line) < convert_to_ms(until)]
-    lines = tail.lines
-    if with_marks:  # its own records too: the chain may have followed a later history's branch
-        own = (line for path in copies.get(history, ()) for line in _read_lines(path))
-        others = (line for path in later for line in _read_lines(path))
-        unseen = filter(lambda line: number_of(line) > start.length, own)
-        marks = {line for part in (given_up, unseen, others) for line in part if is_version_mark(line)}
-        lines = [*lines, *_link_anew(head_of(lines[-1]) if lines else start, _sort(marks.difference(lines)))]
-    warnings = [*tail.warnings, *describe_given_up(earlier, gaps, undated)]
-    if not with_marks:
-        warnings += _describe_left_out(copies, history, start, until, set(lines))
-    return AuditTail(lines, warnings)
-
-
-def _describe_left_out(
-    copies: dict[int, list[Path]], history: int, start: Head, until: datetime | None, chain: set[bytes]
-) -> Iterator[str]:
-    """Names the withdrawals after `start` that are on another branch or behind a gap, and the gaps.
-
-    A later history that the chain does not enter counts only from `until` on: it may be a rehearsal.
-    """
-    until_ms = math.inf if until is None else convert_to_ms(until)
-    missed, gaps = set[bytes](), list[Gap]()
-    for each in sorted(each for each in copies if each >= history):
-        first = start.length + 1 if each == history else 0
-        lines = {line for path in copies[each] for line in _read_lines(path) if number_of(line) >= first - 1}
-        own = {line for line in lines if number_of(line) >= first and read_revision(line) >= each}
-        is_entered = each == history or not own.isdisjoint(chain)
-        if is_entered:
-            missed.update(line for line in own - chain if read_time(line) < until_ms)
-        gaps += (
-            gap
-            for gap in find_gaps(each, lines, each - 1)
-            if gap.after not in chain and number_of(gap.after) > first
-            if is_entered or read_time(gap.after) >= until_ms
+            copies.setdefault(int(named[1]), []).append(file)
+    chain, linked, warnings = _read_chain(files, start, until, merged)
+    known = set(chain)
+    left_out = {each: _read_uncovered(each, own, survey.covered) - known for each, own in copies.items()}
+    others = _sort(line for lines in left_out.values() for line in lines)
+    if not linked and merged is None and not (copies and (survey.has_own_end or with_marks)):
+        advice = "give another log, or restore without one (--no-audit)"
+        if copies:
+            advice = "restore the backup folder itself, or give its shares too (--share-file)"
+        if names := _name_withdrawals(others):
+            advice += f". The backup alone would undo {names}"
+        raise ExportInvalid(
+            f"nothing in {', '.join(map(str, sources))} continues the backup's audit log, which ends with record "
+            f"{start.length}; {advice}"
         )
-    if advice := advise_repeating(_sort(missed)):
-        yield f"{len(missed)} audit records were given up or follow a gap, and are not replayed{advice}"
-    for lacking in describe_gaps(gaps):
-        yield f"{lacking}; repeat every {_DEFENCES} of that time that the report does not list"
+    head = head_of(chain[-1]) if chain else start
+    if with_marks:
+        added = [line for line in others if _read_field(line, "method") in _VERSION_MARKS]
+    else:
+        added = [line for line in others if until is not None and _read_time(line) >= convert_to_ms(until)]
+        if added:
+            numbers = f"records {head.length + 1} to {head.length + len(added)}"
+            warnings.append(f"{numbers} of this report are from another history or follow a gap")
+    if added or with_marks:
+        files = [file for file in files if not file.path.name.startswith(f"{cluster_id}@")]
+        linked = known or linked
+    warnings += _list_warnings(files, start, chain, linked, merged)
+    left_out = {each: lines.difference(added) for each, lines in left_out.items()}
+    return AuditTail([*chain, *_link_anew(head, added)], warnings, left_out)
+
+
+def describe_left_out(tail: AuditTail, covered: Sequence[int]) -> Iterator[str]:
+    """Names the withdrawals that no compared state has: those of a last second, or of a history that is closed."""
+    for history, lines in sorted(tail.left_out.items()):
+        floor = find_covered(covered, history, max(map(_read_revision, lines), default=0))
+        if names := _name_withdrawals(_sort(line for line in lines if _read_revision(line) > floor)):
+            yield f"audit records of history {history} are not replayed; repeat these, unless you have: {names}"
+
+
+def _name_withdrawals(lines: list[bytes]) -> str:
+    names = [
+        f"{method} {_read_field(line, 'resource') or ''}".rstrip() + f" (record {number_of(line)})"
+        for line in lines
+        if (method := str(_read_field(line, "method"))).startswith(WITHDRAWALS)
+    ]
+    more = f", and {len(names) - _MAX_NAMED} more in the folder `audit`" if len(names) > _MAX_NAMED else ""
+    return ", ".join(names[:_MAX_NAMED]) + more
+
+
+def _read_uncovered(history: int, files: list[_File], covered: Sequence[int]) -> set[bytes]:
+    floor = find_covered(covered, history, max(_read_revision(file.last) for file in files))
+    newer = (file for file in files if not 0 < _read_revision(file.last) <= floor)
+    return {line for file in newer for line in _read_lines(file.path) if _read_revision(line) > floor}
 
 
 def _read_chain(
-    files: list[_File],
-    sources: Sequence[Path],
-    start: Head,
-    until: datetime | None,
-    merged: datetime | None,
-    cluster_id: str,
-    read_elsewhere: set[Path],
-) -> AuditTail:
+    files: list[_File], start: Head, until: datetime | None, merged: datetime | None
+) -> tuple[list[bytes], set[bytes], list[str]]:
+    """Returns what `_follow_branches` does, and a warning if there is damage after `until`."""
     distinct: dict[bytes, bytes] = {}
     for file in files:
         for line in _read_lines(file.path):
@@ -152,37 +155,17 @@ def _read_chain(
             if merged is None or file.lines or any(end.length > start.length for end in file.ends):
                 _check_file(file, start, chain, linked)
     except ExportInvalid:
-        if until is None or not chain or read_time(chain[-1]) + 1 < convert_to_ms(until):
+        if until is None or not chain or _read_time(chain[-1]) + 1 < convert_to_ms(until):
             raise
-        end = f"record {start.length + len(chain)}, at {_format_time(read_time(chain[-1]))}"
+        end = f"record {start.length + len(chain)}, at {_format_time(_read_time(chain[-1]))}"
         warning = f"{file.path} does not continue the audit log after {end}; repeat every later {_DEFENCES}"
-        return AuditTail(chain, [warning])
-    if not linked and merged is None:
-        raise ExportInvalid(
-            f"nothing in {', '.join(map(str, sources))} continues the backup's audit log, which ends with record "
-            f"{start.length}; give another log, or restore without one (--no-audit)"
-        )
-    copies = [file for file in files if until is not None and file.path.name.startswith(f"{cluster_id}@")]
-    if until is None or not (others := _list_other_records(copies, until, set(chain))):
-        rest = [file for file in files if file.path not in read_elsewhere]
-        return AuditTail(chain, list(_list_warnings(rest, start, chain, linked, merged)))
-    head = head_of(chain[-1]) if chain else start
-    numbers = f"records {head.length + 1} to {head.length + len(others)}"
-    note = f"{numbers} of this report are from another history or follow a gap"
-    rest = [file for file in files if file not in copies]
-    return AuditTail(
-        [*chain, *_link_anew(head, others)], [note, *_list_warnings(rest, start, chain, set(chain), merged)]
-    )
-
-
-def _list_other_records(files: list[_File], until: datetime, known: set[bytes]) -> list[bytes]:
-    lines = {line for file in files for line in _read_lines(file.path) if line not in known}
-    return _sort(line for line in lines if read_time(line) >= convert_to_ms(until))
+        return chain, linked, [warning]
+    return chain, linked, []
 
 
 def _sort(lines: Iterable[bytes]) -> list[bytes]:
     """Returns the records of several chains by time, without the lines that are not records."""
-    return sorted(filter(_read_head, lines), key=lambda line: (read_time(line), number_of(line), line))
+    return sorted(filter(_read_head, lines), key=lambda line: (_read_time(line), number_of(line), line))
 
 
 def _link_anew(head: Head, lines: list[bytes]) -> Iterator[bytes]:
@@ -195,12 +178,12 @@ def _link_anew(head: Head, lines: list[bytes]) -> Iterator[bytes]:
 
 def cut_tail(tail: AuditTail, until: datetime) -> AuditTail:
     """Drops the records from `until` on, for a node that would replay them all."""
-    lines = list(takewhile(lambda line: read_time(line) < convert_to_ms(until), tail.lines))
+    lines = list(takewhile(lambda line: _read_time(line) < convert_to_ms(until), tail.lines))
     warning = (
         f"this node's release cannot keep any of the {len(tail.lines) - len(lines)} later audit records: repeat "
         f"every later {_DEFENCES} before services connect, or restore into a cluster of 0.4.0"
     )
-    return AuditTail(lines, [*tail.warnings, warning] if lines != tail.lines else tail.warnings)
+    return tail if lines == tail.lines else replace(tail, lines=lines, warnings=[*tail.warnings, warning])
 
 
 def convert_to_ms(time: datetime) -> int:
@@ -251,7 +234,7 @@ def _follow_branches(start: Head, lines: list[bytes]) -> tuple[list[bytes], set[
         frontier += children
         if not children:
             leaves.append(parent)
-    chain, line = [], max(leaves, key=read_time)
+    chain, line = [], max(leaves, key=_read_time)
     while line:
         chain.append(line)
         line = parents[line]
@@ -260,7 +243,7 @@ def _follow_branches(start: Head, lines: list[bytes]) -> tuple[list[bytes], set[
 
 def _check_file(file: _File, start: Head, chain: list[bytes], linked: set[bytes]) -> None:
     """Raises ExportInvalid if the file shows that the chain goes on."""
-    length, end_ms = start.length + len(chain), read_time(chain[-1]) if chain else 0
+    length, end_ms = start.length + len(chain), _read_time(chain[-1]) if chain else 0
     is_ours = any(line in linked for line in file.lines)
     rest = takewhile(lambda line: line not in linked, reversed(file.lines))
     beyond = [line for line in rest if not 0 < number_of(line) <= length]
@@ -284,16 +267,15 @@ def _list_warnings(
 ) -> Iterator[str]:
     """Names the records that are left out, although they may have withdrawn something."""
     if forked := [line for line in linked.difference(chain) if number_of(line) > start.length]:
-        end = _format_time(max(map(read_time, forked)))
         yield (
             f"the audit log forks after record {min(map(number_of, forked)) - 1}, as after continue-alone; "
-            f"{len(forked)} records of the branch that ends earlier, at {end}, are not replayed"
+            f"{len(forked)} records of the other branch are not replayed"
         )
-    end_ms = max(map(read_time, chain[-1:] or linked), default=round(merged.timestamp() * 1000) if merged else 0)
-    if later := [file for file in files if read_time(file.last) > end_ms and file.last not in linked]:
-        last = max(later, key=lambda file: read_time(file.last))
+    end_ms = max(map(_read_time, chain[-1:] or linked), default=round(merged.timestamp() * 1000) if merged else 0)
+    if later := [file for file in files if _read_time(file.last) > end_ms and file.last not in linked]:
+        last = max(later, key=lambda file: _read_time(file.last))
         yield (
-            f"{last.path} has later records, up to {_format_time(read_time(last.last))}, that are not replayed: "
+            f"{last.path} has later records, up to {_format_time(_read_time(last.last))}, that are not replayed: "
             "they follow another restore or a gap, or are of another cluster"
         )
 
@@ -309,6 +291,24 @@ def _read_head(line: bytes) -> Head | None:
     try:
         return head_of(line)
     except AuditBroken:
+        return None
+
+
+def _read_time(line: bytes) -> int:
+    """Returns the time of a record in milliseconds; 0 if it cannot be read."""
+    time_ms = _read_field(line, "time_ms")
+    return time_ms if isinstance(time_ms, int) and 0 <= time_ms <= 2**45 else 0
+
+
+def _read_revision(line: bytes) -> int:
+    revision = _read_field(line, "revision")
+    return revision if isinstance(revision, int) else 0
+
+
+def _read_field(line: bytes, name: str) -> object:
+    try:
+        return fields_of(line).get(name)
+    except ValueError:
         return None
 
 

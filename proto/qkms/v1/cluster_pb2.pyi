@@ -2062,6 +2062,7 @@ class PrepareRestoreRequest(_message.Message):
     OPTIONS_FIELD_NUMBER: _builtins.int
     DRY_RUN_FIELD_NUMBER: _builtins.int
     SEGMENT_FIELD_NUMBER: _builtins.int
+    COMPARED_FIELD_NUMBER: _builtins.int
     dry_run: _builtins.bool
     """The same in all requests. A dry run cannot be committed, and does not disturb a restore."""
     @_builtins.property
@@ -2080,6 +2081,10 @@ class PrepareRestoreRequest(_message.Message):
     def segment(self) -> Global___SegmentPart:
         """After the backup and before the audit records. Only for a node that has returned a `position`."""
 
+    @_builtins.property
+    def compared(self) -> Global___ComparedState:
+        """After the audit records: `part` and `segment` belong to another state. Only for a node that `can_compare`."""
+
     def __init__(
         self,
         *,
@@ -2088,14 +2093,51 @@ class PrepareRestoreRequest(_message.Message):
         options: Global___RestoreOptions | None = ...,
         dry_run: _builtins.bool = ...,
         segment: Global___SegmentPart | None = ...,
+        compared: Global___ComparedState | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["options", b"options", "part", b"part", "segment", b"segment"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["compared", b"compared", "options", b"options", "part", b"part", "segment", b"segment"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["audit_records", b"audit_records", "dry_run", b"dry_run", "options", b"options", "part", b"part", "segment", b"segment"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["audit_records", b"audit_records", "compared", b"compared", "dry_run", b"dry_run", "options", b"options", "part", b"part", "segment", b"segment"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___PrepareRestoreRequest: _TypeAlias = PrepareRestoreRequest  # noqa: Y015
+
+@_typing.final
+class ComparedState(_message.Message):
+    """The last state of a history in the backup folder. The node looks for withdrawals that the restored state lacks."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NUMBER_FIELD_NUMBER: _builtins.int
+    IS_COMPLETE_FIELD_NUMBER: _builtins.int
+    IS_CLONE_FIELD_NUMBER: _builtins.int
+    OPTIONS_FIELD_NUMBER: _builtins.int
+    number: _builtins.int
+    """Counts these states of one restore, from 1. A higher number drops a state that is not complete."""
+    is_complete: _builtins.bool
+    """In a request of its own, after the backup and its frames: the node compares the state, and drops it."""
+    is_clone: _builtins.bool
+    """Whether the state may be that of a clone. Its withdrawals are then named, and never applied."""
+    @_builtins.property
+    def options(self) -> Global___RestoreOptions:
+        """The options that the restore will have; absent if RecoverVersions follows."""
+
+    def __init__(
+        self,
+        *,
+        number: _builtins.int = ...,
+        is_complete: _builtins.bool = ...,
+        is_clone: _builtins.bool = ...,
+        options: Global___RestoreOptions | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["options", b"options"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_clone", b"is_clone", "is_complete", b"is_complete", "number", b"number", "options", b"options"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ComparedState: _TypeAlias = ComparedState  # noqa: Y015
 
 @_typing.final
 class SegmentPart(_message.Message):
@@ -2179,12 +2221,15 @@ class PrepareRestoreResponse(_message.Message):
     REPORT_FIELD_NUMBER: _builtins.int
     POSITION_FIELD_NUMBER: _builtins.int
     FRAME_REJECTION_FIELD_NUMBER: _builtins.int
+    CAN_COMPARE_FIELD_NUMBER: _builtins.int
     audit_length: _builtins.int
     """Once the backup is complete: the length of its chain of mutations, with the frames so far."""
     audit_head: _builtins.bytes
     """The head of that chain."""
     frame_rejection: _builtins.str
     """Why the frame after `position` was not merged. Parts are then ignored until the next `preamble`."""
+    can_compare: _builtins.bool
+    """Whether the node takes `compared`; false before 0.6.0."""
     @_builtins.property
     def header(self) -> _common_pb2.ResponseHeader: ...
     @_builtins.property
@@ -2202,10 +2247,11 @@ class PrepareRestoreResponse(_message.Message):
         report: Global___RestoreReport | None = ...,
         position: Global___LedgerPosition | None = ...,
         frame_rejection: _builtins.str = ...,
+        can_compare: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "position", b"position", "report", b"report"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["audit_head", b"audit_head", "audit_length", b"audit_length", "frame_rejection", b"frame_rejection", "header", b"header", "position", b"position", "report", b"report"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["audit_head", b"audit_head", "audit_length", b"audit_length", "can_compare", b"can_compare", "frame_rejection", b"frame_rejection", "header", b"header", "position", b"position", "report", b"report"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -298,8 +298,9 @@ class ClusterServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def PrepareRestore(self, request, context):
-        """Gives one node, in this order, the parts of a backup, the later audit records, and the options; it then
-        reports what a restore would do. The node holds the result in memory for ten minutes, for RestoreBackup.
+        """Gives one node, in this order, the parts of a backup, the later audit records, the states to compare, and the
+        options; it then reports what a restore would do. The node holds the result in memory for ten minutes, for
+        RestoreBackup.
 
         Kind: read, possibly with secrets.
         Action: `backup.restore`.

@@ -141,8 +141,9 @@ class ClusterServiceStub:
     Errors: CLUSTER_NOT_EMPTY, RESTORE_CONFLICT, BACKUP_REJECTED.
     """
     PrepareRestore: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.PrepareRestoreRequest, _cluster_pb2.PrepareRestoreResponse]
-    """Gives one node, in this order, the parts of a backup, the later audit records, and the options; it then
-    reports what a restore would do. The node holds the result in memory for ten minutes, for RestoreBackup.
+    """Gives one node, in this order, the parts of a backup, the later audit records, the states to compare, and the
+    options; it then reports what a restore would do. The node holds the result in memory for ten minutes, for
+    RestoreBackup.
 
     Kind: read, possibly with secrets.
     Action: `backup.restore`.
@@ -350,8 +351,9 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     Errors: CLUSTER_NOT_EMPTY, RESTORE_CONFLICT, BACKUP_REJECTED.
     """
     PrepareRestore: _aio.UnaryUnaryMultiCallable[_cluster_pb2.PrepareRestoreRequest, _cluster_pb2.PrepareRestoreResponse]  # type: ignore[assignment]
-    """Gives one node, in this order, the parts of a backup, the later audit records, and the options; it then
-    reports what a restore would do. The node holds the result in memory for ten minutes, for RestoreBackup.
+    """Gives one node, in this order, the parts of a backup, the later audit records, the states to compare, and the
+    options; it then reports what a restore would do. The node holds the result in memory for ten minutes, for
+    RestoreBackup.
 
     Kind: read, possibly with secrets.
     Action: `backup.restore`.
@@ -628,8 +630,9 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_pb2.PrepareRestoreRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.PrepareRestoreResponse, _abc.Awaitable[_cluster_pb2.PrepareRestoreResponse]]:
-        """Gives one node, in this order, the parts of a backup, the later audit records, and the options; it then
-        reports what a restore would do. The node holds the result in memory for ten minutes, for RestoreBackup.
+        """Gives one node, in this order, the parts of a backup, the later audit records, the states to compare, and the
+        options; it then reports what a restore would do. The node holds the result in memory for ten minutes, for
+        RestoreBackup.
 
         Kind: read, possibly with secrets.
         Action: `backup.restore`.

@@ -76,7 +76,7 @@ def add_revocation(state: State, record: RevocationRecord) -> bool:
     """Stores a revocation and deletes the login tokens that it covers; returns False if it adds nothing."""
     key = key_of(record.selector)
     earlier = state.revocations.get(key)
-    if earlier is not None and not _covers_more(record.selector, earlier.selector):
+    if earlier is not None and not covers_more(record.selector, earlier.selector):
         return False
     state.revocations[key] = record
     state.access_revision = state.revision + 1
@@ -169,5 +169,6 @@ def _revoke_too(state: State, selector: Selector, reason: str, request: Request)
         record_effect(state, RevokeCertificates(request, selector, reason))
 
 
-def _covers_more(new: Selector, old: Selector) -> bool:
+def covers_more(new: Selector, old: Selector) -> bool:
+    """Whether a selector covers certificates that another with the same key does not."""
     return new.issued_before_ms > old.issued_before_ms or new.keep_known_before_ms < old.keep_known_before_ms

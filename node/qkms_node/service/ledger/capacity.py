@@ -75,6 +75,17 @@ class Capacity:
                 )
         return command
 
+    def check_keys(self, state: State, added: int) -> None:
+        """Raises QkmsError LEDGER_FULL unless there is room for so many more keys."""
+        used = _count_used(state, "max_keys")
+        if added and used + added > self._limits.max_keys:
+            raise QkmsError(
+                "LEDGER_FULL",
+                f"nothing was written: the ledger holds {used:,} of {self._limits.max_keys:,} keys "
+                f"(limits.max_keys), and this adds {added:,}; name fewer, or ask the operator to raise the limit",
+                limit="max_keys",
+            )
+
     def _problem(self, state: State, name: str, principal: str) -> str:
         """Why a limit admits no more from the principal; empty if it does."""
         used, limit = _count_used(state, name), getattr(self._limits, name)

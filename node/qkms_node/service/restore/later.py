@@ -6,7 +6,7 @@ all else is undone. Every record is listed or counted.
 """
 
 import hashlib
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
 from qkms_node.ledger.access.records import PolicyRecord, RoleRecord, RuleRecord
@@ -55,11 +55,7 @@ def replay_until(
         if record.method in AccessReplay.METHODS:
             logged.apply(record)
     defences = [each for each in later if each.method in DEFENCES and each.n not in skipped]
-    kept = replay(state, defences, now_ms)
-    findings.applied += kept.applied
-    findings.lost += kept.lost
-    findings.unapplied += kept.unapplied
-    _follow_compromises(state, defences, later, findings)
+    defend(state, defences, later, now_ms, findings)
     decisions = []
     for record in later:
         if record.n in skipped:
@@ -82,10 +78,14 @@ def _explain(record: Mutation) -> str:
     return "repeat it if it was a defence" if record.method in _MAY_RESTRICT else ""
 
 
-def _follow_compromises(
-    state: State, defences: Sequence[Mutation], later: Sequence[Mutation], findings: Findings
+def defend(
+    state: State, defences: Sequence[Mutation], later: Sequence[Mutation], now_ms: int, findings: Findings
 ) -> None:
-    """Handles what the replay cannot know: the later rotation or recovery of the key is undone."""
+    """Replays defences, and handles what the replay cannot know: a later rotation or recovery is undone."""
+    kept = replay(state, defences, now_ms)
+    findings.applied += kept.applied
+    findings.lost += kept.lost
+    findings.unapplied += kept.unapplied
     rotated = {each.resource_id for each in later if each.method == "rotate_key"}
     recovered = {each.resource_id for each in later if each.method == "recover_key"}
     for record in (each for each in defences if each.method == "compromise_version"):
@@ -118,22 +118,33 @@ def _keep_denies(state: State, logged: AccessReplay, record: Mutation, findings:
     added = []
     for role in roles:
         rules = (rule for name in role.policies if name in logged.policies for rule in logged.policies[name].rules)
-        if lacking := tuple(
-            rule for rule in rules if rule.effect == "deny" and not _is_in_effect(state, rule, role)
-        ):
-            name = f"denies-{hashlib.sha256(f'{role.role_id}/{record.n}'.encode()).hexdigest()[:12]}"
-            about, times = f"the denies of roles/{role.role_id}", (record.time_ms, record.time_ms, state.revision)
-            state.policies[name] = PolicyRecord(name, about, lacking, *times)
-            state.roles[name] = RoleRecord(name, about, role.principals, (name,), *times)
-            text = f"has {about}, for {', '.join(role.principals)}"
-            findings.applied.append(Finding(f"roles/{name}", text, record.time_ms))
-            added.append(f"roles/{name}")
+        if lacking := list_lacking(state, role, rules):
+            added.append(add_denies(state, role, lacking, record, findings))
     if added:
         return Decision(record, True, f"only its denies, in {', '.join(added)}")
     policy = logged.policies.get(record.resource_id) if record.method == "create_policy" else None
     if policy is not None and any(rule.effect == "deny" for rule in policy.rules):
         return Decision(record, False, "its denies are kept with each role that assigned it")
     return Decision(record, False, _explain(record))
+
+
+def list_lacking(state: State, role: RoleRecord, rules: Iterable[RuleRecord]) -> tuple[RuleRecord, ...]:
+    """Returns the denies among `rules` that do not yet apply to all principals of a role."""
+    return tuple(rule for rule in rules if rule.effect == "deny" and not _is_in_effect(state, rule, role))
+
+
+def add_denies(
+    state: State, role: RoleRecord, denies: tuple[RuleRecord, ...], record: Mutation, findings: Findings
+) -> str:
+    """Gives denies to the principals of a role, through a new role. Returns the name of that."""
+    name = f"denies-{hashlib.sha256(f'{role.role_id}/{record.n}'.encode()).hexdigest()[:12]}"
+    about = f"the denies of roles/{role.role_id}"
+    times = (record.time_ms, record.time_ms, state.revision)
+    state.policies[name] = PolicyRecord(name, about, denies, *times)
+    state.roles[name] = RoleRecord(name, about, role.principals, (name,), *times)
+    text = f"has {about}, for {', '.join(role.principals)}"
+    findings.applied.append(Finding(f"roles/{name}", text, record.time_ms))
+    return f"roles/{name}"
 
 
 def _is_in_effect(state: State, rule: RuleRecord, role: RoleRecord) -> bool:

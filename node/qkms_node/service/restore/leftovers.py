@@ -13,6 +13,9 @@ from qkms_node.pki.csr import node_uri
 from qkms_node.service.restore.replay.findings import Finding, Findings
 from qkms_node.service.restore.replay.records import Mutation
 
+LOST_NODE = "lost before a restore"
+"""The reason of the revocations that each restore makes by itself."""
+
 
 def note_preferences(
     backup: State, own: Topology, records: Sequence[Mutation], now_ms: int, findings: Findings, *, adopts: bool
@@ -61,13 +64,13 @@ def revoke_lost_members(
         is_unknown = not any(each.first_issue_ms < own_ms for each in known)
         if is_unknown and own_ms > backup_s * 1000:
             earlier = Selector(principal=principal, issued_before_ms=own_ms)
-            add_revocation(backup, RevocationRecord(earlier, "lost before a restore", "cluster", now_ms))
+            add_revocation(backup, RevocationRecord(earlier, LOST_NODE, "cluster", now_ms))
         if not is_unknown or own_ms > backup_s * 1000:
             findings.applied.append(Finding(name, "the lost node's certificates are revoked", now_ms))
         elif any(any_covers(backup, {key_of(selector): selector}, each) for each in in_use):
             continue
         elif node_id in get_declaration(backup).witnesses:  # only its membership has kept it from using keys
-            add_revocation(backup, RevocationRecord(selector, "lost before a restore", "cluster", now_ms))
+            add_revocation(backup, RevocationRecord(selector, LOST_NODE, "cluster", now_ms))
             findings.applied.append(Finding(name, "the lost witness's certificates are revoked", now_ms))
         else:
             command = f"qkms cert revoke --principal {principal} --issued-before {before:%Y-%m-%dT%H:%M:%SZ}"

@@ -20,7 +20,8 @@ from qkms_node.ledger.members.cluster_version import RECOVERY, RELEASE_0_3, RELE
 from qkms_node.ledger.roots.recovery import present_set
 from qkms_node.ledger.sites.topology import Topology
 from qkms_node.ledger.state import Refusal, State
-from qkms_node.service.restore.later import Decision, may_restrict, replay_until
+from qkms_node.service.restore.draft import FIRST_NUMBER, Draft
+from qkms_node.service.restore.later import Decision, may_restrict
 from qkms_node.service.restore.leftovers import note_preferences, point_to_newer_backup, revoke_lost_members
 from qkms_node.service.restore.replay.findings import Finding, Findings
 from qkms_node.service.restore.replay.records import Tail
@@ -53,26 +54,19 @@ class Target:
 
 
 def plan_restore(
-    backup: State,
-    header: pb.BackupHeader,
-    target: Target,
-    tail: Tail | None,
-    frames: int,
-    options: pb.RestoreOptions,
-    sha256: bytes,
+    draft: Draft, header: pb.BackupHeader, target: Target, frames: int, sha256: bytes
 ) -> pb.RestoreReport:
-    """Changes `backup`, into which `frames` frames are merged, into what will be restored.
+    """Fits a draft, into which `frames` frames are merged, to the cluster that is restored into.
 
-    `sha256`: of the backup's file. Raises AuditBroken; QkmsError BACKUP_REJECTED.
+    `sha256`: of the backup's file. Raises QkmsError BACKUP_REJECTED.
     """
+    backup = draft.state
+    findings = draft.findings
+    until_ms = draft.until_ms
+    tail = draft.tail
     end_ms = max(header.create_time.ToMilliseconds(), backup.time_ms if frames else 0)
-    until_ms = options.until.ToMilliseconds() if options.HasField("until") else None
-    records, skipped = tail.kept if tail else [], set(options.skip_records)
-    if until_ms is not None and backup.time_ms >= until_ms:
-        raise rejected("the backup or its frames have changes from after the given time; restore an older backup")
-    if unknown := skipped - {each.n for each in records if until_ms is not None and each.time_ms >= until_ms}:
+    if unknown := draft.skipped - {each.record.n for each in draft.later}:
         raise rejected(f"record {min(unknown)} cannot be skipped: a dry run does not list it after the given time")
-    findings, later = replay_until(backup, records, until_ms, skipped, target.now_ms)
     if target.version < RELEASE_0_5 and any(key.partner_id for key in backup.keys.values()):
         raise rejected(
             f"the audit log shows a key that is shared with a partner, which needs cluster version {RELEASE_0_5}, "
@@ -81,14 +75,14 @@ def plan_restore(
     if target.version < RELEASE_0_3:
         _widen_revocations(backup, findings)
     if target.version >= RECOVERY:
-        _settle_tokens(backup, target.now_ms, findings, renews=options.renew_tokens)
+        _settle_tokens(backup, target.now_ms, findings, renews=draft.options.renew_tokens)
         _stage_again(backup, target.voters)
         domain = target.config.tls.trust_domain
         revoke_lost_members(backup, end_ms // 1000, domain, target.certificates, target.now_ms, findings)
-    replayed = [each for each in records if until_ms is None or each.time_ms < until_ms]
+    replayed = [each for each in draft.records if until_ms is None or each.time_ms < until_ms]
     adopts = target.version >= RELEASE_0_4
     note_preferences(backup, target.topology, replayed, target.now_ms, findings, adopts=adopts)
-    newer = list(point_to_newer_backup(records, sha256, findings))
+    newer = list(point_to_newer_backup(draft.records, sha256, findings))
     _note_pending_versions(backup, target.now_ms, findings)
     report = pb.RestoreReport(
         cluster_id=header.cluster_id,
@@ -99,7 +93,7 @@ def plan_restore(
         recovery_set_id=present_set(backup),
         never_restored=NEVER_RESTORED,
         rotations={f"keys/{key_id}": primary for key_id, primary in findings.rotations.items()},
-        warnings=[*_list_warnings(backup, header, target, tail, end_ms), *newer],
+        warnings=[*_list_warnings(draft, header, target, end_ms), *newer, *draft.warnings],
     )
     if target.version < RECOVERY:
         report.restored["tokens"] = 0
@@ -113,7 +107,7 @@ def plan_restore(
     for name in ("applied", "lost", "unapplied"):
         _fill(report, name, getattr(findings, name))
     if until_ms is not None:
-        _fill_later(report, until_ms, later, tail)
+        _fill_later(report, until_ms, draft.later, tail)
     return report
 
 
@@ -178,15 +172,15 @@ def _note_pending_versions(backup: State, now_ms: int, findings: Findings) -> No
             findings.applied.append(Finding(f"keys/{key_id}/versions/{number}", text, version.destroy_ms))
 
 
-def _list_warnings(
-    backup: State, header: pb.BackupHeader, target: Target, tail: Tail | None, end_ms: int
-) -> Iterator[str]:
+def _list_warnings(draft: Draft, header: pb.BackupHeader, target: Target, end_ms: int) -> Iterator[str]:
+    backup = draft.state
     config, recovery_set = target.config, present_set(backup)
-    if tail is None:
-        age = describe_duration(max(0, target.now_ms - end_ms) // 1000)
+    if draft.tail is None:
+        age = describe_duration(max(0, target.now_ms - max(end_ms, draft.compared_ms)) // 1000)
+        end = "the last change in the folder" if draft.compared_ms else "the restored state"
         yield (
             f"no audit log was given: whatever was destroyed, compromised, disabled, revoked or banned in the "
-            f"{age} since the restored state works again, until you repeat that"
+            f"{age} since {end} works again, until you repeat that"
         )
     if target.version < RECOVERY:
         yield (
@@ -232,7 +226,8 @@ def _fill_later(report: pb.RestoreReport, until_ms: int, later: list[Decision], 
     ranked = sorted(later, key=lambda each: (each.record.resource.startswith("tokens/"), not each.is_kept))
     for decision in ranked[MAX_LISTED:]:
         report.later_counts[decision.record.method] += 1
-    for record, is_kept, note in sorted(ranked[:MAX_LISTED], key=lambda each: each.record.n):
+    listed = sorted(ranked[:MAX_LISTED], key=lambda each: (min(each.record.n, FIRST_NUMBER), each.record.time_ms))
+    for record, is_kept, note in listed:
         fields = {name: getattr(record, name) for name in ("principal", "method", "resource")}
         report.later.add(number=record.n, kept=is_kept, note=note, **fields).time.FromMilliseconds(record.time_ms)
     if len(later) > MAX_LISTED:

@@ -6,7 +6,7 @@ material is gone before the first log entry.
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import structlog
 
@@ -35,6 +35,8 @@ from qkms_node.service.cluster.members import Members
 from qkms_node.service.cluster.versions import ClusterVersions
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger.store import LedgerStore
+from qkms_node.service.restore.comparison import compare
+from qkms_node.service.restore.draft import Draft, build_record
 from qkms_node.service.restore.later import is_needed
 from qkms_node.service.restore.merger import Merger, find_position
 from qkms_node.service.restore.plan import Target, plan_restore, require_no_lockout
@@ -57,11 +59,15 @@ _ANY_RESTORE = FinishRestore(Request("", b"", ""), "", 0, "", (), same_cluster=F
 
 @dataclass(frozen=True)
 class OpenedLedger:
-    """A backup's ledger with its frames, its roots by epoch, and the audit records after it."""
+    """A backup's ledger with its frames, its roots by epoch, and the audit records after it.
+
+    The records include the withdrawals in the folder's other states. Those of a clone are in `of_clones`.
+    """
 
     state: State
     roots: dict[int, RootSecret]
     records: list[Mutation]
+    of_clones: list[Mutation]
 
 
 @dataclass
@@ -77,6 +83,18 @@ class _Pending:
     planning: asyncio.Task[tuple[pb.RestoreReport, list[bytes]]] | None = None
     opening: asyncio.Task[OpenedLedger] | None = None
     expiry: asyncio.TimerHandle | None = None
+    # The other state that is arriving or being compared, and its number.
+    other: "_Pending | None" = None
+    other_number: int = 0
+    comparing: asyncio.Task[None] | None = None
+    # A restore compares with its draft. A recovery only collects, apart by whether a clone has the withdrawal.
+    draft: Draft | None = None
+    withdrawals: dict[bool, list[Mutation]] = field(default_factory=lambda: {False: [], True: []})
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a thread is using the ledger."""
+        return any(task is not None and not task.done() for task in (self.merging, self.comparing))
 
 
 class Preparation:
@@ -109,10 +127,51 @@ class Preparation:
         pending = self._find(principal, restore_id, request)
         if pending.opening is not None:
             raise conflict(f"versions are being recovered from {restore_id}")
+        try:
+            if request.HasField("compared"):
+                return await self._take_other(pending, request)
+            if pending.other_number and (request.audit_records or request.HasField("segment") or pending.is_busy):
+                raise conflict("only the options may follow the comparison, once it has ended")
+            response = await self._receive(pending, request)
+            if pending.tail is not None and pending.planning is None:
+                pending.tail.extend(request.audit_records)
+            if pending.tail is not None and len(pending.tail.kept) > MAX_RECORDS:
+                raise rejected(f"the audit log has over {MAX_RECORDS:,} changes since the backup; use a newer one")
+            if request.HasField("options"):
+                response.report.CopyFrom(await self._report(pending, certificate, request))
+        except AuditBroken as broken:
+            if pending.other_number:  # the ledger may be half replayed
+                self._drop(request.dry_run)
+            raise QkmsError("AUDIT_BROKEN", f"in the audit log, {broken}; nothing has changed") from None
+        return response
+
+    async def _take_other(self, pending: _Pending, request: pb.PrepareRestoreRequest) -> pb.PrepareRestoreResponse:
+        """Holds one other state at a time, and none of its roots."""
+        step = request.compared
+        if step.number > pending.other_number and pending.tail and not (pending.is_busy or pending.planning):
+            upload = Upload(self._config, self._roots, request.part, pending.upload.restore_id)
+            pending.other = _Pending(upload, pending.principal)
+            pending.other_number = step.number
+            pending.comparing = None
+        if step.number != pending.other_number or pending.planning is not None:
+            raise conflict(f"state {step.number} is not the next one to compare")
+        if pending.other is not None and not step.is_complete:
+            return await self._receive(pending.other, request)
+        if pending.other is not None and pending.other.upload.is_complete and not pending.other.is_busy:
+            work = asyncio.to_thread(_compare, pending, pending.other, step, self._now_ms())
+            pending.comparing = asyncio.create_task(work)
+            pending.other = None
+        if pending.comparing is None:
+            raise conflict(f"state {step.number} has not arrived completely")
+        await wait_shared(pending.comparing)
+        return pb.PrepareRestoreResponse(can_compare=True)
+
+    async def _receive(self, pending: _Pending, request: pb.PrepareRestoreRequest) -> pb.PrepareRestoreResponse:
+        """Takes a part of a backup or of its segments."""
         pending.upload.feed(request.part)
-        if request.dry_run and pending.upload.roots:
+        if (request.dry_run or request.HasField("compared")) and pending.upload.roots:
             pending.upload.roots = {}
-        response = pb.PrepareRestoreResponse()
+        response = pb.PrepareRestoreResponse(can_compare=True)
         if not pending.upload.is_complete:
             if request.audit_records or request.HasField("options") or request.HasField("segment"):
                 raise conflict("the backup has not arrived completely")
@@ -130,15 +189,6 @@ class Preparation:
         response.position.CopyFrom(encode_position(pending.position))
         response.frame_rejection = pending.merger.rejection if pending.merger else ""
         response.audit_length, response.audit_head = tail.start.length, tail.start.digest
-        try:
-            if pending.planning is None:
-                tail.extend(request.audit_records)
-            if len(tail.kept) > MAX_RECORDS:
-                raise rejected(f"the audit log has over {MAX_RECORDS:,} changes since the backup; use a newer one")
-            if request.HasField("options"):
-                response.report.CopyFrom(await self._report(pending, certificate, request))
-        except AuditBroken as broken:
-            raise QkmsError("AUDIT_BROKEN", f"in the audit log, {broken}; nothing has changed") from None
         return response
 
     def take(self, restore_id: str) -> Upload:
@@ -169,6 +219,8 @@ class Preparation:
             raise conflict(f"the backup of {restore_id} is not at this node")
         if pending.merging is not None:
             await wait_shared(pending.merging)
+        if pending.draft is not None or pending.is_busy:
+            raise conflict(f"{restore_id} is being prepared for a restore")
         pending.opening = pending.opening or asyncio.create_task(asyncio.to_thread(_open, pending))
         return await wait_shared(pending.opening)
 
@@ -180,6 +232,8 @@ class Preparation:
     def _find(self, principal: str, restore_id: str, request: pb.PrepareRestoreRequest) -> _Pending:
         dry_run, pending = request.dry_run, self._pending.get(request.dry_run)
         if pending is None or (pending.upload.restore_id, pending.principal) != (restore_id, principal):
+            if request.HasField("compared"):
+                raise conflict(f"restore {restore_id} is not in progress at this node")
             pending = _Pending(Upload(self._config, self._roots, request.part, restore_id), principal)
         self._drop(dry_run)
         pending.expiry = asyncio.get_running_loop().call_later(KEEP_S, self._drop, dry_run)
@@ -212,7 +266,9 @@ class Preparation:
             pending.settled_s = pending.settled_s or now_s + SETTLE_S
             await self._store.wait_for(_have_members_reported, max(0, pending.settled_s - now_s))
         if pending.planning is None:
-            target, refusal = self._inspect_cluster(pending.principal, certificate, request.options)
+            if pending.is_busy or (pending.draft is not None and pending.draft.options != request.options):
+                raise conflict("the comparison has not ended, or had other options")
+            target, refusal = self._inspect_cluster(pending, certificate, request.options)
             planning = asyncio.to_thread(_plan, pending, target, request, refusal)
             pending.planning = asyncio.create_task(planning)
         # A large backup may take longer than one attempt of the caller.
@@ -220,7 +276,7 @@ class Preparation:
         return report
 
     def _inspect_cluster(
-        self, principal: str, certificate: CertificateId | None, options: pb.RestoreOptions
+        self, pending: _Pending, certificate: CertificateId | None, options: pb.RestoreOptions
     ) -> tuple[Target, Refusal | None]:
         with self._store.view() as state:
             own = len(state.policies) + len(state.roles) + len(state.tenants) + len(state.issuers)
@@ -229,12 +285,14 @@ class Preparation:
             version, recovery_set = cluster_version(state), present_set(state)
             voters, topology = Members(self._config).custodians(state), read_topology(state)
             now_ms = self._now_ms()
-            target = Target(self._config, principal, now_ms, version, recovery_set, own, in_use, voters, topology)
+            target = Target(
+                self._config, pending.principal, now_ms, version, recovery_set, own, in_use, voters, topology
+            )
             try:
                 require_empty(state)
             except Refusal as refusal:
                 return target, refusal
-        if target.version < RECOVERY and (options.has_audit or options.renew_tokens):
+        if target.version < RECOVERY and (options.has_audit or options.renew_tokens or pending.draft):
             return target, Refusal(
                 "BACKUP_REJECTED",
                 f"replaying an audit log and renewing tokens need cluster version {RECOVERY}, and this cluster "
@@ -264,12 +322,29 @@ def _merge(pending: _Pending, part: pb.SegmentPart, file_key: bytes) -> None:
     pending.position = read_position(merger.state)
 
 
-def _open(pending: _Pending) -> OpenedLedger:
-    state = pending.merger.state if pending.merger else _decode_ledger(pending.upload.rows)
-    if missing := missing_record(state):
+def _read_state(pending: _Pending) -> State:
+    pending.merger = pending.merger or Merger(pending.upload, _decode_ledger(pending.upload.rows))
+    if missing := missing_record(pending.merger.state):
         raise rejected(f"the backup lacks {missing}")
+    return pending.merger.state
+
+
+def _compare(pending: _Pending, other: _Pending, step: pb.ComparedState, now_ms: int) -> None:
+    end = _read_state(other)
+    other.upload.rows = []
+    if step.HasField("options"):
+        pending.draft = pending.draft or Draft(_read_state(pending), pending.tail, step.options, now_ms)
+        pending.draft.compare(end, is_clone=step.is_clone)
+    else:
+        found = compare(_read_state(pending), end, is_clone=step.is_clone)
+        pending.withdrawals[step.is_clone] += (build_record(each, end) for each in found)
+
+
+def _open(pending: _Pending) -> OpenedLedger:
+    state = _read_state(pending)
     roots = {epoch: root for (epoch, _), root in (pending.upload.roots or {}).items()}
-    return OpenedLedger(state, roots, pending.tail.kept if pending.tail else [])
+    records = [*(pending.tail.kept if pending.tail else ()), *pending.withdrawals[False]]
+    return OpenedLedger(state, roots, records, pending.withdrawals[True])
 
 
 def _plan(
@@ -282,8 +357,9 @@ def _plan(
     backup, frames = (merger.state, merger.frames) if merger else (_decode_ledger(rows), 0)
     if missing := missing_record(backup):
         raise rejected(f"the backup lacks {missing}")
-    tail = pending.tail if options.has_audit else None
-    report = plan_restore(backup, upload.header, target, tail, frames, options, upload.digest.digest())
+    draft = pending.draft or Draft(backup, pending.tail, options, target.now_ms)
+    pending.draft = pending.other = None
+    report = plan_restore(draft, upload.header, target, frames, upload.digest.digest())
     try:
         require_restorable(backup, target.version, upload.epochs)
         require_no_lockout(backup, target)

@@ -34,6 +34,7 @@ from qkms_node.ledger.state import Refusal, State
 from qkms_node.service.cluster.versions import ClusterVersions
 from qkms_node.service.keys.key_imports import PER_TURN
 from qkms_node.service.keys.key_material import Materials
+from qkms_node.service.ledger.capacity import Capacity
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.restore.gate import RestoreGate
@@ -61,6 +62,7 @@ class VersionRecovery:
         materials: Materials,
         gate: RestoreGate,
         preparation: Preparation,
+        capacity: Capacity,
     ) -> None:
         self._guard = guard
         self._store = store
@@ -69,6 +71,7 @@ class VersionRecovery:
         self._versions = versions
         self._materials = materials
         self._gate = gate
+        self._capacity = capacity
         self._preparation = preparation
         self._one_at_a_time = asyncio.Lock()
         self._last: tuple[Request, list[pb.RecoveredVersion]] | None = None
@@ -100,6 +103,7 @@ class VersionRecovery:
                 results = [each for draft in drafts for each in await self._check(source, draft)]
                 with self._store.view() as state:
                     check_recoveries(state, drafts)
+                    self._capacity.check_keys(state, sum(not state.is_taken(each.key_id) for each in drafts))
             except (QkmsError, Refusal) as error:
                 if error.code != "ROOT_NOT_READY":
                     self._preparation.release(restore_id)
@@ -123,7 +127,7 @@ class VersionRecovery:
         with self._store.view() as state:
             command = replace(command, epoch=state.active_epoch)  # it is never proposed
             added = {record.version: record for record in plan_recovery(state, command)}
-            return [_describe(state, command, each, added.get(each.version)) for each in command.versions]
+            return [_describe(state, source, command, each, added.get(each.version)) for each in command.versions]
 
     async def _wrap(self, source: OpenedLedger, draft: RecoverVersions) -> RecoverVersions:
         with self._store.view() as state:
@@ -167,7 +171,7 @@ def _keep_held(backup: State, wanted: Wanted) -> Wanted:
 def _select(
     source: OpenedLedger, request: Request, key_id: str, numbers: Sequence[int] | None, replace_destroyed: bool
 ) -> RecoverVersions:
-    """Returns the versions as the backup has them, with the later compromises and revocations in the audit log."""
+    """Returns the versions as the backup has them, with the compromises and revocations that it lacks."""
     backup, advice = source.state, "choose another backup, or a time at which it existed (--at)"
     if key_id not in backup.keys or key_id in INTERNAL:
         raise rejected(f"the backup has no keys/{key_id}; {advice}")
@@ -240,7 +244,7 @@ def _split(draft: RecoverVersions) -> Iterator[RecoverVersions]:
 
 
 def _describe(
-    state: State, command: RecoverVersions, saved: VersionRecord, added: VersionRecord | None
+    state: State, source: OpenedLedger, command: RecoverVersions, saved: VersionRecord, added: VersionRecord | None
 ) -> pb.RecoveredVersion:
     key_id, number = command.key_id, saved.version
     version, key, notes = added or state.versions[key_id, number], state.keys.get(key_id), []
@@ -269,6 +273,9 @@ def _describe(
     if added and number < (key or command.key).min_decrypt:
         notes.append("it is below the key's min_decrypt_version")
     name = f"keys/{key_id}/versions/{number}"
+    for each in source.of_clones:
+        if each.resource == name and each.method in ("compromise_version", "deactivate_version"):
+            notes.append(f"another branch in the folder has had {each.method}: repeat it, unless that is a clone")
     return pb.RecoveredVersion(
         name=name, state=version.state.name, added=bool(added), note="; ".join(notes), deactivated=is_deactivated
     )

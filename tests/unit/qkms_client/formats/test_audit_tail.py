@@ -8,14 +8,15 @@ import pytest
 
 from qkms.audit import MUTATIONS_GENESIS, Head, append, check_chain, head_of
 from qkms_client.errors import ExportInvalid
-from qkms_client.formats.audit_tail import cut_tail, read_tail
+from qkms_client.formats.audit_tail import cut_tail, describe_left_out, read_tail
+from qkms_client.formats.history_ends import Survey
 
 
 def extend(lines, count, first_s):
     lines = list(lines)
     for second in range(first_s, first_s + count):
         head = head_of(lines[-1]) if lines else Head(0, MUTATIONS_GENESIS)
-        lines.append(append(head, {"time_ms": second * 1000, "method": "disable_key"})[0])
+        lines.append(append(head, {"revision": second, "time_ms": second * 1000, "method": "disable_key"})[0])
     return lines
 
 
@@ -113,10 +114,22 @@ def test_later_records_are_read_and_cut_only_for_an_older_node(tmp_path):
 def test_an_earlier_time_also_gets_the_later_records_of_other_histories(tmp_path):
     write(tmp_path / "dev@0@set@node-1-1.jsonl", LINES)
     for node in ("node-1", "node-2"):
-        write(tmp_path / f"dev@77@set@{node}-1.jsonl", extend([], 2, 50))
+        write(tmp_path / f"dev@50@set@{node}-1.jsonl", extend([], 2, 50))
     write(tmp_path / "other@0@set@node-1-1.jsonl", extend([], 2, 60))
     tail = read_tail([tmp_path], START, datetime.fromtimestamp(8, UTC), cluster_id="dev")
     assert check_chain(START, tail.lines).length == 12
     assert [json.loads(line)["time_ms"] for line in tail.lines[-3:]] == [10_000, 50_000, 51_000]
     assert "records 11 to 12 of this report are from another history or follow a gap" in tail.warnings
     assert read_tail([tmp_path], START, cluster_id="dev").lines == LINES[4:]
+
+
+@pytest.mark.parametrize(("compared", "numbers"), [([], [7, 8, 9, 10]), ([9], [10]), ([10], [])])
+def test_given_up_records_are_named_unless_a_compared_state_has_them(tmp_path, compared, numbers):
+    history = 1_000_000
+    survivor = extend(LINES[:6], 2, history)
+    write(tmp_path / "dev@0@set@node-1-1.jsonl", [b"{", b"[]", b'{"n":9,"revision":"9"}', *LINES])
+    write(tmp_path / f"dev@{history}@set@node-2-1.jsonl", survivor)
+    survey = Survey([history + 1, 6])
+    tail = read_tail([tmp_path], head_of(survivor[-1]), cluster_id="dev", history=history, survey=survey)
+    text = str(list(describe_left_out(tail, [*survey.covered, *compared])))
+    assert [number for number in range(11) if f"(record {number})" in text] == numbers

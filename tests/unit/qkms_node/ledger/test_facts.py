@@ -1,12 +1,11 @@
 """Every command declares its facts, and they agree with its type and with the code that relies on them."""
 
-import json
 import subprocess
 import sys
 
 import pytest
 
-from qkms_client.formats.given_up import describe_given_up
+from qkms_client.formats.audit_tail import WITHDRAWALS
 from qkms_node.ledger.commands import COMMANDS, ClientCommand, Mutation, select_methods
 from qkms_node.ledger.facts import Restore, Room, Safeguard
 from qkms_node.ledger.members.cluster_version import SUPPORTED
@@ -38,5 +37,4 @@ def test_facts_fit_their_command(command):
 def test_the_client_names_given_up_records_that_may_have_kept_somebody_out():
     """The client cannot import the ledger, so it recognizes them by the beginning of their names."""
     methods = select_methods(Restore.DEFENCE, Restore.MAY_RESTRICT)
-    lines = {method: json.dumps({"n": 1, "method": method}).encode() for method in methods}
-    assert [method for method, line in lines.items() if not list(describe_given_up([line]))] == []
+    assert [method for method in methods if not method.startswith(WITHDRAWALS)] == []

@@ -14,9 +14,9 @@ from qkms.durations import describe_duration
 from qkms.errors import BackupRejected
 from qkms.fs import lookup
 from qkms.fs.pem import PemSource, read_pem
-from qkms.pki.backup_signature import locate_signature, read_signature, verify_content, verify_signer
+from qkms.pki.backup_signature import read_signature, verify_content, verify_signer
 from qkms_client.cli import options
-from qkms_client.cli.backup_choice import describe_rivals, find_segments
+from qkms_client.cli.backup_choice import advise_access, describe_rivals, find_segments, find_signature
 from qkms_client.cli.commands.backups.folder_report import CheckedHistory, describe_history, judge_history
 from qkms_client.cli.failure import UNTRUSTED
 from qkms_client.cli.options import Settings
@@ -96,7 +96,7 @@ def check(
     trusted = load_cas(settings, ca_file)
     results = []
     for file in files:
-        results.append(result := check_file(file, signature_file or locate_signature(file), trusted))
+        results.append(result := check_file(file, signature_file, trusted))
         if not settings.json:
             print_lines(_describe(result))
     failures = []
@@ -116,11 +116,12 @@ def check(
         raise click.exceptions.Exit(UNTRUSTED)
 
 
-def check_file(file: Path, signature_file: Path, trusted: list[x509.Certificate]) -> Checked:
+def check_file(file: Path, signature_file: Path | None, trusted: list[x509.Certificate]) -> Checked:
     """Checks one backup. Without `trusted` CAs, it finds damage but no forgery."""
     try:
         with file.open("rb") as source:
             info = read_info(source)
+            signature_file = signature_file or find_signature(file)
             if not lookup.exists(signature_file):
                 raise BackupRejected(f"{signature_file} is missing, so only `qkms backup verify` can check it")
             signature = read_signature(signature_file)
@@ -133,9 +134,7 @@ def check_file(file: Path, signature_file: Path, trusted: list[x509.Certificate]
     except BackupRejected as error:
         return Checked(str(file), False, problem=str(error))
     except OSError as error:
-        return Checked(
-            str(file), False, problem=f"cannot read {error.filename or file}: {error.strerror or error}"
-        )
+        return Checked(str(file), False, problem=_describe_unreadable(error, file))
     return Checked(str(file), True, signer, info=info)
 
 
@@ -143,11 +142,13 @@ def _check_folder(folder: Path, results: list[Checked], *, is_quiet: bool) -> tu
     """Adds the histories of a folder to `results`. Returns what fails, and the time that a restore reaches."""
     try:
         inventory = take_inventory(folder)
+        judged = [(each, judge_history(inventory, each)) for each in inventory.histories]
     except BackupInvalid as error:
         return [error.message], None
+    except OSError as error:
+        return [_describe_unreadable(error, folder)], None
     failures, ends = [], dict[str, datetime]()
-    for stored in inventory.histories:
-        history = judge_history(inventory, stored)
+    for stored, history in judged:
         if not is_quiet:
             print_lines("", *describe_history(history))
         for warning in stored.reaches[0].warnings if stored.reaches else ():
@@ -173,13 +174,18 @@ def _check_folder(folder: Path, results: list[Checked], *, is_quiet: bool) -> tu
     return failures, min(ends.values(), default=None)
 
 
+def _describe_unreadable(error: OSError, path: Path) -> str:
+    problem = f"cannot read {error.filename or path}: {error.strerror or error}"
+    return "; ".join(filter(None, (problem, advise_access(problem))))
+
+
 def _list_backups(path: Path) -> list[Path]:
     if not lookup.is_dir(path):
         return [path]
     try:
         found = sorted(each for each in path.iterdir() if each.suffix == ".backup")
     except OSError as error:
-        raise click.UsageError(f"cannot read {path}: {error.strerror}") from None
+        raise click.UsageError(_describe_unreadable(error, path)) from None
     if not found:
         raise click.UsageError(f"{path} has no file named *.backup; name the files, or another folder")
     return found

@@ -1,15 +1,21 @@
 """Judges the inventory of a backup folder for `qkms backup check`, and formats it."""
 
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
 
-from qkms_client.formats.inventory import Inventory, StoredHistory
+from qkms.fs import lookup
+from qkms.fs.places import place_audit_copy
+from qkms.fs.segment_files import FOLDER, list_paths
+from qkms_client.formats.inventory import Inventory, Reach, StoredHistory
 from qkms_client.formats.segments import format_time
 from qkms_client.types.enums import HistoryCause
 from qkms_client.types.history import History, lacks_base
 
+_WRITING_MS = 10_000
+"""A running node may copy an audit record this long before it writes the change to a segment."""
 _CAUSES = {
     HistoryCause.BACKUP_RESTORED: "a restore",
     HistoryCause.CONTINUED_ALONE: "continue-alone",
@@ -44,7 +50,7 @@ class CheckedHistory:
 
 
 def judge_history(inventory: Inventory, history: StoredHistory) -> CheckedHistory:
-    """Sums up one history of an inventory."""
+    """Sums up one history of an inventory. Raises OSError."""
     current, parent = inventory.list_current(history.cluster_id), inventory.find_parent(history)
     is_newest = history.has_keys and all(each.last_time < history.first_time for each in current)
     is_current = is_newest or history in current  # the newest may have only segments
@@ -54,8 +60,31 @@ def judge_history(inventory: Inventory, history: StoredHistory) -> CheckedHistor
     if not history.reaches:
         return build(*facts, "it has no intact backup, so it cannot be restored")
     best = history.reaches[0]
-    problem = "" if history.is_complete else "later changes are damaged, or need a file that the folder lacks"
+    problem = _check_segments(history, best)
+    if not history.is_complete:
+        problem = "later changes are damaged, or need a file that the folder lacks"
     return build(*facts, problem, str(best.backup.path), best.revision, best.time, best.key_count)
+
+
+def _check_segments(history: StoredHistory, best: Reach) -> str:
+    """Missing segments at the end leave no gap. Only the audit copy shows that there were later changes."""
+    backup = best.backup
+    folder = backup.path.parent
+    series = f"{history.cluster_id}@{history.id}@{backup.info.recovery_set_id or '*'}"
+    later = []
+    for path in lookup.list_folder(folder / "audit", f"{series}@*.jsonl"):
+        with suppress(FileNotFoundError):  # a running node has joined it with others
+            place = place_audit_copy(path)
+            if place.revision > best.revision and (history.branch is None or history.branch.has(place)):
+                later.append(place)
+    if not later or backup.position is None:  # releases before 0.4.0 wrote no segments
+        return ""
+    times = [each.time_ms for each in later]
+    if list_paths(folder / FOLDER, history.cluster_id, history.id):
+        is_missing = max(times) - min(times) > _WRITING_MS
+    else:  # the first change after a backup is the report of that backup
+        is_missing = max(each.revision for each in later) > best.revision + 1
+    return f"`audit` shows later changes, which `{FOLDER}` lacks; copy the whole folder" if is_missing else ""
 
 
 def describe_history(history: CheckedHistory) -> Iterator[str]:

@@ -14,7 +14,7 @@ from qkms_client.cli import options, secrets
 from qkms_client.cli.backup_choice import branch_option, choose_each_history, find_audit_copy, find_segments
 from qkms_client.cli.backup_input import open_seekable, read_backup_secret, read_secrets_of
 from qkms_client.cli.backup_search import search_backups
-from qkms_client.cli.commands.backups.restore import STEP_S, build_progress, check_signature
+from qkms_client.cli.commands.backups.restore import STEP_S, build_progress, check_signature, list_folders
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, warn
 from qkms_client.cli.secret_route import choose_recipient
@@ -35,7 +35,7 @@ from qkms_client.types.restore import VersionRecovery
     metavar="PATH",
     help="The audit log after the backup, for later compromises; may be repeated. Default: `audit` beside FILE.",
 )
-@click.option("--no-audit", is_flag=True, help="Do not read the folder `audit` beside FILE.")
+@click.option("--no-audit", is_flag=True, help="Take no compromises from `audit` or later states beside FILE.")
 @branch_option
 @click.option("--node", help="Recover through this node, in your site. Default: the profile's first.")
 @secrets.passphrase_file
@@ -75,13 +75,15 @@ def recover(
         print_lines(f"using {file}, which reaches furthest{' before that time' if at else ''}", err=True)
     if not audit and not no_audit and file != STREAM and (beside := find_audit_copy(Path(file))):
         audit = (beside,)
+    segments = None if file == STREAM else find_segments(Path(file))
+    folders = [] if no_audit else list_folders(Path(file), segments, audit, is_chosen=is_folder)
     for path in filter(lookup.is_file, backups if file != STREAM else ()):
         check_signature(settings, path, is_chosen=is_folder)
     with open_seekable(file) as source, settings.client() as client:
         if not is_made_before(read_info(source), at):
             raise click.UsageError(f"{file} has changes from after --at; name an older backup")
         if len(backups) == 1:
-            passphrase, shares = read_backup_secret(source, passphrase_file, share_files)
+            passphrase, shares = read_backup_secret(source, passphrase_file, share_files, has_others=bool(folders))
         else:
             passphrase, shares = read_secrets_of(backups, passphrase_file, share_files)
         recover_from = partial(
@@ -89,7 +91,8 @@ def recover(
             node=choose_recipient(client, node, "the backup's roots", settings.timeout),
             passphrase=passphrase,
             shares=shares,
-            segments=None if file == STREAM else find_segments(Path(file)),
+            segments=segments,
+            folders=folders,
             branch=branch,
             audit=audit,
             at=at,

@@ -10,9 +10,14 @@ import click
 from qkms.cli.parameters import STREAM, DiskPath
 from qkms.cli.times import TimeType
 from qkms.fs import lookup
-from qkms.pki.backup_signature import locate_signature
 from qkms_client.cli import options, secrets
-from qkms_client.cli.backup_choice import branch_option, choose_backup, find_audit_copy, find_segments
+from qkms_client.cli.backup_choice import (
+    branch_option,
+    choose_backup,
+    find_audit_copy,
+    find_segments,
+    find_signature,
+)
 from qkms_client.cli.backup_input import open_seekable, read_backup_secret
 from qkms_client.cli.commands.backups.backup_check import check_file, load_cas
 from qkms_client.cli.commands.backups.restore_report import describe_report
@@ -21,6 +26,7 @@ from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, warn
 from qkms_client.cli.secret_route import choose_recipient
 from qkms_client.formats.backup_file import is_made_before, read_info
+from qkms_client.formats.history_ends import find_folders
 from qkms_client.types.restore import RestoreReport
 from qkms_client.types.roots import RestoreResult
 
@@ -86,8 +92,9 @@ def restore(
 
     The segments beside a scheduled backup bring back the later changes, up to seconds before the loss. With the
     audit log after those, whatever was destroyed, compromised, disabled, revoked or banned stays so. Reports what
-    comes back and what is lost. Everything takes effect at once, and running services continue. A cluster that has
-    keys refuses; its dry run still reports, with exit code 3.
+    comes back, what is lost, and what the folder's other histories have withdrawn. Everything takes effect at
+    once, and running services continue. A cluster that has keys refuses; its dry run still reports, with exit
+    code 3.
 
     \b
     Examples:
@@ -105,18 +112,19 @@ def restore(
         audit = (beside,)
     segments = None if file == STREAM else find_segments(Path(file))
     if segments and no_audit:
-        warn(f"--no-audit also leaves out the later keys and changes in {segments}")
+        warn(f"--no-audit also leaves out the later keys and changes in {segments}, and undoes their withdrawals")
         segments = None
     if audit_until and not audit and not segments:
         raise click.UsageError("--audit-until needs an audit log; give --audit")
-    if skip_records and not (audit_until and audit):
-        raise click.UsageError("--skip-record needs --audit-until and an audit log")
+    if skip_records and not audit_until:
+        raise click.UsageError("--skip-record needs --audit-until")
+    folders = [] if no_audit else list_folders(Path(file), segments, audit, is_chosen=is_folder)
     if file != STREAM and lookup.is_file(Path(file)):
         check_signature(settings, Path(file), is_chosen=is_folder)
     with open_seekable(file) as source, settings.client() as client:
         if not is_made_before(read_info(source), audit_until):
             raise click.UsageError(f"{file} has changes from after --audit-until; restore an older backup")
-        passphrase, shares = read_backup_secret(source, passphrase_file, share_files)
+        passphrase, shares = read_backup_secret(source, passphrase_file, share_files, has_others=bool(folders))
         node = choose_recipient(client, node, "the backup's roots", settings.timeout)
         outcome = (client.plan_restore if dry_run else client.restore_backup)(
             source,
@@ -126,6 +134,7 @@ def restore(
             segments=segments,
             branch="" if is_folder and not segments else branch,
             audit=audit,
+            folders=folders,
             audit_until=audit_until,
             skip_records=skip_records,
             renew_tokens=renew_tokens,
@@ -137,10 +146,15 @@ def restore(
         raise click.exceptions.Exit(REFUSED)
 
 
+def list_folders(file: Path, segments: Path | None, audit: tuple[Path, ...], *, is_chosen: bool) -> list[Path]:
+    """Returns the folders whose histories are compared. One that was named counts even with only backups in it."""
+    return [*([file.parent] if is_chosen else []), *find_folders(segments, audit)]
+
+
 def check_signature(settings: Settings, file: Path, *, is_chosen: bool) -> None:
     """Anybody can encrypt to the recovery key. Only warns, because the cluster's CA may have changed since."""
-    if is_chosen or lookup.exists(locate_signature(file)):
-        checked = check_file(file, locate_signature(file), load_cas(settings, None))
+    if is_chosen or lookup.exists(find_signature(file)):
+        checked = check_file(file, None, load_cas(settings, None))
         if not checked.intact:
             warn(f"nothing proves that a node wrote {file}: {checked.problem}")
 

@@ -4,7 +4,6 @@ import io
 import json
 import re
 import shutil
-import time
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 
@@ -12,7 +11,7 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from backup_site import BackupSite, until
+from backup_site import BackupSite, continue_alone, until
 from ledger_world import request
 from qkms.fs.segment_files import read_segment
 from qkms.pki.backup_signature import locate_signature
@@ -22,10 +21,8 @@ from qkms_client.cli.failure import UNTRUSTED
 from qkms_client.cli.main import main
 from qkms_client.formats.inventory import read_named_revision, take_inventory
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.apply import apply
 from qkms_node.ledger.certificates.records import Selector
-from qkms_node.ledger.history.records import HistoryCause
-from qkms_node.ledger.store.snapshot import restore, snapshot
+from qkms_node.ledger.store.snapshot import restore
 from qkms_node.service.backups import schedule
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
@@ -45,12 +42,6 @@ async def create(site, *names):
 def check(folder, *options):
     words = ["backup", "check", str(folder), *options]
     return CliRunner().invoke(main, words, env={"QKMS_PROFILE": "", "HOME": "/none"})
-
-
-def continue_alone(ledger):
-    state, now_ms = restore(ledger), int(time.time() * 1000)
-    assert apply(state, c.StartHistory(request(), "node-1", HistoryCause.CONTINUED_ALONE, now_ms), now_ms).changed
-    return list(snapshot(state))
 
 
 async def outlive_fork(site):
@@ -89,7 +80,7 @@ async def test_what_continue_alone_gave_up_is_shown_warned_of_and_recovered(site
         planned = await site.run_command(site.node, "restore", site.folder, "--dry-run")
         assert f"using {new['backup']}" in planned.stderr
         assert "gave up the changes of history 0" in planned.stderr
-        assert "repeat these, unless you have: revoke_certificates" in planned.stderr
+        assert re.search("thief.*: revoked in history 0", planned.stdout)
 
         absent = await site.run_command(site.node, "recover", site.folder, "payments", "absent")
         assert (absent.returncode, "has material of keys/absent" in absent.stderr) == (3, True), absent.stderr
@@ -152,7 +143,7 @@ async def test_what_an_ancestor_gave_up_is_read_from_the_backups_beside_the_copi
         survivor = site.node.ledger()
     async with site.run(ledger=continue_alone(survivor)):
         planned = await site.run_command(site.node, "restore", await outlive_fork(site), "--dry-run")
-        assert "unless you have: compromise_version keys/leaked/versions/1" in planned.stderr
+        assert "keys/leaked/versions/1: compromised in history 0" in planned.stdout
 
 
 async def withdraw_and_outlive(site):
@@ -187,8 +178,8 @@ async def test_withdrawals_that_were_given_up_outlast_the_lost_nodes_retention(s
         made = await outlive_fork(site)
         (link := site.home / "latest.backup").symlink_to(site.copy_folder() / made.name)
         planned = await site.run_command(site.node, "restore", link, "--dry-run")
-        assert re.search("unless you have: compromise_version keys/leaked.*, revoke_certificates", planned.stderr)
-        assert "lacks audit records of history 0" in planned.stderr
+        assert re.search("keys/leaked/versions/1: compromised in.*\n.*thief.*: revoked in", planned.stdout)
+        assert "2 withdrawals of history 0 are not in force" in planned.stderr
         await erase(kms, "leaked")
         assert await recover(site, link, "leaked") == {"keys/leaked/versions/1": ("COMPROMISED", True)}
 
@@ -206,7 +197,7 @@ async def test_a_later_historys_defence_outlasts_its_retention(site):
         planned = await site.run_command(site.node, "restore", first, "--audit-until", moment, "--dry-run")
         kept = planned.stdout.partition("that stay in effect")[2].partition("that are undone")[0]
         assert re.findall(r"record \d+: (\w+)", kept) == ["compromise_version", "revoke_certificates"]
-        assert re.search("lacks audit records of history [1-9].*; repeat every revocation", planned.stderr)
+        assert "is not compared" not in planned.stderr
 
 
 async def test_a_compromise_in_a_later_history_survives_a_recovery(site):

@@ -13,6 +13,7 @@ from qkms_node.errors import QkmsError
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.members.cluster_version import RELEASE_0_4
 from qkms_node.ledger.sites.topology import read_topology
+from qkms_node.service.restore.draft import Draft
 from qkms_node.service.restore.plan import Target, plan_restore
 from qkms_node.service.restore.replay.records import Tail
 from qkms_node.service.restore.replay.run import is_relevant
@@ -32,7 +33,13 @@ def test_a_cluster_of_an_earlier_version_refuses_it(tmp_path):
         settings, "operator", world.time_ms, RELEASE_0_4, "", 100, (), ("node-1",), read_topology(backup)
     )
     with pytest.raises(QkmsError, match=r"shared with a partner.*upgrade every member"):
-        plan_restore(backup, pb.BackupHeader(), target, tail, 0, pb.RestoreOptions(), b"")
+        plan_restore(
+            Draft(backup, tail, pb.RestoreOptions(has_audit=True), target.now_ms),
+            pb.BackupHeader(),
+            target,
+            0,
+            b"",
+        )
 
 
 def test_the_report_names_the_partner_of_a_lost_key_or_version():

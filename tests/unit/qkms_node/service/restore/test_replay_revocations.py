@@ -13,6 +13,7 @@ from qkms_node.ledger.certificates.matching import find_revocation
 from qkms_node.ledger.certificates.records import CertificateId, Selector
 from qkms_node.ledger.members.cluster_version import RELEASE_0_3, SERVICES, required_version
 from qkms_node.ledger.sites.topology import read_topology
+from qkms_node.service.restore.draft import Draft
 from qkms_node.service.restore.plan import Target, plan_restore
 from qkms_node.service.restore.replay.records import Tail
 from qkms_node.service.restore.replay.run import is_relevant
@@ -32,7 +33,9 @@ def test_revocation_by_issuer_and_serial_is_replayed(tmp_path, version):
     tail.extend(world.state.audit)
     settings = config(tmp_path, DevelopmentPki(tmp_path).issue(Identity("node", "node-1")), ())
     target = Target(settings, "operator", world.time_ms, version, "", 100, (), ("node-1",), read_topology(backup))
-    plan_restore(backup, pb.BackupHeader(), target, tail, 0, pb.RestoreOptions(), b"")
+    plan_restore(
+        Draft(backup, tail, pb.RestoreOptions(has_audit=True), target.now_ms), pb.BackupHeader(), target, 0, b""
+    )
     assert find_revocation(backup, NAMED)
     assert (find_revocation(backup, TWIN) is None) == (version == RELEASE_0_3)
     assert all(

@@ -1,0 +1,214 @@
+"""Finds what another state of the ledger has withdrawn, and the state to be restored still allows. Pure.
+
+Audit files expire and have gaps, but the last state of each history stays in the backup folder. A revocation or a
+compromise is permanent, so it counts wherever it is found. Other differences need the point where the two states
+parted: a token that only the restored state has was revoked if it is from before that point, and is new otherwise.
+"""
+
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+from msgspec import to_builtins
+from msgspec.structs import asdict
+
+from qkms_node.ledger.access.records import PolicyRecord, RoleRecord
+from qkms_node.ledger.certificates.matching import find_revocation, format_name
+from qkms_node.ledger.certificates.revocations import covers_more
+from qkms_node.ledger.history.records import HistoryCause
+from qkms_node.ledger.issuers.records import IssuerRecord
+from qkms_node.ledger.keys.copies import is_copy, list_namesakes
+from qkms_node.ledger.keys.discarding import original_id
+from qkms_node.ledger.keys.internal import INTERNAL
+from qkms_node.ledger.keys.numbers import iterate_numbers
+from qkms_node.ledger.keys.records import KeyRecord, VersionState
+from qkms_node.ledger.kmip.records import Restrictions
+from qkms_node.ledger.roots.exposure import find_exposed_epoch, get_exposure, is_recorded
+from qkms_node.ledger.sessions.records import SessionState
+from qkms_node.ledger.state import State
+from qkms_node.service.restore.leftovers import LOST_NODE
+from qkms_node.service.restore.replay.narrowing import narrow_policy, narrow_role
+
+_RESTART_MS = 2_000
+"""A base that is this close to the start of its history is from after the election that followed the loss."""
+_ENDED = (VersionState.DESTROY_SCHEDULED, VersionState.DESTROYED)
+_STRICTER_IF_HIGHER = ("min_decrypt", "min_encrypt", "required_grade", "refuse_relays", "deletion_protection")
+_STRICTER_IF_LOWER = ("allow_leases", "allow_older_versions", "allow_compromised_decrypt", "max_staleness_ms")
+_STRICTER_IF_SET = ("required_context", "max_qber", "creator")
+_KMIP_LIMITS = ("usage", "process_start_s", "protect_stop_s", "deactivate_s", "sensitive", "extractable")
+
+
+class Withdrawal(NamedTuple):
+    """A difference, with the method, resource and detail of the audit record that would cause it.
+
+    `time_ms` is 0 if the state does not tell the time. For a deny, `ban` has the role and the policy.
+    """
+
+    method: str
+    resource: str
+    text: str
+    time_ms: int = 0
+    principal: str = ""
+    detail: dict[str, Any] | None = None
+    ban: tuple[RoleRecord, PolicyRecord] | None = None
+
+
+class _Fork(NamedTuple):
+    """Both states have the changes up to `revision`, and none from after `time_ms` in common."""
+
+    revision: int
+    time_ms: int
+
+    def precedes(self, row: PolicyRecord | RoleRecord | IssuerRecord) -> bool:
+        # A row that an earlier restore has replayed has the revision of its backup.
+        return row.revision > self.revision or row.update_ms > self.time_ms
+
+
+def compare(own: State, other: State, *, is_clone: bool = False) -> Iterator[Withdrawal]:
+    """Yields the withdrawals of `other` that are not in force in `own`, and all its denies since the fork."""
+    fork = _find_fork(own, other, is_clone)
+    yield from _compare_compromises(own, other)
+    yield from _compare_credentials(own, other, fork)
+    yield from _compare_access(own, other, fork)
+    for key in own.keys.values():
+        if key.key_id not in INTERNAL:
+            yield from _compare_key(own, other, key, fork)
+
+
+def _find_fork(own: State, other: State, is_clone: bool) -> _Fork:
+    """Each state lists the histories that led to it. If the fork is unknown, every difference counts."""
+    common = max(set(own.histories) & set(other.histories), default=0)
+    ends = []
+    for state in (own, other):
+        start = state.histories.get(min((each for each in state.histories if each > common), default=0))
+        if start is None:
+            ends.append(_Fork(common if is_clone else state.revision, state.time_ms))
+        else:
+            is_vague = start.cause is HistoryCause.LOSS_ACCEPTED and start.start_ms - start.base_ms < _RESTART_MS
+            ends.append(_Fork(common if is_vague else start.base_revision, start.base_ms))
+    if is_clone and own.history_id == other.history_id:  # a clone has made a mark when it started
+        marks = set(own.branch_marks.values()) ^ set(other.branch_marks.values())
+        shared = [number for number, mark in own.branch_marks.items() if mark not in marks]
+        ends += (_Fork(common, mark.time_ms) for mark in marks if shared and mark.number > max(shared))
+    return _Fork(min(each.revision for each in ends), min(each.time_ms for each in ends))
+
+
+def _compare_compromises(own: State, other: State) -> Iterator[Withdrawal]:
+    held = ((key_id, version) for (key_id, _), version in other.versions.items() if version.compromise_ms)
+    for name, mark in (*held, *other.compromises.items()):
+        for key_id, version in list_namesakes(own, original_id(name), mark.version):
+            is_same = version.create_ms == mark.create_ms or is_copy(mark, version)  # one may have been salted
+            if key_id and is_same and version.wrapped and not version.compromise_ms:
+                resource = f"keys/{key_id}/versions/{mark.version}"
+                detail = {"reason": mark.reason}
+                yield Withdrawal("compromise_version", resource, "compromised", mark.compromise_ms, detail=detail)
+
+
+def _compare_credentials(own: State, other: State, fork: _Fork) -> Iterator[Withdrawal]:
+    def should_remain(create_ms: int, expire_ms: int) -> bool:
+        return create_ms <= fork.time_ms and expire_ms > other.time_ms
+
+    for name, revoked in other.revocations.items():
+        known = own.revocations.get(name)
+        if revoked.reason != LOST_NODE and (known is None or covers_more(revoked.selector, known.selector)):
+            resource = format_name(revoked.selector)
+            yield Withdrawal("revoke_certificates", resource, "revoked", revoked.revoke_ms, revoked.revoked_by)
+    lasting = (name for name, each in own.tokens.items() if should_remain(each.create_ms, each.expire_ms))
+    vanished = {name: own.tokens[name] for name in lasting if name not in other.tokens}
+    for name, token in vanished.items():
+        ends_with_certificate = token.is_login and token.certificate and find_revocation(other, token.certificate)
+        if token.parent not in vanished and not ends_with_certificate:
+            yield Withdrawal("revoke_token", f"tokens/{name}", f"taken from {token.principal}")
+    for name, grant in own.grants.items():
+        if name not in other.grants and should_remain(grant.create_ms, grant.expire_ms):
+            yield Withdrawal("revoke_grant", f"grants/{name}", f"taken from {grant.grantee}")
+    for name, session in own.sessions.items():
+        is_closed = name not in other.sessions or other.sessions[name].state is SessionState.CLOSED
+        is_open_here = session.state not in (SessionState.CLOSED, SessionState.EXPIRED)
+        if is_closed and is_open_here and should_remain(session.create_ms, session.expire_ms):
+            yield Withdrawal("close_session", f"sessions/{name}", "closed")
+    if any(name not in other.recovery and each.create_ms <= fork.time_ms for name, each in own.recovery.items()):
+        yield Withdrawal("remove_recovery", "recovery", "replaced or removed")
+    if is_recorded(own) and min(get_exposure(other).exposed_epoch, own.last_epoch) > find_exposed_epoch(own):
+        yield Withdrawal("expose_roots", "roots", "saved without the protection of QKD")
+
+
+def _compare_access(own: State, other: State, fork: _Fork) -> Iterator[Withdrawal]:
+    def pair(table: str) -> Iterator[tuple[str, Any, Any]]:
+        """Yields the rows that the other state has changed or deleted since the fork."""
+        for name, row in getattr(own, table).items():
+            theirs = getattr(other, table).get(name)
+            if fork.precedes(theirs) if theirs else row.create_ms <= fork.time_ms:
+                yield f"{table}/{name}", row, theirs
+
+    for name, issuer, theirs in pair("issuers"):
+        if theirs is None or issuer.create_ms <= fork.time_ms < theirs.create_ms:
+            yield Withdrawal("delete_issuer", name, "deleted")
+        elif (ends_logins := theirs.generation > issuer.generation) or theirs.settings != issuer.settings:
+            detail = {"changes": to_builtins(asdict(theirs.settings)), "revoke_logins": ends_logins}
+            yield Withdrawal("update_issuer", name, "changed", theirs.update_ms, detail=detail)
+    for name, policy, theirs in pair("policies"):
+        if narrow_policy(theirs, policy) != policy:
+            yield Withdrawal("update_policy" if theirs else "delete_policy", name, "narrowed or deleted")
+    for name, role, theirs in pair("roles"):
+        if narrow_role(theirs, role, own.policies)[0] != role:
+            yield Withdrawal("update_role" if theirs else "delete_role", name, "narrowed or deleted")
+    for name, role in other.roles.items():
+        for policy in filter(None, map(other.policies.get, role.policies)):
+            if (fork.precedes(role) or fork.precedes(policy)) and any(x.effect == "deny" for x in policy.rules):
+                text = f"given the denies of policies/{policy.policy_id}, for {', '.join(role.principals)},"
+                time_ms = max(role.update_ms, policy.update_ms)
+                yield Withdrawal("deny", f"roles/{name}", text, time_ms, ban=(role, policy))
+    for path, mount in own.mounts.items():
+        if path not in other.mounts and mount.create_ms <= fork.time_ms:
+            yield Withdrawal("disable_mount", f"mounts/{path}", "disabled")
+
+
+def _compare_key(own: State, other: State, key: KeyRecord, fork: _Fork) -> Iterator[Withdrawal]:
+    name = f"keys/{key.key_id}"
+    theirs = next((each for each in _list_keys(other, key.key_id) if each.create_ms == key.create_ms), None)
+    if theirs is not None and theirs.revision <= fork.revision:
+        return
+    if not key.delete_ms and (theirs.delete_ms if theirs else key.create_ms <= fork.time_ms):
+        yield Withdrawal("delete_key", name, "deleted")
+    if theirs is None:
+        return
+    if theirs.disabled and not key.disabled:
+        yield Withdrawal("disable_key", name, "disabled")
+    if stricter := ", ".join(_list_stricter(key, theirs)):
+        yield Withdrawal("update_key", name, f"restricted by {stricter}")
+    for number in iterate_numbers(own, key.key_id):
+        resource = f"{name}/versions/{number}"
+        version = own.versions[key.key_id, number]
+        if _is_revoked(theirs, number, other.time_ms) and not _is_revoked(key, number, other.time_ms):
+            yield Withdrawal("deactivate_version", resource, "deactivated")
+        found = other.versions.get((theirs.key_id, number))
+        if found is None or found.create_ms != version.create_ms or version.state in _ENDED:
+            continue
+        if found.state in _ENDED:
+            yield Withdrawal("destroy_version", resource, "destroyed")
+        elif found.state is VersionState.SUSPENDED and version.state < VersionState.SUSPENDED:
+            yield Withdrawal("disable_version", resource, "disabled")
+
+
+def _list_keys(state: State, key_id: str) -> Iterator[KeyRecord]:
+    """Yields the keys that have or had this name."""
+    name = original_id(key_id)
+    yield from filter(None, (state.keys.get(name), state.tombstones.get(name)))
+    yield from (state.keys[each] for each in state.keys.after("", f"{name}~"))
+
+
+def _is_revoked(key: KeyRecord, number: int, time_ms: int) -> bool:
+    return number in (key.revoked or ()) or bool(key.kmip and key.kmip.restrictions.is_deactivated(time_ms / 1000))
+
+
+def _list_stricter(own: KeyRecord, other: KeyRecord) -> Iterator[str]:
+    for name in (*_STRICTER_IF_HIGHER, *_STRICTER_IF_LOWER, *_STRICTER_IF_SET):
+        old = getattr(own, name) or 0
+        new = getattr(other, name) or 0
+        if new != old and (new if name in _STRICTER_IF_SET else (new > old) == (name in _STRICTER_IF_HIGHER)):
+            yield f"{name} = {new}"
+    if own.kmip and other.kmip:
+        for name in _KMIP_LIMITS:
+            new = getattr(other.kmip.restrictions, name)
+            if new not in (getattr(own.kmip.restrictions, name), getattr(Restrictions(), name)):
+                yield f"KMIP's {name} = {new}"

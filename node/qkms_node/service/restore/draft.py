@@ -1,0 +1,116 @@
+"""Decides which withdrawals of the folder's histories a restore applies, and names the rest. Pure.
+
+A defence applies if it continues the restored history, or follows the time that the restore goes back to. Anything
+else may come from a rehearsal, or may have been undone on purpose, so the operator decides.
+"""
+
+import hashlib
+
+from qkms.v1 import cluster_pb2 as pb
+from qkms_node.ledger.state import State
+from qkms_node.service.restore.comparison import Withdrawal, compare
+from qkms_node.service.restore.later import DEFENCES, Decision, add_denies, defend, list_lacking, replay_until
+from qkms_node.service.restore.replay.access import AccessReplay
+from qkms_node.service.restore.replay.findings import Finding
+from qkms_node.service.restore.replay.records import MAX_TIME_MS, Mutation, Tail
+from qkms_node.service.restore.upload import rejected
+
+FIRST_NUMBER = 2 * 10**9
+"""A difference gets a number above those of audit records, for --skip-record. It is a hash of the difference, so
+it stays the same between a dry run and the restore, even if the folder grows."""
+
+_SAME_EFFECT = {
+    "set_recovery": "remove_recovery",
+    "discard_key": "delete_key",
+    "configure_key": "update_key",
+    "change_object": "update_key",
+    "abort_version": "destroy_version",
+    "evict_access_token": "revoke_token",
+}
+
+
+class Draft:
+    """The ledger that will be restored, with the audit records replayed. Raises AuditBroken, QkmsError."""
+
+    def __init__(self, state: State, tail: Tail | None, options: pb.RestoreOptions, now_ms: int) -> None:
+        self.state = state
+        self.options = options
+        self.tail = tail if options.has_audit else None
+        self.records = self.tail.kept if self.tail else []
+        self.until_ms = options.until.ToMilliseconds() if options.HasField("until") else None
+        if self.until_ms is not None and state.time_ms >= self.until_ms:
+            raise rejected(
+                "the backup or its frames have changes from after the given time; restore an older backup"
+            )
+        self.skipped = set(options.skip_records)
+        self.findings, self.later = replay_until(state, self.records, self.until_ms, self.skipped, now_ms)
+        self.warnings: list[str] = []
+        self.compared_ms = 0
+        """The time up to which the restored history itself was compared."""
+        self._now_ms = now_ms
+        self._named: set[tuple[str, str]] = set()
+
+    def compare(self, other: State, *, is_clone: bool = False) -> None:
+        """Applies or names what the last state of a history has withdrawn. Nothing of a clone is applied."""
+        source = f"{'another branch of ' if is_clone else ''}history {other.history_id}"
+        is_own = other.history_id == self.state.history_id and not is_clone
+        if is_own:
+            self.compared_ms = max(self.compared_ms, other.time_ms)
+        defences = []
+        named_before = len(self._named)
+        for each in self._drop_decided(list(compare(self.state, other, is_clone=is_clone))):
+            lacking = list_lacking(self.state, each.ban[0], each.ban[1].rules) if each.ban else ()
+            if each.ban and not lacking:
+                continue
+            record = build_record(each, other)
+            text = f"{each.text} in {source}{'' if each.time_ms else ', at this time or earlier'}"
+            is_later = self.until_ms is not None and record.time_ms >= self.until_ms and not is_clone
+            is_kept = (is_own or is_later) and bool(each.ban or each.method in DEFENCES)
+            if is_later and record.n in self.skipped:
+                self.later.append(Decision(record, False, "skipped, as you asked"))
+                continue
+            if is_later:
+                self.later.append(Decision(record, is_kept, text))
+            elif not is_kept and (each.resource, each.text) not in self._named:
+                self._named.add((each.resource, each.text))
+                self.findings.unapplied.append(Finding(each.resource, text, record.time_ms))
+            if is_kept and each.ban:
+                add_denies(self.state, each.ban[0], lacking, record, self.findings)
+            elif is_kept:
+                defences.append(record)
+        defend(self.state, defences, [each.record for each in self.later], self._now_ms, self.findings)
+        if count := len(self._named) - named_before:
+            self.warnings.append(
+                f"{count} withdrawals of {source} are not in force after the restore, and are listed as to do by "
+                "hand; repeat them, unless they were part of a rehearsal or you undid them on purpose"
+            )
+
+    def _drop_decided(self, found: list[Withdrawal]) -> list[Withdrawal]:
+        """Leaves out what the report lists already, so that a skipped record stays skipped."""
+        listed: dict[tuple[str, str], int] = {}
+        skipped_denies = set()
+        for record, _, _ in self.later:
+            subject = _name_subject(_SAME_EFFECT.get(record.method, record.method), record.resource)
+            listed[subject] = max(listed.get(subject, 0), record.time_ms)
+            if record.n in self.skipped and record.method in AccessReplay.METHODS:
+                skipped_denies.add(record.time_ms)
+
+        def is_decided(each: Withdrawal) -> bool:
+            if each.ban:  # the record may be that of the role or of the policy
+                return each.time_ms in skipped_denies
+            return listed.get(_name_subject(each.method, each.resource), -1) >= each.time_ms
+
+        return [each for each in found if not is_decided(each)]
+
+
+def build_record(found: Withdrawal, other: State) -> Mutation:
+    """Returns a difference as an audit record. One without a time gets that of the state in which it was found."""
+    digest = hashlib.sha256(f"{found.resource} {found.text} {found.time_ms}".encode()).digest()
+    number = FIRST_NUMBER + int.from_bytes(digest) % FIRST_NUMBER
+    time_ms = min(found.time_ms or other.time_ms, MAX_TIME_MS)
+    principal = found.principal or "an unknown caller"
+    return Mutation(number, time_ms, principal, found.method, found.resource, found.detail)
+
+
+def _name_subject(method: str, resource: str) -> tuple[str, str]:
+    return method, "" if method in ("remove_recovery", "expose_roots") else resource
