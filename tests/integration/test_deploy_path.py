@@ -306,3 +306,27 @@ def test_nodes_from_the_earlier_steps_move_their_secrets(site):
         "qkms status --check --ignore no-recovery-key --ignore no-backup --ignore backup-failing", "^OK"
     )
     assert shell.run("qkms decrypt first < kept") == "kept"
+
+
+@pytest.mark.cluster
+@pytest.mark.soak
+@pytest.mark.parametrize("option", ["", "--tpm"])
+def test_an_installed_node_gets_a_new_certificate_with_a_token(site, option):
+    shell, hosts, _ = site
+    (init, copy), _, (export, create, _), *_ = read_path()
+    shell.run(f"{init}\n{copy}")
+    for number in (1, 2, 3):
+        hosts.run(number, f"examples/systemd/install-node {option} ~/node-{number}; rm -r ~/node-{number}")
+    shell.run(f"{export}\n{create}")
+    hosts.type(3, "cp /etc/qkms/node-3/node.key ~/old.key; systemctl stop qkms-node@node-3")
+    added = shell.run("qkms cluster add node-3 --raft-address 10.0.0.3:9101 --rpc-address 10.0.0.3:9201 --no-wait")
+    shown = re.search(r"^ +(qkms-node join .*?)\nThe token: (\S+)", added, re.DOTALL | re.MULTILINE)
+    join = f"umask 077; echo {shown[2]} | {shown[1]} --dir"
+    if option:
+        prepare, install = re.findall(r"^  (.*)", hosts.type(3, f"{join} /etc/qkms/node-3", 1), re.MULTILINE)
+        hosts.type(3, f"{prepare}\n{join} ~/node-3\n{install}")
+    else:
+        [restart] = re.findall(r"is ready: (.*)\.service", hosts.type(3, f"{join} /var/lib/qkms/node-3"))
+        hosts.type(3, restart)
+    hosts.type(3, "cmp --silent /var/lib/qkms/node-3/node.key ~/old.key", status=1)
+    shell.wait_until("qkms status", "can take 1 node failure")
