@@ -101,7 +101,7 @@ def test_a_write_survives_a_power_cut_and_the_node_starts_with_a_late_disk(guest
     guest.boot(attached=("backups",))
     wait_until(guest, f"journalctl -b -u {UNIT} | grep 'Dependency failed'")
     guest.attach("data")
-    wait_until(guest, "mountpoint /var/lib/qkms || mount /var/lib/qkms")
+    wait_until(guest, "mount /var/lib/qkms; mountpoint /var/lib/qkms")  # nofail hides a missing disk
     require_service(guest)
     guest.run(f"echo data | {QKMS} encrypt last > /dev/null")
 
