@@ -9,6 +9,8 @@ from ledger_world import HOUR_MS, NODES, new, request
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.history.records import HistoryCause
+from qkms_node.ledger.history.rules import find_highest_importable
+from qkms_node.ledger.keys.records import TransitRecord
 from qkms_node.ledger.keys.usage import Use, version_for
 from qkms_node.ledger.members.cluster_version import RELEASE_0_5, required_version
 from qkms_node.ledger.state import Refusal
@@ -45,6 +47,7 @@ def test_the_version_stays_under_its_qkd_root():
         ({"max_qber": 0.02}, "QBER_TOO_HIGH"),
         ({"algorithm": "AES_128_GCM"}, "ALGORITHM_UNSUITABLE"),
         ({"rotation_period_ms": HOUR_MS}, "ILLEGAL_TRANSITION"),
+        ({"transit": TransitRecord()}, "ILLEGAL_TRANSITION"),
         ({"prefer_qkd": True}, "ILLEGAL_TRANSITION"),
         ({"required_grade": int(Grade.QKD)}, ""),
     ],
@@ -136,6 +139,38 @@ def test_no_root_helps_a_key_that_requires_pqc(required):
 def test_the_qkd_key_of_a_root_is_refused():
     world = begin()
     assert "belongs to a root" in world.do(offer(world, "Q1")).message
+    world.state.qkd_key_epochs["UPPER"] = 1
+    assert "belongs to a root" in world.do(offer(world, "UPPER")).message
+
+
+def test_a_ticket_cannot_use_up_the_numbers_of_later_histories():
+    world = begin()
+    limit = find_highest_importable(world.state)
+    assert "above the limit" in world.do(offer(world, "k1", limit + 1), 0).message
+    assert world.do(offer(world, "k1", limit), 0).changed
+
+
+def test_another_partners_qkd_key_does_not_count_as_already_staged():
+    world = begin()
+    share(world)
+    assert world.do(offer(world, "k1", partner="another")).code == "TICKET_REJECTED"
+
+
+def test_a_key_that_refuses_relays_takes_a_version_from_a_direct_link():
+    world = begin(refuse_relays=True)
+    assert world.do(offer(world, "k1")).changed
+
+
+def test_a_disabled_key_takes_no_version():
+    world = begin()
+    world.do(c.DisableKey(request(), KEY))
+    assert world.do(offer(world, "k1")).code == "KEY_DISABLED"
+
+
+def test_a_key_that_requires_qkd_takes_no_version_under_a_root_without_it():
+    world = begin(required_grade=int(Grade.QKD))
+    world.root(2, Grade.PQC, fallback="the link is down")
+    assert world.do(offer(world, "k1")).code == "GRADE_TOO_LOW"
 
 
 @pytest.mark.parametrize("examples", [3, pytest.param(15, marks=pytest.mark.slow)])
