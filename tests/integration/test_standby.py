@@ -155,6 +155,6 @@ def test_old_nodes_stop_when_a_restored_node_has_an_old_address(tmp_path):
         shell.stop("new/node-3")
         [keep] = read_blocks("operate/recovery.md", "Keep the old side instead")
         for node in NODES[:2]:
-            assert "votes again" in shell.run(keep, f"example/{node}")
+            assert "votes again" in shell.run(by_hand(keep), f"example/{node}")
         shell.run(f"{old} keys rotate payments")
         shell.wait_until(f"{old} status", r"^history: this side was kept at ")
