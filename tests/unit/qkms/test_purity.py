@@ -11,6 +11,7 @@ MODULES = sorted(path for folder in FOLDERS for path in folder.glob("*.py") if p
 ALLOWED = {
     "abc",
     "base64",
+    "binascii",
     "collections",
     "contextlib",
     "cryptography",
