@@ -253,6 +253,8 @@ _KINDS = (
          "Check what happened at the wrong time", "operate/clocks.md"),
     Kind("node-warning", _WARNING, "a node of an earlier release warns", "", _TROUBLE, NO_ALERT),
 
+    Kind("disk-separation-unknown", _HINT, "it is unknown whether a stolen data disk would open the keys",
+         "Check yourself that these secrets are on another device", "operate/seals.md"),
     Kind("safeguard-off", _HINT, "a setting turns off a default protection",
          "Remove the setting unless you need it", _CONDITIONS),
     Kind("qkd-not-strict", _HINT, "an optional protection of QKD is unused",

@@ -20,11 +20,20 @@ def check_secret_files(config: Config, *, is_new: bool = False) -> Iterator[Repo
     """`is_new`: the node has no root store yet, so it will create a seal key that is missing."""
     disks, data_dir = Disks(), config.node.data_dir
     exposed = []
+    unknown = []
     for path, effect in _list_secrets(config):
-        with suppress(OSError):  # a folder of the node's user, or a failing disk: neither tells anything
+        try:
             will_exist = lookup.exists(path) or (is_new and path == config.seal.key_file)
-            if will_exist and disks.reveals(data_dir, _find_origin(path)):
-                exposed.append(effect)
+            is_revealed = will_exist and disks.reveals(data_dir, _find_origin(path))
+        except OSError:  # a folder of the node's user, or a failing disk
+            is_revealed = None
+        if is_revealed is None:
+            unknown.append(effect)
+        elif is_revealed:
+            exposed.append(effect)
+    if unknown:
+        text = f"node.data_dir: this node cannot tell whether its disk also holds {'; '.join(unknown)}"
+        yield Report("disk-separation-unknown", text)
     if exposed:
         yield Report("disk-opens-keys", f"node.data_dir: its disk also holds {'; '.join(exposed)}")
     with suppress(OSError):

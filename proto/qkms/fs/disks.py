@@ -1,11 +1,11 @@
 """Tells whether whoever has the disk of one path also has another path.
 
 Device numbers alone do not: partitions, logical volumes and subvolumes of one disk all have their own. So this
-follows Linux's table of mounts down to the disks. What lies below a virtual disk or a network share stays unknown.
+follows Linux's table of mounts down to the disks. Two paths count as separate only if both lead to disks in that
+way. Where the trail ends earlier, as at ZFS, an overlay or a network share, the result is unknown.
 """
 
 import re
-from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -13,6 +13,8 @@ from qkms.fs import lookup
 
 _REMOTE = ("9p", "autofs", "ceph", "cifs", "fuse", "lustre", "nfs", "smb")
 _IN_MEMORY = ("tmpfs", "ramfs")
+_UNKNOWN = ""
+"""Among the names of devices, this stands for others that cannot be found."""
 _ESCAPE = re.compile(r"\\([0-7]{3})")
 
 
@@ -34,17 +36,22 @@ class Disks:
             lines = []
         self._mounts = [_parse_mount(line) for line in lines if line]
 
-    def reveals(self, stolen: Path, secret: Path) -> bool:
-        """Whether the disks under `stolen` also hold `secret`. Neither has to exist yet. Raises OSError.
+    def reveals(self, stolen: Path, secret: Path) -> bool | None:
+        """Whether the disks under `stolen` also hold `secret`; None if that is unknown. Raises OSError.
 
-        An encrypted volume hides a secret, unless `stolen` is inside the same one.
+        Neither has to exist yet. An encrypted volume hides a secret, unless `stolen` is inside the same one.
         """
         stolen, secret = _find_existing(stolen), _find_existing(secret)
         one, other = self._find_mount(stolen), self._find_mount(secret)
         if one is None or other is None:
-            return stolen.stat().st_dev == secret.stat().st_dev
-        taken = set(self._list_devices(one, decrypts=True))
-        return not taken.isdisjoint(self._list_devices(other, decrypts=False))
+            return True if stolen.stat().st_dev == secret.stat().st_dev else None
+        if one.kind in _IN_MEMORY or other.kind in _IN_MEMORY:
+            return False
+        taken = self._list_devices(one, decrypts=True)
+        needed = self._list_devices(other, decrypts=False)
+        if (taken & needed) - {_UNKNOWN}:
+            return True
+        return None if _UNKNOWN in taken | needed else False
 
     def is_remote(self, path: Path) -> bool:
         """Whether an absolute path is on a mount that needs a server. It follows no link, and so cannot hang."""
@@ -56,25 +63,56 @@ class Disks:
         above = (mount for mount in reversed(self._mounts) if path.is_relative_to(mount.point))
         return max(above, key=lambda mount: len(mount.point.parts), default=None)
 
-    def _list_devices(self, mount: _Mount, *, decrypts: bool) -> Iterator[str]:
-        if mount.kind in _IN_MEMORY:
-            return
-        yield f"zfs {mount.source.partition('/')[0]}" if mount.kind == "zfs" else mount.device
-        # The device number of Btrfs is that of no disk.
-        for block in (self._sys / "dev/block" / mount.device, self._sys / "class/block" / Path(mount.source).name):
-            if lookup.is_file(block / "dev"):
-                yield from _descend(block.resolve(), decrypts=decrypts)
-                return
+    def _list_devices(self, mount: _Mount, *, decrypts: bool) -> set[str]:
+        """Returns the names of a file system and of all the devices that it is stored on."""
+        found: set[str] = set()
+        waiting: list[_Mount | Path | None] = [mount]
+        while waiting:
+            layer = waiting.pop()
+            if layer is None:
+                found.add(_UNKNOWN)
+            elif (name := _name_layer(layer)) not in found:
+                found.add(name)
+                waiting += (
+                    self._list_below(layer, decrypts) if isinstance(layer, Path) else self._list_blocks(layer)
+                )
+        return found
+
+    def _list_blocks(self, mount: _Mount) -> list[Path | None]:
+        """Returns the block devices of a file system, as folders of sysfs. None stands for unknown ones."""
+        if lookup.exists(numbered := self._sys / "dev/block" / mount.device):
+            return [numbered.resolve()]
+        # The device number of Btrfs is that of no disk, and its source names only one of its devices.
+        source = Path(mount.source).name if mount.source.startswith("/dev/") else None
+        blocks = lookup.list_folder(self._sys / "class/block")
+        named = [each.resolve() for each in blocks if source in (each.name, _read(each / "dm/name"))]
+        for volume in lookup.list_folder(self._sys / "fs/btrfs") if mount.kind == "btrfs" else ():
+            members = [each.resolve() for each in lookup.list_folder(volume / "devices")]
+            if not set(named).isdisjoint(members):
+                return [*members]
+        return [*named, None]
+
+    def _list_below(self, block: Path, decrypts: bool) -> list[_Mount | Path | None]:
+        """Returns what a block device is directly stored on; nothing for a disk."""
+        if lookup.exists(block / "partition"):
+            return [block.parent]
+        if not decrypts and _read(block / "dm/uuid").startswith("CRYPT-"):
+            return []
+        if file := _read(block / "loop/backing_file"):
+            return [self._find_mount(Path(file)), None]  # the name may be from another mount namespace
+        if below := lookup.list_folder(block / "slaves"):
+            return [each.resolve() for each in below]
+        return [] if lookup.exists(block / "device") else [None]
 
 
-def _descend(block: Path, *, decrypts: bool) -> Iterator[str]:
-    """Yields a block device of sysfs, and all that it is stored on."""
-    yield block.name
-    if lookup.exists(block / "partition"):
-        yield from _descend(block.parent, decrypts=decrypts)
-    elif decrypts or not (lookup.exists(uuid := block / "dm/uuid") and uuid.read_text().startswith("CRYPT-")):
-        for below in lookup.list_folder(block / "slaves"):
-            yield from _descend(below.resolve(), decrypts=decrypts)
+def _name_layer(layer: _Mount | Path) -> str:
+    if isinstance(layer, Path):
+        return layer.name
+    return f"zfs {layer.source.partition('/')[0]}" if layer.kind == "zfs" else layer.device
+
+
+def _read(attribute: Path) -> str:
+    return (lookup.read_optional(attribute) or b"").decode(errors="surrogateescape").strip()
 
 
 def _parse_mount(line: str) -> _Mount:

@@ -67,6 +67,14 @@ def test_each_secret_beside_the_data_is_named(home, move_away, left, named):
     assert not list(check_secret_files(configure(home)))
 
 
+def test_disks_that_cannot_be_compared_give_a_hint(home, move_away, monkeypatch):
+    move_away("seal.key", "node.key", "ca.passphrase")
+    without_mounts = disk_secrets.Disks(home)
+    monkeypatch.setattr(disk_secrets, "Disks", lambda: without_mounts)
+    [report] = check_secret_files(configure(home))
+    assert (report.kind.code, report.kind.severity.name) == ("disk-separation-unknown", "HINT")
+
+
 def test_another_folder_of_the_same_disk_is_not_enough(home, move_away, tmp_path):
     move_away("node.key", "ca.passphrase")
     (tmp_path / "passphrase").touch()
