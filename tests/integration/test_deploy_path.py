@@ -219,18 +219,21 @@ def list_runbook_commands():
 def type_runbook_commands(hosts, expected):
     for line in list_runbook_commands():
         if (name := line.split()[2]) in expected:
-            output = hosts.type(1, f"cd; {line} || true")
+            ending = INTERRUPT if name == "rehearse" else "|| true"
+            output = hosts.type(1, f"cd; {line} {ending}")
             assert re.search(expected[name], output), f"{line}\n{output}"
             assert "qkms-node: warning" not in output
             assert hosts.type(1, "find /var/lib/qkms/node-1 /mnt/audit-archive ! -user qkms") == "ended with 0\n"
 
 
+INTERRUPT = "> out & until grep -s serves out; do kill -0 $!; sleep 0.1; done; kill $!; wait $!"
 # What each command says once it has reached the node or its data. Other tests stage the disasters.
 ON_RUNNING_NODE = {
     "archive-audit": "files moved to /mnt/audit-archive/node-1",
     "health": "live: healthy",
     "keep-history": "has not been told to stop",
     "recover-admin": "is the profile of",
+    "rehearse": "The rehearsal serves at",
     "trust-witness": "changed nothing: node-1 leads",
     "unseal": "was not sealed",
 }
@@ -249,7 +252,7 @@ def test_the_runbooks_work_on_a_node_whose_secrets_are_credentials(site):
     [install] = read_blocks("operate/seals.md", "A machine with one disk")
     assert "warning" not in hosts.run(1, f"cp -r ~/node-1 /dev/shm\n{install}", etc := shell.folder / "etc")
     shell.run("qkms --profile example/operator/profile.toml keys create first --timeout 2m")
-    assert {line.split()[2] for line in list_runbook_commands()} - {"rehearse"} <= {
+    assert {line.split()[2] for line in list_runbook_commands()} <= {
         *ON_RUNNING_NODE,
         *ON_STOPPED_NODE,
     }
