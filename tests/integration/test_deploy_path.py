@@ -43,7 +43,7 @@ shift 2
 exec setpriv --reuid $user --regid $(id -g $user) --init-groups "$@"
 """
 # The host's key stands in for the TPM.
-CREDS = '#!/bin/bash\nmkdir -p /var/lib/systemd\nexec /usr/bin/systemd-creds "${@/=tpm2/=host}"\n'
+CREDS = '#!/bin/bash\nmkdir -p -m 755 /var/lib/systemd\nexec /usr/bin/systemd-creds "${@/=tpm2/=host}"\n'
 SYSTEMCTL = r"""#!/bin/sh -e
 # Runs the last ExecStart of the installed unit, as its user, and waits for the node as Type=notify does.
 case $1 in start | stop | restart) ;; *) exit 0 ;; esac

@@ -23,7 +23,7 @@ from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from runbook_cluster import NODES, open_runbook_cluster
 from vault_server import Vault
-from walkthrough import Shell, read_blocks, split_commands
+from walkthrough import Shell, by_hand, read_blocks, split_commands
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -72,14 +72,14 @@ def replace_nodes(cluster, backups):
     for node in NODES:
         shutil.rmtree(home / "example" / node)
     [runbook, *_] = read_blocks("operate/restore.md", "Restore a cluster")
-    init, copy, serve, dry_run, restore = split_commands(runbook.replace("/mnt/backups", str(backups)))
+    init, copy, install, dry_run, restore = split_commands(runbook.replace("/mnt/backups", str(backups)))
     shell.run(init)
     unhurried.slow_elections(home / "example")
     configure(cluster)
     assert copy.startswith("scp -r example/node-1 ")
     for node in NODES:
         shutil.copytree(home / "example" / node, home / f"machine-{node}" / node)
-        shell.run(serve.replace("node-1", node), f"machine-{node}")
+        shell.run(by_hand(install, f"{node}/node.toml"), f"machine-{node}")
     return dry_run, restore
 
 
