@@ -54,6 +54,9 @@ def choose_each_history(folder: Path, before: datetime | None, branch: str = "")
     chosen = _select_branch(folder, saved, branch)
     if not chosen and (forked := [each for each in inventory.histories if each.branch]):
         raise click.UsageError(f"{describe_rivals(folder, forked)}; {_BRANCH_ADVICE}")
+    for each in saved:
+        if each.branch and all(each.id != one.id for one in chosen):
+            warn(f"branch {each.branch_id} of another history is not searched; to do so, give it as --branch")
     saved = [each for each in saved if not each.branch or each in chosen]
     for path, problem in {path: why for each in saved for path, why, _ in _list_unusable(inventory, each)}.items():
         warn(f"{path} is not searched: {problem}")

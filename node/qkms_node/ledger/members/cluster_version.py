@@ -28,7 +28,7 @@ A command declares its version in its `FACTS`, a field in its type (`ledger.sinc
 | | | salted versions; no rewrap to a weaker root; baselines in link alarms, alarms of former members |
 | | | new voters confirm staged versions; histories start close to the clock; nodes hear that they are superseded |
 | | | fresh keys for encryptors |
-| 14 | 0.6.0 | everything that this release adds to commands and records |
+| 14 | 0.6.0 | marks that tell a cluster from its clone; `keep-history` as the cause of a history |
 """
 
 from qkms_node.ledger.commands import AnyCommand, FinishRestore, Outcome, RaiseVersion, UnknownCommand
