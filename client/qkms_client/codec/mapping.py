@@ -18,6 +18,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 
 from qkms_client.consistency import duration
 from qkms_client.errors import AnswerNotUnderstood
+from qkms_client.types.omitted import OMITTED
 
 T = TypeVar("T")
 Reader = Callable[[Any], Any]
@@ -68,10 +69,14 @@ def _readers(kind: type, message: type[Message]) -> list[tuple[str, Reader]]:
     """Returns the conversion of each field that both have."""
     hints = get_type_hints(kind)
     known: Mapping[str, Any] = message.DESCRIPTOR.fields_by_name
-    return [(f.name, _reader(f.name, hints[f.name], known[f.name])) for f in fields(kind) if f.name in known]
+    return [
+        (f.name, _reader(f.name, hints[f.name], known[f.name], f.default)) for f in fields(kind) if f.name in known
+    ]
 
 
-def _reader(name: str, hint: Any, field: Any) -> Reader:
+def _reader(name: str, hint: Any, field: Any, default: object) -> Reader:
+    if default is OMITTED:
+        return lambda message: getattr(message, name) or OMITTED
     kinds = get_args(hint) if get_origin(hint) in (Union, UnionType) else (hint,)
     kind = next(k for k in kinds if k is not NoneType)
     if get_origin(kind) is tuple:

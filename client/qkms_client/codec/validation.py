@@ -13,6 +13,7 @@ from qkms.crypto import limits
 from qkms.v1 import crypto_pb2
 from qkms_client.errors import BY_REASON, FieldViolation, InvalidField, QkmsError
 from qkms_client.types.access import Rule
+from qkms_client.types.omitted import Omitted
 
 
 def validate_rules(rules: Iterable[Rule]) -> list[Rule]:
@@ -38,6 +39,12 @@ def validate_principal(field: str, principal: str) -> str:
     if problem := check_principal(principal):
         raise _build_error(field, problem)
     return principal
+
+
+def refuse_empty(field: str, value: str) -> None:
+    """Raises InvalidField for an empty value, which a node would take for no restriction."""
+    if not value and not isinstance(value, Omitted):
+        raise _build_error(field, "is empty, which would select more; give it a value, or leave it out")
 
 
 def _build_error(field: str, problem: str) -> InvalidField:

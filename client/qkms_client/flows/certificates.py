@@ -8,6 +8,7 @@ from qkms.pki.hierarchy import parse_certificates
 from qkms.v1 import certificate_pb2 as pb
 from qkms_client.codec.decode import header
 from qkms_client.codec.mapping import record
+from qkms_client.codec.validation import refuse_empty
 from qkms_client.consistency import Consistency
 from qkms_client.transport.call import Rules, call
 from qkms_client.transport.flow import Flow
@@ -15,7 +16,13 @@ from qkms_client.types.certificates import CertificateSelector, KnownCertificate
 
 
 def encode_selector(selector: CertificateSelector) -> pb.CertificateSelector:
-    """Raises ValueError for a time without a time zone, and for unreadable certificates."""
+    """Raises ValueError for a time without a time zone, and for unreadable certificates.
+
+    Raises InvalidField for a field that was given an empty value.
+    """
+    refuse_empty("selector.serial", selector.serial)
+    refuse_empty("selector.principal", selector.principal)
+    refuse_empty("selector.issuer", selector.issuer)
     return pb.CertificateSelector(
         serial=selector.serial,
         principal=selector.principal,

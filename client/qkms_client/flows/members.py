@@ -7,6 +7,7 @@ from google.protobuf.duration_pb2 import Duration
 
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.codec import decode
+from qkms_client.codec.validation import refuse_empty
 from qkms_client.errors import QkmsError, UpgradeRequired
 from qkms_client.flows.cluster import status
 from qkms_client.flows.repeats import call_or_replay
@@ -92,6 +93,8 @@ def transfer_leadership(
     rules: Rules, request_id: str, target: str | None, timeout: float | None
 ) -> Flow[MemberChange]:
     """TransferLeadership."""
+    if target is not None:
+        refuse_empty("target", target)
     request = pb.TransferLeadershipRequest(request_id=request_id, target=target or "")
     response = yield from call(rules, request, pb.TransferLeadershipResponse, timeout=timeout)
     return MemberChange(target or "", response.replayed, request_id, decode.header(response.header))

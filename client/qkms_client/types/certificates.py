@@ -9,6 +9,7 @@ from enum import IntEnum
 
 from qkms_client.types.frozen import frozen
 from qkms_client.types.header import Header
+from qkms_client.types.omitted import OMITTED
 
 
 class CertificateSource(IntEnum):
@@ -37,12 +38,15 @@ class CertificateSelector:
 
     `certificates` (PEM or DER) begins with the certificate that `serial`, or else `issuer`, names. Give it if you
     have it: with its chain, it spares other CAs' equal serial numbers; a CA may be followed by the CAs under it.
+
+    Leave out the fields that you do not need. An empty `serial`, `principal` or `issuer` is refused, because the
+    revocation would cover more without it.
     """
 
-    serial: str = ""
-    principal: str = ""
+    serial: str = OMITTED
+    principal: str = OMITTED
     issued_before: datetime | None = None
-    issuer: str = ""
+    issuer: str = OMITTED
     keep_known_before: datetime | None = None
     certificates: bytes = field(default=b"", repr=False)
 

@@ -10,6 +10,7 @@ import click
 from qkms.cli import exits
 from qkms.cli.escaping import escape_streams
 from qkms.cli.exits import INTERRUPTED
+from qkms.cli.lost_values import check_values
 from qkms.cli.parameters import expand_prefixes
 
 
@@ -26,6 +27,15 @@ class Program(click.Group):
         if not extra.get("standalone_mode", True):
             return run(*args, **extra)
         sys.exit(exits.run_and_report(self.name or "", lambda: run(*args, **extra)))
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        """Finds the command, and checks the rest of the line before any part of it runs."""
+        name, command, rest = super().resolve_command(ctx, args)
+        if command is not None and not ctx.resilient_parsing:
+            _check_line(ctx, name, command, rest, {})
+        return name, command, rest
 
     def invoke(self, ctx: click.Context) -> Any:
         """Runs the command."""
@@ -71,6 +81,16 @@ class ServerProgram(ServerCommand, Program):
             reason = exits.describe_os_error(error)
             text = f"{self.name}: {reason}"
         return text, status
+
+
+def _check_line(
+    parent: click.Context, name: str | None, command: click.Command, args: list[str], earlier: dict[str, object]
+) -> None:
+    """Applies `check_values` to a command, and to the subcommands that `args` name."""
+    ctx = click.Context(command, parent, name, **command.context_settings)
+    rest = check_values(ctx, expand_prefixes(ctx, args) if isinstance(command, ServerCommand) else args, earlier)
+    if rest and isinstance(command, click.Group) and (inner := command.get_command(ctx, rest[0])):
+        _check_line(ctx, rest[0], inner, rest[1:], earlier)
 
 
 def describe_failure(error: BaseException) -> str:

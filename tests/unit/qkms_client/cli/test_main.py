@@ -143,7 +143,7 @@ async def test_context_and_aad_are_sent(qkms: Line, cluster: ScriptedCluster) ->
             ("keys", "rotate", "payments", "--expected-primary-version", "99999999999"),
             "--expected-primary-version",
         ),
-        (("encrypt", "payments", "--out", ""), "not a valid file name"),
+        (("encrypt", "payments", "--out", ""), "--out is empty"),
         (("keys", "get", "payments", "--consistency", "soon"), "must be linearizable"),
         (("keys", "get", "payments", "--consistency", "bounded:-1"), "must be linearizable"),
         (("keys", "rotate", "payments", "--request-id", "7"), "UUID"),

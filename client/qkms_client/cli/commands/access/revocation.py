@@ -123,10 +123,11 @@ def revoke(
         raise click.UsageError("use one of --keep-known and --keep-known-before, with --issuer alone")
     selector = replace(
         _select_file(path) if path else _select_issuer(issuer, is_ca=is_ca) if issuer else CertificateSelector(),
-        principal=principal or "",
         issued_before=issued_before,
         keep_known_before=_NOW_AT_THE_NODE if keep_known else keep_known_before,
     )
+    if principal:
+        selector = replace(selector, principal=principal)
     if serial:
         selector = replace(selector, serial=_parse_serial(serial))
     with settings.client() as client:
