@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.node, pytest.mark.slow]
 # A partner needs a link: see simulated/test_partners.py.
 NOT_HERE = {
     "commands": {"cluster transfer"},
-    "sdk": {"transfer_leadership", "close_session", "query_audit", "stage_partner_version"},
+    "sdk": {"transfer_leadership", "close_session", "query_audit", "search_audit", "stage_partner_version"},
 }
 # What docs/internals/consistency.md lists as different in a repeat.
 CURRENT = {

@@ -1,21 +1,116 @@
 """AuditService: queries, verification and anchors of the audit log."""
 
 from collections.abc import AsyncIterator, Callable
+from dataclasses import replace
 from datetime import datetime
+from typing import Any
 from uuid import UUID
 
 from qkms_client.aio.runner import AsyncRunner
 from qkms_client.consistency import Consistency
+from qkms_client.errors import QkmsError, Unavailable
 from qkms_client.flows import audit as flows
 from qkms_client.flows.audit_backwards import BackwardScan
+from qkms_client.flows.audit_gaps import list_gaps
+from qkms_client.flows.audit_merge import AuditMerge
+from qkms_client.flows.audit_spelling import explain_no_match, spell_code, spell_method, spell_resource
+from qkms_client.flows.census import Census, take_census
 from qkms_client.transport.client_state import new_request_id
-from qkms_client.types.access import AuditAnchor, AuditChain, AuditHeads, AuditKey, AuditRecord, AuditVerdict
+from qkms_client.types.access import (
+    AuditAnchor,
+    AuditChain,
+    AuditHeads,
+    AuditKey,
+    AuditMatches,
+    AuditRecord,
+    AuditVerdict,
+)
 
 
 class AsyncAuditCalls(AsyncRunner):
     """Methods of AuditService. `node`: the id of a member; None: any healthy node. Each node has its own log
     of calls.
     """
+
+    async def search_audit(
+        self,
+        chain: AuditChain,
+        *,
+        node: str | None = None,
+        principal: str = "",
+        method: str = "",
+        resource: str = "",
+        code: str = "",
+        request_id: str = "",
+        metadata: str = "",
+        start_time: datetime | None = None,
+        end_time: datetime | None = None,
+        newest_first: bool = False,
+        before: int | None = None,
+        limit: int = 1_000,
+        timeout: float | None = None,
+    ) -> AuditMatches:
+        """Searches the logs of every member, or only that of `node`, and names what it could not search.
+
+        It returns up to `limit` records: calls in order of time, and mutations in order of number. The other
+        arguments are those of `query_audit`. For calls, `before` needs `node`. If no node can be read at all, it
+        raises the first node's error.
+        """
+        is_of_calls = chain is AuditChain.CALLS
+        if limit < 1:
+            raise ValueError("limit must be at least 1")
+        if before is not None and is_of_calls and node is None:
+            raise ValueError("before needs node: each node numbers its own calls")
+        census = await self._run(take_census(self._rules, timeout)) if node is None else Census({node: node})
+        filters: dict[str, Any] = {
+            "principal": principal,
+            "method": method,
+            "resource": resource,
+            "code": code,
+            "request_id": request_id,
+            "metadata": metadata,
+        }
+        logs = {
+            member: self.query_audit(
+                chain,
+                node=name,
+                start_time=start_time,
+                end_time=end_time,
+                newest_first=newest_first,
+                before=before,
+                timeout=timeout,
+                **filters,
+            )
+            for member, name in census.names.items()
+        }
+        merge = AuditMerge(logs, chain, newest_first=newest_first)
+        while not merge.is_complete and len(merge.found) < limit:
+            for member in merge.awaited:
+                merge.offer(member, await _read_next(logs[member]))
+            merge.take()
+        read = {member: name for member, name in census.names.items() if member not in merge.errors}
+        if not read:
+            raise next(iter(merge.errors.values()), Unavailable("; ".join(census.describe_omissions())))
+        records = [
+            replace(each, node=each.node or at) if is_of_calls or each.damage else each for at, each in merge.found
+        ]
+        if not merge.is_complete and newest_first:
+            start_time = records[-1].time or start_time
+        elif not merge.is_complete:
+            end_time = records[-1].time or end_time
+        gaps = await self._run(
+            list_gaps(self._rules, chain, read, None if node else census, start_time, end_time, timeout)
+        )
+        numbers = [each.number for each in records if not each.damage]
+        if not is_of_calls and len(set(numbers)) < len(numbers):
+            gaps.append("the nodes have different mutations under one number, as after a failover; name one node")
+        # Every member has the mutations, and a witness serves no keys.
+        unread = census.describe_omissions() if is_of_calls else []
+        for member, error in merge.errors.items():
+            is_needed = is_of_calls and member not in census.witnesses
+            (unread if is_needed else gaps).append(f"the log of {member} could not be read: {error}")
+        hints = () if records else tuple(explain_no_match(chain, **filters))
+        return AuditMatches(tuple(records), tuple(unread), tuple(gaps), hints, not merge.is_complete)
 
     async def query_audit(
         self,
@@ -38,7 +133,10 @@ class AsyncAuditCalls(AsyncRunner):
     ) -> AsyncIterator[AuditRecord]:
         """Returns audit records in order of number, fetched page by page from one node. Filters are patterns with
         `*`. `resource` may also be a bare id: `payments` finds `keys/payments` and its versions. `metadata`
-        matches one `NAME=VALUE` of a record's metadata.
+        matches one `NAME=VALUE` of a record's metadata. A method or code may have any usual spelling, such as
+        `CreateKey` or `create_key`.
+
+        A node has only the calls that it served itself. To learn what happened in the cluster, use `search_audit`.
 
         `newest_first` reverses the order, and reads only the part of the chain between the two times. `before`
         continues such a listing below a record's number; without `newest_first` it raises ValueError. `after`
@@ -48,6 +146,9 @@ class AsyncAuditCalls(AsyncRunner):
             raise ValueError("before needs newest_first")
         if after and newest_first:
             raise ValueError("after excludes newest_first")
+        method = spell_method(chain, method)
+        resource = spell_resource(resource)
+        code = spell_code(code)
         filter_ = flows.audit_filter(principal, method, resource, code, request_id, start_time, end_time, metadata)
         where, token = self._check_node(node), str(after or "")
         if newest_first:
@@ -133,3 +234,12 @@ class AsyncAuditCalls(AsyncRunner):
         """Makes a node anchor its call log in the ledger now. Raises AuditBroken."""
         known = self._check_node(node) or node
         return await self._run(flows.anchor_audit(self._rules, known, new_request_id(request_id), timeout))
+
+
+async def _read_next(log: AsyncIterator[AuditRecord]) -> AuditRecord | QkmsError | None:
+    try:
+        async for record in log:
+            return record
+    except QkmsError as error:
+        return error
+    return None

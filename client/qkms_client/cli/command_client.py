@@ -6,6 +6,7 @@ from uuid import UUID
 
 from qkms_client.cli.effects import Effect, Effects
 from qkms_client.cli.failure import RETRY_FIELDS
+from qkms_client.flows.census import Census, take_census
 from qkms_client.flows.local_node import Route, choose_local_node, describe_route, find_local_node
 from qkms_client.flows.sites import recall_change
 from qkms_client.profile import Profile
@@ -39,6 +40,10 @@ class CommandClient(Client):
     def describe_route(self, node: str, timeout: float | None) -> Route:
         """See `flows.local_node.describe_route`."""
         return self._run(describe_route(self._rules, node, timeout or self.profile.attempt_timeout_s))
+
+    def take_census(self) -> Census:
+        """See `flows.census.take_census`."""
+        return self._run(take_census(self._rules, None))
 
     def recall_change(self, request_id: UUID, intent: str) -> tuple[Topology, bool | None]:
         """See `flows.sites.recall_change`."""

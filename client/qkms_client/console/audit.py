@@ -99,7 +99,7 @@ class _AuditPage:
                 node=node,
                 principal=self._principal.value.strip(),
                 resource=f"*/{resource}" if "*" in resource[1:] and "/" not in resource else resource,
-                code=self._code.value.strip().upper(),
+                code=self._code.value.strip(),
                 start_time=start,
                 end_time=end,
                 newest_first=True,

@@ -275,3 +275,22 @@ class AuditHeads:
     mutations_head: bytes
     calls: AuditAnchor
     failure: str
+
+
+@frozen
+class AuditMatches:
+    """The result of `search_audit`. It is complete only if `unread` and `gaps` are empty, and it is not truncated.
+
+    Attributes:
+        records: The records that match, and all damaged ones. Each call and each damaged record names its `node`.
+        unread: A sentence for each member whose calls could not be read. Search again when it responds.
+        gaps: A sentence for each other part that may be missing, such as a period that was archived.
+        hints: If nothing was found, a sentence for each filter that may be misspelled.
+        is_truncated: Whether the search stopped at its limit.
+    """
+
+    records: tuple[AuditRecord, ...]
+    unread: tuple[str, ...]
+    gaps: tuple[str, ...]
+    hints: tuple[str, ...]
+    is_truncated: bool

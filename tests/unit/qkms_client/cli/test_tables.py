@@ -112,7 +112,9 @@ def test_the_tables_of_commands_fit_with_long_names(tmp_path):
         qkms(f"policy create {LONG} --allow crypto.* --key {LONG}")
         qkms(f"role create {LONG} --principal {principal} --policy {LONG}")
         qkms(f"token create {principal}")
-        assert qkms("audit query calls").split("\n")[0].split()[-1] == "ADDRESS", "new columns come last"
+        assert qkms("audit query calls").split("\n")[0].split()[-2:] == ["ADDRESS", "NODE"], (
+            "new columns come last"
+        )
         for line in ("keys list --wide", "policy list", "role list", "token list", "audit query mutations"):
             assert measure(qkms(line)) > 100, line
             with on_a_terminal():

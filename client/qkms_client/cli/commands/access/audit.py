@@ -13,14 +13,14 @@ from qkms.cli.times import TimeType
 from qkms_client.cli import options
 from qkms_client.cli.audit_following import follow
 from qkms_client.cli.audit_reading import export_chain
+from qkms_client.cli.command_client import CommandClient
 from qkms_client.cli.failure import UNAVAILABLE, UNTRUSTED
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, print_lines, table
+from qkms_client.cli.output import print_json, print_lines, table, warn
 from qkms_client.cli.output_files import new_folder
 from qkms_client.cli.progress import Progress
 from qkms_client.errors import QkmsError, Retryable
 from qkms_client.formats import audit_export
-from qkms_client.sync.client import Client
 from qkms_client.types.access import AuditChain, AuditHeads, AuditRecord, AuditVerdict
 
 MUTATIONS, CALLS = "mutations", "calls"
@@ -45,7 +45,7 @@ def audit() -> None:
 
     \b
     Examples:
-      qkms audit query calls --node node-1 --code PERMISSION_DENIED
+      qkms audit query calls --code PERMISSION_DENIED
       qkms audit verify
       qkms audit export audit-2026-01 && qkms audit verify audit-2026-01
     """
@@ -53,7 +53,7 @@ def audit() -> None:
 
 @audit.command()
 @click.argument("chain", type=click.Choice([MUTATIONS, CALLS]))
-@click.option("--node", help="Node to ask. Default: any healthy one.")
+@click.option("--node", help="Search only the log of this node. Default: those of all members.")
 @click.option(
     "--principal", default="", metavar="PATTERN", help="Only these callers, such as spiffe://qkms.dev/service/*."
 )
@@ -117,6 +117,9 @@ def query(
 ) -> None:
     """Print the records of a chain, oldest first unless --newest-first is given.
 
+    It searches every member, and names on stderr each member or period that is missing. If the calls of a member
+    could not be read, it prints those of the others, and the exit code is 4.
+
     In a PATTERN, `*` matches any text. A record that breaks the chain is always printed, whatever the filters, and
     reported on stderr with its file and line; the exit code is then 6.
 
@@ -137,9 +140,8 @@ def query(
         raise click.UsageError("--before needs --newest-first")
     if before is not None and chain == CALLS and node is None:
         raise click.UsageError("--before needs --node: each node numbers its own calls")
-    found: list[AuditRecord] = []
     with settings.client() as client:
-        for record in client.query_audit(
+        matches = client.search_audit(
             AuditChain[chain.upper()],
             node=node,
             principal=principal,
@@ -152,10 +154,9 @@ def query(
             end_time=end,
             newest_first=newest_first,
             before=before,
-        ):
-            found.append(record)
-            if len(found) == limit:
-                break
+            limit=limit,
+        )
+    found = matches.records
     if settings.json:
         for record in found:
             click.echo(record.line.decode("ascii", "replace"))
@@ -163,13 +164,21 @@ def query(
         columns = ("number", "time", "principal", "method", "resource", "code", "decided by")
         # Details that no record has get no column.
         details = [name for name in DETAILS if any(_read_detail(record, name) for record in found)]
+        if chain == CALLS and node is None:
+            details.append("node")
         rows = [(*_row(record), *(_read_detail(record, name) for name in details)) for record in found]
         click.echo(table((*columns, *(name.replace("_", " ") for name in details)), rows))
-        if len(found) == limit:
-            older = f"continue with --before {found[-1].number}" if node or chain == MUTATIONS else "raise it"
-            step = older if newest_first else "raise it, or see the newest records with --newest-first"
-            print_lines(f"qkms: stopped at --limit {limit}; {step}", err=True)
-    _report_damage([f"{chain}: {record.damage}" for record in found if record.damage])
+    if matches.is_truncated:
+        older = f"continue with --before {found[-1].number}" if node or chain == MUTATIONS else "raise it"
+        step = older if newest_first else "raise it, or see the newest records with --newest-first"
+        print_lines(f"qkms: stopped at --limit {limit}; {step}", err=True)
+    for warning in (*matches.gaps, *matches.hints):
+        warn(warning)
+    for problem in matches.unread:
+        print_lines(f"qkms: the result is incomplete: {problem}", err=True)
+    _report_damage([f"{chain}: {record.damage}, at {record.node}" for record in found if record.damage])
+    if matches.unread:
+        raise click.exceptions.Exit(UNAVAILABLE)
 
 
 @audit.command()
@@ -187,7 +196,8 @@ def verify(settings: Settings, folder: Path | None, trust: tuple[str, ...], star
     """Verify the audit logs.
 
     Verifies the export in FOLDER offline; without FOLDER, every node verifies its own files. Shows the
-    first broken record of each chain; the exit code is 6 if there is one. Ctrl-C also ends the nodes' work.
+    first broken record of each chain; the exit code is 6 if there is one, and otherwise 4 if a member could not
+    be asked. Ctrl-C also ends the nodes' work.
     """
     if trust and folder is None:
         raise click.UsageError("--trust needs FOLDER: nodes verify with their own keys")
@@ -272,31 +282,41 @@ def anchor(settings: Settings, node: str, request_id: UUID | None) -> None:
         click.echo(f"{made.node_id} anchored {made.length} calls at revision {made.revision}")
 
 
-def _fetch_heads(client: Client) -> dict[str, AuditHeads]:
-    return {node: client.audit_heads(node) for node in _fetch_nodes(client)}
+def _fetch_heads(client: CommandClient) -> dict[str, AuditHeads]:
+    nodes, _ = _fetch_nodes(client)
+    return {node: client.audit_heads(node) for node in nodes}
 
 
-def _fetch_nodes(client: Client) -> list[str]:
-    """The members, except those that the profile lacks and that do not respond: they may be behind a firewall."""
+def _fetch_nodes(client: CommandClient) -> tuple[list[str], bool]:
+    """Returns the members to ask, and whether one that serves keys may be left out. It warns of each such member.
+
+    A member that the profile lacks is left out if it does not respond, because it may be behind a firewall.
+    """
+    census = client.take_census()
+    omissions = census.describe_omissions()
+    is_partial = bool(omissions)
     nodes = []
-    for node in client.list_nodes():
+    for member, node in census.names.items():
         try:
             if node not in client.endpoints:
                 client.audit_heads(node, timeout=client.profile.attempt_timeout_s)
         except Retryable as error:
-            print_lines(f"qkms: warning: {node} is left out; give its address in your profile: {error}", err=True)
+            omissions.append(f"{node} is left out; give its address in your profile: {error}")
+            is_partial |= member not in census.witnesses
         else:
             nodes.append(node)
-    return nodes
+    for omission in omissions:
+        warn(omission)
+    return nodes, is_partial
 
 
 def _verify_at_all_nodes(
     settings: Settings, start: datetime | None
 ) -> "tuple[list[tuple[str, AuditVerdict]], bool]":
     verdicts: list[tuple[str, AuditVerdict]] = []
-    failed = False
     with settings.client() as client:
-        for node in _fetch_nodes(client):
+        nodes, failed = _fetch_nodes(client)
+        for node in nodes:
             try:
                 show = partial(_show, Progress(), "records", f"{node}: ")
                 verdicts += [(node, each) for each in client.verify_audit(node, start_time=start, progress=show)]

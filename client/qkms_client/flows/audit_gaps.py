@@ -1,0 +1,111 @@
+"""Names the periods that a search of the audit could not see, because no node has their records any more.
+
+It reads little more than the search did. `audit_coverage` has the stricter proof that a destruction needs.
+"""
+
+import json
+from collections.abc import Mapping
+from datetime import datetime
+
+from qkms_client.consistency import STALE_OK
+from qkms_client.errors import QkmsError
+from qkms_client.flows.audit import anchor_page, audit_filter, audit_heads, audit_page
+from qkms_client.flows.audit_backwards import BackwardScan, position_of
+from qkms_client.flows.audit_coverage import query_all
+from qkms_client.flows.census import Census
+from qkms_client.transport.call import Rules
+from qkms_client.transport.flow import Flow
+from qkms_client.types.access import AuditChain
+
+
+def list_gaps(
+    rules: Rules,
+    chain: AuditChain,
+    nodes: Mapping[str, str],
+    census: Census | None,
+    start: datetime | None,
+    end: datetime | None,
+    timeout: float | None,
+) -> Flow[list[str]]:
+    """Returns a sentence for each gap between `start` and `end`.
+
+    `nodes` has the name of each node that was read, by its id. `census` is None if the caller chose one node.
+    """
+    gaps: list[str] = []
+    try:
+        if chain is AuditChain.MUTATIONS:
+            return (yield from _list_lost_mutations(rules, nodes, start, timeout))
+        for node, name in nodes.items():
+            gaps += [f"{node} {gap}" for gap in (yield from _list_lost_calls(rules, name, start, end, timeout))]
+        gaps += yield from _list_lost_logs(rules, nodes, census, start, timeout)
+    except QkmsError as error:
+        gaps.append(f"it is unknown whether the logs cover the whole period: {error}")
+    return gaps
+
+
+def _list_lost_mutations(
+    rules: Rules, nodes: Mapping[str, str], start: datetime | None, timeout: float | None
+) -> Flow[list[str]]:
+    beginnings = []
+    for name in nodes.values():
+        beginning = yield from _find_late_beginning(rules, AuditChain.MUTATIONS, name, start, timeout)
+        if beginning is None:
+            return []
+        beginnings.append(beginning)
+    return [f"the mutations before {_format(min(beginnings))} are not at {', '.join(nodes)}; see your archives"]
+
+
+def _list_lost_calls(
+    rules: Rules, name: str, start: datetime | None, end: datetime | None, timeout: float | None
+) -> Flow[list[str]]:
+    gaps = []
+    if beginning := (yield from _find_late_beginning(rules, AuditChain.CALLS, name, start, timeout)):
+        gaps.append(f"has archived or deleted its calls before {_format(beginning)}")
+    heads = yield from audit_heads(rules, name, timeout)
+    if heads.failure:
+        gaps.append(f"has a failing audit log ({heads.failure})")
+    wanted = audit_filter("", "audit/resumed", "", "", "", start, end)
+    scan = BackwardScan(rules, AuditChain.CALLS, wanted, name, 1_000, timeout, heads.calls.length)
+    yield from scan.narrow()
+    while not scan.is_done:
+        for record in (yield from scan.read()):
+            if record.time and not record.damage and (lost := json.loads(record.line).get("lost")):
+                gaps.append(f"could not record {lost} calls before {_format(record.time)}")
+    return gaps
+
+
+def _list_lost_logs(
+    rules: Rules, nodes: Mapping[str, str], census: Census | None, start: datetime | None, timeout: float | None
+) -> Flow[list[str]]:
+    """Each log of calls has its own audit key, so the keys reveal the logs of rebuilt and of former members."""
+    _, keys, _ = yield from anchor_page(rules, "", "", STALE_OK, timeout)
+    gaps = []
+    for node in nodes:
+        begun = sorted(key.register_time for key in keys if key.node_id == node and key.register_time)
+        if len(begun) > 1 and (start is None or begun[-1] > start):
+            gaps.append(f"{node} began a new log at {_format(begun[-1])}, and lacks its earlier calls")
+    if census is None or census.error is not None:
+        return gaps
+    former = {key.node_id for key in keys} - {*census.names, *census.excluded, *census.witnesses}
+    if former and start is not None:
+        name = next(iter(nodes.values()))
+        removals = yield from query_all(rules, name, AuditChain.MUTATIONS, timeout, method="remove_member")
+        last = {each.resource.partition("/")[2]: each.time for each in removals if each.time and not each.damage}
+        former -= {node for node, time in last.items() if time < start}
+    return gaps + [f"{node} is no longer a member, so its calls were not searched" for node in sorted(former)]
+
+
+def _find_late_beginning(
+    rules: Rules, chain: AuditChain, name: str, start: datetime | None, timeout: float | None
+) -> Flow[datetime | None]:
+    """Returns the time of a node's oldest record, if records since `start` may have preceded it."""
+    anything = audit_filter("", "", "", "", "", None, None)
+    records, _, _ = yield from audit_page(rules, chain, anything, name, "", 1, timeout)
+    for oldest in records:
+        if position_of(oldest) > 1 and oldest.time and (start is None or oldest.time >= start):
+            return oldest.time
+    return None
+
+
+def _format(time: datetime) -> str:
+    return time.isoformat(timespec="seconds")
