@@ -19,7 +19,7 @@ from google.protobuf.message import Message
 from google.rpc import error_details_pb2, status_pb2
 
 from qkms.pki.development import DevelopmentPki, Identity, Material
-from qkms.v1 import common_pb2
+from qkms.v1 import cluster_pb2, common_pb2
 from qkms_client import Profile
 from qkms_dev.cluster.waits import patient
 
@@ -222,3 +222,14 @@ async def served(node: ScriptedNode, material: Material, address: str) -> tuple[
     port = server.add_secure_port(address, credentials)
     await server.start()
     return server, f"127.0.0.1:{port}"
+
+
+def name_members(cluster: ScriptedCluster) -> None:
+    """Lets every node name all nodes as the members."""
+    members = [
+        cluster_pb2.Endpoint(node_id=name, address=address, holds_root=True, joined=True)
+        for name, address in cluster.endpoints.items()
+    ]
+    for name, node in cluster.nodes.items():
+        listed = cluster_pb2.ListEndpointsResponse(header=header(node=name), endpoints=members)
+        node.on("ClusterService/ListEndpoints", cluster_pb2.ListEndpointsRequest, lambda *_, made=listed: made)

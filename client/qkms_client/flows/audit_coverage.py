@@ -1,7 +1,7 @@
 """Proves that the nodes' logs have every call since a time. Only then does an empty query mean "no such call"."""
 
 import json
-from datetime import datetime
+from datetime import datetime, timedelta
 
 from qkms_client.errors import HistoryCompacted
 from qkms_client.flows.audit import anchor_page, audit_filter, audit_heads, audit_page
@@ -10,6 +10,7 @@ from qkms_client.transport.flow import Flow
 from qkms_client.types.access import AuditChain, AuditRecord
 
 _PAGE = 1000
+_CLOCK_TOLERANCE = timedelta(seconds=30)
 
 
 def query_all(
@@ -58,6 +59,28 @@ def find_gap(rules: Rules, nodes: tuple[str, ...], since: datetime, timeout: flo
     return ""
 
 
+def find_slow_clock(rules: Rules, nodes: tuple[str, ...], now: datetime, timeout: float | None) -> Flow[str]:
+    """Describes a node whose clock is behind the caller's; empty if there is none.
+
+    Either that node dates its calls too early, or the caller overestimates the time that has passed. Query each
+    node after reading `now`: the node records that query, so its newest record shows its clock.
+    """
+    for node in nodes:
+        heads = yield from audit_heads(rules, node, timeout)
+        newest = yield from _read(rules, node, max(1, heads.calls.length), timeout)
+        if newest is None or newest.time is None:
+            return f"the log of {node} does not show its clock"
+        if (lag := now - newest.time) > _CLOCK_TOLERANCE:
+            return f"the clock of {node} is {lag.total_seconds():.0f} s behind that of this machine"
+    return ""
+
+
+def count_unrecorded(resumption: AuditRecord) -> int:
+    """Returns how many calls a node could not record before this intact record of `audit/resumed`."""
+    lost: int = json.loads(resumption.line).get("lost", 0)
+    return lost
+
+
 def _find_gap_at(rules: Rules, node: str, since: datetime, timeout: float | None) -> Flow[str]:
     """The chain must be unbroken from a record before `since`, or from its beginning, up to its head."""
     heads = yield from audit_heads(rules, node, timeout)
@@ -73,7 +96,7 @@ def _find_gap_at(rules: Rules, node: str, since: datetime, timeout: float | None
     for record in found:
         if record.damage:
             return f"has a damaged log of calls: {record.damage}"
-        if lost := json.loads(record.line).get("lost"):
+        if lost := count_unrecorded(record):
             return f"could not record {lost} calls"
     if length and (yield from _read(rules, node, length, timeout)) is None:
         return "has lost the end of its log of calls"

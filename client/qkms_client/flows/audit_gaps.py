@@ -3,7 +3,6 @@
 It reads little more than the search did. `audit_coverage` has the stricter proof that a destruction needs.
 """
 
-import json
 from collections.abc import Mapping
 from datetime import datetime
 
@@ -11,7 +10,7 @@ from qkms_client.consistency import STALE_OK
 from qkms_client.errors import QkmsError
 from qkms_client.flows.audit import anchor_page, audit_filter, audit_heads, audit_page
 from qkms_client.flows.audit_backwards import BackwardScan, position_of
-from qkms_client.flows.audit_coverage import query_all
+from qkms_client.flows.audit_coverage import count_unrecorded, query_all
 from qkms_client.flows.census import Census
 from qkms_client.transport.call import Rules
 from qkms_client.transport.flow import Flow
@@ -69,7 +68,7 @@ def _list_lost_calls(
     yield from scan.narrow()
     while not scan.is_done:
         for record in (yield from scan.read()):
-            if record.time and not record.damage and (lost := json.loads(record.line).get("lost")):
+            if record.time and not record.damage and (lost := count_unrecorded(record)):
                 gaps.append(f"could not record {lost} calls before {_format(record.time)}")
     return gaps
 

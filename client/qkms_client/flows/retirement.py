@@ -16,8 +16,8 @@ from qkms_client.errors import (
     VersionNotFound,
 )
 from qkms_client.flows.audit import audit_filter, audit_page
-from qkms_client.flows.audit_coverage import find_gap, query_all
-from qkms_client.flows.cluster import list_nodes
+from qkms_client.flows.audit_coverage import find_gap, find_slow_clock, query_all
+from qkms_client.flows.census import take_census
 from qkms_client.flows.keys import change_version, get_key, list_versions
 from qkms_client.retirement import Retirement
 from qkms_client.transport.call import Rules
@@ -61,11 +61,13 @@ def retire_version(
         disable = pb.DisableVersionRequest(request_id=request_ids[0], name=current.name)
         disabled = yield from change_version(rules, disable, pb.DisableVersionResponse, timeout)
         return Retirement(disabled, now, now + quiet)
-    members = yield from list_nodes(rules, timeout, witnesses=False)  # services may call any of them
+    census = yield from take_census(rules, timeout)  # services may call any member
+    members = [each for member, each in census.names.items() if member not in census.witnesses]
     unreached = yield from _list_unreached(rules, members, timeout)
     nodes = tuple(node for node in members if node not in unreached)
-    since = yield from _find_disable_time(rules, nodes, name, timeout)
-    wanted = yield from _list_refused_calls(rules, nodes, parent, since, timeout)
+    unreached += tuple(census.excluded)
+    since, revision = yield from _find_disabling(rules, nodes, name, timeout)
+    wanted = yield from _list_refused_calls(rules, nodes, parent, since, revision, timeout)
     if wanted or now < since + quiet:
         return Retirement(current, since, since + quiet, wanted, nodes, unreached)
     if unreached:
@@ -74,12 +76,20 @@ def retire_version(
             f"calls may have needed it at {', '.join(unreached)}, which you cannot reach",
             "retire it from where every member responds, or check their logs and destroy it yourself",
         )
+    if census.error is not None:
+        raise _keep_disabled(
+            name,
+            f"no node has named the members that may have been called ({census.error})",
+            "retire it again, with permission for cluster.endpoints",
+        )
     if gap := (yield from find_gap(rules, nodes, since, timeout)):
         raise _keep_disabled(
             name,
             f"the audit cannot prove that it is unused: {gap}",
             "enable it, retire it again, and finish that while the logs are complete",
         )
+    if problem := (yield from find_slow_clock(rules, nodes, now, timeout)):
+        raise _keep_disabled(name, problem, "set the wrong clock, and retire it again")
     destroy = pb.DestroyVersionRequest(request_id=request_ids[1], name=current.name)
     scheduled = yield from change_version(rules, destroy, pb.DestroyVersionResponse, timeout)
     return Retirement(scheduled, since, since + quiet, (), nodes, unreached)
@@ -124,29 +134,36 @@ def _list_unreached(rules: Rules, members: list[str], timeout: float | None) -> 
     return tuple(unreached)
 
 
-def _find_disable_time(rules: Rules, nodes: tuple[str, ...], name: str, timeout: float | None) -> Flow[datetime]:
-    """Returns when the version was last disabled. Asks several nodes, because one that joined later has no record
-    of it.
+def _find_disabling(
+    rules: Rules, nodes: tuple[str, ...], name: str, timeout: float | None
+) -> Flow[tuple[datetime, int]]:
+    """Returns the ledger's time and revision at which the version was last disabled.
+
+    It asks several nodes, because one that joined later has no record of it.
     """
     times = []
     for node in nodes:
         records = yield from query_all(
             rules, node, AuditChain.MUTATIONS, timeout, resource=name, method="disable_version"
         )
-        times += [record.time for record in records if record.time is not None and not record.damage]
+        times += [(each.time, each.revision) for each in records if each.time is not None and not each.damage]
     if not times:
         raise AuditUnavailable(f"no node has a record of when {name} was disabled; enable it, and retire it again")
     return max(times)
 
 
 def _list_refused_calls(
-    rules: Rules, nodes: tuple[str, ...], parent: str, since: datetime, timeout: float | None
+    rules: Rules, nodes: tuple[str, ...], parent: str, since: datetime, revision: int, timeout: float | None
 ) -> Flow[tuple[AuditRecord, ...]]:
-    """Requires a response from every node that serves keys: each records only the calls that it refused itself."""
+    """Requires a response from every node that serves keys: each records only the calls that it refused itself.
+
+    A call's revision shows that it followed the disabling, even if its node's clock was behind. Records before
+    0.6.0 have only their time.
+    """
     found: list[AuditRecord] = []
     for node in nodes:
         records = yield from query_all(
-            rules, node, AuditChain.CALLS, timeout, resource=f"{parent}*", code="VERSION_DISABLED", since=since
+            rules, node, AuditChain.CALLS, timeout, resource=f"{parent}*", code="VERSION_DISABLED"
         )
         found += [each for each in records if not each.damage and each.resource.split("/versions/")[0] == parent]
-    return tuple(found)
+    return tuple(each for each in found if 0 < revision <= each.revision or not each.time or each.time >= since)

@@ -143,9 +143,11 @@ class Call(Trail, Generic[Request, Response]):
                 record[name] = count
         return record
 
-    def build_records(self, time_ms: int, code: str) -> list[dict[str, Any]]:
+    def build_records(self, time_ms: int, code: str, revision: int) -> list[dict[str, Any]]:
         """The audit records of the call and its followers. They differ only in the ids that the caller gave."""
         first = self.build_record(time_ms, code)
+        if code == "VERSION_DISABLED":  # `keys retire` must see that it followed the disabling, whatever the clock
+            first["revision"] = revision
         if not (self.followers and (field := _DESCRIBED[type(self.request)][1])):
             return [first] * (1 + len(self.followers))
         own, ids = first["request_id"], map(attrgetter(field), self.followers)

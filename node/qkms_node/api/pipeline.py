@@ -393,16 +393,17 @@ class Pipeline:
 
     def _record(self) -> None:
         ended, self._ended, now_ms = self._ended, [], _now_ms()
+        revision = self._refusals.revision
         waiting, others, records = [], [], []
         for call in ended:
             audited, code = call.operation.audited, "OK" if call.error is None else call.error.code
             if audited is Audited.BEFORE_RESPONSE:
                 waiting.append(call)
-                records += call.build_records(now_ms, code)
+                records += call.build_records(now_ms, code, revision)
                 continue
             others.append(call)
             if audited is Audited.IF_POSSIBLE or call.error is not None:
-                self._audit.write(call.build_records(now_ms, code), wait=False)
+                self._audit.write(call.build_records(now_ms, code, revision), wait=False)
         if (written := self._audit.write(records)) is None:
             others += waiting
         else:

@@ -137,7 +137,7 @@ class AuditRecord(_message.Message):
     """OK, or the error code."""
     request_id: _builtins.str
     revision: _builtins.int
-    """Only in MUTATIONS."""
+    """In MUTATIONS, that of the change. In CALLS, that of the node's ledger, and only with the code VERSION_DISABLED."""
     line: _builtins.bytes
     """The exact line of the chain: the hashed bytes and the hash. Truncated after 1 MiB."""
     damage: _builtins.str

@@ -21,7 +21,7 @@ from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 from qkms_node.audit.refusals import ONE_BY_ONE
-from scripted_nodes import header
+from scripted_nodes import header, name_members
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -104,6 +104,8 @@ GAPS = {
     "unrecorded": "could not record 3 calls",
     "end missing": "lost the end",
     "failing": "failing audit log",
+    "slow clock": "behind that of this machine",
+    "unknown members": "no node has named the members",
     "new log": "begun a new log",
     "member removed": "members/node-4 was removed",
 }
@@ -117,6 +119,9 @@ async def test_no_version_is_destroyed_unless_the_logs_are_complete(cluster, sdk
         return datetime.now(UTC) - timedelta(days=days)
 
     calls = {n: audit_pb2.AuditRecord(number=n, time=ago(75 - 10 * n), line=b"{}") for n in range(1, 8)}
+    calls[7].time.FromDatetime(ago(1 if gap == "slow clock" else 0))
+    if gap != "unknown members":
+        name_members(cluster)
     for number in {"earlier calls archived": [1, 2], "archived": [1, 2, 3], "end missing": [7]}.get(gap, []):
         del calls[number]
     if "damage" in gap:

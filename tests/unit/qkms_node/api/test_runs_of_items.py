@@ -112,7 +112,9 @@ async def observe(node, send):
 
     with patch.object(reporter._metrics, "calls_ended", count):
         results = await send()
-    records = [{**each, "n": 0, "time_ms": 0, "h": "", "address": ""} for each in node.records()[before:]]
+    records = [
+        {**each, "n": 0, "time_ms": 0, "revision": 0, "h": "", "address": ""} for each in node.records()[before:]
+    ]
     records = sorted(json.dumps(each) for each in records if each["method"] != "CryptoService/Batch")
 
     async def is_idle():  # the SDK of `node.admin` may be asking for the members

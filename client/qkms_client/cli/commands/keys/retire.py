@@ -54,7 +54,7 @@ def retire(settings: Settings, key: str, version: int, quiet: float) -> None:
         warn_about_data_at_rest(client, done.version, "the audit log shows only calls, not data at rest")
     for node in done.unreached:
         warn(
-            f"{node} was not asked whether a call needed the version: it does not respond; if it runs, put its "
+            f"{node} was not asked whether a call needed the version: you do not reach it; if it runs, put its "
             f"address into your profile, and check: qkms audit query calls --node {node} --code VERSION_DISABLED"
         )
     if settings.json:
