@@ -46,6 +46,8 @@ _BEGIN = b"-----BEGIN "
 _OF_OPENSSL = (b"RSA PRIVATE KEY", b"EC PRIVATE KEY")
 _OF_OPENSSH = b"OPENSSH PRIVATE KEY"
 _PKCS12_IN_BER = bytes.fromhex("308002010330")  # of indefinite length, as NSS and Bouncy Castle write it
+_KEY_BAG = re.compile(re.escape(bytes.fromhex("060b2a864886f70d010c0a01")) + b"[\x01\x02]")
+"""The object identifiers of keyBag and pkcs8ShroudedKeyBag (RFC 7292, 4.2). Usual programs leave them in clear."""
 _OPENSSH_IN_CLEAR = b"openssh-key-v1\0\0\0\0\4none"
 
 
@@ -116,6 +118,11 @@ def _is_encrypted_by_openssh(body: bytes) -> bool:
 
 
 def _from_pkcs12(data: bytes, passphrase: bytes | None) -> bytes:
+    if (count := len(_KEY_BAG.findall(data))) > 1:  # the library would return the first
+        raise PrivateKeyInvalid(
+            f"the PKCS #12 file has {count} private keys, but must have exactly one; extract them, and keep only "
+            f"the right one in the copy: {TAKING_OUT}"
+        )
     try:
         if passphrase and b"\0" in passphrase:
             raise ValueError("the library panics on a zero byte")

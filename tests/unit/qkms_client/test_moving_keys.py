@@ -83,3 +83,13 @@ async def test_older_node_is_noticed_unless_the_method_binds_no_purpose(clusters
         await export(source, parameters, import_name=parameters.name)
     parameters = await target.get_import_parameters("ledger", Method.RSA_OAEP_SHA256)
     await target.import_wrapped(parameters, await export(source, parameters, import_name=parameters.name))
+
+
+async def test_an_export_for_a_key_of_another_algorithm_is_refused(clusters):
+    source, target = clusters
+    await target.create_key("ledger", algorithm="HMAC_SHA256")
+    parameters = await target.get_import_parameters("ledger")
+    with pytest.raises(errors.InvalidField, match="is for a key of HMAC_SHA256, but keys/ledger has AES_256_GCM"):
+        await export(source, parameters, import_name=parameters.name)
+    of_older_target = "keys/ledger/imports/4112f4d6-db54-4af4-ae30-c55a22a8dfae"
+    assert await export(source, parameters, import_name=of_older_target)

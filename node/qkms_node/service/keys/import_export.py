@@ -11,6 +11,7 @@ from qkms_node.access.guard import Guard
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.keys.algorithms import ALGORITHMS, WITH_PUBLIC_KEY
 from qkms_node.keys.errors import MaterialRejected
+from qkms_node.keys.import_ids import find_import_algorithm, mark_import_id
 from qkms_node.keys.importing import (
     ImportBinding,
     decode_material,
@@ -80,9 +81,12 @@ class ImportExport:
         )
 
         async def propose() -> OpenImport:
+            import_id = str(uuid.uuid4())
             with self._store.view() as state:
                 root = state.active_root()
-            bound = ImportBinding(key_id, str(uuid.uuid4()), method, root.epoch)
+                if (key := state.keys.get(key_id)) is not None:
+                    import_id = mark_import_id(import_id, key.algorithm)
+            bound = ImportBinding(key_id, import_id, method, root.epoch)
             sealed = wrap_import_key(self._roots.kek(root), private, bound)
             return OpenImport(
                 request, key_id, bound.import_id, method, private.public, root.epoch, sealed, IMPORT_TTL_MS
@@ -114,6 +118,13 @@ class ImportExport:
             key, version = version_for(state, key_id, number, Use.EXPORT)
             root = state.roots[version.epoch]
         require_exportable(key)
+        expected = find_import_algorithm(recipient.import_name.rpartition("/")[2])
+        if expected not in (None, key.algorithm):
+            raise InvalidField(
+                "import_name",
+                f"is for a key of {expected}, but keys/{key_id} has {key.algorithm}; create the key at the target "
+                "with that algorithm",
+            )
         purpose = recipient.import_name or f"keys/{key_id}/versions/{version.version}"
         with self._materials.open(key, version, root) as material:
             try:

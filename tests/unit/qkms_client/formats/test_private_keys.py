@@ -12,6 +12,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from private_key_files import KINDS, expected, openssl, private_key
+from qkms.crypto import der
 from qkms_client.errors import PrivateKeyInvalid
 from qkms_client.formats.private_keys import NAMING, OPENING, TAKING_OUT, needs_passphrase, to_pkcs8
 
@@ -132,3 +133,19 @@ def test_a_key_with_explicit_curve_parameters_is_read_or_the_advice_helps(tmp_pa
     assert to_pkcs8((tmp_path / "PLAIN").read_bytes())
     assert NAMING in refused((tmp_path / "KEY").read_bytes())
     assert to_pkcs8((tmp_path / "COPY").read_bytes())
+
+
+def test_pkcs12_with_two_keys_is_refused() -> None:
+    def typed(identifier, content):
+        return der.tlv(der.SEQUENCE, bytes.fromhex(identifier) + der.tlv(0xA0, content))
+
+    def data(content):
+        return typed("06092a864886f70d010701", der.tlv(der.OCTET_STRING, der.tlv(der.SEQUENCE, content)))
+
+    def build(count):
+        return der.tlv(der.SEQUENCE, b"\2\1\3" + data(data(typed("060b2a864886f70d010c0a0101", key) * count)))
+
+    key = expected(private_key("p384"))
+    assert to_pkcs8(build(1)) == key
+    with pytest.raises(PrivateKeyInvalid, match="has 2 private keys"):
+        to_pkcs8(build(2))
