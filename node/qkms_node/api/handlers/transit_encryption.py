@@ -32,6 +32,10 @@ class TransitEncryptionHandlers(Handlers):
     def __init__(self, encryption: TransitEncryption) -> None:
         self._encryption = encryption
 
+    def knows_key(self, key_id: str) -> bool:
+        """See `Versions.knows_key`."""
+        return self._encryption.knows_key(key_id)
+
     @read("crypto.encrypt", name="CryptoService/Encrypt", cost=_estimate, forms_runs=True)
     def encrypt(self, caller: Caller, request: ItemRequest) -> Result:
         return self._encryption.encrypt_item(caller.principal, _check(request), request.data, request.item)

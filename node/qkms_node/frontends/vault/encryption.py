@@ -43,7 +43,13 @@ async def encrypt(call: VaultRequest) -> Envelope:
 
     _check_contexts(call, _ENCRYPTED)
     run = partial(_ENCRYPTED.call_each, call, call.api.transit_encryption.encrypt, decode, encode)
-    results = await run()
+    if len(_ENCRYPTED.read(call)) > 1 and not call.api.transit_encryption.knows_key(call.key_id):
+        # One item finds out whether the key is missing, so that the batch is not charged and audited twice.
+        results = await run(slice(1))
+        if not _is_key_missing(results):
+            results += await run(slice(1, None))
+    else:
+        results = await run()
     if _is_key_missing(results):
         await _upsert(call, kind, convergent=convergent)
         results = await run()

@@ -17,6 +17,7 @@ PARTIAL_STATUS = "partial_failure_response_code"
 
 _OF_THE_REQUEST = ("PERMISSION_DENIED", "KEY_NOT_FOUND", "KEY_DELETED")
 """Errors for which Vault refuses a batch as a whole."""
+_ALL = slice(None)
 
 Results = list[dict[str, Any] | QkmsError]
 
@@ -71,11 +72,12 @@ class Items:
         operation: Operation[Request, Response],
         decode: Callable[[Body], Request],
         encode: Callable[[Response], dict[str, Any]],
+        part: slice = _ALL,
     ) -> Results:
-        """The first half of `serve`."""
+        """The first half of `serve`, for this `part` of the items."""
         fields.integer(call.body, PARTIAL_STATUS)  # a wrong value must fail before the work
         items: list[Item] = []
-        for item in self.read(call):
+        for item in self.read(call)[part]:
             try:
                 is_plain = item is call.body or self._honoured.issuperset(item)
                 items.append((operation, decode(item if is_plain else self._admit(item)), None))

@@ -69,6 +69,10 @@ class Result(Opaque):
 class TransitEncryption(Encryption):
     """Methods raise QkmsError."""
 
+    def knows_key(self, key_id: str) -> bool:
+        """See `Versions.knows_key`."""
+        return self._versions.knows_key(key_id)
+
     def encrypt_item(self, principal: str, key_id: str, plaintext: bytes, item: Item) -> Result:
         """Encrypts."""
         if len(plaintext) > MAX_PLAINTEXT_BYTES:

@@ -96,6 +96,11 @@ class Versions:
         """Cache statistics since the start."""
         return CacheUse(self._hits, self._misses, len(self._opened))
 
+    def knows_key(self, key_id: str) -> bool:
+        """Whether this node's ledger has the key now. No permission is checked, so never tell a caller."""
+        with self._store.view() as state:
+            return key_id in state.keys
+
     def select(self, key_id: str, number: int = 0) -> Selection:
         """Looks up a version in this node's ledger; `number` 0: the primary one."""
         if (applied := self._store.applied) != self._selected_at or len(self._selections) > CACHED_SELECTIONS:
