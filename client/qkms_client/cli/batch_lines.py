@@ -16,6 +16,9 @@ from functools import partial
 from itertools import chain
 from typing import Any, BinaryIO, cast
 
+import click
+
+from qkms.fs.bounded import MAX_INPUT_BYTES
 from qkms.fs.text import detect_encoding
 from qkms_client.errors import QkmsError
 
@@ -63,20 +66,31 @@ def read_lines(file: BinaryIO) -> Iterator[list[bytes | None]]:
     """Yields lists of lines in UTF-8, without their line ends; None for a line that is too long.
 
     A list has the lines available without waiting, so that a slow producer is served at once.
-    Memory use is bounded by one line and one read.
+    Memory use is bounded by one line and one read. Raises click.UsageError for a line so long that the input
+    must be the wrong file.
     """
-    rest, too_long = b"", False
+    rest = b""
+    skipped = 0
+    count = 0
     for chunk in _read_utf8(file):
         *whole, rest = (rest + chunk).split(b"\n")
         lines: list[bytes | None] = [line if len(line) <= MAX_LINE_BYTES else None for line in whole]
-        if lines and too_long:
-            lines[0], too_long = None, False
+        if lines and skipped:
+            lines[0] = None
+            skipped = 0
         if len(rest) > MAX_LINE_BYTES:
-            rest, too_long = b"", True
+            skipped += len(rest)
+            rest = b""
         if lines:
+            count += len(lines)
             yield lines
-    if rest or too_long:
-        yield [None if too_long else rest]
+        if skipped > MAX_INPUT_BYTES:
+            raise click.UsageError(
+                f"line {count + 1} has more than {MAX_INPUT_BYTES} bytes, so the input was read only up to that "
+                "line; check that it is the right file, with one item in each line"
+            )
+    if rest or skipped:
+        yield [None if skipped else rest]
 
 
 def _read_utf8(file: BinaryIO) -> Iterator[bytes]:

@@ -6,6 +6,7 @@ from typing import Annotated
 
 import msgspec
 
+from qkms.fs.bounded import read_file
 from qkms_node.config.fields import ConfigError, KmeName, Milliseconds, Name
 from qkms_node.config.qkd import SOURCE_FIELDS, AlarmsSection, QkdSection, SaeId, SourceFields, check_qkd
 
@@ -95,6 +96,6 @@ def _find_shared_sources(partner: PartnerSection, qkd: QkdSection | None, certif
 
 def _is_copy(one: Path, other: Path | None) -> bool:
     try:
-        return other is not None and one.read_bytes() == other.read_bytes()
+        return other is not None and read_file(one) == read_file(other)
     except OSError:  # reported when the file is used
         return one == other

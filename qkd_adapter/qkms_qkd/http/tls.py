@@ -11,6 +11,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from qkms import tls
+from qkms.fs.bounded import read_file
 from qkms.fs.pem import PemSource, PemText
 from qkms.tls import TlsFilesError as TlsFilesError
 from qkms.tls import describe_certificate
@@ -60,7 +61,7 @@ def build_client_context(
 def read_ca(path: Path) -> PemSource:
     """Converts a certificate in DER, as vendors often export it. The TLS loader judges any other file."""
     try:
-        return PemText(x509.load_der_x509_certificate(Path(path).read_bytes()).public_bytes(Encoding.PEM))
+        return PemText(x509.load_der_x509_certificate(read_file(Path(path))).public_bytes(Encoding.PEM))
     except (OSError, ValueError, x509.InvalidVersion):
         return path
 

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+import click
 import pytest
 import structlog
 from click.testing import CliRunner, Result
@@ -210,6 +211,11 @@ def test_lines_are_the_same_however_they_come(lines: list[bytes], size: int, end
     data = b"\n".join(lines) + (b"\n" if ended and lines else b"")
     wanted = data.split(b"\n")[: -1 if data.endswith(b"\n") or not data else None]
     assert [line for some in read_lines(Dribble(data)) for line in some] == wanted
+
+
+def test_an_input_without_line_ends_is_not_read_to_its_end() -> None:
+    with Path("/dev/zero").open("rb") as zeros, pytest.raises(click.UsageError, match="line 1 has more than"):
+        list(read_lines(zeros))
 
 
 def test_an_endless_line_takes_no_memory_and_is_reported() -> None:
