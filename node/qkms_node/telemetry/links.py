@@ -23,7 +23,8 @@ class LinkFigures:
 
 
 GAUGES = {
-    "up": "1 if the link is reported as up, 0 if as down or if the KME gives no status; absent if unknown.",
+    "up": "1 if the link is reported as up, 0 if as down or if the KME gives no status; absent if unknown. "
+    "It stays 1 while an eavesdropper alarm makes the node refuse the keys, which qkms links shows as DOWN.",
     "qber": "Quantum bit error rate, 0 to 1.",
     "qber_baseline": "Baseline QBER of the link.",
     "skr_bits_per_second": "Secret key rate reported by the KME.",
