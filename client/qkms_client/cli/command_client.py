@@ -41,9 +41,9 @@ class CommandClient(Client):
         """See `flows.local_node.describe_route`."""
         return self._run(describe_route(self._rules, node, timeout or self.profile.attempt_timeout_s))
 
-    def take_census(self) -> Census:
+    def take_census(self, timeout: float | None = None) -> Census:
         """See `flows.census.take_census`."""
-        return self._run(take_census(self._rules, None))
+        return self._run(take_census(self._rules, timeout))
 
     def recall_change(self, request_id: UUID, intent: str) -> tuple[Topology, bool | None]:
         """See `flows.sites.recall_change`."""

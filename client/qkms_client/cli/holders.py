@@ -2,18 +2,24 @@
 
 from contextlib import suppress
 
+from qkms_client.cli.command_client import CommandClient
 from qkms_client.cli.output import warn
 from qkms_client.errors import DeadlineExceeded, QkmsError, Unavailable
 from qkms_client.sync.client import Client
 from qkms_client.types import Grade, Member
 
 
-def list_holders(client: Client, timeout: float | None) -> list[str]:
-    """Returns the members without the witnesses; the nodes of the profile if no node names the members."""
+def list_holders(client: CommandClient, timeout: float | None) -> list[str]:
+    """Returns the members without the witnesses. If no node names them, it warns and returns those it knows."""
     try:
         members = client.status(timeout=timeout or client.profile.attempt_timeout_s).members
     except QkmsError:
-        return list(client.endpoints)
+        census = client.take_census(timeout or client.profile.attempt_timeout_s)
+        for omission in census.describe_omissions():
+            warn(omission)
+        return [name for node, name in census.names.items() if node not in census.witnesses] or list(
+            client.endpoints
+        )
     witnesses, nodes = {member.id for member in members if member.witness}, client.list_nodes(timeout=timeout)
     return [node for node in nodes if node not in witnesses] or nodes
 

@@ -346,6 +346,9 @@ def _follow(settings: Settings, chain: AuditChain, node: str | None, cursor: Pat
         if context.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE:
             raise click.UsageError(f"--follow prints every record, and excludes --{name.replace('_', '-')}")
     with settings.client() as client:
+        if chain is AuditChain.CALLS and node is None and client.profile.pin_endpoints:
+            for omission in client.take_census(client.profile.attempt_timeout_s).describe_omissions():
+                warn(omission)
         follow(client, chain, node, cursor)
     raise click.exceptions.Exit
 

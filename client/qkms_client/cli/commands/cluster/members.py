@@ -69,7 +69,8 @@ def _try_list_members(client: Client) -> list[Member]:
     """Empty if they are unknown: a removal needs no other permission, and may be urgent."""
     try:
         return client.list_members(timeout=client.profile.attempt_timeout_s)
-    except QkmsError:
+    except QkmsError as error:
+        warn(f"it is unknown whether the removal loses a root or a QKD route: cannot list the members: {error}")
         return []
 
 

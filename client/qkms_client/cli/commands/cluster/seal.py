@@ -10,6 +10,7 @@ from qkms.fs.passphrases import (
     list_unseal_attempts,
 )
 from qkms_client.cli import options, secrets
+from qkms_client.cli.command_client import CommandClient
 from qkms_client.cli.failure import exit_code
 from qkms_client.cli.holders import (
     drop_unreachable,
@@ -105,7 +106,7 @@ def unseal(settings: Settings, node: str | None, everywhere: bool, secret_file: 
     _show(settings, responses)
 
 
-def _nodes(settings: Settings, client: Client, node: str | None, everywhere: bool) -> list[str]:
+def _nodes(settings: Settings, client: CommandClient, node: str | None, everywhere: bool) -> list[str]:
     if (node is None) != everywhere:
         raise click.UsageError("give either --node NODE or --all")
     return [node] if node is not None else list_holders(client, settings.timeout)

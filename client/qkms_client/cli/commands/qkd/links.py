@@ -8,11 +8,12 @@ import click
 from qkms.cli.parameters import Duration
 from qkms.cli.tables import is_terminal
 from qkms_client.cli import options
+from qkms_client.cli.command_client import CommandClient
 from qkms_client.cli.commands.qkd.links_watch import format_rate, watch_links
 from qkms_client.cli.failure import UNAVAILABLE
 from qkms_client.cli.holders import drop_unreachable
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, print_lines, table
+from qkms_client.cli.output import print_json, print_lines, table, warn
 from qkms_client.errors import QkmsError
 from qkms_client.sync.client import Client
 from qkms_client.types import Link, LinkAlarm, LinkState
@@ -72,12 +73,16 @@ def show_alarms(settings: Settings, node: str | None, history: bool) -> None:
 
     Severities are those of ITU-T X.733. Each node keeps the last thousand alarm changes, also across restarts.
     """
+    answered: list[str] = []
 
     def ask(each: str, *, timeout: float | None) -> list[LinkAlarm]:
-        return client.list_link_alarms(each, history=history, timeout=timeout)
+        alarms = client.list_link_alarms(each, history=history, timeout=timeout)
+        answered.append(each)
+        return alarms
 
     with settings.client() as client:
         found, responded = collect_from_nodes(client, node, settings, ask)
+        is_partial = responded and node is None and _report_unasked(client, answered)
     if history:
         found.sort(key=lambda alarm: alarm.change_time.timestamp() if alarm.change_time is not None else 0.0)
     if settings.json:
@@ -85,6 +90,8 @@ def show_alarms(settings: Settings, node: str | None, history: bool) -> None:
     elif found or history:
         columns = ("since" if not history else "time", "node", "peer", "kme", "alarm", "severity", "cause")
         click.echo(table(columns, [_alarm_row(alarm, history) for alarm in found]))
+    elif is_partial:
+        print_lines(f"no alarm is active at {', '.join(answered)}; those of other members are unknown")
     elif responded:
         click.echo("no active alarms")
     _end(responded)
@@ -160,6 +167,16 @@ def collect_from_nodes(
             failed += 1
             print_lines(f"qkms: {each}: {error}", err=True)
     return found, failed < len(asked)
+
+
+def _report_unasked(client: CommandClient, answered: list[str]) -> bool:
+    """Warns of members that were not asked. Returns whether the response of any member may be missing."""
+    census = client.take_census()
+    omissions = census.describe_omissions()
+    for omission in omissions:
+        warn(omission)
+    silent = [node for node, name in census.names.items() if name not in answered and node not in census.witnesses]
+    return bool(omissions or silent)
 
 
 def _end(responded: bool) -> None:

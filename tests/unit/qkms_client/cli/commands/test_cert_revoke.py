@@ -74,7 +74,7 @@ async def test_own_certificate_needs_a_confirmation(qkms, node, monkeypatch):
 
 
 async def test_recovery_without_a_new_certificate(qkms, node, monkeypatch):
-    monkeypatch.setattr(recover_admin, "load_config", lambda _: node.config)
+    monkeypatch.setattr(recover_admin, "load_started_config", lambda _: node.config)
 
     def recover(arguments):
         return asyncio.to_thread(CliRunner().invoke, qkms_node, ["recover-admin", *arguments.split()])

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 from profile_files import write_profile
 from qkms.v1 import cluster_pb2, qkd_pb2
 from qkms_client.cli.main import main
-from scripted_nodes import Refuse, header
+from scripted_nodes import Refuse, header, name_members
 
 
 @pytest.fixture
@@ -68,6 +68,7 @@ async def test_the_history_of_alarms_is_merged_by_time(qkms, cluster):
         lambda own, request: qkd_pb2.ListLinkAlarmsResponse(header=own, alarms=changes if request.history else []),
     )
 
+    name_members(cluster)
     history = json.loads((await qkms("links", "alarms", "--history", "--json")).stdout)
     assert [(alarm["node_id"], alarm["kind"], alarm["severity"]) for alarm in history] == [
         (node, "QBER_RISE", severity) for severity in ("MAJOR", "CLEARED") for node in cluster.nodes
