@@ -29,9 +29,17 @@ branch_option = click.option(
 def choose_backup(folder: Path, before: datetime | None, branch: str = "") -> Path:
     """Returns the backup that reaches furthest. Raises click.UsageError if that could be the wrong one."""
     inventory, saved = _read_folder(folder, before, "--audit-until")
-    *rivals, history = _select_branch(folder, saved, branch) or inventory.list_current(saved[0].cluster_id)
+    # A branch decides only within its history. A later history may continue that branch, or the clone's.
+    chosen = _select_branch(folder, saved, branch)
+    current = inventory.list_current(saved[0].cluster_id)
+    *rivals, history = chosen + [each for each in current if all(each.id != one.id for one in chosen)]
+    if rivals and chosen:
+        choices = "; ".join(f"history {each.id}: {_describe(each)}" for each in (*rivals, history))
+        raise click.UsageError(
+            f"--branch does not decide between the histories of {folder} ({choices}); {_ADVICE}"
+        )
     if rivals:
-        advice = _BRANCH_ADVICE if all(each.branch for each in (*rivals, history)) else _ADVICE
+        advice = _BRANCH_ADVICE if all(each.id == history.id for each in rivals) else _ADVICE
         raise click.UsageError(f"{describe_rivals(folder, [*rivals, history])}; {advice}")
     best = history.reaches[0] if history.reaches else None
     # Passing over a backup could restore an older state unnoticed.

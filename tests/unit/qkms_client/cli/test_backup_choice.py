@@ -36,3 +36,14 @@ def test_the_revision_decides_within_a_history_whatever_the_clocks_said(tmp_path
         header.create_time.FromSeconds(hour * 3_600)
         (tmp_path / f"{name}.backup").write_bytes(preamble(header.SerializeToString()))
     assert choose_backup(tmp_path, None).name == "last.backup"
+
+
+def test_a_branch_of_a_replaced_history_does_not_hide_the_later_history(tmp_path):
+    for name in (b"cloned", b"honest"):
+        header = pb.BackupHeader(cluster_id="example", key_count=1, marks=[pb.BranchMark(number=1, id=name)])
+        header.create_time.FromSeconds(60)
+        (tmp_path / f"{name.decode()}.backup").write_bytes(preamble(header.SerializeToString()))
+    assert choose_backup(tmp_path, None, b"honest".hex()).name == "honest.backup"
+    write(tmp_path, [7])
+    with pytest.raises(click.UsageError, match=r"history 0: .*honest.backup.*history 7: .*1.backup"):
+        choose_backup(tmp_path, None, b"honest".hex())
