@@ -26,6 +26,7 @@ from qkms.crypto.kem import (
 from qkms.errors import BackupRejected, SealedRejected
 from qkms_chaos.simulation.cluster.checks.dictionary import confirm_guess
 from qkms_chaos.simulation.cluster.checks.envelopes import Envelopes, Wrapped
+from qkms_chaos.simulation.cluster.checks.haystack import Haystack
 from qkms_chaos.simulation.cluster.checks.segments import CopiedSegments
 from qkms_chaos.simulation.cluster.cluster import Cluster
 from qkms_chaos.simulation.cluster.configuration import CLUSTER_ID
@@ -70,7 +71,7 @@ class Eavesdropper:
     def __init__(self, cluster: Cluster, envelopes: Envelopes) -> None:
         self._cluster = cluster
         self._envelopes = envelopes
-        self._traffic = bytearray()
+        self._traffic = Haystack()
         self._backups: defaultdict[Capture, bytearray] = defaultdict(bytearray)  # also unfinished ones
         self._broken: dict[bytes, _BrokenKey] = {}  # by ML-KEM ciphertext
         self._epochs: dict[bytes, RootRecord] = {}  # by commitment; also those that are forgotten or lost
@@ -147,13 +148,13 @@ class Eavesdropper:
             if records := self._decrypt_backup(bytes(file)):
                 del self._backups[capture]
                 self._cluster.runtime.reach("an eavesdropper opens a backup")
-                self._traffic += b"".join(records[1:])
+                self._traffic.extend(b"".join(records[1:]))
                 for root in read_roots(records[0], CLUSTER_ID).values():
                     self._require_admitted(self._learn(root, "a backup"), "a backup")
 
     def _open_segments(self) -> None:
         for header, content in self._segments.decrypt(self._break, self._secrets.values(), self._roots.values()):
-            self._traffic += content
+            self._traffic.extend(content)
             self._trace("a segment", f"root epoch {header.active_epoch}")
             epochs = [epoch for epoch in self._epochs.values() if epoch.epoch == header.active_epoch]
             if all(epoch.grade is not Grade.PQC and epoch.commitment not in self._admitted for epoch in epochs):
@@ -235,7 +236,7 @@ class Eavesdropper:
     def _record(self, sender: str, receiver: str, data: bytes) -> None:
         sites = self._cluster.plan.topology
         if not sites.share_site(sender, receiver) or sender in sites.witnesses or receiver in sites.witnesses:
-            self._traffic += data
+            self._traffic.extend(data)
 
     def _note_epoch(self, command: AnyCommand, outcome: Outcome, state: State) -> None:
         if outcome.root is not None:

@@ -4,6 +4,7 @@ from base64 import b64encode
 from collections.abc import Callable
 from typing import Any
 
+from qkms_chaos.simulation.cluster.checks.haystack import Haystack
 from qkms_chaos.simulation.cluster.cluster import Cluster
 from qkms_chaos.simulation.disk import Disk, Inode
 from qkms_node.keys.root import commitment
@@ -32,10 +33,11 @@ class Secrecy:
         """Reports a breach if a secret is anywhere in clear."""
         runtime = self._cluster.runtime
         logs = "\n".join(details for *_, details in runtime.timeline).encode()
-        binary, text = b"".join(self._written), b"".join(data for data in self._written if data.isascii())
+        binary = Haystack(b"".join(self._written))
+        text = Haystack(logs + b"".join(data for data in self._written if data.isascii()))
         for secret, kind in self._secrets.items():
             spellings = (secret.hex().encode(), b64encode(secret)[:40], repr(secret)[2:-1].encode())
-            if secret in binary or any(spelled in text or spelled in logs for spelled in spellings):
+            if secret in binary or any(spelled in text for spelled in spellings):
                 runtime.breach("no-secret-on-disk", f"a {kind} was written to a disk or a log in clear")
 
     def _watch(self, function: Callable[..., bytes]) -> Callable[..., bytes]:
