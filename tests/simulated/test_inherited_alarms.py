@@ -1,6 +1,7 @@
 """A node without its data forgets no eavesdropper, and a replacement lowers no grade without a warning."""
 
 import asyncio
+import time
 
 import pytest
 
@@ -59,6 +60,7 @@ async def test_an_alarm_outlives_the_node_and_clears_when_the_eavesdropper_leave
 
 @simulated(sites=SITES)
 async def test_the_keys_from_before_a_cleared_alarm_stay_suspect(sim):
+    sound_s = time.time()
     async with sim.qkd.hold(NO_QBER, "a"):
         await asyncio.sleep(NOTICE_S)
         async with sim.qkd.disturb("a", "b", intercept_resend=0.1):
@@ -69,7 +71,9 @@ async def test_the_keys_from_before_a_cleared_alarm_stay_suspect(sim):
         await asyncio.sleep(5)
         await wait_for_root(sim)
         assert not (await read_link(sim, "node-3", "node-1")).alarms
-        assert sim.hosts["node-3"].node.base.links.view("node-1").is_suspect(distilled_s, distilled_s)
+        view = sim.hosts["node-3"].node.base.links.view("node-1")
+        assert view.is_suspect(distilled_s, distilled_s)
+        assert not view.is_suspect(0.0, sound_s), "the far end keeps offering the stock from before the alarm"
 
 
 @pytest.mark.parametrize("plan", [{"policy": "prefer_qkd"}, {"policy": "require_qkd"}])

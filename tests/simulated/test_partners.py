@@ -3,6 +3,7 @@
 import asyncio
 import hmac
 import io
+import time
 from contextlib import ExitStack, asynccontextmanager
 from uuid import uuid4
 
@@ -306,7 +307,7 @@ async def test_a_partner_is_unusable_until_every_node_is_upgraded(sim, monkeypat
 
 
 @pytest.mark.parametrize("heir", [HOME, "node-3"])
-@simulated(policy="pqc_only")
+@simulated(policy="pqc_only", nodes=5)
 async def test_an_alarm_outlives_the_node_with_the_link(sim, heir):
     partner = await connect(sim)
     await asyncio.sleep(10)
@@ -328,6 +329,12 @@ async def test_an_alarm_outlives_the_node_with_the_link(sim, heir):
             await client.stage_partner_version(KEY, "bank")
     await asyncio.sleep(20)
     assert not (await client.list_links(heir))[0].alarms
+    cleared_s = time.time()
+    await asyncio.sleep(5)
+    host.replace_disk()
+    await asyncio.sleep(20)
+    assert not host.node.base.partners["bank"].links.view("partners/bank").is_suspect(cleared_s, time.time())
+    await client.stage_partner_version(KEY, "bank", ticket=await partner.draw(1))  # a key from before the alarm
 
 
 @simulated(policy="pqc_only")

@@ -38,6 +38,7 @@ class EventRecord(Record, frozen=True):
     """An event sent to watchers; metadata only. `state`: of the version or epoch, or an alarm's severity.
 
     `creator`: that of the key at the time, if it has one. Its name may belong to another's key by now.
+    `suspect_ms`: for a cleared alarm, that of its LinkAlarmRecord.
     """
 
     revision: int
@@ -47,6 +48,7 @@ class EventRecord(Record, frozen=True):
     state: int
     time_ms: int
     creator: str | msgspec.UnsetType = msgspec.UNSET
+    suspect_ms: int | msgspec.UnsetType = msgspec.UNSET
 
 
 class RequestRecord(Record, frozen=True):

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field, fields
 from typing import Any
 
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 from sortedcontainers import SortedList
 
 from qkms.audit import MUTATIONS_GENESIS
@@ -260,12 +260,14 @@ class State:
             raise Refusal("ROOT_NOT_READY", "no root epoch is active yet; wait until the root is seeded")
         return root
 
-    def emit(self, kind: EventType, name: str, version: int = 0, state: int = 0) -> None:
+    def emit(
+        self, kind: EventType, name: str, version: int = 0, state: int = 0, suspect_ms: int | UnsetType = UNSET
+    ) -> None:
         """Adds an event at the revision that the current command will have."""
         collection, _, key_id = name.partition("/")
         key = self.keys.get(key_id) or self.tombstones.get(key_id) if collection == "keys" else None
         creator = key.creator if key else UNSET
-        event = EventRecord(self.revision + 1, kind, name, version, state, self.time_ms, creator)
+        event = EventRecord(self.revision + 1, kind, name, version, state, self.time_ms, creator, suspect_ms)
         self.events.append(event)
         self.total.omitted.add(EVENTS, event)
         while len(self.events) > EVENT_HISTORY:

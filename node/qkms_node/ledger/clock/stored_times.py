@@ -57,9 +57,10 @@ STORED_TIMES: dict[str, dict[str, Effect]] = {
         for name in ("PolicyRecord", "RoleRecord", "TenantRecord", "IssuerRecord")
     },
     **{name: _declare(history="create_ms") for name in ("MountRecord", "RecoveryRecord")},
-    **{name: _declare(history="time_ms") for name in ("AnchorRecord", "EventRecord", "RootRefusalRecord")},
+    **{name: _declare(history="time_ms") for name in ("AnchorRecord", "RootRefusalRecord")},
+    "EventRecord": _declare(history="time_ms suspect_ms"),
     "MemberRecord": _declare(history="add_ms"),
-    "LinkAlarmRecord": _declare(history="raise_ms change_ms"),
+    "LinkAlarmRecord": _declare(history="raise_ms change_ms suspect_ms"),
     "HistoryRecord": _declare(history="start_ms base_ms"),
     "RewindRecord": _declare(history="from_ms to_ms highest_ms"),
     "IssuerSettings": _declare(duration="ttl_ms"),

@@ -29,6 +29,7 @@ A command declares its version in its `FACTS`, a field in its type (`ledger.sinc
 | | | new voters confirm staged versions; histories start close to the clock; nodes hear that they are superseded |
 | | | fresh keys for encryptors |
 | 14 | 0.6.0 | marks that tell a cluster from its clone; `keep-history` as the cause of a history |
+| | | the start of a link alarm's suspect period |
 """
 
 from qkms_node.ledger.commands import AnyCommand, FinishRestore, Outcome, RaiseVersion, UnknownCommand

@@ -255,7 +255,7 @@ class FinishRestore(Mutation, frozen=True, tag="finish_restore"):
 class ReportLinkAlarm(Command, frozen=True, tag="report_link_alarm"):
     """Reports the severity of an alarm on the link from `node_id` to `peer_node_id`; CLEARED ends the alarm.
 
-    `baseline`: as in LinkAlarmRecord. Needs cluster version 13.
+    `baseline` and `suspect_ms` are as in LinkAlarmRecord.
     """
 
     node_id: str
@@ -263,5 +263,6 @@ class ReportLinkAlarm(Command, frozen=True, tag="report_link_alarm"):
     alarm: Annotated[AlarmKind, Since(7, when=lambda alarm: alarm > AlarmKind.LINK_OVERLOADED)]
     severity: AlarmSeverity
     baseline: Annotated[float | msgspec.UnsetType, Since(13)] = msgspec.UNSET
+    suspect_ms: Annotated[int | msgspec.UnsetType, Since(14)] = msgspec.UNSET
 
     FACTS = Facts(since=1, room=Room.NONE, restore=Restore.IGNORED, safeguard=Safeguard.NONE, detail=())

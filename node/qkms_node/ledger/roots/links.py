@@ -24,14 +24,19 @@ def report_link_alarm(state: State, command: ReportLinkAlarm) -> Outcome:
     if (known.severity if known is not None else AlarmSeverity.CLEARED) == command.severity:
         return Outcome(state.revision, note="already reported")
     if command.severity is AlarmSeverity.CLEARED:
-        del state.link_alarms[name]
-        state.emit(EventType.LINK_ALARM_CLEARED, name, 0, command.severity)
+        _clear(state, name)
         return Outcome(state.revision + 1, changed=True)
     record = known or LinkAlarmRecord(
         command.node_id, command.peer_node_id, command.alarm, command.severity, state.time_ms, state.time_ms
     )
+    # The first report has the earliest time, and a clock that is ahead must not shorten the period.
+    suspect_ms = record.suspect_ms or (command.suspect_ms and min(command.suspect_ms, state.time_ms))
     state.link_alarms[name] = replace(
-        record, severity=command.severity, change_ms=state.time_ms, baseline=command.baseline
+        record,
+        severity=command.severity,
+        change_ms=state.time_ms,
+        baseline=command.baseline,
+        suspect_ms=suspect_ms,
     )
     state.emit(EventType.LINK_ALARM_RAISED, name, 0, command.severity)
     return Outcome(state.revision + 1, changed=True)
@@ -40,5 +45,9 @@ def report_link_alarm(state: State, command: ReportLinkAlarm) -> Outcome:
 def forget_alarms_of(state: State, node_id: str) -> None:
     """Clears all alarms that a node reported; called when the node is removed from the cluster."""
     for name in [name for name, alarm in state.link_alarms.items() if alarm.node_id == node_id]:
-        del state.link_alarms[name]
-        state.emit(EventType.LINK_ALARM_CLEARED, name, 0, AlarmSeverity.CLEARED)
+        _clear(state, name)
+
+
+def _clear(state: State, name: str) -> None:
+    alarm = state.link_alarms.pop(name)
+    state.emit(EventType.LINK_ALARM_CLEARED, name, 0, AlarmSeverity.CLEARED, alarm.suspect_ms)

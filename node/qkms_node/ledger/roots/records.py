@@ -189,6 +189,7 @@ class LinkAlarmRecord(Record, frozen=True):
     """An active alarm that node `node_id` reported for its link to `peer_node_id`.
 
     `baseline`: the link's usual QBER, for the node after a loss of its data. From cluster version 13.
+    `suspect_ms`: keys that were distilled from this time on are suspect. From cluster version 14.
     """
 
     node_id: str
@@ -198,6 +199,7 @@ class LinkAlarmRecord(Record, frozen=True):
     raise_ms: int
     change_ms: int
     baseline: float | UnsetType = UNSET
+    suspect_ms: int | UnsetType = UNSET
 
 
 def alarm_name(node_id: str, peer_node_id: str, kind: AlarmKind) -> str:

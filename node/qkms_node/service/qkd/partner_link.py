@@ -127,5 +127,9 @@ class PartnerLink:
                 "its version and draw again"
             )
             return QkmsError("TICKET_REJECTED", problem + advice, link_error=error.code)
+        if qkd_key_id and error.code == "KEY_SUSPECT" and self.links.view(self.peer).refusal is None:
+            problem = f"key {qkd_key_id} dates from an earlier alarm on the link to {self.peer}"
+            advice = "let the partner abort its version, and draw the next one here, which passes over such keys"
+            return QkmsError("LINK_UNUSABLE", f"nothing was staged: {problem}; {advice}", link_error=error.code)
         message = f"nothing was staged, because the link to {self.peer} is unusable: {error.message}"
         return QkmsError("LINK_UNUSABLE", message, link_error=error.code)

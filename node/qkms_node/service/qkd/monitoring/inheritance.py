@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection
 from qkms.access_patterns import PARTNERS
 from qkms_node.ledger.members.succession import find_predecessor
 from qkms_node.ledger.records import EventType
-from qkms_node.ledger.roots.records import AlarmKind, AlarmSeverity, alarm_name
+from qkms_node.ledger.roots.records import AlarmKind, AlarmSeverity, LinkAlarmRecord, alarm_name
 from qkms_node.ledger.state import State
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger.store import LedgerStore
@@ -62,18 +62,28 @@ def list_past_alarms(state: State, node_id: str, peers: Collection[str]) -> dict
         for owner in (everybody if peer.startswith(PARTNERS) else own)
         for kind in IMMEDIATE
     }
-    former = (alarm for each in state.former_members.values() for alarm in each.alarms or ())
+    removals = {each.revision for each in state.former_members.values()}
     found = defaultdict(list)
-    for alarm in (*former, *state.link_alarms.values()):
-        if alarm_name(alarm.node_id, alarm.peer_node_id, alarm.kind) in names:
-            past = PastAlarm(alarm.kind, alarm.severity, alarm.raise_ms / 1000, baseline=alarm.baseline or None)
-            found[alarm.peer_node_id].append(past)
     worst: dict[str, int] = {}
+    recovered_ms: dict[tuple[str, AlarmKind], int] = {}
     for event in (event for event in state.events if event.name in names):
         if event.type is EventType.LINK_ALARM_RAISED:
             worst[event.name] = max(event.state, worst.get(event.name, 0))
-        else:
-            peer, kind = names[event.name]
-            severity = AlarmSeverity(worst.pop(event.name, AlarmSeverity.CRITICAL))
-            found[peer].append(PastAlarm(kind, severity, 0.0, clear_s=event.time_ms / 1000))
+            continue
+        peer, kind = names[event.name]
+        severity = AlarmSeverity(worst.pop(event.name, AlarmSeverity.CRITICAL))
+        suspect_s = (event.suspect_ms or 0) / 1000
+        found[peer].append(PastAlarm(kind, severity, 0.0, event.time_ms / 1000, suspect_s=suspect_s))
+        if event.revision not in removals:  # a removal clears the member's alarms, whatever the link does
+            recovered_ms[peer, kind] = event.time_ms
+    former = (alarm for each in state.former_members.values() for alarm in each.alarms or ())
+    unresolved = (each for each in former if recovered_ms.get((each.peer_node_id, each.kind), 0) <= each.change_ms)
+    for alarm in (*unresolved, *state.link_alarms.values()):
+        if alarm_name(alarm.node_id, alarm.peer_node_id, alarm.kind) in names:
+            found[alarm.peer_node_id].append(_convert(alarm))
     return found
+
+
+def _convert(alarm: LinkAlarmRecord) -> PastAlarm:
+    suspect_s = (alarm.suspect_ms or 0) / 1000
+    return PastAlarm(alarm.kind, alarm.severity, alarm.raise_ms / 1000, None, alarm.baseline or None, suspect_s)

@@ -46,6 +46,8 @@ class PastAlarm(NamedTuple):
     raise_s: float
     clear_s: float | None = None
     baseline: float | None = None
+    suspect_s: float = 0.0
+    """When its suspect period began. If that is unknown, every older key is suspect."""
 
 
 class LinkView:
@@ -86,6 +88,11 @@ class LinkView:
     def refusal(self) -> Alarm | None:
         """The alarm that forbids using keys of this link; None: keys may be used."""
         return next((alarm for alarm in self.raised if self._refuses(alarm)), None)
+
+    @property
+    def suspect_since_s(self) -> float | None:
+        """The start of the ongoing suspect period, if there is one."""
+        return next((each.since_s for each in self._suspicions if each.until_s is None), None)
 
     @property
     def is_down(self) -> bool:
@@ -145,12 +152,10 @@ class LinkView:
         return steps
 
     def inherit(self, past: PastAlarm, time_s: float) -> list[Alarm]:
-        """Takes over an alarm; returns the change. The last normal sample is lost, so any older key is suspect."""
+        """Takes over an alarm and its suspect period; returns the change."""
+        if self._refuses(past):
+            self._add_suspicion(Suspicion(past.suspect_s, past.clear_s))
         if past.clear_s is not None:
-            if self._refuses(past):
-                ended = [each.until_s for each in self._suspicions if each.until_s is not None]
-                ongoing = [each for each in self._suspicions if each.until_s is None]
-                self._suspicions = deque([Suspicion(0.0, max([past.clear_s, *ended])), *ongoing], SUSPICIONS_KEPT)
             return []
         # What the node has learned so far may be the eavesdropper's QBER.
         if past.baseline is not None:
@@ -158,10 +163,17 @@ class LinkView:
         elif past.kind is AlarmKind.QBER_RISE:
             self._baseline = Baseline()
         cause = "it was raised before this node was rebuilt or replaced"
-        steps = self._alarms.adopt(Finding(past.kind, past.severity, cause), past.raise_s)
-        if self._refuses(past):
-            self._suspicions = deque([Suspicion(0.0)], SUSPICIONS_KEPT)
-        return steps
+        return self._alarms.adopt(Finding(past.kind, past.severity, cause), past.raise_s)
+
+    def _add_suspicion(self, new: Suspicion) -> None:
+        """Keeps the periods in order, and joins those that overlap, so that only the last can be ongoing."""
+        joined: list[Suspicion] = []
+        for each in sorted([*self._suspicions, new], key=lambda each: each.since_s):
+            if joined and (each.since_s <= (joined[-1].until_s or inf) or len(joined) == SUSPICIONS_KEPT):
+                last = joined.pop()
+                each = Suspicion(last.since_s, last.until_s and each.until_s and max(last.until_s, each.until_s))
+            joined.append(each)
+        self._suspicions = deque(joined, SUSPICIONS_KEPT)
 
     def use(self, time_s: float, bits: int, *, drawn: bool) -> None:
         """Records a key taken from the store, as master (`drawn`) or as slave."""
