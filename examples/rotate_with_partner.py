@@ -49,8 +49,18 @@ def receive(kms: Client, key: str, partner: str, folder: Path) -> None:
         sys.exit(f"{key}.offer is not a ticket; ask {partner} for it again")
     staging = kms.stage_partner_version(key, partner, ticket=offer)
     version = staging.version
-    if version.state is VersionState.ACTIVE or activate(kms, version, offer):
-        publish(folder / f"{key}.receipt", staging.ticket)
+    receipt = folder / f"{key}.receipt"
+    if read(receipt) == staging.ticket:
+        return
+    if staging.skipped_count:
+        skipped = f"{version.version - staging.skipped_count} to {version.version - 1}"
+        print(f"{key} has skipped the versions {skipped}; ask whether {partner} has used them", file=sys.stderr)
+    if version.state is VersionState.PRE_ACTIVATION:
+        if not activate(kms, version, offer):
+            return
+    elif version.state not in (VersionState.ACTIVE, VersionState.DEACTIVATED):
+        sys.exit(f"{version.name} is {version.state.name} and cannot decrypt; let {partner} abort its version")
+    publish(receipt, staging.ticket)
 
 
 def activate(kms: Client, version: KeyVersion, partners_ticket: str) -> bool:

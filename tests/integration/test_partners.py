@@ -158,6 +158,16 @@ def rotate_from_cron(banks, a, b, traffic):
     assert banks.run("bank-a", send) == banks.run("bank-b", receive) == ""
     assert len(a.list_versions("a-to-b")) == 4
 
+    a.abort_version(a.stage_partner_version("a-to-b", "bank-b").version)
+    script["send"](a, "a-to-b", "bank-b", folder, timedelta())
+    assert "skipped the versions 5 to 5" in banks.run("bank-b", receive)
+    activate(b, "a-to-b", 6)
+    b.disable_version("a-to-b", 6)
+    (folder / "a-to-b.receipt").unlink()
+    with pytest.raises(SystemExit, match="is SUSPENDED"):
+        script["receive"](b, "a-to-b", "bank-a", folder)
+    assert not (folder / "a-to-b.receipt").exists()
+
 
 def test_two_banks_follow_the_page(banks):
     _, links = read_blocks(PAGE, "Name the partner")

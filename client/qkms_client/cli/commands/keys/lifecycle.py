@@ -29,7 +29,9 @@ _MAX_TICKET_BYTES = 1024
 
 def _read_ticket(given: str | None) -> str | None:
     """Returns the content if `given` names a file. A file must hold a whole ticket, so that no secret is sent."""
-    if not given or given.startswith("qkt1:") or not lookup.is_visible(given):
+    if not given or given.startswith("qkt1:"):
+        return given
+    if not (given.startswith(("./", "../", "~/")) or given.endswith(".txt") or lookup.is_visible(given)):
         return given
     try:
         text = (decode_if_text(read_file(Path(given), _MAX_TICKET_BYTES)) or "").strip()
