@@ -18,6 +18,7 @@ from qkms_chaos.simulation.cluster.episodes.operators import keep_unsealed
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client.formats.inventory import take_inventory
 from qkms_node.config.backup import BackupSection
+from qkms_node.service.backups.schedule import TIDY_S
 from qkms_node.service.cluster import failover
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
@@ -41,6 +42,7 @@ async def test_a_copy_of_the_leader_does_no_harm(sim, way):
     host = sim.leader
     await run_copy(begin_episode(sim, host), way)
     assert sim.runtime.reached["a copy runs beside the cluster"]
+    await asyncio.sleep(TIDY_S)  # a node reads a file only when it lists it for the second time
     assert await is_warned(sim, host.name) == (way == "clone")
 
 

@@ -55,6 +55,26 @@ def test_nodes_that_share_a_folder_make_one_backup_and_stand_in_for_each_other(t
     run()
 
 
+def test_retention_waits_after_a_start_and_then_needs_no_further_backup(tmp_path, monkeypatch):
+    monkeypatch.setattr("qkms_node.service.backups.schedule.CLONE_WAIT_S", 30)
+    monkeypatch.setattr("qkms_node.service.backups.schedule.POLL_S", 5)
+    section = BackupSection(dir=tmp_path, keep=1)
+
+    @simulated(configure=lambda config: replace(config, backup=section), policy="pqc_only", nodes=1)
+    async def run(sim):
+        shares = await sim.operator.init_recovery(3, 2)
+        await asyncio.sleep(5)
+        sim.leader.lose_power()
+        await asyncio.sleep(15)
+        await sim.operator.init_recovery(3, 2, replace=shares.set_id)
+        await asyncio.sleep(20)
+        _, new = read_backups(tmp_path)
+        await asyncio.sleep(20)
+        assert read_backups(tmp_path) == [new]
+
+    run()
+
+
 def test_each_node_fills_its_own_folder_and_a_witness_knows_the_age(tmp_path):
     @simulated(configure=schedule(lambda name: tmp_path / name), sites=Sites.parse("a:1 b:2 w:3!", links="a-b"))
     async def run(sim):

@@ -51,6 +51,7 @@ class BackupSite:
             monkeypatch.setattr(module, name, 0.02)
         monkeypatch.setattr(continuous, "PERIOD_S", 0.02)
         monkeypatch.setattr(schedule, "GRACE_MS", 300)
+        monkeypatch.setattr(schedule, "CLONE_WAIT_S", 0)
         monkeypatch.setattr(schedule, "TIDY_S", 3600)
         monkeypatch.setattr(segment_folder, "FRESH_S", 0)
 

@@ -9,11 +9,12 @@ import hashlib
 import secrets
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from itertools import dropwhile
 from pathlib import Path
 
 import structlog
 
-from qkms.branches import ID_BYTES, Branch, Place, list_branches
+from qkms.branches import ID_BYTES, Branch, Mark, Place, list_branches
 from qkms.findings import Report
 from qkms_node.errors import QkmsError
 from qkms_node.ledger.commands import MarkBranch
@@ -73,6 +74,16 @@ class Branching:
     def list_others(self) -> list[Branch]:
         """Returns the other branches that the last survey found."""
         return list_branches([place for _, place in self._list_foreign().values()])
+
+    def list_marks_since_start(self) -> tuple[Mark, ...] | None:
+        """Returns this start's mark and the later ones; None if the cluster version has no marks.
+
+        If this node is a clone, a file with none of them may be production's.
+        """
+        with self._store.view() as state:
+            if not _has_marks(state):
+                return None
+            return tuple(dropwhile(lambda mark: mark.id != self._start.mark_id, read_branch(state).marks))
 
     def list_warnings(self) -> Iterator[Report]:
         """Yields the finding for this node's status, if there is another branch."""

@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 
+from qkms.branches import MAX_STARTS, Branch
 from qkms_node.service.backups.folder import Stored
 
 MAX_EXTRA = 8
@@ -21,3 +22,14 @@ def list_expired(
             yield each
         else:
             kept[each.is_extra] += is_intact(each)
+
+
+def list_overdue(backups: Sequence[Stored], branch: Branch, before_ms: int) -> list[Stored]:
+    """Returns the backups from before a time after which nodes have started at least MAX_STARTS times.
+
+    Retention among these does not wait, because a node that keeps restarting would never finish its wait.
+    """
+    starts = [mark for mark in branch.marks if not mark.is_fork]
+    if len(starts) < MAX_STARTS:
+        return []
+    return [each for each in backups if each.create_ms < before_ms and each.revision < starts[0].revision]

@@ -7,6 +7,7 @@ due when a later history or a clone's branch appears in the folder: it shows a r
 """
 
 import asyncio
+import math
 import threading
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import suppress
@@ -15,7 +16,7 @@ from typing import Any
 
 import structlog
 
-from qkms.branches import Place
+from qkms.branches import Mark, Place
 from qkms_node.config.backup import BackupSection
 from qkms_node.config.node import Config
 from qkms_node.errors import QkmsError
@@ -24,7 +25,7 @@ from qkms_node.service.backups.audit_copy import AuditCopy
 from qkms_node.service.backups.branching import Branching
 from qkms_node.service.backups.continuous import ContinuousBackup
 from qkms_node.service.backups.folder import BackupFolder, Stored
-from qkms_node.service.backups.retention import list_expired
+from qkms_node.service.backups.retention import list_expired, list_overdue
 from qkms_node.service.backups.segment_folder import SegmentFolder
 from qkms_node.service.backups.series import Lineage, Series, list_own_series, read_lineage, read_series
 from qkms_node.service.cluster.backup import NO_RECOVERY_KEY, Backup, Capture
@@ -50,6 +51,9 @@ GAP_PAUSE_S = 10.0
 CLOCK_SKEW_MS = 300_000
 TIDY_S = 10.0
 """How often small files are joined."""
+CLONE_WAIT_S = 600.0
+"""A node that has started may be a clone, and an idle production shows itself only after it has seen the clone's
+files. So the files from before a start stay for this long after the node's first backup."""
 _FLUSH_POLL_S = 0.02
 
 
@@ -87,6 +91,10 @@ class BackupSchedule:
             self._segments, self.branching, store, roots, backup, self.interval_ms / 1000, clock_s
         )
         self._clock_s = clock_s
+        self._start_s = clock_s()
+        self._wait_end_s = math.inf
+        self._postponed: Stored | None = None
+        """The backup whose retention must be repeated after CLONE_WAIT_S."""
         self._last_extra: tuple[Lineage | None, float] = None, 0.0
         self._unreported: Capture | None = None
         self._delayed_ms = 0
@@ -137,7 +145,8 @@ class BackupSchedule:
                     self._rival = newest
                     self._store.wake()
                 await self.branching.survey(with_new_files=False)
-                is_forked = bool(self.branching.list_others())
+                may_be_clone = self._clock_s() - self._start_s < CLONE_WAIT_S
+                is_forked = may_be_clone or bool(self.branching.list_others())
                 for files in (self._segments, self._audit):
                     await run_detached(partial(files.compact, own, self._clock_s(), is_forked=is_forked))
             except QkmsError as error:  # only the quorum knows whose files these are
@@ -178,6 +187,8 @@ class BackupSchedule:
         if self._unreported is not None and await self._backup.report(self._principal, self._unreported):
             self._unreported = None
         if (left_s := min(await self._find_time_left(series))) > 0:
+            if self._postponed is not None and self._clock_s() >= self._wait_end_s:
+                await self._apply_retention(self._postponed)
             return min(left_s, POLL_S)
         await asyncio.sleep(self._find_rank() * STAGGER_S)
         await self._freshness.ensure(LINEARIZABLE)
@@ -194,15 +205,22 @@ class BackupSchedule:
         rival = self._rival
         made = await self._make(is_extra=regular_s > 0)
         self._outlived = rival
+        self._wait_end_s = min(self._wait_end_s, self._clock_s() + CLONE_WAIT_S)
+        await self._apply_retention(made)
+        return 0
+
+    async def _apply_retention(self, made: Stored) -> None:
+        is_waiting = self._clock_s() < self._wait_end_s
+        self._postponed = made if is_waiting else None
         try:
             await self.branching.survey(with_new_files=True)
-            await run_detached(self._delete_old, made)
+            marks = self.branching.list_marks_since_start() if is_waiting else None
+            await run_detached(self._delete_old, made, marks)
         except OSError as error:
             self._undeleted = f"old backups are not deleted: {error.filename}: {error.strerror}"
             log.error("backup.failed", reason=self._undeleted)
         else:
             self._undeleted = ""
-        return 0
 
     async def _explain_emptied(self) -> str:
         with self._store.view() as state:
@@ -268,33 +286,42 @@ class BackupSchedule:
             self._last_extra = made.lineage, self._clock_s()
         return made
 
-    def _delete_old(self, made: Stored) -> None:
-        """Deletes old backups, and the segments and audit records before the oldest that stays. Blocks."""
+    def _delete_old(self, made: Stored, marks: tuple[Mark, ...] | None) -> None:
+        """Deletes old backups, and the segments and audit records before the oldest that stays. Blocks.
+
+        If `marks` are given, a file must have one of them, or else be overdue.
+        """
         with self._store.view() as state:
             own = list_own_series(state)
         branch = self.branching.own
         others = self.branching.list_others()
 
-        def may_delete(place: Place) -> bool:
+        def is_unshared(place: Place) -> bool:
             return branch.has(place) and not any(other.has(place) for other in others)
 
-        def is_own(each: Stored) -> bool:
-            return each.lineage.series in own and branch.has(each.place)
+        def is_since_start(place: Place) -> bool:
+            return is_unshared(place) and any(mark.id == each.id for mark in marks or () for each in place.marks)
 
-        backups = [each for each in self._folder.list_backups() if is_own(each)]
-        expired = list(list_expired(backups, made, self._section.keep, self._folder.is_intact))
-        for each in expired:
-            if may_delete(each.place):
-                self._folder.delete(each)
-                log.info("backup.deleted", file=str(each.path))
-        self._folder.delete_abandoned()
-        # A backup that cannot be read now may be the oldest, and still needs its segments.
-        backups = [
-            each for each in self._folder.list_backups(is_strict=True) if is_own(each) and each not in expired
-        ]
-        if backups:
-            self._segments.delete_before(min(backups), own, may_delete)
-            self._audit.delete_before(min(backups).revision, own, may_delete)
+        def list_own(*, is_strict: bool) -> list[Stored]:
+            listed = self._folder.list_backups(is_strict=is_strict)
+            return [each for each in listed if each.lineage.series in own and branch.has(each.place)]
+
+        def delete(backups: list[Stored], may_delete: Callable[[Place], bool]) -> None:
+            expired = list(list_expired(backups, made, self._section.keep, self._folder.is_intact))
+            for each in expired:
+                if may_delete(each.place):
+                    self._folder.delete(each)
+                    log.info("backup.deleted", file=str(each.path))
+            self._folder.delete_abandoned()
+            # A backup that cannot be read now may be the oldest, and still needs its segments.
+            if kept := [each for each in list_own(is_strict=True) if each not in expired]:
+                self._segments.delete_before(min(kept), own, may_delete)
+                self._audit.delete_before(min(kept).revision, own, may_delete)
+
+        delete(list_own(is_strict=False), is_unshared if marks is None else is_since_start)
+        before_ms = self._now_ms() - round(CLONE_WAIT_S * 1000)
+        if marks is not None and (overdue := list_overdue(list_own(is_strict=False), branch, before_ms)):
+            delete(overdue, is_unshared)
 
     async def _pause(self, series: Series, news: object, seconds: float) -> None:
         await self._store.wait_for(

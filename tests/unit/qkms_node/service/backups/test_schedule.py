@@ -13,11 +13,13 @@ import pytest
 
 from backup_site import BackupSite, until
 from qkms.audit import MUTATIONS_GENESIS, Head, check_chain, fields_of, number_of
+from qkms.branches import MAX_STARTS
 from qkms.fs.parts import parse_part
 from qkms.pki.backup_signature import locate_signature
 from qkms_client import AuditChain
 from qkms_client.formats.backup_file import open_backup, read_info, verify
-from qkms_node.service.backups import folder
+from qkms_node.ledger.commands import MarkBranch
+from qkms_node.service.backups import folder, schedule
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -232,3 +234,21 @@ async def test_the_audit_copy_reaches_back_to_the_oldest_backup_only(site):
     revisions = [fields_of(line)["revision"] for line in read_audit(site)]
     assert 1 < revisions[0] <= read(site.list()[0]).revision + 1
     assert revisions == list(range(revisions[0], revisions[-1] + 1))
+
+
+async def test_files_from_before_a_start_stay_unless_restarts_keep_retention_waiting(site, monkeypatch):
+    async with site.run() as kms:
+        await site.start()
+        await kms.create_key("payments")
+        await site.wait_for_backup(site.pass_interval)
+        await site.wait_until_written()
+        ledger = site.node.ledger()
+    before = {*site.list(), *site.list_segments(), *site.list_audit()}
+    monkeypatch.setattr(schedule, "CLONE_WAIT_S", 1800)
+    async with site.run(ledger=ledger, keep=1):
+        first = await site.wait_for_backup(site.pass_interval)
+        assert before < set(site.folder.rglob("*"))
+        for number in range(MAX_STARTS):
+            await site.node.node.base.proposer.execute(MarkBranch(bytes([number]) * 6, is_fork=False, since_ms=0))
+        second = await site.wait_for_backup(site.pass_interval)
+        assert site.list() == [first, second]
