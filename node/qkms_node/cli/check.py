@@ -35,7 +35,7 @@ from qkms.tls.psk import read_psks
 from qkms_node.access.rule_warnings import check_configured
 from qkms_node.cli.mount_checks import find_folder_warnings, find_unit_warnings
 from qkms_node.cli.options import BAD_INPUT, NodeCommand, config_errors, config_option, open_layout, read_config
-from qkms_node.cli.start_checks import find_start_errors, find_start_warnings
+from qkms_node.cli.start_checks import find_lost_edit, find_start_errors, find_start_warnings
 from qkms_node.cli.unit import become_owner
 from qkms_node.config.disk_secrets import check_secret_files
 from qkms_node.config.encryptor_checks import find_idle_patterns
@@ -83,7 +83,7 @@ def command(config_file: Path | None) -> None:
         print(f"qkms-node: {path}: {problem}", file=sys.stderr)
     if problems:
         sys.exit(BAD_INPUT)
-    for warning in (*warnings(config, placed), *find_unit_warnings(config, layout.home)):
+    for warning in (*find_lost_edit(layout), *warnings(config, placed), *find_unit_warnings(config, layout.home)):
         print(f"qkms-node: {path}: warning: {warning}", file=sys.stderr)
     print(f"{path}: valid; node {config.node.id} of cluster {config.cluster.id}")
     if sites := describe_layout(config):

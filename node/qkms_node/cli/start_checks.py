@@ -10,12 +10,13 @@ from qkms.fs.permissions import describe_exposure
 from qkms.fs.redaction import describe_secret_file
 from qkms_node.cli.foreign_files import find_foreign_files
 from qkms_node.config.fields import ConfigError
+from qkms_node.config.layout import Layout, locate_record
 from qkms_node.config.node import Config
 from qkms_node.service.cluster.bootstrap_mark import DataMissing, require_data
 from qkms_node.service.cluster.member_file import load_members
 from qkms_node.service.root_store.roots import FILE_NAME as ROOT_STORE
-from qkms_node.service.root_store.seals.keyfile import KeyFileSeal
 from qkms_node.service.root_store.seals.seal import SealError
+from qkms_node.setup.reseal import is_wrong_key
 from qkms_node.telemetry.traces import TracingUnavailable, require_tracing
 
 
@@ -52,12 +53,32 @@ def find_start_warnings(config: Config) -> Iterator[str]:
         )
 
 
+def find_lost_edit(layout: Layout) -> Iterator[str]:
+    """Yields a warning if an edited file has replaced the link to the configuration, as after `sed -i`."""
+    link = layout.link
+    record = locate_record(link)
+    # Releases up to 0.5.0 leave a copy in place of the link, and write no record.
+    if not lookup.is_visible(record) or lookup.is_symlink(link) or not lookup.is_file(link):
+        return
+    originals = [record, layout.config_file] if layout.secrets else [record]
+    if link.read_bytes() not in map(lookup.read_optional, originals):
+        source = layout.config_file if layout.secrets else "the folder of --secrets"
+        yield (
+            f"{link} is an edited file instead of a link, and the next start with --secrets discards it; "
+            f"make your changes in {source}"
+        )
+
+
 def _seal_errors(config: Config) -> Iterator[str]:
     seal = config.seal
     if seal.mode == "keyfile" and seal.key_file is not None:
         try:
             if lookup.exists(seal.key_file):
-                KeyFileSeal(seal.key_file, config.cluster.id, config.node.id).wipe()
+                if is_wrong_key(config, seal.key_file):
+                    yield (
+                        f"seal.key_file: {seal.key_file} does not open {config.node.data_dir / ROOT_STORE}; "
+                        "restore the key file with which this node last ran"
+                    )
             elif lookup.exists(config.node.data_dir / ROOT_STORE, follow_symlinks=False):
                 yield f"seal.key_file: {seal.key_file} is missing, but the root store needs it; restore the file"
             elif problem := _explain_unwritable(seal.key_file.parent):

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+from qkms.fs import lookup
 from qkms.fs.atomic import replace_durably
 from qkms_node.config.node import Config
 from qkms_node.service.audit import anchoring, audit_key
@@ -37,6 +38,16 @@ def reseal(config: Config, old_key: Path, new_key: Path) -> bool:
         move(store, roots.replace_envelope_key)
         move(config.node.data_dir / anchoring.FOLDER / audit_key.FILE_NAME, bytes)
     return True
+
+
+def is_wrong_key(config: Config, key: Path) -> bool:
+    """Whether this user sees a root store that an existing key file does not open. Raises SealError, OSError."""
+    seal = KeyFileSeal(key, config.cluster.id, config.node.id)
+    store = config.node.data_dir / roots.FILE_NAME
+    try:
+        return lookup.is_visible(store) and not _opens(seal, store)
+    finally:
+        seal.wipe()
 
 
 def _opens(seal: KeyFileSeal, path: Path) -> bool:

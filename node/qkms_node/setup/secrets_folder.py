@@ -39,7 +39,7 @@ from qkms_node.config.node import Config, decode, load
 from qkms_node.consensus.journal.newcomer import is_new
 from qkms_node.service.cluster.bootstrap_mark import demand_permit
 from qkms_node.service.root_store.seals.seal import SealError
-from qkms_node.setup.reseal import reseal
+from qkms_node.setup.reseal import is_wrong_key, reseal
 
 log = structlog.get_logger(__name__)
 
@@ -86,6 +86,10 @@ class SecretsFolder:
         kept = {path for path in self._list_guarded() if self._differs(path)} | {tls.certificate}
         if self._offers_identity():
             kept -= {tls.ca, tls.certificate, tls.private_key}
+        key = self._config.seal.key_file
+        with suppress(SealError):  # the check of the seal reports it
+            if key is not None and self._has_other_seal_key() and is_wrong_key(self._config, key):
+                kept.remove(key)  # a start may have crashed after it moved the store to the supplied key
 
         def relocate(path: Path) -> Path:
             is_pending = self._is_supplied(path) and path not in kept and not self._is_linked(path)

@@ -16,6 +16,8 @@ from qkms_node.cli import mount_checks
 from qkms_node.cli.main import main
 from qkms_node.config import layout
 from qkms_node.config.node import load
+from qkms_node.service.root_store.roots import RootStore
+from qkms_node.service.root_store.seals.factory import SealFactory
 from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
 from qkms_node.setup.enrol_section import add_enrol_section
 from qkms_node.setup.secrets_folder import SecretsFolder
@@ -175,3 +177,33 @@ def test_a_mount_that_hangs_does_not_stop_the_check(node, monkeypatch):
     monkeypatch.setattr(mount_checks, "PATIENCE_S", 0.01)
     assert "backup.dir: /hanging has not responded" in node.run("check", 0)
     ended.set()
+
+
+def test_a_seal_key_must_open_the_root_store(node):
+    config = load(node.home / "node.toml")
+    config.node.data_dir.mkdir(exist_ok=True)
+    RootStore(config.node.data_dir, SealFactory(config.seal, "example", "node-1"), "example", "node-1")
+    node.run("check", 0)
+    right = (node.secrets / "seal.key").read_bytes()
+    wrong = os.urandom(32)
+    (node.secrets / "seal.key").write_bytes(wrong)
+    assert "seal.key does not open" in node.run("check", 2)
+    for own, supplied in ((right, wrong), (wrong, right)):  # before and during the move to a supplied key
+        (node.home / "seal.key").unlink()
+        write_durably(node.home / "seal.key", own)
+        (node.secrets / "seal.key").write_bytes(supplied)
+        node.run("check", 0)
+
+
+@everywhere
+def test_an_edit_that_replaced_the_link_gets_a_warning(node):
+    link = node.home / "node.toml"
+    check = f"check --config {link}"
+    text = link.read_text()
+    link.unlink()
+    link.write_text(text)
+    assert "discards it" not in run(check, 0)
+    link.write_text(f"{text}# edited")
+    assert "discards it" in run(check, 0)
+    layout.locate_record(link).unlink()  # release 0.5.0 writes none
+    assert "discards it" not in run(check, 0)
