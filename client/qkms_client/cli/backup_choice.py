@@ -13,7 +13,7 @@ from qkms.fs.segment_files import FOLDER
 from qkms.pki.backup_signature import locate_signature
 from qkms_client.cli.output import warn
 from qkms_client.formats.inventory import Inventory, Reach, StoredHistory, read_named_revision, take_inventory
-from qkms_client.formats.segments import format_time
+from qkms_client.formats.segments import format_time, reject_broken_link
 
 _ADVICE = "name the backup to restore"
 _BRANCH_ADVICE = "choose one with --branch"
@@ -47,8 +47,10 @@ def choose_backup(folder: Path, before: datetime | None, branch: str = "") -> Pa
         if best is None or revision is None or revision > best.revision:
             older = next((each for each in reversed(saved) if each.reaches), None)
             way = f"copy it again, or name the best other one: {_describe(older)}" if older else "copy it again"
-            raise click.UsageError(f"{path} cannot be read: {problem}; {advise_access(problem) or way}")
-        warn(f"{path} is passed over, because another backup and its segments reach as far: {problem}")
+            raise click.UsageError(f"{path} cannot be read: {problem}; {way}")
+        is_earlier = revision < history.id  # revisions begin at the id of their history
+        why = "it is of an earlier history" if is_earlier else "another backup and its segments reach as far"
+        warn(f"{path} is passed over, because {why}: {problem}")
     assert best is not None
     for warning in _list_warnings(inventory, history, best, before):
         warn(warning)
@@ -113,20 +115,24 @@ def advise_access(problem: str) -> str:
     return advice if os.strerror(errno.EACCES) in problem else ""
 
 
-def _list_beside(backup: Path, name: str) -> list[Path]:
-    """A backup may be named through a symbolic link."""
-    return [backup.parent / name, Path(os.path.realpath(backup)).parent / name]
+def _list_beside(backup: Path, name: str) -> Iterator[Path]:
+    """A backup may be named through a symbolic link. Raises BackupInvalid."""
+    for folder in (backup.parent / name, Path(os.path.realpath(backup)).parent / name):
+        reject_broken_link(folder)
+        yield folder
 
 
 def _read_folder(folder: Path, before: datetime | None, option: str) -> tuple[Inventory, list[StoredHistory]]:
     """Also returns the histories that have keys and a backup; there is at least one."""
     inventory = take_inventory(folder, before)
+    if problem := inventory.describe_read_error():
+        raise click.UsageError(problem)
     if len(clusters := sorted({each.cluster_id for each in inventory.histories if each.backups})) > 1:
         raise click.UsageError(f"{folder} has backups of {' and '.join(clusters)}; {_ADVICE}")
     if saved := [each for each in inventory.histories if each.has_keys and (each.reaches or each.damaged)]:
         return inventory, saved
     for path, problem in inventory.unreadable.items():
-        raise click.UsageError(f"{path} cannot be read: {problem}; {advise_access(problem) or _ADVICE}")
+        raise click.UsageError(f"{path} cannot be read: {problem}; {_ADVICE}")
     when = f" from before {option}" if before else ""
     raise click.UsageError(f"{folder} has no file *.backup with keys{when}; {_ADVICE}")
 

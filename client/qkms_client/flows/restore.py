@@ -135,9 +135,9 @@ class Restoring:
         self._compared = pb.ComparedState(number=self._compared.number + 1 if self._compared else 1)
         self._segment_parts = 0
 
-    def compare(self, options: pb.RestoreOptions | None, is_clone: bool) -> Flow[None]:
+    def compare(self, options: pb.RestoreOptions | None, is_clone: bool, branch: str) -> Flow[None]:
         """Lets the node compare that state with the restored one. A recovery has no options."""
-        step = pb.ComparedState(is_complete=True, is_clone=is_clone, options=options)
+        step = pb.ComparedState(is_complete=True, is_clone=is_clone, options=options, branch=branch)
         yield from self._prepare(pb.PrepareRestoreRequest(compared=step))
 
     def plan(self, options: pb.RestoreOptions) -> Flow[RestoreReport]:

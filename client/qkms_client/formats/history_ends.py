@@ -74,6 +74,8 @@ def survey_folders(
     histories: list[StoredHistory] = []
     for folder in dict.fromkeys(Path(each).resolve() for each in folders):
         inventory = take_inventory(folder)
+        if problem := inventory.describe_read_error():
+            raise BackupInvalid(problem)
         histories += (each for each in inventory.histories if each.cluster_id == backup.info.cluster_id)
         survey.warnings += (f"{path} is not compared: {why}" for path, why in inventory.unreadable.items())
     for start, parent in _list_forks(backup.history_start, histories):
@@ -128,7 +130,7 @@ def _open_end(
             problem = problem or f"{stored.path}: {error.message}"
         except OSError as error:
             raise BackupInvalid(f"{stored.path} cannot be read: {error.strerror}; try again") from None
-    return problem or "the folder has no backup of it"
+    return problem or "the folder has no intact backup of it"
 
 
 def _list_forks(

@@ -28,7 +28,13 @@ from qkms_client.formats.backup_file import (
     read_place,
     read_position,
 )
-from qkms_client.formats.segments import SegmentChain, convert_time, format_time, list_segments
+from qkms_client.formats.segments import (
+    SegmentChain,
+    convert_time,
+    describe_unreadable,
+    format_time,
+    list_segments,
+)
 from qkms_client.types.history import History
 from qkms_client.types.roots import BackupInfo
 
@@ -101,10 +107,23 @@ class StoredHistory:
 
 @dataclass(frozen=True)
 class Inventory:
-    """`histories`: oldest first. `unreadable`: the files `*.backup` without a header, each with its problem."""
+    """`histories`: oldest first. `unreadable`: the files `*.backup` without a header, each with its problem.
+
+    `read_errors` has the backups and signatures that the system failed to read. They may well be intact.
+    """
 
     histories: Sequence[StoredHistory]
     unreadable: dict[Path, str]
+    read_errors: dict[Path, OSError] = field(default_factory=dict)
+
+    def describe_read_error(self) -> str:
+        """Says why a restore or recovery must stop, and how to go on; empty if every file could be read."""
+        for path, error in self.read_errors.items():
+            return (
+                f"{describe_unreadable(error, path)}. To go on without the keys and withdrawals that only this "
+                "backup may have, move it out of the folder, or use a copy of the folder without it"
+            )
+        return ""
 
     def list_current(self, cluster_id: str) -> list[StoredHistory]:
         """Returns each branch of the newest history with a backup, after those that went on when it had begun."""
@@ -130,7 +149,8 @@ def take_inventory(folder: Path, before: datetime | None = None) -> Inventory:
     """Reads a folder, as far as a restore to just `before` a time would. Raises BackupInvalid."""
     inventory = _list_histories(folder, folder / FOLDER)
     for history in inventory.histories:
-        history.reaches = sorted(_follow_newest(history, folder / FOLDER, before), key=_rank, reverse=True)
+        reaches = _follow_newest(history, folder / FOLDER, before, inventory.read_errors)
+        history.reaches = sorted(reaches, key=_rank, reverse=True)
     return inventory
 
 
@@ -165,6 +185,7 @@ def _list_histories(
     backups: defaultdict[tuple[int, str], list[StoredBackup]] = defaultdict(list)
     segments: defaultdict[tuple[int, str], list[Segment]] = defaultdict(list)
     unreadable = {}
+    read_errors: dict[Path, OSError] = {}
     try:
         paths = lookup.list_folder(folder, "*.backup")
     except OSError as error:
@@ -174,6 +195,7 @@ def _list_histories(
             backup = _read_backup(path)
         except (OSError, BackupInvalid) as error:
             unreadable[path] = error.message if isinstance(error, BackupInvalid) else error.strerror or str(error)
+            _note_read_error(read_errors, path, error)
         else:
             backups[backup.info.history, backup.info.cluster_id].append(backup)
     for segment in list_segments(segment_folder):
@@ -183,7 +205,13 @@ def _list_histories(
         history_id, cluster_id = key
         outside = (elsewhere or {}).get((cluster_id, history_id))
         histories += _split(folder, history_id, cluster_id, backups[key], segments[key], outside)
-    return Inventory(histories, unreadable)
+    return Inventory(histories, unreadable, read_errors)
+
+
+def _note_read_error(read_errors: dict[Path, OSError], path: Path, error: Exception) -> None:
+    """Leaves out damage, a folder with the name of a backup, and a file that retention has just deleted."""
+    if isinstance(error, OSError) and not isinstance(error, FileNotFoundError | IsADirectoryError):
+        read_errors[path] = error
 
 
 def read_named_revision(path: Path) -> int | None:
@@ -260,7 +288,9 @@ def _summarize(
     return StoredHistory(cluster_id, history_id, first_time, max(times), revision, has_keys, backups)
 
 
-def _follow_newest(history: StoredHistory, segments: Path, before: datetime | None) -> Iterator[Reach]:
+def _follow_newest(
+    history: StoredHistory, segments: Path, before: datetime | None, read_errors: dict[Path, OSError]
+) -> Iterator[Reach]:
     """Follows the newest backup of each kind. None reaches beyond a later, intact one to the recovery key."""
     kinds = set()
     # A clock may have been wrong, so the revision decides.
@@ -271,6 +301,7 @@ def _follow_newest(history: StoredHistory, segments: Path, before: datetime | No
             kind = is_signed, is_continued = _verify(backup.path), bool(backup.info.recovery_set_id)
         except (OSError, BackupRejected) as error:
             history.damaged[backup] = str(error)
+            _note_read_error(read_errors, backup.path, error)
             continue
         if kind not in kinds:
             kinds.add(kind)

@@ -13,6 +13,7 @@ from qkms.branches import Branch
 from qkms.crypto.backup import unwrap_file_key
 from qkms.crypto.recovery import RecoveryKey
 from qkms.errors import BackupRejected, CryptoError
+from qkms.fs import lookup
 from qkms.fs.places import place_segment
 from qkms.fs.segment_files import Segment, StoredFrame, list_paths, read_segment, scan_segment
 from qkms.positions import Position
@@ -153,6 +154,7 @@ class SegmentChain:
 
 def list_segments(folder: Path) -> list[Segment]:
     """Returns the files whose header and at least one frame can be read. Raises BackupInvalid."""
+    reject_broken_link(folder)
     found = []
     try:
         for path in list_paths(folder):
@@ -163,12 +165,29 @@ def list_segments(folder: Path) -> list[Segment]:
     return list(filter(None, found))
 
 
+def reject_broken_link(folder: Path) -> None:
+    """Raises BackupInvalid for a link that leads to no folder, since its files may be on an unmounted disk."""
+    try:
+        if lookup.is_symlink(folder) and not lookup.is_dir(folder):
+            raise BackupInvalid(
+                f"{folder} is a link to {folder.readlink()}, where there is no folder; mount or copy that folder. "
+                "To go on without the later changes in it, remove the link"
+            )
+    except OSError as error:
+        raise _build_unreadable(error, folder) from None
+
+
 def _build_unreadable(error: OSError, path: Path) -> BackupInvalid:
     """Passing over a segment could lose keys."""
+    return BackupInvalid(describe_unreadable(error, path))
+
+
+def describe_unreadable(error: OSError, path: Path) -> str:
+    """Says which file the system failed to read, and what to do."""
     advice = "make it readable"
     if isinstance(error, PermissionError):
         advice = "run this as the node's user (sudo -u qkms), or on a copy of the folder that you can read"
-    return BackupInvalid(f"{error.filename or path} cannot be read: {error.strerror or error}; {advice}")
+    return f"{error.filename or path} cannot be read: {error.strerror or error}; {advice}"
 
 
 def convert_time(time_ms: int) -> datetime:

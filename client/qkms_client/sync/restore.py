@@ -250,7 +250,7 @@ class RestoreCalls(Runner):
             chain = self._compute(SegmentChain, folder, info, restoring.position, None, end.history.branch)
             if info.recovery_set_id:
                 self._run(restoring.merge(chain, join_share_texts(shares)))
-            self._run(restoring.compare(options, end.is_clone))
+            self._run(restoring.compare(options, end.is_clone, end.history.branch_id))
         except BackupNotAccepted as error:
             return f"{end.path}: {error.message.removesuffix('; nothing has changed')}"
         except (FileNotFoundError, PermissionError) as error:

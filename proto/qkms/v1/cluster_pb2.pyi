@@ -2113,12 +2113,15 @@ class ComparedState(_message.Message):
     IS_COMPLETE_FIELD_NUMBER: _builtins.int
     IS_CLONE_FIELD_NUMBER: _builtins.int
     OPTIONS_FIELD_NUMBER: _builtins.int
+    BRANCH_FIELD_NUMBER: _builtins.int
     number: _builtins.int
     """Counts these states of one restore, from 1. A higher number drops a state that is not complete."""
     is_complete: _builtins.bool
     """In a request of its own, after the backup and its frames: the node compares the state, and drops it."""
     is_clone: _builtins.bool
     """Whether the state may be that of a clone. Its withdrawals are then named, and never applied."""
+    branch: _builtins.str
+    """The id of the state's branch, for the report; empty if its history has only one."""
     @_builtins.property
     def options(self) -> Global___RestoreOptions:
         """The options that the restore will have; absent if RecoverVersions follows."""
@@ -2130,10 +2133,11 @@ class ComparedState(_message.Message):
         is_complete: _builtins.bool = ...,
         is_clone: _builtins.bool = ...,
         options: Global___RestoreOptions | None = ...,
+        branch: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["options", b"options"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_clone", b"is_clone", "is_complete", b"is_complete", "number", b"number", "options", b"options"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["branch", b"branch", "is_clone", b"is_clone", "is_complete", b"is_complete", "number", b"number", "options", b"options"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

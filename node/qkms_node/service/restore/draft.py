@@ -6,6 +6,7 @@ else may come from a rehearsal, or may have been undone on purpose, so the opera
 
 import hashlib
 
+from qkms.branches import ID_BYTES
 from qkms.v1 import cluster_pb2 as pb
 from qkms_node.ledger.state import State
 from qkms_node.service.restore.comparison import Withdrawal, compare
@@ -48,11 +49,13 @@ class Draft:
         self.compared_ms = 0
         """The time up to which the restored history itself was compared."""
         self._now_ms = now_ms
-        self._named: set[tuple[str, str]] = set()
+        self._named: set[tuple[str, str, str]] = set()
 
-    def compare(self, other: State, *, is_clone: bool = False) -> None:
+    def compare(self, other: State, *, is_clone: bool = False, branch: str = "") -> None:
         """Applies or names what the last state of a history has withdrawn. Nothing of a clone is applied."""
-        source = f"{'another branch of ' if is_clone else ''}history {other.history_id}"
+        source = f"history {other.history_id}"
+        if is_clone:
+            source = f"branch {branch[: 2 * ID_BYTES]} of {source}" if branch else f"another branch of {source}"
         is_own = other.history_id == self.state.history_id and not is_clone
         if is_own:
             self.compared_ms = max(self.compared_ms, other.time_ms)
@@ -71,8 +74,8 @@ class Draft:
                 continue
             if is_later:
                 self.later.append(Decision(record, is_kept, text))
-            elif not is_kept and (each.resource, each.text) not in self._named:
-                self._named.add((each.resource, each.text))
+            elif not is_kept and (each.resource, each.text, branch) not in self._named:
+                self._named.add((each.resource, each.text, branch))
                 self.findings.unapplied.append(Finding(each.resource, text, record.time_ms))
             if is_kept and each.ban:
                 add_denies(self.state, each.ban[0], lacking, record, self.findings)

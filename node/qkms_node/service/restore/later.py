@@ -9,6 +9,8 @@ import hashlib
 from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from qkms_node.ledger.access.records import PolicyRecord, RoleRecord, RuleRecord
 from qkms_node.ledger.commands import select_methods
 from qkms_node.ledger.facts import Restore
@@ -148,5 +150,13 @@ def add_denies(
 
 
 def _is_in_effect(state: State, rule: RuleRecord, role: RoleRecord) -> bool:
-    having = (each for each in state.roles.values() if any(rule in state.policies[p].rules for p in each.policies))
+    policies = {name for name, policy in state.policies.items() if any(_covers(x, rule) for x in policy.rules)}
+    having = (each for each in state.roles.values() if not policies.isdisjoint(each.policies))
     return {principal for each in having for principal in each.principals}.issuperset(role.principals)
+
+
+def _covers(wider: RuleRecord, rule: RuleRecord) -> bool:
+    """Whether `wider` is the same rule, or differs only by further actions or key patterns."""
+    has_keys = set(rule.keys) <= set(wider.keys) if rule.keys else not wider.keys
+    has_actions = set(rule.actions) <= set(wider.actions)
+    return has_keys and has_actions and replace(wider, actions=rule.actions, keys=rule.keys) == rule

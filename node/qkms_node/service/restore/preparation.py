@@ -334,7 +334,7 @@ def _compare(pending: _Pending, other: _Pending, step: pb.ComparedState, now_ms:
     other.upload.rows = []
     if step.HasField("options"):
         pending.draft = pending.draft or Draft(_read_state(pending), pending.tail, step.options, now_ms)
-        pending.draft.compare(end, is_clone=step.is_clone)
+        pending.draft.compare(end, is_clone=step.is_clone, branch=step.branch)
     else:
         found = compare(_read_state(pending), end, is_clone=step.is_clone)
         pending.withdrawals[step.is_clone] += (build_record(each, end) for each in found)

@@ -24,6 +24,7 @@ from qkms_client.cli.output import print_json, print_lines, warn
 from qkms_client.errors import BackupInvalid, ProfileInvalid
 from qkms_client.formats.backup_file import read_info
 from qkms_client.formats.inventory import take_inventory
+from qkms_client.formats.segments import reject_broken_link
 from qkms_client.profile import VARIABLE
 from qkms_client.profile_variables import LOGIN
 from qkms_client.types.roots import BackupInfo
@@ -141,6 +142,7 @@ def check_file(file: Path, signature_file: Path | None, trusted: list[x509.Certi
 def _check_folder(folder: Path, results: list[Checked], *, is_quiet: bool) -> tuple[list[str], datetime | None]:
     """Adds the histories of a folder to `results`. Returns what fails, and the time that a restore reaches."""
     try:
+        reject_broken_link(folder / "audit")
         inventory = take_inventory(folder)
         judged = [(each, judge_history(inventory, each)) for each in inventory.histories]
     except BackupInvalid as error:

@@ -201,3 +201,18 @@ def test_what_was_allowed_again_or_has_expired_is_no_withdrawal():
     do(survivor, c.EnableKey(request(), "key"))
     do(survivor, c.DeleteRole(request(), "deny", 0))
     assert list_named(plan(survivor.state, [lost])) == set()
+
+
+@pytest.mark.parametrize(("keys", "branches"), [(("a", "b"), ()), (("b",), ("one", "two"))])
+def test_a_deny_is_listed_with_each_branch_unless_a_wider_one_is_in_force(keys, branches):
+    def deny(patterns):
+        world = begin(13)
+        do(world, c.CreatePolicy(request(), "ban", "", (RuleRecord(DENY.actions, patterns, effect="deny"),)))
+        do(world, c.CreateRole(request(), "ban", "", ("eve",), ("ban",)))
+        return world.state
+
+    draft = Draft(deny(keys), None, pb.RestoreOptions(), 0)
+    for branch in ("one", "two"):
+        draft.compare(deny(("a",)), is_clone=True, branch=branch)
+    sources = [each.text.partition(" in ")[2] for each in draft.findings.unapplied]
+    assert sources == [f"branch {branch} of history 0" for branch in branches]

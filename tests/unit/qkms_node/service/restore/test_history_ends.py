@@ -10,6 +10,7 @@ import sys
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+import click
 import pytest
 
 from backup_site import BackupSite, continue_alone, until
@@ -17,6 +18,7 @@ from ledger_world import request
 from local_node import local_node
 from qkms.pki.backup_signature import locate_signature
 from qkms_client import AsyncClient, errors
+from qkms_client.cli.backup_choice import choose_backup
 from qkms_client.cli.failure import UNTRUSTED
 from qkms_client.formats.inventory import take_inventory
 from qkms_node.config.sections import LimitsSection
@@ -229,3 +231,29 @@ async def test_a_recovery_counts_against_the_limit_of_keys(site):
         assert [key async for key in kms.list_keys()] == []
         for _ in range(2):
             await send(site, kms.recover_versions, site.list()[0], KEYS[:2])
+
+
+async def test_a_read_error_or_a_broken_link_stops_a_restore_but_old_damage_does_not(site):
+    async with site.run() as kms:
+        await kms.create_key("payments")
+        old = await site.start()
+        new = await site.wait_for_backup(site.pass_interval)
+    old.unlink()
+    old.symlink_to(old)  # even root cannot read a loop
+    with pytest.raises(click.UsageError, match="move it out of the folder"):
+        choose_backup(site.folder, None)
+    async with local_node(site.home / "new") as node, AsyncClient(node.profile()) as kms:
+        with pytest.raises(errors.BackupInvalid, match="move it out of the folder"):
+            await send(site, kms.recover_versions, new, ["payments"])
+        old.unlink()
+        old.write_bytes(b"damaged")
+        assert (await send(site, kms.plan_restore, choose_backup(site.folder, None))).restored["keys"] == 1
+        old.unlink()
+        for link in (site.folder / "segments", site.folder / "audit"):
+            shutil.rmtree(link)
+            link.symlink_to("unmounted")
+            for words in (("check", site.folder), ("restore", new)):
+                done = await site.run_command(node, *words)
+                assert done.returncode
+                assert f"{link} is a link to unmounted" in done.stderr
+            link.unlink()
