@@ -124,7 +124,7 @@ def test_new_cluster_with_qkd(shell):
     shell.wait_until("qkms root show", r"\A.*\n\d+ +ACTIVE +QKD\+PQC .* yes .*\n\n")
     shares = "".join(path.read_text() for path in sorted((shell.folder / "var/shares").iterdir())[:3])
     shell.run(read_commands("backup", "Save a backup"))
-    shell.run(read_commands("seals", "Seal and unseal a node"))
+    shell.run(read_blocks("operate/seals.md", "Seal and unseal a node")[0])
     shell.run(read_commands("backup", "Recover the root"), typed=shares)
     restore = read_commands("restore", "Rehearse")
     assert "CLUSTER_NOT_EMPTY" in shell.run(restore, typed=shares, status=REFUSED)
