@@ -75,8 +75,13 @@ def rotate_under(shell, leader):
     return wait_for(f"{leader} to seed a root", attempt, 180)
 
 
-@pytest.mark.parametrize("leaders", ["last", pytest.param("all", marks=pytest.mark.soak)])
-@pytest.mark.parametrize("name", NAMES)
+@pytest.mark.parametrize(
+    ("name", "leaders"),
+    [
+        *((name, "last") for name in NAMES if name not in ("one-link", "chain")),  # the tests below run those two
+        *(pytest.param(name, "all", marks=pytest.mark.soak) for name in NAMES),
+    ],
+)
 def test_example_rotates_a_qkd_root(shell, name, leaders):
     text = shell.run(f"qkms-kme example {name}")
     follow_init(shell, text)

@@ -67,6 +67,6 @@ def test_every_operation_is_in_the_model_in_the_simulation_or_listed():
     assert (wanted - served, listed & served) == (set(), set())
 
 
-@pytest.mark.parametrize("seed", [1, 2, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(3, 303))])
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 302))])
 def test_a_node_agrees_with_the_model(seed):
     assert len(run(seed, STEPS)) > 70, "the walk hardly reaches the node"

@@ -14,7 +14,8 @@ from qkms_chaos.simulation.run import Task, run
 
 pytestmark = pytest.mark.slow
 
-SEEDS_PER_PROFILE = {"3": 6, "5": 2}
+SEEDS_PER_PROFILE = {"3": 1, "5": 1}
+"""`make soak` runs thousands more."""
 
 
 def test_a_known_seed_of_every_profile_breaks_nothing() -> None:

@@ -33,16 +33,16 @@ pytestmark = pytest.mark.node
 SOURCE = "".join(path.read_text() for path in Path(package.__file__).parent.rglob("*.py"))
 
 
-@pytest.mark.parametrize("seed", [4, 5, *(pytest.param(seed, marks=pytest.mark.slow) for seed in (6, 7))])
+@pytest.mark.parametrize("seed", [4, 5, *(pytest.param(seed, marks=pytest.mark.soak) for seed in (6, 7))])
 def test_the_invariants_hold(seed):
     assert run(Task(seed)).breach is None
 
 
 @pytest.mark.slow
 def test_a_seed_repeats_its_run_in_another_process():
-    printed = CliRunner().invoke(simulate, ["--cluster", "--seeds", "11", "--json", "--workers", "1"])
+    printed = CliRunner().invoke(simulate, ["--cluster", "--seeds", "5", "--json", "--workers", "1"])
     assert printed.exit_code == 0
-    assert json.loads(printed.output)["digest"] == run(Task(11)).digest != run(Task(11, only=())).digest
+    assert json.loads(printed.output)["digest"] == run(Task(5)).digest != run(Task(5, only=())).digest
 
 
 def answer_before_the_record(monkeypatch):

@@ -22,8 +22,9 @@ def follower_of(world):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("silently", [False, True], ids=["crash", "silence"])
-@pytest.mark.parametrize("voters", [3, 5])
+@pytest.mark.parametrize(
+    ("voters", "silently"), [(3, False), (3, True), (5, False), pytest.param(5, True, marks=pytest.mark.soak)]
+)
 def test_a_failover_at_200_ms_takes_one_term_and_eight_round_trips(voters, silently):
     found = [fail_over(voters, evenly(0.2), seed, silently=silently) for seed in range(20)]
     assert percentile(found, 0.95) <= 8 * 0.2
