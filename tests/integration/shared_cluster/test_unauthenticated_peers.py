@@ -17,7 +17,7 @@ from qkms.v1.cluster_pb2_grpc import ClusterServiceStub
 from qkms_client import Client, Profile
 from qkms_client.errors import QkmsError, Unavailable
 from qkms_dev.cluster.topology import CLUSTER_ID
-from qkms_dev.cluster.waits import patient
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from qkms_dev.cluster.world import World
 from qkms_node.consensus.model.messages import Hello
 from qkms_node.consensus.net.frames import frame
@@ -136,14 +136,23 @@ OTHERS_OF_THE_CA = (
 )
 
 
-@pytest.mark.parametrize("who", OTHERS_OF_THE_CA, ids=lambda who: f"{who.kind} {who.name}")
-def test_a_raft_listener_answers_only_the_member_itself(healthy: World, who: Identity) -> None:
-    """A certificate of the right CA is not enough: the greeting names node-2, so it must belong to node-2."""
-    assert raft_answer(healthy, healthy.cluster.authority.issue(who)) == b""
+def test_a_raft_listener_answers_only_the_member_itself(healthy: World) -> None:
+    """A certificate of the right CA is not enough: the greeting names node-2, so it must belong to node-2.
 
+    The real node-2 is stopped meanwhile, because a route that is in use is refused to every caller.
+    """
 
-def test_a_raft_listener_answers_the_member(healthy: World) -> None:
-    assert raft_answer(healthy, healthy.cluster.authority.issue(Identity("node", "node-2"))) != b""
+    def require_answer() -> None:
+        if not raft_answer(healthy, healthy.cluster.authority.issue(Identity("node", "node-2"))):
+            raise NotYet("the route of node-2 is still in use")
+
+    healthy.cluster.nodes["node-2"].pause()
+    try:
+        wait_for("an answer to the member", require_answer, 10)
+        for who in OTHERS_OF_THE_CA:
+            assert raft_answer(healthy, healthy.cluster.authority.issue(who)) == b"", who
+    finally:
+        healthy.cluster.nodes["node-2"].resume()
 
 
 def raft_answer(world: World, member: Material) -> bytes:
