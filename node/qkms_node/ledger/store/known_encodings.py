@@ -10,7 +10,7 @@ every kind of type that records and commands use.
 
 import json
 from enum import IntEnum
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType, field, msgpack
@@ -29,6 +29,11 @@ class _State(IntEnum):
 
 
 class _Row(Struct, frozen=True, array_like=True):
+    a: int
+    b: bytes = b""
+
+
+class _Named(NamedTuple):
     a: int
     b: bytes = b""
 
@@ -127,6 +132,7 @@ def list_samples() -> list[tuple[str, Any, Any, str]]:
             "85 a17302 a17092a16b01 a16da179 a16e80 a175c2",
         ),
         ("records as arrays", _Row, _Row(1), "92 01 c400"),
+        ("named tuples", _Named, _Named(1), "92 01 c400"),
         ("omitted defaults", _Sparse, _Sparse(), "80"),
         # msgspec compares with a default by identity, so a decoded record is encoded as it was.
         ("copies of defaults", _Sparse, _Sparse(r=_Row(0)), "81 a172 9200c400"),
