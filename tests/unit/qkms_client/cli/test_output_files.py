@@ -98,7 +98,7 @@ def test_a_folder_appears_only_when_complete(tmp_path: Path) -> None:
 
 
 def test_a_replaced_file_is_never_partial(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def full(*_: object) -> None:
+    def full(*_: object, **__: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
     replace_file(tmp_path / "token", "one")

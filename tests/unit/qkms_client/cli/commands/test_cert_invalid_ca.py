@@ -58,7 +58,7 @@ async def test_commands_fail_and_change_nothing(tmp_path, monkeypatch, begin, pr
     async with local_node(tmp_path, admin=(ALICE.uri,), ca=ca) as node, AsyncClient(node.profile()) as admin:
         await node.node.wait_root()
         write_profile(node.profile(), tmp_path / "profile.toml")
-        monkeypatch.setattr(recover_admin, "load_config", lambda _: node.config)
+        monkeypatch.setattr(recover_admin, "load_started_config", lambda _: node.config)
         for program, line in (
             (main, "cert renew old.pem --ca ca"),
             (main, "cert issue service b --ca ca --dir new"),

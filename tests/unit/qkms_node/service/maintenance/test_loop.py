@@ -45,6 +45,8 @@ def absurd(kind: Any) -> Any:
         return typing.get_args(kind)[-1]
     if issubclass(kind, Enum):
         return next(iter(kind))
+    if issubclass(kind, tuple):
+        return kind(*map(absurd, typing.get_type_hints(kind).values()))
     if issubclass(kind, msgspec.Struct):
         hints = typing.get_type_hints(kind)
         return kind(**{field: absurd(hints[field]) for field in kind.__struct_fields__})
