@@ -114,6 +114,7 @@ class Operator:
         warnings = ""
         for line in lines:
             words = shlex.split(line.replace("spiffe://example/", "spiffe://qkms.dev/"))[1:]
+            words = [str(self._keys) if word == self._keys.name else word for word in words]
             if words[:2] == ["issuer", "create"]:
                 self._keys.write_text(json.dumps({"keys": [keys.jwk]}))
                 words += ["--jwks", str(self._keys)]
