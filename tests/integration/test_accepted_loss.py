@@ -33,11 +33,13 @@ def require_history(kms, earlier):
 def test_services_continue_in_the_new_history(tmp_path, tmp_path_factory, rounds):
     old_python = released.install(tmp_path_factory.mktemp("released"), "a0bb15a")
     with open_runbook_cluster(tmp_path) as cluster:
-        kms, services = cluster.operator, (cluster.attach(), cluster.attach(old_python))
+        kms = cluster.operator
+        services = (cluster.attach(), cluster.attach(old_python))
         cluster.shell.wait_until("qkms status", r"^node-1 .* PQC +2\b")
         cluster.shell.stop("example/node-1")
         lost_version = cluster.require_watched(*services)
-        lost, lost_key = kms.encrypt(KEY, b"lost"), kms.create_key("lost")
+        lost = kms.encrypt(KEY, b"lost")
+        lost_key = kms.create_key("lost")
 
         for node in LOST:
             cluster.kill(node)

@@ -48,7 +48,8 @@ def wait_followed(site, chain, text):
 )
 def test_a_node_serves_several_disks_of_calls(tmp_path, mounted, disk_bytes, times):
     """A journal needs more room than CI can fill in time, so there the small disk holds only the audit log."""
-    place, home = TypedSite(tmp_path), tmp_path / "example" / "node-1"
+    place = TypedSite(tmp_path)
+    home = tmp_path / "example" / "node-1"
     place.typed(f"qkms-node init --cluster example --node node-1=127.0.0.1:{first_port()}")
     (home / mounted).mkdir(parents=True)
     disk = "--perms", "0700", "--size", str(disk_bytes), "--tmpfs", str(home / mounted)

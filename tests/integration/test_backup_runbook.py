@@ -33,7 +33,8 @@ def test_backups_are_scheduled_saved_and_checked(tmp_path):
         wait_for(f"{count} backups", probe, 90)
 
     with open_runbook_cluster(tmp_path, configure) as cluster:
-        shell, service = cluster.shell, cluster.attach()
+        shell = cluster.shell
+        service = cluster.attach()
         shell.wait_until(
             "qkms status --json", r'"failure": "no backup is made: the cluster has no recovery key', 3
         )

@@ -105,7 +105,8 @@ def test_status_shows_what_an_emptied_node_waits_for(alone):
 
 
 def test_only_node_does_not_start_on_an_empty_mount_point(alone):
-    config, node = load(config_path(alone, "node-1")), alone.nodes["node-1"]
+    config = load(config_path(alone, "node-1"))
+    node = alone.nodes["node-1"]
     until("the mark", lambda: list_marks(config))
     node.kill()
     disk = config.node.data_dir.rename(alone.folder / "disk")

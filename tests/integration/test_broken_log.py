@@ -56,7 +56,8 @@ def full_disk():
 
 
 def test_node_and_plugin_outlive_their_logs(tmp_path, full_disk):
-    site, config = TypedSite(tmp_path), tmp_path / "example/node-1/node.toml"
+    site = TypedSite(tmp_path)
+    config = tmp_path / "example/node-1/node.toml"
     site.typed(f"qkms-node init --cluster example --node node-1=127.0.0.1:{first_port()}")
     metrics = f"127.0.0.1:{free_ports(1)[0]}"
     overlay_file(config, {"node": {"metrics": {"listen": metrics}}}, "node")

@@ -20,7 +20,8 @@ from qkms_dev.cluster.waits import NotYet, patient, wait_for
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 # A third of the lifetime is left after 3 s. By then the traffic has begun, and 5 s remain for the renewal.
-PAST_S, LEFT_S = 7.0, 8.0
+PAST_S = 7.0
+LEFT_S = 8.0
 NODES = ("node-1", "node-2")
 PAYMENTS = Identity("service", "payments")
 
@@ -28,7 +29,8 @@ PAYMENTS = Identity("service", "payments")
 def short_lived(cluster: Cluster) -> None:
     """Gives every node, and the service payments, a certificate that expires soon."""
     now = datetime.now(UTC)
-    begin, end = now - timedelta(seconds=patient(PAST_S)), now + timedelta(seconds=patient(LEFT_S))
+    begin = now - timedelta(seconds=patient(PAST_S))
+    end = now + timedelta(seconds=patient(LEFT_S))
     for identity in (*(Identity("node", node) for node in NODES), PAYMENTS):
         cluster.authority.issue(identity, not_before=begin, not_after=end)
 
@@ -82,7 +84,8 @@ def test_traffic_continues_while_every_certificate_is_replaced(make_world: MakeW
         "node-2": {"ca": None},  # it requests certificates from node-1
     }
     with make_world(nodes=2, overrides=overrides, without=("kme-1", "kme-2")) as world:
-        cluster, layout = world.cluster, world.cluster.layout
+        cluster = world.cluster
+        layout = world.cluster.layout
         world.observer.wait_root(1)
         world.operator.create_key("payments")
         short_lived(cluster)

@@ -34,7 +34,9 @@ class Target:
     """The node, and real clients of each of its listeners."""
 
     def __init__(self, cluster, operator, ports):
-        self.cluster, self.operator, self.ports = cluster, operator, ports
+        self.cluster = cluster
+        self.operator = operator
+        self.ports = ports
         faces = write_endpoints_file(cluster.layout, cluster.network, cluster.authority, operator)
         self.faces = tomllib.loads(faces.read_text())
 
@@ -148,7 +150,8 @@ def test_idle_tls_connections_lock_nobody_out(target):
 
 @pytest.mark.parametrize("name", ["vault", "kmip"])
 def test_unfinished_requests_are_refused_beyond_the_budget(target, name):
-    size, context = 1_000_000, target.context("vault")
+    size = 1_000_000
+    context = target.context("vault")
     heads = {
         "vault": b"POST /v1/transit/random HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\n\r\n" % size,
         "kmip": b"\x42\x00\x78\x01" + size.to_bytes(4),

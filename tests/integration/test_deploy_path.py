@@ -86,7 +86,9 @@ class Hosts:
     """Host N has the home folder `hosts/N:`, and its data disk there."""
 
     def __init__(self, folder, memory, cleanup):
-        self._folder, self._memory, self._cleanup = folder, memory, cleanup
+        self._folder = folder
+        self._memory = memory
+        self._cleanup = cleanup
         self._running = {}
         (memory / "backups/lost+found").mkdir(mode=0o700, parents=True)  # as on a new ext4 disk
 
@@ -97,7 +99,8 @@ class Hosts:
         """Boots the host, and returns the command's output. `etc`: another place for its system disk."""
         if number in self._running:
             self._running[number].kill()
-        home, etc = self.locate_data(number).parent, etc or self._memory / f"etc-{number}"
+        home = self.locate_data(number).parent
+        etc = etc or self._memory / f"etc-{number}"
         self.locate_data(number).mkdir(exist_ok=True)
         if not etc.exists():
             etc.mkdir(mode=0o755)

@@ -156,8 +156,11 @@ class Cluster:
     """The pods of the manifests. `folder` is where the operator follows the page."""
 
     def __init__(self, image, folder, network):
-        self.folder, self.network, self._image = folder, network, image
-        self.pods, self.running = {}, {}
+        self.folder = folder
+        self.network = network
+        self._image = image
+        self.pods = {}
+        self.running = {}
         self.specs = {name: pod_spec(name) for name in NODES}
         self.specs["operator"] = load_manifests()["Pod", "operator"]["spec"]
 
@@ -175,7 +178,8 @@ class Cluster:
     def start(self, name, spec=None):
         if name in self.running:
             assert self.running[name].terminate() == 0
-        volumes, secrets = self.folder / "volumes", self.folder / "example"
+        volumes = self.folder / "volumes"
+        secrets = self.folder / "example"
         pod = self.pods[name] = Pod(name, spec or self.specs[name], self._image, volumes, self.network, secrets)
         pod.prepare()
         self.running[name] = Process(name, pod.main(), self.folder / f"{name}.log")
@@ -226,8 +230,10 @@ def cluster(image, tmp_path):
 
 def shorten(folder, name, left):
     """Replaces the certificate in a folder of `example` by one of 90 days, of which `left` remains."""
-    authority, path = Authority.open(folder.parent / "ca"), folder / f"{name}.pem"
-    old, end = x509.load_pem_x509_certificate(path.read_bytes()), datetime.now(UTC) + left
+    authority = Authority.open(folder.parent / "ca")
+    path = folder / f"{name}.pem"
+    old = x509.load_pem_x509_certificate(path.read_bytes())
+    end = datetime.now(UTC) + left
     made = authority.sign_for_period(old.public_key(), old.subject, list_names(old), end - timedelta(days=90), end)
     path.write_bytes(to_pem([made]))
 
@@ -246,7 +252,8 @@ def test_the_image_runs_the_folder_of_a_node(image, tmp_path, has_secrets):
     """With its own health check, at an IP address; with its own command, and with that of the page."""
     home = tmp_path / "example" / "node-1"
     bootstrap_cluster(home.parent, ClusterSpec("example", [InitialNode("node-1", "192.0.2.1")], "example"))
-    mounts, words = [Mount(home, image.settings["VOLUME"])], image.words("CMD")
+    mounts = [Mount(home, image.settings["VOLUME"])]
+    words = image.words("CMD")
     if has_secrets:
         (tmp_path / "volume").mkdir()
         write_durably(home / "seal.key", os.urandom(32))
@@ -270,7 +277,8 @@ def test_the_image_runs_the_folder_of_a_node(image, tmp_path, has_secrets):
 @pytest.mark.cluster
 def test_the_manifests_run_the_image_as_a_cluster(cluster):
     """Nodes find each other, renew certificates, and keep their quorum when they start at new addresses."""
-    example, pods = cluster.folder / "example", cluster.pods
+    example = cluster.folder / "example"
+    pods = cluster.pods
     cluster.follow("seal.key", "namespace.yaml")
     shorten(example / "operator", "operator", timedelta(days=1))
     shorten(example / "qkms-1", "node", timedelta(days=1))

@@ -29,7 +29,9 @@ from qkms_node.config.node import load
 
 pytestmark = [pytest.mark.cluster, pytest.mark.filterwarnings("ignore::DeprecationWarning")]
 
-NODE, KEY, PLAINTEXT = "node-1", "payments", b"attack at dawn"
+NODE = "node-1"
+KEY = "payments"
+PLAINTEXT = b"attack at dawn"
 SERVICE, OPERATOR = Identity("service", "payments"), Identity("operator", "admin")
 
 
@@ -37,7 +39,8 @@ class Clients:
     """A method for each listener, which checks a call to it at `address`."""
 
     def __init__(self, world):
-        self.world, self.authority = world, world.cluster.authority
+        self.world = world
+        self.authority = world.cluster.authority
         path = write_endpoints_file(world.cluster.layout, world.cluster.network, self.authority, world.operator)
         self.faces = tomllib.loads(path.read_text())
         self.listeners = dict(list_listeners(load(world.cluster.layout.config(NODE))))
@@ -93,10 +96,8 @@ class Clients:
         xks = self.faces["xks"]
 
         def ask(operation, **fields):
-            url, key = (
-                f"https://{address}{xks['path']}/keys/{KEY}/{operation}",
-                (xks["access_key_id"], xks["secret_access_key"]),
-            )
+            url = f"https://{address}{xks['path']}/keys/{KEY}/{operation}"
+            key = (xks["access_key_id"], xks["secret_access_key"])
             status, response = signed_by_aws.ask(url, key, self._tls(), encryptionAlgorithm="AES_GCM", **fields)
             assert status == 200, response
             return response
@@ -108,7 +109,8 @@ class Clients:
         self._get(f"http://{address}/ping")
 
     def integrations_kmip(self, address):
-        kmip, (host, port) = self.faces["kmip"], address.split(":")
+        kmip = self.faces["kmip"]
+        (host, port) = address.split(":")
         files = {"ca": kmip["ca"], "cert": kmip["certificate"], "key": kmip["private_key"]}
         with ProxyKmipClient(host, int(port), config_file=os.devnull, **files) as client:
             assert len(client.get(client.create(enums.CryptographicAlgorithm.AES, 256)).value) == 32

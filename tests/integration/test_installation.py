@@ -78,7 +78,8 @@ def test_a_tool_installs_a_whole_cluster(tool: str, tmp_path: Path) -> None:
         uv("build", "--wheel", "--out-dir", str(tmp_path), folder=tmp_path)
         [wheel] = tmp_path.glob("*.whl")
         uv("tool", "run", "pipx", "install", "--python", sys.executable, f"{wheel}[dev]", folder=tmp_path)
-    qkms, cluster = str(tmp_path / "bin" / "qkms"), tmp_path / "cluster"
+    qkms = str(tmp_path / "bin" / "qkms")
+    cluster = tmp_path / "cluster"
     dev = Process("qkms dev", [qkms, "dev", "--nodes", "1", "--dir", str(cluster)], tmp_path / "dev.log")
 
     def probe() -> None:

@@ -25,7 +25,8 @@ QKMS = Path(sys.executable).with_name("qkms")
 
 
 def test_logins_outlive_the_listed_node(tmp_path):
-    layout, issuer = open_layout(tmp_path / "cluster", nodes=1, spares=1), Issuer()
+    layout = open_layout(tmp_path / "cluster", nodes=1, spares=1)
+    issuer = Issuer()
     (tmp_path / "token").write_text(issuer.token(exp=2**31))
     with Cluster(layout) as cluster:
         cluster.start()
@@ -38,7 +39,8 @@ def test_logins_outlive_the_listed_node(tmp_path):
             endpoints = {"node-1": operator.profile.endpoints["node-1"]}
         login = {"addresses": list_login_addresses(cluster), "token_file": "token"}
         settings = {"ca": str(cluster.authority.certificate_path), "timeout_s": patient(30), "login": login}
-        own, remembering = tmp_path / "sidecar.toml", tmp_path / "service.toml"
+        own = tmp_path / "sidecar.toml"
+        remembering = tmp_path / "service.toml"
         for path in (own, remembering):
             path.write_text(tomli_w.dumps(settings | {"endpoints": endpoints}))
         command = [QKMS, "login", "--json", "--out", tmp_path / "out", "--keep-fresh", "--profile", own]

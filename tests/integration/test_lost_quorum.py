@@ -17,7 +17,8 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 def test_a_survivor_continues_alone_and_the_cluster_grows_again(make_world: MakeWorld) -> None:
     with make_world() as world:
         world.observer.wait_root(1)
-        kms, cluster = world.payments, world.cluster
+        kms = world.payments
+        cluster = world.cluster
         kms.create_key("orders")
         sealed = kms.encrypt("orders", b"before the loss")
         survivor, *lost = world.nodes

@@ -71,8 +71,10 @@ def test_all_founders_are_replaced_while_a_service_sees_no_error(tmp_path):
         write_secret(folder / "xks.toml", XKS.encode())
 
     with open_runbook_cluster(tmp_path, equip_first_node) as cluster:
-        shell, service = cluster.shell, cluster.attach()
-        profile, before = (tmp_path / "shop/profile.toml").read_bytes(), describe_members(cluster)
+        shell = cluster.shell
+        service = cluster.attach()
+        profile = (tmp_path / "shop/profile.toml").read_bytes()
+        before = describe_members(cluster)
         [line], _ = map(split_commands, read_blocks("operate/members.md", "Replace a node"))
 
         # node-1 is dead, and enrols nothing: its settings come from the ledger.
@@ -123,9 +125,11 @@ def test_a_survivor_that_neither_enrols_nor_signs_grows_back_to_three_voters(tmp
         edit_config(cluster, "node-3", lambda table: table.pop("enrol"))
 
     with open_runbook_cluster(tmp_path, strip_survivor) as cluster:
-        shell, service = cluster.shell, cluster.attach()
+        shell = cluster.shell
+        service = cluster.attach()
         inspect, continue_alone, grow = read_blocks("operate/troubleshooting.md", "Losing a majority of the nodes")
-        earlier, before = cluster.operator.encrypt(KEY, b"earlier"), describe_members(cluster)
+        earlier = cluster.operator.encrypt(KEY, b"earlier")
+        before = describe_members(cluster)
         shell.wait_until("qkms cluster members", r" yes +\S+ +0 +yes ", 3)
         for node in ("node-1", "node-2"):
             cluster.kill(node)

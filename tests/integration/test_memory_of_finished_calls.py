@@ -33,8 +33,10 @@ from signed_by_aws import CALLER
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
-NODE, SERVICE = "node-1", Identity("service", "payments")
-CALLS, DATA = 1_000, bytes(60_000)
+NODE = "node-1"
+SERVICE = Identity("service", "payments")
+CALLS = 1_000
+DATA = bytes(60_000)
 GROWTH_MIB = 12
 """A fifth of what the requests hold together."""
 
@@ -46,7 +48,8 @@ class Target:
     """
 
     def __init__(self, world):
-        self.world, self.ports = world, world.cluster.layout.node_ports[NODE]
+        self.world = world
+        self.ports = world.cluster.layout.node_ports[NODE]
         self.files = world.cluster.authority.issue(SERVICE)
         self.tls = ssl.create_default_context(cafile=self.files.ca)
         self.tls.load_cert_chain(self.files.certificate, self.files.private_key)
@@ -96,7 +99,8 @@ class Target:
     def _grpc(self, port, method, request):
         pem = (file.read_bytes() for file in (self.files.ca, self.files.private_key, self.files.certificate))
         with grpc.secure_channel(f"127.0.0.1:{port}", grpc.ssl_channel_credentials(*pem)) as channel:
-            call, body = channel.unary_unary(f"/qkms.v1.CryptoService/{method}"), request.SerializeToString()
+            call = channel.unary_unary(f"/qkms.v1.CryptoService/{method}")
+            body = request.SerializeToString()
 
             def send():
                 try:

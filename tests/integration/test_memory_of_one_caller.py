@@ -33,7 +33,8 @@ class Node:
     """A node that has served nothing yet, so that no freed memory hides what a test takes."""
 
     def __init__(self, world, stack):
-        self.world, self._stack = world, stack
+        self.world = world
+        self._stack = stack
         self.pid = world.cluster.member(NODE).pid
 
     def port(self, listener):
@@ -68,10 +69,14 @@ class RawClient:
     """Speaks HTTP/2 within the node's flow control, but gives the node no window for responses."""
 
     def __init__(self, reader, writer):
-        self._reader, self._writer = reader, writer
-        self._encoder, self._decoder = hpack.Encoder(), hpack.Decoder()
-        self._initial, self._windows = 65_535, Counter({0: 65_535})
-        self._unsent, self._last = {}, -1
+        self._reader = reader
+        self._writer = writer
+        self._encoder = hpack.Encoder()
+        self._decoder = hpack.Decoder()
+        self._initial = 65_535
+        self._windows = Counter({0: 65_535})
+        self._unsent = {}
+        self._last = -1
         self.statuses = {}
         writer.write(f.PREFACE + f.settings({f.Setting.INITIAL_WINDOW_SIZE: 0}))
 
@@ -136,10 +141,8 @@ async def node(make_world):
 
 async def recovers(node, listener):
     """Waits until the flooder has its whole budget again: these batches need most of it."""
-    stub, batch = (
-        await node.stub(listener, FLOODER),
-        pb.BatchRequest(calls=[pb.CryptoCall(random_bytes=RANDOM)] * 40),
-    )
+    stub = await node.stub(listener, FLOODER)
+    batch = pb.BatchRequest(calls=[pb.CryptoCall(random_bytes=RANDOM)] * 40)
 
     async def served():
         return {await call.code() for call in [stub.Batch(batch) for _ in range(10)]} == {grpc.StatusCode.OK}
@@ -159,10 +162,8 @@ async def test_health_watches_take_no_concurrency_slots(node):
 
 @BOTH
 async def test_unfinished_requests_stay_within_the_budget(node, listener):
-    clients, unfinished = (
-        [await node.connect(listener) for _ in range(3)],
-        struct.pack(">BL", 0, 500_001) + bytes(500_000),
-    )
+    clients = [await node.connect(listener) for _ in range(3)]
+    unfinished = struct.pack(">BL", 0, 500_001) + bytes(500_000)
     with memory_cap(node.pid, 120):
         for client in clients:
             for _ in range(200):
@@ -210,10 +211,8 @@ async def test_unread_responses_stay_within_the_budget(node, listener):
 
 @BOTH
 async def test_large_batches_stay_within_the_budget(node, listener):
-    stub, batch = (
-        await node.stub(listener, FLOODER),
-        pb.BatchRequest(calls=[pb.CryptoCall(random_bytes=RANDOM)] * 256),
-    )
+    stub = await node.stub(listener, FLOODER)
+    batch = pb.BatchRequest(calls=[pb.CryptoCall(random_bytes=RANDOM)] * 256)
     with memory_cap(node.pid, 200):
         codes = Counter([await call.code() for call in [stub.Batch(batch) for _ in range(60)]])
     assert codes[grpc.StatusCode.OK] >= 5
@@ -238,7 +237,8 @@ async def test_signatures_at_the_crypto_port_do_not_delay_others(node):
     await asyncio.to_thread(
         node.world.payments.create_key, "rsa", algorithm="RSA_4096_PSS_SHA256", timeout=patient(60)
     )
-    stub, other = await node.stub("crypto", FLOODER), await node.stub("crypto", OTHER)
+    stub = await node.stub("crypto", FLOODER)
+    other = await node.stub("crypto", OTHER)
     with memory_cap(node.pid, 40):
         flood = [stub.Sign(pb.SignRequest(name="keys/rsa", message=b"")) for _ in range(500)]
         await flood[0]

@@ -123,7 +123,8 @@ def test_node_runs_and_stops_under_a_wrong_clock(serve, tmp_path):
     except Unsupported as error:
         pytest.skip(str(error))
     clock.set(3 * 3_600)
-    command, environment = [sys.executable, "-m", "qkms_node", *serve], os.environ | clock.environment
+    command = [sys.executable, "-m", "qkms_node", *serve]
+    environment = os.environ | clock.environment
     with subprocess.Popen(command, env=environment, stderr=subprocess.PIPE, text=True) as node:
         started = next((json.loads(line) for line in node.stderr if '"event": "node.ready"' in line), None)
         node.terminate()

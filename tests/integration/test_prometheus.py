@@ -51,7 +51,8 @@ def test_prometheus_reads_every_node(make_world: MakeWorld, tmp_path: Path) -> N
     program = shutil.which("prometheus")
     if program is None:
         pytest.skip("prometheus is missing; install it with `make test-tools`")
-    plain, secured = free_ports(2), [f"127.0.0.1:{port}" for port in free_ports(2)]
+    plain = free_ports(2)
+    secured = [f"127.0.0.1:{port}" for port in free_ports(2)]
     overrides = {
         node: {"metrics": {"listen": f"127.0.0.1:{port}", "tls_listen": address}}
         for node, port, address in zip(NODES, plain, secured, strict=True)

@@ -79,7 +79,9 @@ def both(make_world, tmp_path_factory):
 
 
 def compare(cases, make_peer, both, corrections):
-    unexplained, used, served = [], set(), 0
+    unexplained = []
+    used = set()
+    served = 0
     with closing(make_peer(both[0])) as old, closing(make_peer(both[1])) as new:
         for case in cases:
             if not (before := case.run(old))[0]:

@@ -18,7 +18,9 @@ from qkms_qkd.topology.examples import read_example
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 STRICT = {"node": {"raft": {**unhurried.RAFT, "link_keys": "require_qkd"}}}
-WEST, MIDDLE, EAST = "west-1", "middle-1", "east-1"
+WEST = "west-1"
+MIDDLE = "middle-1"
+EAST = "east-1"
 CHAIN = {WEST: {MIDDLE}, MIDDLE: {WEST, EAST}, EAST: {MIDDLE}}
 
 
@@ -115,7 +117,8 @@ def test_a_witness_joins_without_keys(make_world):
 
 def test_a_rebuilt_node_uses_a_link_that_its_configuration_lacks(make_world):
     with make_world(topology=parse_topology(read_example("chain")), overrides=STRICT) as world:
-        cluster, config = world.cluster, world.cluster.layout.config(EAST)
+        cluster = world.cluster
+        config = world.cluster.layout.config(EAST)
         world.observer.wait_root(1, timeout_s=WAITS_S)
         stop(world, EAST)
         western = [

@@ -68,7 +68,8 @@ def start_vault(cluster, cleanup):
 
 def replace_nodes(cluster, backups):
     """Starts new nodes as the runbook says, and returns its last commands: the dry run and the restore."""
-    shell, home = cluster.shell, cluster.folder
+    shell = cluster.shell
+    home = cluster.folder
     for node in NODES:
         shutil.rmtree(home / "example" / node)
     [runbook, *_] = read_blocks("operate/restore.md", "Restore a cluster")
@@ -90,7 +91,8 @@ def test_what_is_ten_seconds_old_survives_the_loss_of_every_node(tmp_path):
         open_runbook_cluster(tmp_path, lambda new: configure(new, backups=section)) as cluster,
         ExitStack() as cleanup,
     ):
-        kms, shell = cluster.operator, cluster.shell
+        kms = cluster.operator
+        shell = cluster.shell
         shares = "\n".join(kms.init_recovery(3, 2).texts[:2])
         shell.wait_until(f"ls {backups}/*.signature | head -1", r"\.signature$")
         vault = start_vault(cluster, cleanup)
@@ -129,7 +131,8 @@ def test_services_continue_after_the_loss_of_every_node(tmp_path, tmp_path_facto
         open_runbook_cluster(tmp_path, lambda new: configure(new, backups=section)) as cluster,
         ExitStack() as cleanup,
     ):
-        kms, shell = cluster.operator, cluster.shell
+        kms = cluster.operator
+        shell = cluster.shell
         vault = start_vault(cluster, cleanup)
         shell.run("qkms cert issue service thief --ca example/ca")
         shell.run(f"qkms role create thief --policy shop --principal {THIEF}")

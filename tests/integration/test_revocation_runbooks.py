@@ -53,7 +53,8 @@ def wait_until_refused(clients):
 def test_stolen_and_lost_certificates(tmp_path, tmp_path_factory):
     old_python = released.install(tmp_path_factory.mktemp("released"), "a0bb15a")
     with open_runbook_cluster(tmp_path) as cluster, ExitStack() as cleanup:
-        shell, services = cluster.shell, (cluster.attach(), cluster.attach(old_python))
+        shell = cluster.shell
+        services = (cluster.attach(), cluster.attach(old_python))
 
         # A service's certificate, which the thief has renewed.
         loot = shutil.copytree(tmp_path / "shop", tmp_path / "loot") / "profile.toml"
@@ -106,7 +107,9 @@ def test_stolen_and_lost_certificates(tmp_path, tmp_path_factory):
 
 def test_compromised_node(tmp_path):
     with open_runbook_cluster(tmp_path) as cluster, ExitStack() as cleanup:
-        shell, kms, service = cluster.shell, cluster.operator, cluster.attach()
+        shell = cluster.shell
+        kms = cluster.operator
+        service = cluster.attach()
         [on_node_1] = connect_to_each(cleanup, load_profile(tmp_path / "example/operator/profile.toml"), NODES[:1])
         node_3 = "spiffe://example/node/node-3"
         shell.wait_until("qkms cert inventory", "/node/node-", 3)

@@ -109,7 +109,8 @@ def test_a_cluster_is_upgraded_under_load(make_world: MakeWorld, tmp_path: Path)
 def test_a_recent_release_is_upgraded_under_load(make_world, tmp_path, commit):
     release = Release(released.install(tmp_path, commit))
     with make_world(prepared=release.prepare) as world:
-        kms, request = world.payments, uuid4()
+        kms = world.payments
+        request = uuid4()
         world.observer.wait_root(1)
         kms.create_key("job", max_staleness=timedelta())
         kms.rotate_key("job", request_id=request)
@@ -158,7 +159,8 @@ def test_a_cluster_with_a_witness_outlives_a_site_during_its_upgrade(make_world,
     small_logs = {"node": {"raft": {"snapshot_after_entries": 5, "keep_entries": 0}}}
     topology = parse_topology(read_example("witness"))
     with make_world(prepared=release.prepare, topology=topology, overrides=small_logs) as world:
-        cluster, kms = world.cluster, world.payments
+        cluster = world.cluster
+        kms = world.payments
         world.observer.wait_root(1, Grade.QKD_PQC)
         for node in order[:-1]:
             release.upgrade(world, node)

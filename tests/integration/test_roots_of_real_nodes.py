@@ -86,7 +86,9 @@ def every_root_open(world: World) -> None:
 
 
 def test_seals_restarts_recovery_and_backup(sealed_apart: World, tmp_path: Path) -> None:
-    world, cluster, operator = sealed_apart, sealed_apart.cluster, sealed_apart.operator
+    world = sealed_apart
+    cluster = sealed_apart.cluster
+    operator = sealed_apart.operator
     unseal_node_1(world)
     every_root_open(world)
     root = operator.status().root

@@ -51,7 +51,8 @@ def run_drill(cluster, service):
 
 def test_a_standby_takes_over_and_the_old_site_stops_when_it_returns(tmp_path):
     with open_runbook_cluster(tmp_path) as cluster:
-        shell, service = cluster.shell, cluster.attach()
+        shell = cluster.shell
+        service = cluster.attach()
         add, sign, _ = read_blocks(PAGE, "Set it up")
         _, preview, _, fail_over, _ = (
             by_hand(block, "standby-1/node.toml") for block in read_blocks(PAGE, "Fail over")

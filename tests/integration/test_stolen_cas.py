@@ -32,7 +32,8 @@ def old(tmp_path_factory):
 
 def forge(cluster, name, principal="spiffe://example/operator/operator"):
     """Returns a profile whose certificate is signed with the key in the folder of node-1."""
-    home, folder = cluster.folder / "example/node-1", cluster.folder / name
+    home = cluster.folder / "example/node-1"
+    folder = cluster.folder / name
     stolen = Authority.load(home / "ca.pem", home / "ca.key", home / "ca.passphrase")
     shutil.copytree(cluster.folder / "example/operator", folder)
     for end, content in zip(("pem", "key"), stolen.issue(Subject(principal, name)), strict=True):
@@ -81,7 +82,8 @@ def is_under(cluster, certificate, ca):
 
 def test_a_compromised_signing_node_among_programs_of_the_last_release(tmp_path, old):
     with open_runbook_cluster(tmp_path) as cluster:
-        shell, first = cluster.shell, "example/ca/intermediates/node-1.pem"
+        shell = cluster.shell
+        first = "example/ca/intermediates/node-1.pem"
         shell.run("cp -r shop old-shop")
         shell.run(f"{old}/qkms --profile old-shop/profile.toml cert renew")
         shell.run(f"{old}/qkms --profile old-shop/profile.toml cert renew")
@@ -121,7 +123,8 @@ def test_a_stolen_key_of_a_root_that_the_last_release_gave_to_nodes(tmp_path, ol
         unhurried.slow_elections(tmp_path / "example")
 
     with open_runbook_cluster(tmp_path, create_with_old_release) as cluster:
-        shell, services = cluster.shell, (cluster.attach(), cluster.attach(old / "python"))
+        shell = cluster.shell
+        services = (cluster.attach(), cluster.attach(old / "python"))
         assert "path length 0" in shell.run("qkms cert intermediate node-3 --ca example/ca", status=2)
         theft = note_theft(cluster)
         forged = forge(cluster, "forged")

@@ -38,7 +38,8 @@ SERVICE = "spiffe://qkms.dev/service/payments"
 
 def move_keys_with_an_old_node(world, profile):
     """An export for a cloud still works at node-3; moving a key in from Vault has to wait."""
-    material, cloud_key = bytes(range(32)), rsa.generate_private_key(65537, 2048)
+    material = bytes(range(32))
+    cloud_key = rsa.generate_private_key(65537, 2048)
     key = world.payments.create_key("for-cloud", exportable=True, skip_initial_version=True)
     staged = world.payments.import_version(key, material)
     world.payments.activate_version(world.payments.validate_version(staged))
@@ -57,7 +58,8 @@ def move_keys_with_an_old_node(world, profile):
 
 def manage_vault_keys(name, here, there):
     """A key that one node creates and changes is the same at the other, as it was before the upgrade."""
-    here, there = here.secrets.transit, there.secrets.transit
+    here = here.secrets.transit
+    there = there.secrets.transit
     sealed = here.encrypt_data(name, "AA==", context="AQ==")["data"]["ciphertext"]
     here.encrypt_data(name, "AA==")
     assert there.decrypt_data(name, sealed, context="AQ==")["data"]["plaintext"] == "AA=="
@@ -74,7 +76,8 @@ def manage_vault_keys(name, here, there):
 
 def protect_with_vault(client):
     """Makes ciphertexts, HMACs and signatures; returns the requests that check them."""
-    bound, made = {"context": "AQ==", "associated_data": "Ag=="}, []
+    bound = {"context": "AQ==", "associated_data": "Ag=="}
+    made = []
     signing = [{}, {"salt_length": "auto"}, {"marshaling_algorithm": "jws"}]
     for kind, verb, field, options in (
         ("aes256-gcm96", "encrypt", "ciphertext", [{}, bound]),
@@ -124,10 +127,12 @@ def test_tokens_and_revoke_work_throughout_an_upgrade(make_world: MakeWorld, tmp
 
     def with_one_old_node(cluster: Cluster) -> None:
         process = cluster.nodes["node-3"]
-        commands["new"], process.command = process.command, released.command_of(python, process)
+        commands["new"] = process.command
+        process.command = released.command_of(python, process)
 
     with make_world(prepared=with_one_old_node) as world:
-        cluster, observer = world.cluster, world.observer
+        cluster = world.cluster
+        observer = world.observer
 
         def wait_version(wanted: int) -> None:
             def check() -> None:

@@ -47,7 +47,8 @@ def start(site, program, folder, ready, **options):
 
 def connect(address, context):
     host, port = split_address(address)
-    sock, session = socket.create_connection((host, port), patient(10)), tls.Session(context, host)
+    sock = socket.create_connection((host, port), patient(10))
+    session = tls.Session(context, host)
     handshake_over(sock, session)
     return sock, session
 
@@ -62,7 +63,8 @@ def site(tmp_path_factory):
     site = TypedSite(tmp_path_factory.mktemp("units"))
     site.typed(f"qkms-node init --cluster example --node node-1=127.0.0.1:{first_port()}")
     site.profile.write_text(f"timeout_s = {patient(20.0)}\n{site.profile.read_text()}")
-    home, (skip, metrics) = site.folder / "example/node-1", free_ports(2)
+    home = site.folder / "example/node-1"
+    (skip, metrics) = free_ports(2)
     (home / "psks.txt").touch(0o600)
     (home / "psks.txt").write_text(f"router:{PSK}\n")
     sections = {
@@ -123,7 +125,8 @@ def test_agent_serves(site):
 
 def test_kme_serves(site):
     site.typed("qkms cert issue kme kme-1 --ca example/ca --host 127.0.0.1")
-    ports, home = free_ports(2), site.folder / "kme-1"
+    ports = free_ports(2)
+    home = site.folder / "kme-1"
     (home / "kme.toml").write_text(KME.format(*ports, "spiffe://example/operator/operator"))
     start(site, "qkms-kme", home, lambda kme: "kme.ready" in kme.tail(100))
     sock, session = connect(f"127.0.0.1:{ports[0]}", operator_context(site))

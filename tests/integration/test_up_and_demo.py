@@ -91,7 +91,8 @@ def state_of(folder: Path) -> tuple[int, list[object]]:
 
 
 def test_up_reports_its_state_stops_on_sigterm_and_resumes(folder: Path, tmp_path: Path) -> None:
-    first, second = tmp_path / "first.txt", tmp_path / "second.txt"
+    first = tmp_path / "first.txt"
+    second = tmp_path / "second.txt"
     with up(folder, first) as driver:
         # The epoch need not be the first: one is aborted if a KME's answer with a key comes too late.
         wait_words(first, driver, "leader in term", " active, grade QKD+PQC", "link node-1 - node-2: up")

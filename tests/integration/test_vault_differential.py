@@ -47,7 +47,8 @@ async def test_every_difference_from_vault_is_documented(vault, subject, tmp_pat
 def test_every_path_and_field_in_vaults_openapi_is_declared(vault):
     with httpx.Client(**vault) as client:
         document = client.get("sys/internal/specs/openapi").json()
-    undeclared, checked = [], 0
+    undeclared = []
+    checked = 0
     for path, methods in document["paths"].items():
         if not path.startswith(("/transit/", "/sys/tools/")):
             continue

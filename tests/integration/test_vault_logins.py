@@ -45,7 +45,9 @@ async def test_command_line(tmp_path):
 
 @pytest.mark.parametrize("method", ["jwt", "kubernetes"])
 async def test_agent_logs_in_again_when_its_token_ends(tmp_path, method):
-    binary, jwt, sink = program("vault"), tmp_path / "jwt", tmp_path / "sink"
+    binary = program("vault")
+    jwt = tmp_path / "jwt"
+    sink = tmp_path / "sink"
     source = {"path": str(jwt), "remove_jwt_after_reading": False} if method == "jwt" else {"token_path": str(jwt)}
     auto_auth = {
         "method": [{"type": method, "config": {"role": "ci"} | source}],

@@ -64,7 +64,8 @@ async def node(tmp_path):
 
 async def protect(ask, name, settings):
     """Everything that the key's latest version can make, as the requests that check it."""
-    kind, context = settings["type"], {"context": DATA} if settings.get("derived") else {}
+    kind = settings["type"]
+    context = {"context": DATA} if settings.get("derived") else {}
     made = [("verify", {"input": DATA, "hmac": (await ask(f"hmac/{name}", input=DATA))["hmac"]})]
     if kind in SIGNERS:
         signature = (await ask(f"sign/{name}", input=DATA, **context))["signature"]
@@ -143,7 +144,8 @@ async def test_trimmed_key_keeps_its_settings_in_both_directions(vault, node):
 async def test_certificate_chain_moves_in_both_directions(vault, node):
     await vault("keys/certified", type="ecdsa-p256", exportable=True, allow_plaintext_backup=True)
     public = load_pem_public_key((await vault("keys/certified", "GET"))["keys"]["1"]["public_key"].encode())
-    name, now = x509.Name.from_rfc4514_string("CN=releases"), datetime.now(UTC)
+    name = x509.Name.from_rfc4514_string("CN=releases")
+    now = datetime.now(UTC)
     builder = x509.CertificateBuilder(name, name, public, 1, now, now + timedelta(days=1))
     builder = builder.add_extension(x509.BasicConstraints(False, None), critical=True)
     pem = builder.sign(ec.generate_private_key(ec.SECP256R1()), SHA256()).public_bytes(Encoding.PEM).decode()

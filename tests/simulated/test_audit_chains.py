@@ -81,7 +81,8 @@ async def test_an_export_verifies_and_altered_or_missing_records_are_located(sim
 @simulated(policy="pqc_only")
 async def test_a_chain_truncated_before_its_anchor_raises_an_alarm_until_a_new_one_starts(sim):
     await anchor_all(sim)
-    operator, host = sim.operator, sim.hosts["node-1"]
+    operator = sim.operator
+    host = sim.hosts["node-1"]
     old = await operator.anchor_audit(host.name)
     file = str(list_call_files(host)[-1])
     with host.keep_down():

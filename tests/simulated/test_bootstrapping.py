@@ -150,7 +150,8 @@ async def test_disks_that_were_not_mounted_for_a_while_still_vote(sim, count):
     await sim.operator.create_key("payments")
     encrypted = await sim.operator.encrypt("payments", b"secret")
     await asyncio.sleep(2)
-    hosts, images = sim.members[:count], {}
+    hosts = sim.members[:count]
+    images = {}
     with ExitStack() as stack:
         for host in hosts:
             stack.enter_context(host.keep_down())

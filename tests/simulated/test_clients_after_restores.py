@@ -39,7 +39,8 @@ async def find_server(client, timeout_s=None):
 
 @simulated(policy="pqc_only")
 async def test_a_client_leaves_its_sealed_node_after_two_restores(sim):
-    backup, client = await back_up(sim), sim.connect(OPERATOR, NODES, pin_endpoints=False)
+    backup = await back_up(sim)
+    client = sim.connect(OPERATOR, NODES, pin_endpoints=False)
     await find_server(client)
     for empty_s in (5, 40):
         await lose_and_restore(sim, backup, empty_s)

@@ -36,9 +36,13 @@ async def time_call(client):
 @simulated(policy="pqc_only", spares=3)
 async def test_services_survive_the_replacement_of_all_founders(sim):
     await sim.operator.create_key("data")
-    busy, idle, watching, pinned = follow(sim), follow(sim), follow(sim), sim.connect(OPERATOR, FOUNDERS)
+    busy = follow(sim)
+    idle = follow(sim)
+    watching = follow(sim)
+    pinned = sim.connect(OPERATOR, FOUNDERS)
     await asyncio.gather(find_server(idle), find_server(pinned))
-    watch, servers = watching.watch_keys("data"), []
+    watch = watching.watch_keys("data")
+    servers = []
     await watch.open()
     rotated = asyncio.create_task(anext(watch))
 
@@ -71,11 +75,14 @@ async def test_each_site_calls_its_own_node(sim):
     await asyncio.sleep(2)
 
     async def call_from(site):
-        pinned, short_lived, partial = sim.connect(OPERATOR, FOUNDERS), follow(sim), follow(sim, ["node-1"])
+        pinned = sim.connect(OPERATOR, FOUNDERS)
+        short_lived = follow(sim)
+        partial = follow(sim, ["node-1"])
         assert await find_server(short_lived) == site, "the first connection goes to the node that accepts first"
         await asyncio.gather(find_server(pinned), find_server(partial))
         await asyncio.sleep(10)
-        (far, far_s), (near, near_s) = await time_call(pinned), await time_call(partial)
+        (far, far_s) = await time_call(pinned)
+        (near, near_s) = await time_call(partial)
         assert (far, near) == ("node-1", site)
         assert far_s > 0.15 > 0.02 > near_s
         with sim.isolate(site):  # The service shares its node's partition: nothing is left but that node.

@@ -217,7 +217,8 @@ def test_the_invariant_notices_a_secret_that_crosses(monkeypatch, leave_site, da
 @simulated(sites=ALONE)
 async def test_a_batch_with_an_item_that_runs_out_of_time_is_no_outage(sim):
     await sim.operator.create_key("orders")
-    app, waits = App(sim, site="west"), [asyncio.Future] * 20
+    app = App(sim, site="west")
+    waits = [asyncio.Future] * 20
     await app.settle()
     encryption = sim.hosts["node-1"].node._listeners.api.crypto._encryption
     draw = encryption.random_bytes

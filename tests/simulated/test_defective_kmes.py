@@ -78,7 +78,8 @@ async def test_keys_that_differ_at_both_ends_of_the_leaders_links_seed_nothing(s
 @pytest.mark.parametrize("defect", [WRONG_LENGTH, WRONG_KEY, OLD_KEYS], ids=str)
 @simulated()
 async def test_a_defective_kme_of_a_follower_aborts_the_epoch(sim, defect):
-    leader, (follower, third) = sim.leader.name, list_followers(sim)
+    leader = sim.leader.name
+    (follower, third) = list_followers(sim)
     await sim.operator.create_key("orders")
     async with sim.qkd.hold(defect, follower):
         await sim.operator.rotate_root()
@@ -92,7 +93,8 @@ async def test_a_defective_kme_of_a_follower_aborts_the_epoch(sim, defect):
 
 @simulated()
 async def test_a_silent_kme_of_a_follower_delays_the_root_and_stops_no_node(sim):
-    leader, (follower, third) = sim.leader.name, list_followers(sim)
+    leader = sim.leader.name
+    (follower, third) = list_followers(sim)
     await sim.operator.create_key("orders")
     async with sim.qkd.hold(("silent", follower), follower):
         await sim.operator.rotate_root()

@@ -22,7 +22,8 @@ NAME = "keys/orders"
 async def change(sim, method, request):
     """Calls the leader as its Vault listener does."""
     host = sim.leader
-    api, caller = host.node._listeners.api, Caller("vault", OPERATOR.uri)
+    api = host.node._listeners.api
+    caller = Caller("vault", OPERATOR.uri)
     await host.process.spawn(api.pipeline.call(caller, getattr(api.transit_keys, method), request))
 
 
@@ -43,7 +44,8 @@ async def decrypt(node, ciphertext):
 
 @simulated(policy="pqc_only", snapshot_after_entries=1, eager_snapshots=True)
 async def test_a_node_that_missed_a_deletion_and_a_new_root_serves_the_recovered_key(sim):
-    absent, old = list_followers(sim)[0], await create(sim)
+    absent = list_followers(sim)[0]
+    old = await create(sim)
     with killed(sim, absent):
         await change(sim, "discard", KeyRequest(NAME))
         [kept] = sim.truth.latest.keys.values()

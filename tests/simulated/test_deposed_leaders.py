@@ -40,7 +40,8 @@ def count_in_journal(host, text):
 async def test_a_cut_off_leader_acknowledges_nothing_and_no_write_is_lost(sim, limits, reset):
     sim.runtime.patch(wiring, "Limits", partial(wiring.Limits, **limits))
     await wait_for_root(sim)
-    proposals, old = Proposals(sim), sim.leader
+    proposals = Proposals(sim)
+    old = sim.leader
     installed = count_events(sim, old, "consensus.snapshot_installed")
     with sim.isolate(old.name):
         doomed = asyncio.gather(*(proposals.propose(old, f"doomed-{n}", 0.5) for n in range(60)))
@@ -68,7 +69,8 @@ async def test_a_leader_that_can_only_receive_reports_correct_outcomes(sim):
     async with proposals.keep_proposing(timeout_s=0.2):
         for reset in (False, True):
             await proposals.wait_for(20)
-            old, unknown = sim.leader, proposals.select("OUTCOME_UNKNOWN")
+            old = sim.leader
+            unknown = proposals.select("OUTCOME_UNKNOWN")
             with sim.block((old.name, other) for other in list_followers(sim)):
                 await wait_for_successor(sim, old)
                 await proposals.wait_for(20)

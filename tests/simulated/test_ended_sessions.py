@@ -22,7 +22,8 @@ OPEN = AccessSection(rules=(Rule(principals=("*",), actions=("*",)),))
 @simulated(nodes=1, policy="pqc_only", configure=lambda config: replace(config, access=OPEN))
 async def test_joining_is_refused_for_good_once_the_root_of_the_session_is_destroyed(sim):
     offered = PendingSession()
-    name, joining = f"sessions/{offered.session_id}", PendingSession(offered.session_id)
+    name = f"sessions/{offered.session_id}"
+    joining = PendingSession(offered.session_id)
     offer = offered.initiator().offer
     join = {"request_id": str(uuid4()), "name": name, "answer": answer_message(joining.responder(offer).answer)}
     await call_node(

@@ -78,7 +78,8 @@ class Requests:
 
 
 async def change_keys(send):
-    key, first = "keys/data", "keys/data/versions/1"
+    key = "keys/data"
+    first = "keys/data/versions/1"
     await send("CreateKey", key_id="data", algorithm="AES_256_GCM", labels={"team": "a"}, max_staleness={})
     await send("RotateKey", name=key, expected_primary_version=1)
     for method in ("DisableVersion", "EnableVersion", "DestroyVersion", "RestoreVersion"):
@@ -112,7 +113,8 @@ async def change_keys(send):
 
 
 async def change_permissions(send):
-    rules, policy = [{"effect": "ALLOW", "actions": ["crypto.*"]}], "policies/use"
+    rules = [{"effect": "ALLOW", "actions": ["crypto.*"]}]
+    policy = "policies/use"
     await send("CreatePolicy", policy_id="use", rules=rules)
     await send("UpdatePolicy", name=policy, rules=rules, description="changed")
     await send("CreateRole", role_id="users", principals=["nobody"], policies=[policy])
@@ -128,7 +130,8 @@ async def change_permissions(send):
     await send("UpdateIssuer", name="issuers/ci", revoke_logins=True)
     await send("DeleteIssuer", name="issuers/ci")
 
-    grant, hour = str(uuid4()), {"seconds": 3_600}
+    grant = str(uuid4())
+    hour = {"seconds": 3_600}
     await send(
         "CreateGrant", grant_id=grant, grantee=PAYMENTS.uri, actions=["keys.get"], keys=["keys/data"], ttl=hour
     )
@@ -142,7 +145,8 @@ async def change_permissions(send):
 
 async def run_session(send):
     pending = PendingSession()
-    name, offer = f"sessions/{pending.session_id}", pending.initiator().offer
+    name = f"sessions/{pending.session_id}"
+    offer = pending.initiator().offer
     answer = PendingSession(pending.session_id).responder(offer).answer
     await send(
         "OpenSession",
@@ -190,7 +194,8 @@ async def test_a_retried_request_has_one_effect_and_one_response(sim):
     await wait_for_rest(sim)  # a closed session does not outlive its root epoch
     await run_session(requests.send)
     assert {method for method, *_ in requests.sent} == MUTATIONS.keys()
-    before, members = await wait_for_rest(sim), sim.truth.voters
+    before = await wait_for_rest(sim)
+    members = sim.truth.voters
 
     for node in members:
         await requests.retry_all(node)
@@ -204,10 +209,8 @@ async def test_a_retried_request_has_one_effect_and_one_response(sim):
     await wait_for_rest(sim)
     await requests.retry_all(sim.leader.name)
 
-    rebuilt, lines = (
-        sim.hosts[next(name for name in members if name != sim.leader.name)],
-        len(sim.runtime.timeline),
-    )
+    rebuilt = sim.hosts[next(name for name in members if name != sim.leader.name)]
+    lines = len(sim.runtime.timeline)
     image = rebuilt.disk.image()
     rebuilt.replace_disk({name: data for name, data in image.items() if "/raft/" not in name})
     await wait_for_rest(sim)

@@ -37,7 +37,9 @@ def lose_next_response(sim):
 
 @simulated(policy="pqc_only", round_trip_ms=10, sync_ms=0.5)
 async def test_each_rotation_takes_effect_once_when_the_leader_is_killed(sim):
-    leader, keys, count = sim.leader, [f"key-{number}" for number in range(8)], 8
+    leader = sim.leader
+    keys = [f"key-{number}" for number in range(8)]
+    count = 8
     await asyncio.gather(*map(sim.operator.create_key, keys))
 
     async def rotate(key):
@@ -63,7 +65,9 @@ async def test_each_rotation_takes_effect_once_when_the_leader_is_killed(sim):
 
 @simulated(policy="pqc_only")
 async def test_each_call_on_a_stream_of_the_killed_leader_gets_its_own_response(sim):
-    leader, client, served_by = sim.leader, connect_leader_first(sim), []
+    leader = sim.leader
+    client = connect_leader_first(sim)
+    served_by = []
     await client.create_key("data")
 
     async def call(caller):
@@ -104,8 +108,10 @@ async def test_a_creation_whose_response_is_lost_is_no_conflict(sim):
 @pytest.mark.parametrize("lag_s", [0.2, 5])
 @simulated(policy="pqc_only")
 async def test_a_lagging_follower_does_not_refuse_a_key_that_the_caller_has_enabled(sim, lag_s):
-    leader, follower = sim.leader.name, list_followers(sim)[0]
-    client, asked = sim.connect(OPERATOR, [follower, leader]), []
+    leader = sim.leader.name
+    follower = list_followers(sim)[0]
+    client = sim.connect(OPERATOR, [follower, leader])
+    asked = []
     await client.create_key("data")
     await client.disable_key("data")
     await asyncio.sleep(1)

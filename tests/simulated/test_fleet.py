@@ -12,7 +12,8 @@ pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 @simulated(policy="pqc_only")
 async def test_sealed_and_lost_nodes_are_not_reported_as_active(sim):
-    me, (sealed, other) = sim.leader.name, list_followers(sim)
+    me = sim.leader.name
+    (sealed, other) = list_followers(sim)
     xks = sim.leader.node._listeners.api.xks
 
     async def read_statuses():

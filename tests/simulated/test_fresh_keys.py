@@ -23,7 +23,8 @@ from qkms_node.service.sites.notes import EXPIRES_S
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 SITES = Sites.parse("west:1,2 east:3", "west-east")
-EAST, WEST = "enc-east/a", "enc-west/a"
+EAST = "enc-east/a"
+WEST = "enc-west/a"
 with_encryptors = partial(simulated, sites=SITES, configure=partial(serve_encryptors, Plan(sites=SITES)))
 
 
@@ -82,7 +83,8 @@ async def test_one_of_two_nodes_delivers_and_every_qkd_key_is_erased(sim, plan):
 @with_encryptors()
 async def test_the_thief_opens_a_key_if_a_node_collects_only_on_request(sim, monkeypatch):
     pairs, one, two, east = await begin(sim)
-    collect, breaches = Collector._collect, []
+    collect = Collector._collect
+    breaches = []
 
     async def collect_unless_second(self, *arguments):
         if self._node_id != two.name:
@@ -347,7 +349,8 @@ async def test_twelve_pairs_rekey_every_two_minutes_for_an_hour_without_a_refusa
     pairs, one, two, east = await begin(sim)
 
     async def rekey(number):
-        master, slave = f"enc-east/{number}", f"enc-west/{number}"
+        master = f"enc-east/{number}"
+        slave = f"enc-west/{number}"
         await asyncio.sleep(10 * number)
         for _ in range(30):
             key_id, is_fresh = await draw(pairs, east, master, slave)

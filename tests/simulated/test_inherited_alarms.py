@@ -25,7 +25,8 @@ async def rebuild(sim):
 
 
 async def replace_under_its_id(sim):
-    host, member = sim.hosts["node-3"], get_member("node-3")
+    host = sim.hosts["node-3"]
+    member = get_member("node-3")
     with host.keep_down():
         host.kill()
         await sim.retry(lambda: sim.operator.remove_member("node-3"))

@@ -16,7 +16,8 @@ BOTH_WAYS = pytest.mark.parametrize(("one", "other"), [("n1", "n2"), ("n2", "n1"
 @BOTH_WAYS
 @simulated_kmes(2)
 async def test_a_hanging_peer_costs_only_the_drawn_keys(qkd, one, other):
-    stored, peer = count_keys(qkd, one, other), qkd.get_site(other).process
+    stored = count_keys(qkd, one, other)
+    peer = qkd.get_site(other).process
     async with qkd.cut(one, other):
         peer.paused = True
         with pytest.raises(LinkError) as caught:

@@ -35,7 +35,8 @@ async def leads(sim, name, seconds=60):
 
 
 async def stays(sim, seconds):
-    leader, term = sim.leader, read_status(sim.leader).term
+    leader = sim.leader
+    term = read_status(sim.leader).term
     await asyncio.sleep(seconds)
     return sim.leader is leader and read_status(leader).term == term
 

@@ -43,7 +43,8 @@ async def test_a_learner_gets_the_root_serves_calls_and_is_promoted(sim):
 
 @simulated(policy="pqc_only", spares=1)
 async def test_a_learner_serves_reads_but_does_not_count_for_a_quorum(sim):
-    proposals, followers = Proposals(sim), list_followers(sim)
+    proposals = Proposals(sim)
+    followers = list_followers(sim)
     learner = await add_learner(sim, "node-4")
     assert await proposals.propose(learner, "forwarded") == "OK"
     assert await read_barrier(learner) == "OK"
@@ -59,7 +60,9 @@ async def test_a_learner_serves_reads_but_does_not_count_for_a_quorum(sim):
 
 @simulated(policy="pqc_only")
 async def test_a_removed_member_is_not_readmitted_and_causes_no_election(sim):
-    proposals, leader, removed = Proposals(sim), sim.leader, sim.hosts[list_followers(sim)[0]]
+    proposals = Proposals(sim)
+    leader = sim.leader
+    removed = sim.hosts[list_followers(sim)[0]]
     term = read_status(leader).term
     await remove(sim, removed.name)
     assert await sim.wait_until(lambda: not read_status(removed).connected, 5)
@@ -77,7 +80,9 @@ async def test_the_leader_is_removed_without_a_failed_call_and_gets_no_new_root(
     await sim.operator.create_key("payments")
     encrypted = await sim.operator.encrypt("payments", b"secret")
     await add_voter(sim, "node-4")
-    old, epoch, versions = sim.leader, sim.truth.active_epoch, [1]
+    old = sim.leader
+    epoch = sim.truth.active_epoch
+    versions = [1]
     removal = asyncio.create_task(remove(sim, old.name))
     while not removal.done() or sim.truth.active_epoch == epoch:
         versions.append((await sim.operator.rotate_key("payments")).version.version)
@@ -103,7 +108,8 @@ async def test_the_leader_is_removed_without_a_failed_call_and_gets_no_new_root(
 
 @simulated(policy="pqc_only", spares=3, snapshot_after_entries=50, keep_entries=10)
 async def test_members_are_replaced_one_by_one_under_load(sim):
-    proposals, new = Proposals(sim), ["node-4", "node-5", "node-6"]
+    proposals = Proposals(sim)
+    new = ["node-4", "node-5", "node-6"]
     with ExitStack() as stack:
         async with proposals.keep_proposing(clients=2):
             for old, name in zip(sim.members, new, strict=True):

@@ -59,7 +59,8 @@ def list_operations():
 
 def test_every_operation_is_in_the_model_in_the_simulation_or_listed():
     """`make soak` fails if the cluster simulation does not serve one of SERVED."""
-    operations, listed = dict(list_operations()), {name for names in ELSEWHERE.values() for name in names}
+    operations = dict(list_operations())
+    listed = {name for names in ELSEWHERE.values() for name in names}
     assert listed <= operations.keys()
     assert len(listed) <= len(operations) / 5
     wanted = {name for name, method in operations.items() if method not in SERVED} - listed

@@ -31,14 +31,18 @@ from qkms_qkd.links.factory import open_link
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
-KEY, HMAC, HOME = "shared", "HMAC_SHA256", "node-2"
+KEY = "shared"
+HMAC = "HMAC_SHA256"
+HOME = "node-2"
 
 
 class Partner:
     """Has only a KME. The cluster's end of the link is at HOME."""
 
     def __init__(self, sim, network):
-        self.sim, self.network, section = sim, network, network.section("theirs")
+        self.sim = sim
+        self.network = network
+        section = network.section("theirs")
         self.link = open_link(
             link_source(sim.hosts[HOME].config.tls, section, section.sources[0]), "theirs", "ours"
         )
@@ -138,7 +142,8 @@ async def test_a_key_that_failed_its_ticket_is_not_staged_by_its_bare_key_id(sim
 
 @simulated(policy="pqc_only")
 async def test_a_mismatch_that_missed_the_ledger_still_bars_the_bare_key_id(sim, monkeypatch):
-    partner, execute = await connect(sim), Proposer.execute
+    partner = await connect(sim)
+    execute = Proposer.execute
     monkeypatch.setattr(sim.runtime, "breach", lambda *_: None)
 
     async def lose_disputes(proposer, command, *arguments, **options):
@@ -157,7 +162,8 @@ async def test_a_mismatch_that_missed_the_ledger_still_bars_the_bare_key_id(sim,
 
 @simulated(policy="pqc_only")
 async def test_a_ticket_at_two_nodes_at_once_stages_one_version(sim):
-    partner, other = await connect(sim), sim.hosts["node-3"]
+    partner = await connect(sim)
+    other = sim.hosts["node-3"]
     other.config = replace(other.config, partners=sim.hosts[HOME].config.partners)
     await other.stop()
     await wait_for_root(sim)
@@ -171,7 +177,8 @@ async def test_a_ticket_at_two_nodes_at_once_stages_one_version(sim):
 @pytest.mark.parametrize("protocol", ["etsi014", "skip"])
 @simulated(policy="pqc_only")
 async def test_a_retried_draw_gives_the_same_ticket(sim, protocol):
-    partner, request_id = await connect(sim, protocol), uuid4()
+    partner = await connect(sim, protocol)
+    request_id = uuid4()
     first, again = [await partner.stage(request_id=request_id) for _ in range(2)]
     assert (again.ticket, again.version.replayed) == (first.ticket, True)
     await asyncio.sleep(1)
@@ -191,8 +198,10 @@ async def test_a_key_id_of_the_other_protocol_is_explained(sim, protocol, other)
 @simulated(policy="pqc_only")
 async def test_a_collected_key_outlives_a_lost_quorum(sim):
     partner = await connect(sim)
-    ticket, link = await partner.draw(1), sim.hosts[HOME].node.base.partners["bank"].links
-    others, collect = [host for host in sim.members if host.name != HOME], link.collect
+    ticket = await partner.draw(1)
+    link = sim.hosts[HOME].node.base.partners["bank"].links
+    others = [host for host in sim.members if host.name != HOME]
+    collect = link.collect
     with ExitStack() as down:
 
         async def collect_and_lose_quorum(*arguments):
@@ -213,7 +222,8 @@ async def test_a_collected_key_outlives_a_lost_quorum(sim):
 
 @simulated(policy="pqc_only")
 async def test_no_ticket_from_before_a_restore_changes_the_key(sim):
-    partner, backup = await connect(sim), io.BytesIO()
+    partner = await connect(sim)
+    backup = io.BytesIO()
     kept = await partner.draw(1)
     await partner.stage(kept)
     await partner.activate(1, partner.key.key)

@@ -18,7 +18,8 @@ from qkms_node.service.cluster.endpoints import Endpoints
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
-FOUNDERS, SUCCESSORS = ("node-1", "node-2", "node-3"), ("node-4", "node-5", "node-6")
+FOUNDERS = ("node-1", "node-2", "node-3")
+SUCCESSORS = ("node-4", "node-5", "node-6")
 ENDPOINTS = {node: get_member(node).rpc_address for node in FOUNDERS}
 with_logins = simulated(policy="pqc_only", logins=True)
 missing_or_expired = pytest.mark.parametrize("is_missing", [True, False], ids=["missing", "expired"])
@@ -57,15 +58,11 @@ async def wait_for_event(client, **options):
 async def test_pods_survive_the_replacement_of_all_listed_nodes(sim, release, tmp_path):
     if release == "0.2.0":  # its nodes do not announce their enrolment listeners
         sim.runtime.patch(Endpoints, "_list", without_enrolment(Endpoints._list))
-    platform, remembering = (
-        await open_platform(sim),
-        {"endpoints": ENDPOINTS, "members_file": tmp_path / "members"},
-    )
-    busy, idle, listing = (
-        platform.connect(*FOUNDERS),
-        platform.connect(*FOUNDERS),
-        platform.connect(*FOUNDERS, **remembering),
-    )
+    platform = await open_platform(sim)
+    remembering = {"endpoints": ENDPOINTS, "members_file": tmp_path / "members"}
+    busy = platform.connect(*FOUNDERS)
+    idle = platform.connect(*FOUNDERS)
+    listing = platform.connect(*FOUNDERS, **remembering)
     pinned = platform.connect(*FOUNDERS, endpoints=ENDPOINTS, pin_endpoints=True)
     await asyncio.gather(idle.login(), find_server(pinned))
     _, rotated = await wait_for_event(listing)

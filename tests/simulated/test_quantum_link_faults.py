@@ -33,7 +33,8 @@ NOTICE_S = HEARTBEAT_S + 4
 @pytest.mark.parametrize("leads", [True, False])
 @simulated()
 async def test_the_root_waits_while_a_node_has_no_working_link(sim, fault, leads):
-    client, leader = sim.operator, sim.leader.name
+    client = sim.operator
+    leader = sim.leader.name
     lonely = leader if leads else list_followers(sim)[0]
     peers = [name for name in sim.hosts if name != lonely]
     await client.create_key("data")
@@ -67,7 +68,9 @@ def refuse_on_exhaustion(config):
 
 @simulated(nodes=2, policy="prefer_qkd", configure=refuse_on_exhaustion)
 async def test_a_root_without_keys_is_refused_at_once_reported_and_audited(sim):
-    client, leader, peer = sim.operator, sim.leader.name, list_followers(sim)[0]
+    client = sim.operator
+    leader = sim.leader.name
+    peer = list_followers(sim)[0]
     watch = client.watch_keys()
     await watch.open()
     # Just below 11% the nodes accept the link, but it distils next to nothing.
@@ -107,7 +110,8 @@ def list_rises(alarms, peer):
 
 
 async def learn_baselines(sim):
-    leader, (peer, third) = sim.leader.name, list_followers(sim)
+    leader = sim.leader.name
+    (peer, third) = list_followers(sim)
     while (await read_link(sim, leader, peer)).qber_baseline is None:  # noqa: ASYNC110
         await asyncio.sleep(2)
     await asyncio.sleep(4)
@@ -168,7 +172,8 @@ async def test_no_key_that_was_distilled_under_an_eavesdropper_seeds_a_root(sim)
     assert (await client.decrypt("early", early.ciphertext)).plaintext == b"attack at dawn"
     assert (await client.rotate_key("early")).version.grade is Grade.QKD_PQC
 
-    events, alarm = await list_events(watch), f"links/{leader}/{peer}/alarms/qber_rise"
+    events = await list_events(watch)
+    alarm = f"links/{leader}/{peer}/alarms/qber_rise"
     assert [event.type.name for event in events if event.name == alarm or event.type.name.startswith("QKD_")] == [
         "LINK_ALARM_RAISED",
         "QKD_FELL_BACK",

@@ -16,7 +16,9 @@ SITES = Sites.parse("a:1 b:2,+4 w:3!", "a-b")
 
 @pytest.mark.parametrize("seed", range(*map(int, os.environ.get("QKMS_SEEDS", "0:100").split(":"))))
 def test_the_eavesdropper_opens_no_qkd_root(monkeypatch, seed):
-    draw_plan, play, attack = run.draw_plan, run._play_phases, Eavesdropper.attack
+    draw_plan = run.draw_plan
+    play = run._play_phases
+    attack = Eavesdropper.attack
 
     def draw_example(rng):
         plan = draw_plan(rng)

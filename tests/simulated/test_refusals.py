@@ -16,7 +16,8 @@ pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 @simulated(policy="pqc_only")
 async def test_a_node_decides_again_if_its_ledger_changed_while_it_waited_in_vain(sim):
-    follower, leader = list_followers(sim)[0], sim.leader.name
+    follower = list_followers(sim)[0]
+    leader = sim.leader.name
     await sim.operator.create_key("data")
     await sim.operator.disable_key("data")
     await asyncio.sleep(0.5)
@@ -31,7 +32,8 @@ async def test_a_node_decides_again_if_its_ledger_changed_while_it_waited_in_vai
 
 @simulated(policy="pqc_only")
 async def test_a_rotation_that_waits_for_its_node_to_catch_up_is_authorized_again(sim):
-    operator, follower = sim.operator, sim.hosts[list_followers(sim)[0]]
+    operator = sim.operator
+    follower = sim.hosts[list_followers(sim)[0]]
     await operator.create_policy("app", [Rule(("keys.*",))])
     await operator.create_role("app", principals=[APP.uri], policies=["app"])
     await operator.create_key("data")

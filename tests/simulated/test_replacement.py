@@ -17,7 +17,8 @@ pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 async def replace(sim, old, new):
     """Takes every step, and stops the old node; returns the changes and the warnings."""
-    changes, warnings = [], set()
+    changes = []
+    warnings = set()
     async with asyncio.timeout(120):
         while True:
             kms = sim.connect(OPERATOR)
@@ -67,7 +68,9 @@ async def describe(sim):
 @pytest.mark.parametrize(("plan", "is_dead"), [({}, False), ({}, True), ({"nodes": 1}, False)])
 @simulated(spares=1, policy="pqc_only")
 async def test_the_leader_is_replaced(sim, plan, is_dead):
-    encrypted, old, new = await encrypt(sim), sim.leader, sim.plan.machines[-1]
+    encrypted = await encrypt(sim)
+    old = sim.leader
+    new = sim.plan.machines[-1]
     with old.keep_down():
         if is_dead:
             old.kill()
@@ -126,7 +129,8 @@ async def test_a_removed_member_gets_one_successor(sim):
 
 @simulated(sites=Sites.parse("a:1,2 b:3,+4", links="a-b"))
 async def test_a_successor_that_pqc_only_keeps_from_an_old_epoch_waits_and_the_status_says_why(sim):
-    kms, encrypted = sim.operator, await encrypt(sim)
+    kms = sim.operator
+    encrypted = await encrypt(sim)
     await declare(sim, RootPolicy.PQC_ONLY)
     await kms.rotate_root()
     await wait_for_root(sim, 2)
@@ -158,7 +162,8 @@ async def test_a_successor_with_the_same_id_has_a_certificate_that_is_not_revoke
 
 @simulated(sites=Sites.parse("a:1 b:2 c:3", links="a-b a-c b-c"))
 async def test_the_status_says_why_pqc_only_keeps_a_node_from_opening_its_envelope(sim):
-    encrypted, [node, other] = await encrypt(sim), list_followers(sim)
+    encrypted = await encrypt(sim)
+    [node, other] = list_followers(sim)
     with sim.hosts[node].keep_down():
         sim.hosts[node].kill()
         await sim.operator.rotate_root()

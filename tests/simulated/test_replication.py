@@ -52,7 +52,8 @@ async def test_all_members_that_end_at_once_restart_with_the_same_state(sim, end
 
 @simulated(policy="pqc_only")
 async def test_a_member_without_a_majority_refuses_in_time(sim):
-    proposals, alone = Proposals(sim), sim.leader
+    proposals = Proposals(sim)
+    alone = sim.leader
     with ExitStack() as stack:
         for name in list_followers(sim):
             stack.enter_context(sim.hosts[name].keep_down())
@@ -71,7 +72,8 @@ async def test_a_member_without_a_majority_refuses_in_time(sim):
 
 @simulated(policy="pqc_only", snapshot_after_entries=10, keep_entries=2)
 async def test_a_member_that_was_away_too_long_gets_a_snapshot_and_restarts_from_it(sim):
-    proposals, away = Proposals(sim), sim.hosts[list_followers(sim)[0]]
+    proposals = Proposals(sim)
+    away = sim.hosts[list_followers(sim)[0]]
     installed = count_events(sim, away, "consensus.snapshot_installed")
     with away.keep_down():
         away.kill()
@@ -91,7 +93,8 @@ async def test_a_transfer_of_leadership_fails_no_proposal(sim):
     async with proposals.keep_proposing(clients=12):
         for name in (*list_followers(sim), sim.leader.name):
             await proposals.wait_for(20)
-            old, term = sim.leader, read_status(sim.leader).term
+            old = sim.leader
+            term = read_status(sim.leader).term
             await call_replica(old, lambda replica, name=name: replica.transfer_leadership(name, 5))
             assert not old.leads
             heir = await wait_for_successor(sim, old)
@@ -103,7 +106,8 @@ async def test_a_transfer_of_leadership_fails_no_proposal(sim):
 
 @simulated(policy="pqc_only")
 async def test_writes_stop_only_when_every_disk_is_low_and_reads_continue(sim):
-    proposals, first = Proposals(sim), sim.leader
+    proposals = Proposals(sim)
+    first = sim.leader
 
     def fill(host):
         host.disk.capacity = host.disk.used_bytes() + 15_000  # the floor is 16 KiB

@@ -58,7 +58,8 @@ async def test_every_step_is_replayed_at_every_node(sim):
 
 @simulated(policy="pqc_only")
 async def test_steps_are_replayed_after_the_key_is_deleted(sim):
-    kms, job = sim.operator, Job()
+    kms = sim.operator
+    job = Job()
     await job.run(list_key_steps(kms))
     await kms.disable_version("k", 5)
     for number in (1, 2, 4, 5):
@@ -71,7 +72,8 @@ async def test_steps_are_replayed_after_the_key_is_deleted(sim):
 
 @simulated(nodes=1, policy="pqc_only")
 async def test_a_rotation_after_many_aborted_versions_is_replayed(sim):
-    kms, request = sim.operator, uuid4()
+    kms = sim.operator
+    request = uuid4()
     await kms.create_key("k")
     for _ in range(110):
         await kms.abort_version(await kms.stage_version("k"))
@@ -81,7 +83,8 @@ async def test_a_rotation_after_many_aborted_versions_is_replayed(sim):
 
 @simulated(policy="pqc_only")
 async def test_another_request_with_the_id_is_refused(sim):
-    kms, request = sim.operator, uuid4()
+    kms = sim.operator
+    request = uuid4()
     for key in "ab":
         await kms.create_key(key)
     await kms.rotate_key("a", request_id=request)
@@ -108,7 +111,9 @@ async def test_a_rotation_of_the_root_is_replayed(sim):
 
 @simulated(policy="pqc_only", spares=1)
 async def test_secrets_are_returned_once_and_stay_valid(sim):
-    kms, new, request = sim.operator, get_member("node-4"), uuid4()
+    kms = sim.operator
+    new = get_member("node-4")
+    request = uuid4()
     add = partial(kms.add_member, new.id, new.raft_address, new.rpc_address, request_id=request)
     assert (await add()).token
     revision = sim.truth.effects[str(request)]

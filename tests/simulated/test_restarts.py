@@ -17,13 +17,15 @@ CONTEXT = {"tenant": "acme"}
 @pytest.mark.parametrize("end", ["stop", "kill", "lose_power"])
 @simulated()
 async def test_state_and_ciphertexts_survive_the_end_of_all_nodes_and_kmes(sim, end):
-    kms, ciphertexts = sim.operator, []
+    kms = sim.operator
+    ciphertexts = []
     await kms.create_key("data")
     for _ in range(3):
         ciphertexts.append(await kms.encrypt("data", b"secret", context=CONTEXT))
         await kms.rotate_key("data")
     derived = await kms.derive_key("data", context=CONTEXT, version=2)
-    before, versions = await wait_for_rest(sim), await kms.list_versions("data")
+    before = await wait_for_rest(sim)
+    versions = await kms.list_versions("data")
 
     if end == "stop":
         await asyncio.gather(*(host.stop() for host in sim.members))
@@ -46,7 +48,10 @@ async def test_state_and_ciphertexts_survive_the_end_of_all_nodes_and_kmes(sim, 
 
 @simulated(policy="pqc_only")
 async def test_a_rolling_restart_fails_no_call_and_loses_no_event(sim):
-    kms, rotations, events, is_over = sim.operator, [], [], False
+    kms = sim.operator
+    rotations = []
+    events = []
+    is_over = False
     await kms.create_key("data")
 
     async def use():

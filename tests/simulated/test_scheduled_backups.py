@@ -148,7 +148,8 @@ def test_steady_changes_leave_few_files_which_restore_everything(tmp_path, monke
         for name in ("segments", "audit"):
             assert 0 < len(list(tmp_path.glob(f"{name}/*@node-1@*"))) <= 20
         [path] = tmp_path.glob("*.backup")
-        file, audit = io.BytesIO(path.read_bytes()), [tmp_path / "audit"]
+        file = io.BytesIO(path.read_bytes())
+        audit = [tmp_path / "audit"]
         for segments, keys, lost in ((tmp_path / "segments", 60, 0), (None, 0, 60)):
             report = await sim.operator.plan_restore(
                 file, "node-1", shares=shares.texts, segments=segments, audit=audit
@@ -176,7 +177,8 @@ def test_shares_open_segments_and_an_eavesdropper_does_only_without_qkd(tmp_path
         await sim.operator.create_key("payments")
         await asyncio.sleep(5)
         [path] = tmp_path.glob("*.backup")
-        file, segments = io.BytesIO(path.read_bytes()), tmp_path / "segments"
+        file = io.BytesIO(path.read_bytes())
+        segments = tmp_path / "segments"
         report = await sim.operator.plan_restore(file, "node-1", shares=shares.texts, segments=segments)
         assert (read_info(file).key_count, read_info(file).has_secret) == (0, fault != "no QKD")
         assert report.restored["keys"] == (fault != "public key alone")

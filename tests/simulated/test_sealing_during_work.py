@@ -26,7 +26,8 @@ async def test_a_node_that_waits_for_its_confirmation_drops_the_qkd_key_when_it_
 @simulated()
 async def test_a_sealed_node_drops_the_qkd_key_that_it_kept_for_the_next_root(sim):
     follower = sim.hosts[list_followers(sim)[0]]
-    links, peer = follower.node.base.links, sim.leader.name
+    links = follower.node.base.links
+    peer = sim.leader.name
 
     async def keep():
         links.keep(peer, await links.draw(peer))

@@ -100,7 +100,8 @@ async def test_a_rotation_waits_for_a_distant_fibre_and_says_so(sim):
 async def test_an_epoch_that_gets_stuck_half_way_is_not_activated(sim):
     await lead(sim, "node-1")
     links = sim.hosts["node-2"].node.base.links
-    draw, links.draw = links.draw, fail_to_draw
+    draw = links.draw
+    links.draw = fail_to_draw
     await sim.operator.rotate_root()
     await asyncio.sleep(8)
     assert sim.truth.roots[2].state == EpochState.STAGED

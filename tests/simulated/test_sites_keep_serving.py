@@ -124,7 +124,8 @@ async def test_an_epoch_that_a_learners_site_rejects_is_aborted_without_a_fallba
         raise LinkError("kme-c", "KEY_NOT_FOUND", "no such key")
 
     links = sim.hosts["node-3"].node.base.links
-    collect, links.collect = links.collect, fail_to_collect
+    collect = links.collect
+    links.collect = fail_to_collect
     await sim.operator.rotate_root()
     assert await sim.wait_until(lambda: 4 in sim.truth.roots)
     assert (sim.truth.active_epoch, sim.truth.roots[3].state) == (1, EpochState.ABORTED)

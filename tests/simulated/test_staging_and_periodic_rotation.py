@@ -23,7 +23,8 @@ LEAD = timedelta(seconds=2)
 
 @simulated(policy="pqc_only")
 async def test_a_staged_version_is_not_used_until_it_is_validated_and_older_caches_have_expired(sim):
-    kms, request_id = sim.operator, uuid4()
+    kms = sim.operator
+    request_id = uuid4()
     await kms.create_key("data", max_staleness=STALENESS)
     staged = await kms.stage_version("data", request_id=request_id)
     assert (staged.version, staged.state, staged.activate_time) == (2, VersionState.PRE_ACTIVATION, None)
@@ -53,7 +54,8 @@ async def test_a_staged_version_is_not_used_until_it_is_validated_and_older_cach
 
 @simulated(policy="pqc_only")
 async def test_a_version_is_activated_while_a_node_is_down_which_confirms_it_later(sim):
-    kms, absent = sim.operator, list_followers(sim)[0]
+    kms = sim.operator
+    absent = list_followers(sim)[0]
     await kms.create_key("data", max_staleness=STALENESS)
     old = await kms.encrypt("data", b"before")
     with killed(sim, absent):
@@ -75,7 +77,9 @@ async def test_a_version_is_activated_while_a_node_is_down_which_confirms_it_lat
 
 @simulated(policy="pqc_only")
 async def test_periodic_rotation_creates_one_version_per_period_although_the_leader_is_killed(sim):
-    kms, keys, leader = sim.operator, [f"key-{number}" for number in range(6)], sim.leader
+    kms = sim.operator
+    keys = [f"key-{number}" for number in range(6)]
+    leader = sim.leader
     for key in keys:
         created = await kms.create_key(key, rotation_period=PERIOD)
         assert created.next_rotation_time == created.create_time + PERIOD
@@ -103,7 +107,9 @@ async def test_periodic_rotation_creates_one_version_per_period_although_the_lea
 @pytest.mark.parametrize("step", ["StageVersion", "ValidateVersion", "ActivateVersion"])
 @simulated(policy="pqc_only")
 async def test_a_lead_time_is_kept_although_the_leader_is_killed_at_a_step(sim, step):
-    kms, keys, leader = sim.operator, [f"key-{number}" for number in range(3)], sim.leader
+    kms = sim.operator
+    keys = [f"key-{number}" for number in range(3)]
+    leader = sim.leader
     for key in keys:
         await kms.create_key(key, algorithm="ED25519", rotation_period=PERIOD, lead_time=LEAD)
 
@@ -132,7 +138,8 @@ async def test_a_lead_time_is_kept_although_the_leader_is_killed_at_a_step(sim, 
 
 @simulated(policy="pqc_only")
 async def test_a_node_without_a_quorum_serves_the_next_version_within_the_staleness_bound(sim):
-    kms, follower = sim.operator, list_followers(sim)[0]
+    kms = sim.operator
+    follower = list_followers(sim)[0]
     minute = timedelta(minutes=1)
     await kms.begin_rotation(
         await kms.create_key("tokens", algorithm="ED25519", max_staleness=minute, lead_time=5 * minute)

@@ -99,7 +99,8 @@ async def test_keys_are_served_without_a_quorum_as_long_as_the_verdict_says(sim)
     client = sim.connect(OPERATOR, [cut_off], timeout_s=2)
     with sim.isolate(cut_off):
         await asyncio.sleep(7)
-        whole, alone = await ask(sim), await ask(sim, [cut_off])
+        whole = await ask(sim)
+        alone = await ask(sim, [cut_off])
         assert (whole.writes, whole.node_failures) == (True, 0)
         assert names(whole) == ["site-not-served", "connection-broken", "connection-broken", "node-lagging"]
         assert "stops serving keys in" in whole.findings[0].message
@@ -127,7 +128,8 @@ async def test_learners_and_removed_nodes_add_no_tolerance(sim):
 
 @simulated(policy="pqc_only")
 async def test_a_voter_with_a_new_disk_does_not_count(sim):
-    leader, emptied = sim.leader, sim.hosts[list_followers(sim)[0]]
+    leader = sim.leader
+    emptied = sim.hosts[list_followers(sim)[0]]
     with leader.keep_down():
         emptied.replace_disk()
         leader.kill()
@@ -215,7 +217,8 @@ async def test_keys_are_not_served_while_the_only_holder_of_their_epoch_is_down(
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 100))])
 def test_a_lasting_ok_implies_that_every_key_is_served(monkeypatch, seed):
     """Among random faults. The status comes over the network; what is served, from the nodes' own state."""
-    play, checked = run._play_phases, []
+    play = run._play_phases
+    checked = []
 
     def serves_all(sim):
         versions = sim.truth.latest.versions.values()

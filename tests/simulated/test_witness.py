@@ -37,7 +37,8 @@ def read_metric(host, name, **labels):
 
 @simulated(sites=THREE, anchor_every_ms=1_000, round_trip_ms=20)
 async def test_a_witness_is_healthy_and_sends_callers_on(sim):
-    witness, alone = sim.hosts["node-3"], sim.connect(OPERATOR, ["node-3"], timeout_s=3)
+    witness = sim.hosts["node-3"]
+    alone = sim.connect(OPERATOR, ["node-3"], timeout_s=3)
     await sim.connect(OPERATOR, ["node-3", "node-1"]).create_key("payments")
     assert (await sim.connect(OPERATOR, ["node-3", "node-1"]).encrypt("payments", b"x")).version == 1
     with pytest.raises(errors.RootNotReady, match="node-3 is a witness"):
@@ -68,7 +69,8 @@ async def test_a_witness_that_has_not_seen_the_topology_yet_proposes_none(sim):
     """The leader would refuse it, and log the witness as misbehaving."""
     witness = sim.hosts["node-3"].node
     with witness.base.store.view() as state:
-        declaration, applied = get_declaration(state), witness.base.replica.status().commit_index
+        declaration = get_declaration(state)
+        applied = witness.base.replica.status().commit_index
     witness.base.members.unrecorded_declaration = lambda _: declaration
     await witness._background.attachment.record()
     assert witness.base.replica.status().commit_index == applied
@@ -124,7 +126,9 @@ async def test_a_client_believes_nothing_that_a_witness_says_about_the_cluster(s
         response.header.node_id = response.status.node_id = claims_to_be
         del response.status.members[:2]
         response.status.members[0].witness = False
-        response.status.revision, response.status.enrol_address, response.status.signs = 2**50, "node-3:1", True
+        response.status.revision = 2**50
+        response.status.enrol_address = "node-3:1"
+        response.status.signs = True
         return response
 
     object.__setattr__(status, "handler", lie)
@@ -183,7 +187,9 @@ async def test_a_node_that_only_the_ledger_knows_as_a_witness_serves_no_keys(sim
 
 
 def test_a_restored_backup_reaches_every_site_but_not_the_witness():
-    file, secret, saved = io.BytesIO(), b"a passphrase that is long enough", []
+    file = io.BytesIO()
+    secret = b"a passphrase that is long enough"
+    saved = []
 
     @simulated(sites=THREE)
     async def save(sim):

@@ -37,7 +37,8 @@ METRO = {"round_trip_ms": 20, "default_timers": True}
 @asynccontextmanager
 async def writing(sim):
     """Creates keys at the leader during the block. Yields the names that were acknowledged."""
-    kms, written = sim.connect(OPERATOR, [sim.leader.name], timeout_s=2), []
+    kms = sim.connect(OPERATOR, [sim.leader.name], timeout_s=2)
+    written = []
 
     async def write(writer):
         for number in count():
@@ -90,7 +91,8 @@ async def test_after_a_double_failure_the_witness_leads_once_if_an_operator_trus
         assert "only a witness has the newest writes" in findings[0].message
         assert any(each.name == "witness-ahead" and f"machine of {survivor}" in each.message for each in findings)
 
-        request, admin = pb.TrustWitnessRequest(confirmed=True), sim.connect(OPERATOR, [survivor])
+        request = pb.TrustWitnessRequest(confirmed=True)
+        admin = sim.connect(OPERATOR, [survivor])
         with pytest.raises(errors.PermissionDenied):
             await admin._run(call(admin._rules, request, pb.TrustWitnessResponse, only=survivor))
         assert (await trust_witness(sim, survivor, confirmed=False)).witness == WITNESS
@@ -116,9 +118,11 @@ async def test_a_double_failure_ends_by_itself_when_the_site_returns(sim):
 async def test_forged_frames_change_nothing(sim):
     await sim.operator.create_key("payments")
     await asyncio.sleep(2)
-    forger, revision = Forger(sim, WITNESS, sim.runtime.make_rng("forger")), sim.truth.latest.revision
+    forger = Forger(sim, WITNESS, sim.runtime.make_rng("forger"))
+    revision = sim.truth.latest.revision
     for kind in forger.kinds:
-        leader, term = sim.leader, read_status(sim.leader).term
+        leader = sim.leader
+        term = read_status(sim.leader).term
         for host in sim.holders:
             forger.send(host.name, kind)
         await asyncio.sleep(2)
@@ -130,7 +134,8 @@ async def test_forged_frames_change_nothing(sim):
 
 @simulated(sites=THREE, **METRO)
 async def test_a_witness_cannot_keep_deposing_the_leader(sim):
-    forger, leaders = Forger(sim, WITNESS, sim.runtime.make_rng("forger")), set()
+    forger = Forger(sim, WITNESS, sim.runtime.make_rng("forger"))
+    leaders = set()
     for _ in range(100):
         for host in sim.holders:
             forger.send(host.name, "terms")
@@ -175,7 +180,8 @@ def test_a_write_takes_at_most_one_round_trip_longer(witness, monkeypatch):
 
     @simulated(sites=THREE, **METRO)
     async def measure(sim):
-        leader, times = sim.leader.name, []
+        leader = sim.leader.name
+        times = []
         sim.network.slowest_s = 0.0003
         sim.network.nearby |= {(leader, WITNESS), (WITNESS, leader)} if witness == "near" else set()
         for _ in range(30):
@@ -197,7 +203,8 @@ def test_a_write_takes_at_most_one_round_trip_longer(witness, monkeypatch):
 async def test_another_voter_records_the_loss_that_a_witness_accepts(sim, monkeypatch):
     monkeypatch.setattr(losses, "keep_owner", nullcontext)  # simulated files have no owner
     await sim.operator.create_key("payments")
-    witness, lost = sim.hosts[WITNESS], sim.leader
+    witness = sim.hosts[WITNESS]
+    lost = sim.leader
     [survivor] = set(sim.holders) - {lost}
 
     async def is_reminded():

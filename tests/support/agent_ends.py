@@ -13,7 +13,8 @@ from qkms_client.agent.target import Target, TargetFailed
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 
-OFFERING, JOINING = "spiffe://qkms.dev/service/a", "spiffe://qkms.dev/service/b"
+OFFERING = "spiffe://qkms.dev/service/a"
+JOINING = "spiffe://qkms.dev/service/b"
 PERIOD_S = 1.0  # by the ends' clock, which only the test advances
 
 

@@ -19,10 +19,12 @@ class ApiServer:
     """`url` is also the issuer of its service account tokens, which `signing_key` signs."""
 
     def __init__(self, folder, *options):
-        self._folder, self._kubectl = folder, program("kubectl")
+        self._folder = folder
+        self._kubectl = program("kubectl")
         ports = free_ports(3)
         self.etcd_url, peers = (f"http://{HOST}:{port}" for port in ports[:2])
-        self.url, self.ca = f"https://{HOST}:{ports[2]}", folder / "pki" / "apiserver.crt"
+        self.url = f"https://{HOST}:{ports[2]}"
+        self.ca = folder / "pki" / "apiserver.crt"
         (folder / "tokens.csv").write_text(f"{TOKEN},admin,1,system:masters\n")
         self.signing_key = signing = rsa.generate_private_key(65537, 2048)
         (folder / "sa.key").write_bytes(signing.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))

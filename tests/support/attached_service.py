@@ -10,7 +10,8 @@ import sys
 import threading
 import time
 
-KEY, LEASED = "payments", "cards"
+KEY = "payments"
+LEASED = "cards"
 
 
 def say(**line):
@@ -33,12 +34,14 @@ def serve(profile):
     events = kms.watch_keys()
     events.open()
     threading.Thread(target=watch, args=(events,), daemon=True).start()
-    leased, first = kms.leased_key(LEASED), kms.encrypt(KEY, b"first")
+    leased = kms.leased_key(LEASED)
+    first = kms.encrypt(KEY, b"first")
     while True:
         begun = time.time()
         try:
             assert kms.decrypt(KEY, first).plaintext == b"first"
-            fresh, local = kms.encrypt(KEY, b"fresh"), leased.encrypt(b"local")
+            fresh = kms.encrypt(KEY, b"fresh")
+            local = leased.encrypt(b"local")
             assert kms.decrypt(KEY, fresh).plaintext == b"fresh"
             assert kms.decrypt(LEASED, local).plaintext == b"local"
             say(served=begun, node=fresh.header.node_id, version=fresh.version, leased=local.version)

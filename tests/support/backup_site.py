@@ -44,7 +44,10 @@ class BackupSite:
     """A backup folder, and a node that uses it."""
 
     def __init__(self, home, monkeypatch):
-        self.home, self.folder, self.clock, self._monkeypatch = home, home / "backups", ShiftedClock(), monkeypatch
+        self.home = home
+        self.folder = home / "backups"
+        self.clock = ShiftedClock()
+        self._monkeypatch = monkeypatch
         self.folder.mkdir()
         monkeypatch.setattr(background, "now_ms", self.clock.now_ms)
         for module, name in ((schedule, "POLL_S"), (schedule, "RETRY_S"), (audit_copy, "PERIOD_S")):
@@ -57,17 +60,16 @@ class BackupSite:
 
     @asynccontextmanager
     async def run(self, name="node", ledger=None, **settings):
-        section, build = (
-            BackupSection(dir=self.folder, **{"interval_hours": 1, "keep": 2} | settings),
-            support.config,
-        )
+        section = BackupSection(dir=self.folder, **{"interval_hours": 1, "keep": 2} | settings)
+        build = support.config
         with self._monkeypatch.context() as patch:
             patch.setattr(support, "config", lambda *arguments: replace(build(*arguments), backup=section))
             async with (
                 support.local_node(self.home / name, ledger=ledger) as node,
                 AsyncClient(node.profile()) as kms,
             ):
-                self.node, self.kms = node, kms
+                self.node = node
+                self.kms = kms
                 yield kms
 
     def list(self):
@@ -96,7 +98,8 @@ class BackupSite:
 
     async def wait_for_passes(self):
         """Returns when the schedule has made three more steps."""
-        steps, step = [], schedule.BackupSchedule._step
+        steps = []
+        step = schedule.BackupSchedule._step
         with self._monkeypatch.context() as patch:
             patch.setattr(schedule.BackupSchedule, "_step", lambda *both: steps.append(1) or step(*both))
             await until(lambda: len(steps) > 3)
@@ -140,7 +143,8 @@ class BackupSite:
 
     async def run_command(self, node, *words):
         """Runs `qkms backup` with two shares, in another process, because the node logs to this one's stdout."""
-        known, profile = node.profile(), self.home / "profile.toml"
+        known = node.profile()
+        profile = self.home / "profile.toml"
         fields = {name: str(getattr(known, name)) for name in ("ca", "certificate", "private_key")}
         profile.write_text(tomli_w.dumps(fields | {"endpoints": dict(known.endpoints)}))
         command = [Path(sys.executable).with_name("qkms"), "--profile", profile, "backup", *map(str, words)]

@@ -259,7 +259,8 @@ class Generator:
         )()
 
     def condition(self, source, *, harmless=False):
-        text, word = self.value(source), self.pick(WORDS)
+        text = self.value(source)
+        word = self.pick(WORDS)
         number = self.pick(source.numbers)
         safe = [lambda: number > 2, lambda: number != 5, lambda: self.pick(source.texts).is_not(None), sa.true]
         risky = [
@@ -377,7 +378,8 @@ class Generator:
         return source.select(*source.row, self.pick([scalar, number])).where(self.pick(tests)())
 
     def load(self, source):
-        user, order = self.models.User, self.models.Order
+        user = self.models.User
+        order = self.models.Order
         users = Source(user, [user.id], [user.id, user.boss_id], [user.email, user.backup, user.city])
         loader = self.pick([orm.joinedload, orm.subqueryload, orm.selectinload])
         query = self.pick(

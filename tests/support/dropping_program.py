@@ -13,7 +13,8 @@ from pathlib import Path
 from qkms_client import AsyncClient, Client, load_profile
 from qkms_dev.cluster.waits import patient
 
-profile, count = load_profile(sys.argv[1]), int(sys.argv[2])
+profile = load_profile(sys.argv[1])
+count = int(sys.argv[2])
 
 
 def measure():

@@ -82,12 +82,14 @@ def fail_over(voters, round_trip, seed, *, silently):
     """Kills the leader of a cluster under load. `silently`: its connections stay open."""
     with running(voters, round_trip, seed) as world:
         load, clients = Clients(world, 0), Clients(world, 0)
-        clients._requests, clients._attempts = load._requests, load._attempts
+        clients._requests = load._requests
+        clients._attempts = load._attempts
         died_at = world.agenda.now + random.Random(seed).uniform(1, 1.5)
         load.plan(world.agenda.now, died_at, WRITES_PER_S)
         world.run_until(died_at)
         assert run_until(world, lambda: is_led(world))
-        leader, died_at = world.leader(), world.agenda.now
+        leader = world.leader()
+        died_at = world.agenda.now
         term = leader.term
         leader.kill("failover", silently=silently)
 

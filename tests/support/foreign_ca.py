@@ -44,7 +44,8 @@ class ForeignCa:
     """With `parent`, an intermediate. `key`: for example, that of another CA of this name, to cross-sign it."""
 
     def __init__(self, name="SPIRE", parent=None, key=None):
-        self.key, self.name = key or ec.generate_private_key(ec.SECP256R1()), build_name(name)
+        self.key = key or ec.generate_private_key(ec.SECP256R1())
+        self.name = build_name(name)
         constraints = x509.BasicConstraints(True, None)
         self.certificate = (parent or self)._sign(self.key, self.name, [constraints], -HOUR, 24 * HOUR)
         self.chain = [self.certificate, *parent.chain] if parent else []

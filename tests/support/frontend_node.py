@@ -53,7 +53,8 @@ class FrontendNode:
         return response.json()["data"]
 
     async def xks(self, path, **fields):
-        url, body = self.url("xks", f"kms/xks/v1/{path}"), json.dumps({"requestMetadata": CALLER, **fields})
+        url = self.url("xks", f"kms/xks/v1/{path}")
+        body = json.dumps({"requestMetadata": CALLER, **fields})
         request = AWSRequest("POST", url, headers={"Content-Type": "application/json"}, data=body)
         SigV4Auth(Credentials(*ACCESS_KEY), "kms-xks-proxy", "eu-west-1").add_auth(request)
         return await self.plain.post(url, content=body, headers=dict(request.prepare().headers))
@@ -92,7 +93,8 @@ async def frontend_node(folder, rules=(ANYTHING,), **settings):
         enter = stack.enter_async_context
         node = await enter(started)
         await node.node.wait_root()
-        admin, bob = await enter(AsyncClient(node.profile(ALICE))), node.authority.issue(BOB)
+        admin = await enter(AsyncClient(node.profile(ALICE)))
+        bob = node.authority.issue(BOB)
         plain, certified = (ssl.create_default_context(cafile=bob.ca) for _ in range(2))
         certified.load_cert_chain(bob.certificate, bob.private_key)
         yield FrontendNode(

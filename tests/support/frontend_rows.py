@@ -31,7 +31,8 @@ from qkms_node.frontends.kmip.ttlv import Item, Type, structure
 from vault_backups import make_backup
 
 UNTOLD = "refused without a code"
-PROTECT, PROCESS = "protect", "process"
+PROTECT = "protect"
+PROCESS = "process"
 ALGORITHMS = {
     "aes": "AES_256_GCM",
     "hmac": "HMAC_SHA256",
@@ -95,10 +96,8 @@ USES = {
     "Decapsulate": ("kem", PROCESS),
     "ExportVersion": ("aes", PROCESS),
 }
-_HYBRID, _WRAPPING = (
-    HybridPrivateKey.generate().public,
-    WrappingPrivateKey.generate(Method.MLKEM768_AES_KWP).public,
-)
+_HYBRID = HybridPrivateKey.generate().public
+_WRAPPING = WrappingPrivateKey.generate(Method.MLKEM768_AES_KWP).public
 _HALF = {"x25519_public_key": _HYBRID.x25519, "nonce": bytes(NONCE_BYTES)}
 ISSUER_SETTINGS = {
     "url": "https://localhost:1",
@@ -117,7 +116,9 @@ _COLLECTIONS = {
 
 def build_request(method, subject, kind="aes", use=""):
     """A request that is valid enough to reach the guard, from a sample for each field name."""
-    key, verb, unique = f"keys/{subject.keys[kind]}", method.name, str(uuid4())
+    key = f"keys/{subject.keys[kind]}"
+    verb = method.name
+    unique = str(uuid4())
     name = next((name for word, name in _COLLECTIONS.items() if word in verb), key)
     if verb == "ImportVersion":
         name = f"{key}/imports/{unique}"
@@ -189,10 +190,8 @@ async def _stream(stub, request, attempts=10):
 
 
 async def _grpc(way, method, kind, use, node, subject):
-    request, path = (
-        build_request(method, subject, kind, use),
-        f"/{method.containing_service.full_name}/{method.name}",
-    )
+    request = build_request(method, subject, kind, use)
+    path = f"/{method.containing_service.full_name}/{method.name}"
     channel = node.crypto if way.startswith("crypto") else node.rpc
     stub = crypto_pb2_grpc.CryptoServiceStub(channel)
     try:
@@ -382,7 +381,8 @@ def _list_kmip_rows():
     def with_uid(field):
         return lambda subject: [kmip_uid(subject), field]
 
-    custom, one_unit = attribute("x-disk", "7"), Item(Tag.USAGE_LIMITS_COUNT, Type.LONG, 1)
+    custom = attribute("x-disk", "7")
+    one_unit = Item(Tag.USAGE_LIMITS_COUNT, Type.LONG, 1)
     reference = structure(Tag.ATTRIBUTE_REFERENCE, custom.value[:1])
     compromise = structure(
         Tag.REVOCATION_REASON, [Item(Tag.REVOCATION_REASON_CODE, Type.ENUMERATION, KEY_COMPROMISE)]

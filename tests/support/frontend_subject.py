@@ -29,7 +29,8 @@ async def node(tmp_path, monkeypatch):
 
 async def create_subject(node, prefix="", aes=""):
     """`aes`: an existing key to use for encryption."""
-    admin, keys = node.admin, {kind: f"{prefix}{kind}" for kind in ALGORITHMS}
+    admin = node.admin
+    keys = {kind: f"{prefix}{kind}" for kind in ALGORITHMS}
     for kind, algorithm in ALGORITHMS.items():
         await admin.create_key(keys[kind], algorithm=algorithm, exportable=True)
     subject = Subject(keys | ({"aes": aes} if aes else {}), prefix=prefix)

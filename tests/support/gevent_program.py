@@ -42,7 +42,9 @@ if sys.argv[2] == "late":
     monkey.patch_all()
     gevent.sleep(1.5 * TICK_S)  # the thread that follows the cluster for `earlier` wakes up in a patched process
 
-flowing, relayed, leases = gevent.event.Event(), set(), []
+flowing = gevent.event.Event()
+relayed = set()
+leases = []
 flowing.set()
 
 
@@ -107,7 +109,8 @@ def check_interruptions():
 
 
 def check_renewal_and_following():
-    lease_book.RENEW_SHARE, context = 0.0, {"tenant": "acme"}
+    lease_book.RENEW_SHARE = 0.0
+    context = {"tenant": "acme"}
     kms.leased_key(KEY).encrypt(b"x", context=context)
     lease = kms._leases.use(KEY, tuple(context.items()), 0, 0.0)
     until = lease.until

@@ -66,7 +66,8 @@ class OneKeyCluster:
             return Outcome.REFUSED, {}, refusal.code
 
     def _command(self, call: str, args: Answer) -> c.AnyCommand:
-        asked, version = request(str(args["request_id"])), int(str(args.get("version", 0)))
+        asked = request(str(args["request_id"]))
+        version = int(str(args.get("version", 0)))
         fresh = new(self.newest + 1)
         match call:
             case "create":
@@ -115,7 +116,9 @@ def answered(planned: list[Planned], cluster: OneKeyCluster | None = None) -> li
     for number, one in enumerate(planned):
         outcome, answer, reason = found.get(number, (Outcome.UNKNOWN, {}, ""))
         if not one.known:
-            outcome, answer, reason = Outcome.UNKNOWN, {}, "OUTCOME_UNKNOWN"
+            outcome = Outcome.UNKNOWN
+            answer = {}
+            reason = "OUTCOME_UNKNOWN"
         ops.append(Op(one.process, one.call, KEY, one.start, one.end, outcome, one.args, answer, reason))
     return ops
 
@@ -142,7 +145,9 @@ def busy_key(seed: int, operations: int, clients: int, unknown: float) -> list[O
     Most rotations expect the current primary version. A change without an answer may take effect long after its
     call.
     """
-    rng, ids, cluster = random.Random(seed), itertools.count(), OneKeyCluster()
+    rng = random.Random(seed)
+    ids = itertools.count()
+    cluster = OneKeyCluster()
     ops = answered([Planned("setup", "create", {"request_id": "create"}, 0.0, 0.01, 0.02)], cluster)
     free = [(rng.uniform(0.05, 0.1), f"c{n}") for n in range(clients)]
     planned = []

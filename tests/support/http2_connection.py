@@ -49,8 +49,10 @@ class Wire(asyncio.Transport):
 
     def frames(self) -> list[tuple[int, int, int, bytes]]:
         """Type, flags, stream and payload of the frames written since the last call."""
-        data, self.written = self.written, b""
-        found, at = [], 0
+        data = self.written
+        self.written = b""
+        found = []
+        at = 0
         while at < len(data):
             size, kind, flags, stream = f.header(data, at)
             found.append((kind, flags, stream, data[at + 9 : at + 9 + size]))
@@ -81,7 +83,8 @@ def request(stream: int, body: bytes) -> bytes:
 
 
 def begun(settings: dict[f.Setting, int] | None = None) -> tuple[Connection, Wire, Echo]:
-    echo, wire = Echo(), Wire()
+    echo = Echo()
+    wire = Wire()
     connection = Connection(echo)
     connection.connection_made(wire)
     connection.data_received(f.PREFACE + f.settings(settings or {}))

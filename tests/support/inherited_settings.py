@@ -34,7 +34,8 @@ def render(tmp_path):
             host, _, port = raft.rpartition(":")
             return {"id": name, "raft_address": raft, "rpc_address": f"{host}:{int(port) + 100}"}
 
-        first, new = describe("node-1", old), describe("node-4", at) | dict(me)
+        first = describe("node-1", old)
+        new = describe("node-4", at) | dict(me)
         cluster = {"id": "test", "members": [each | {"sae_id": each["id"]} for each in (first, new)]}
         table = tomli_w.dumps(
             {"cluster": cluster, "root": {"policy": "prefer_qkd"}, "audit": {"rotate_bytes": 8192}}

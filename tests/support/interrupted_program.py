@@ -23,8 +23,10 @@ from qkms_client.errors import ClientClosed
 from qkms_client.sync import leasing, runner
 from qkms_dev.cluster.waits import patient
 
-PROFILE, ACTION = load_profile(sys.argv[1]), sys.argv[2]
-leasing.REPORT_S, runner.GREENLET_WAIT_S = patient(10), 0.5
+PROFILE = load_profile(sys.argv[1])
+ACTION = sys.argv[2]
+leasing.REPORT_S = patient(10)
+runner.GREENLET_WAIT_S = 0.5
 WITH_LOCKS = (
     "lease_book",
     "sync/runner",
@@ -73,7 +75,8 @@ def close_during(prepare):
         kms = Client(PROFILE)
         cards = kms.leased_key("cards")
         cards.encrypt(b"x")
-        call, fired = prepare(kms, cards), True
+        call = prepare(kms, cards)
+        fired = True
         with suppress(ClientClosed, StopIteration):
             fired = interrupt(call, kms.close)
         if not fired:
@@ -90,7 +93,8 @@ def close_during(prepare):
 def call_during_calls():
     numbers = itertools.count()
     with Client(PROFILE) as kms:
-        cards, context = kms.leased_key("cards"), {}
+        cards = kms.leased_key("cards")
+        context = {}
 
         def use():
             assert kms.decrypt("cards", cards.encrypt(b"x", context=context), context=context).plaintext == b"x"
@@ -112,7 +116,9 @@ def close_while_waiting():
 
 def close_while_another_thread_has_the_lock():
     """That thread waits for the interrupted one, as for the lock of a log's handler."""
-    kms, has_lock, returned = Client(PROFILE), threading.Event(), threading.Event()
+    kms = Client(PROFILE)
+    has_lock = threading.Event()
+    returned = threading.Event()
 
     def hold():
         with kms._lock:

@@ -24,7 +24,8 @@ from qkms_client import AsyncClient
 from qkms_dev.cluster.ports import free_ports
 from qkms_node.config.sections import CaSection, EnrolSection
 
-URL, AUDIENCE = "https://issuer.invalid", "qkms"
+URL = "https://issuer.invalid"
+AUDIENCE = "qkms"
 TEMPLATE = "spiffe://qkms.dev/service/ci/{sub}"
 PRINCIPAL = "spiffe://qkms.dev/service/ci/shop"
 DISCOVERY = "/.well-known/openid-configuration"
@@ -41,7 +42,9 @@ class Issuer:
     """One signing key. All RSA issuers of a process share theirs."""
 
     def __init__(self, url=URL, algorithm="ES256"):
-        self.url, self.algorithm, self.key_id = url, algorithm, uuid4().hex
+        self.url = url
+        self.algorithm = algorithm
+        self.key_id = uuid4().hex
         if algorithm in _CURVES:
             self.key = ec.generate_private_key(_CURVES[algorithm]())
         else:
@@ -73,7 +76,8 @@ class IssuerServer:
     """Serves discovery and the keys of `issuers`. `responses`: by path, a status and body, or None to hang."""
 
     def __init__(self, port, ca):
-        self.url, self.ca = f"https://127.0.0.1:{port}", ca
+        self.url = f"https://127.0.0.1:{port}"
+        self.ca = ca
         self.issuers = [Issuer(self.url)]
         self.responses = {}
         self.requests = []
@@ -94,7 +98,8 @@ class IssuerServer:
             if response is None:
                 await reader.read()
             else:
-                status, body = response[0], json.dumps(response[1]).encode()
+                status = response[0]
+                body = json.dumps(response[1]).encode()
                 head = f"HTTP/1.1 {status} X\r\nLocation: /keys\r\nContent-Length: {len(body)}\r\n\r\n"
                 writer.write(head.encode() + body)
                 await writer.drain()

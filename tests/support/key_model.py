@@ -53,8 +53,10 @@ class Key:
         if old is not None and old.state == "ACTIVE":
             old.state = "DEACTIVATED"
         version = self.versions[number - 1]
-        version.state, version.activated = "ACTIVE", True
-        self.primary, self.staged = number, 0
+        version.state = "ACTIVE"
+        version.activated = True
+        self.primary = number
+        self.staged = 0
 
     def rotate(self, expected: int) -> str:
         if expected != self.primary:
@@ -83,7 +85,8 @@ class Key:
         if not version.stage_ms:
             return "NOT_A_VOTER"
         if version.state == "PRE_ACTIVATION":
-            version.state, self.staged = "DESTROYED", 0
+            version.state = "DESTROYED"
+            self.staged = 0
         return ""
 
     def validate(self, number: int, *, repeatable: bool) -> str:
@@ -126,7 +129,8 @@ class Key:
             return ""
         if version.state != "PRE_ACTIVATION":
             return "ILLEGAL_TRANSITION"
-        version.state, self.staged = "DESTROYED", 0
+        version.state = "DESTROYED"
+        self.staged = 0
         return ""
 
     def deactivate(self, number: int) -> str:
@@ -184,7 +188,8 @@ class Key:
             return ""
         if version.state not in {"DEACTIVATED", "SUSPENDED", "COMPROMISED"}:
             return "ILLEGAL_TRANSITION"
-        version.state, version.destroy_ms = "DESTROY_SCHEDULED", now_ms + grace_ms
+        version.state = "DESTROY_SCHEDULED"
+        version.destroy_ms = now_ms + grace_ms
         return ""
 
     def restore(self, number: int) -> str:
@@ -283,7 +288,8 @@ def _name_broken(promises: dict[str, bool]) -> set[str]:
 def _check_object(old: SeenKey, new: SeenKey) -> set[str]:
     """The owner's client keeps working."""
     number = min(new.versions)
-    was, first = old.versions[number], new.versions[number]
+    was = old.versions[number]
+    first = new.versions[number]
     is_wanted = was.state in DECRYPTING and not was.revoked
     is_withdrawn = new.disabled or first.revoked or first.state not in DECRYPTING
     is_used = any(version.protects or version.exports for version in new.versions.values())

@@ -35,7 +35,9 @@ class Kmip:
     """An operation is its number, followed by the fields of its payload."""
 
     def __init__(self, node, port, sdk):
-        self.node, self.port, self.sdk = node, port, sdk
+        self.node = node
+        self.port = port
+        self.sdk = sdk
 
     async def send(self, *operations, version=(1, 4), option=None, caller=ALICE, header=()):
         """Returns the batch items of the response. `header`: further fields of the request's."""

@@ -73,7 +73,8 @@ class Session:
     """One client of a `kmip_node`; the options are those of its `send`."""
 
     def __init__(self, kmip, **options):
-        self.kmip, self.options = kmip, options
+        self.kmip = kmip
+        self.options = options
 
     def but(self, **options):
         return Session(self.kmip, **self.options | options)

@@ -12,7 +12,8 @@ from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.service.keys.rotation_steps import choose_step
 
 KEY = "payments"
-LEAD_MS, PERIOD_MS = 600_000, 3_600_000
+LEAD_MS = 600_000
+PERIOD_MS = 3_600_000
 
 
 @dataclass

@@ -23,8 +23,12 @@ from ctypes import (
 LIBRARY = "libradosgw.so.2"
 NAME, ALGORITHM, LENGTH, USAGE_MASK = 1, 3, 4, 18
 """As Ceph's fork numbers the attributes."""
-AES, ENCRYPT_AND_DECRYPT, UNINTERPRETED_TEXT = 3, 0x0C, 1
-PEM, VERIFY_PEER, SET_CONNECT = 1, 1, 100
+AES = 3
+ENCRYPT_AND_DECRYPT = 0x0C
+UNINTERPRETED_TEXT = 1
+PEM = 1
+VERIFY_PEER = 1
+SET_CONNECT = 100
 
 
 class Text(Structure):
@@ -70,13 +74,16 @@ def create(library, bio, bits, name):
         NAME: Name(pointer(Text(name, len(name))), UNINTERPRETED_TEXT),
     }
     attributes = (Attribute * len(values))(*((kind, -1, addressof(value)) for kind, value in values.items()))
-    template, uid, size = Template(None, 0, attributes, len(values)), c_void_p(), c_int()
+    template = Template(None, 0, attributes, len(values))
+    uid = c_void_p()
+    size = c_int()
     require_success(library.kmip_bio_create_symmetric_key(bio, byref(template), byref(uid), byref(size)))
     return string_at(uid, size.value).decode()
 
 
 def get(library, bio, uid):
-    key, size = c_void_p(), c_int()
+    key = c_void_p()
+    size = c_int()
     require_success(library.kmip_bio_get_symmetric_key(bio, uid, len(uid), byref(key), byref(size)))
     return string_at(key, size.value).hex()
 
@@ -93,6 +100,7 @@ def require_success(status):
 
 
 if __name__ == "__main__":
-    loaded, arguments = CDLL(LIBRARY), [each.encode() for each in sys.argv[1:]]
+    loaded = CDLL(LIBRARY)
+    arguments = [each.encode() for each in sys.argv[1:]]
     operation = {b"create": create, b"get": get, b"destroy": destroy}[arguments[4]]
     sys.stdout.write(operation(loaded, connect(loaded, *arguments[:4]), *arguments[5:]))

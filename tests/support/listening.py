@@ -56,7 +56,9 @@ async def listening(
     folder: Path, protocol: Callable[[], ListenerProtocol], limit: int = 100, idle_s: float = 600, **tls: Any
 ) -> AsyncIterator[Listening]:
     """Serves `protocol`. `tls`: fields of TlsSettings."""
-    authority, registry, ca = DevelopmentPki(folder / "pki"), CollectorRegistry(), folder / "trusted.pem"
+    authority = DevelopmentPki(folder / "pki")
+    registry = CollectorRegistry()
+    ca = folder / "trusted.pem"
     own = authority.issue(Identity("node", "node-1"))
     ca.write_bytes(own.ca.read_bytes())
     files = TlsSettings(ca, own.certificate, own.private_key, **tls)

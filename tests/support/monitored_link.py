@@ -66,7 +66,8 @@ class MonitoredSite:
         self.store.distilled = [OLD] * 50
         await self.links.poll()
         await asyncio.sleep(0.01)
-        self.store.qber, came_s = 0.057, time.time()
+        self.store.qber = 0.057
+        came_s = time.time()
         await self.links.poll()
         assert not self.links.usable("peer")
         assert "QBER_RISE" in self.links.problem("peer")

@@ -13,7 +13,8 @@ def isolate(node, seconds):
 
 def lag(node, monkeypatch, command):
     """The node applies `command`, which the cluster has committed, only at its next read barrier."""
-    pending, status = [commands.encode_command(command)], node.replica.status
+    pending = [commands.encode_command(command)]
+    status = node.replica.status
 
     async def barrier(timeout_s):
         while pending:

@@ -53,7 +53,8 @@ class Network:
 @contextmanager
 def connected(prefix: str, pods: Iterable[str], folder: Path, names: Mapping[str, str]) -> Iterator[Network]:
     """Gives each pod a network namespace; all are on one switch without a way out. `names`: their host names."""
-    switch, namespaces = f"{prefix}-switch", {name: f"{prefix}-{name}" for name in pods}
+    switch = f"{prefix}-switch"
+    namespaces = {name: f"{prefix}-{name}" for name in pods}
     try:
         _ip("netns", "add", switch)
         _ip("-n", switch, "link", "add", "switch", "type", "bridge")

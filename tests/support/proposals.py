@@ -28,7 +28,8 @@ async def call_replica(host, call):
     """Awaits `call(replica)` in the node's process. Returns OK, the error's code, or GONE without a node."""
     if host.node is None:
         return "GONE"
-    replica, outcome = host.node.base.replica, asyncio.Queue()
+    replica = host.node.base.replica
+    outcome = asyncio.Queue()
 
     async def run():
         try:

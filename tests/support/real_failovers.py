@@ -27,8 +27,10 @@ SETTLE_S = 5
 def fail_over(world, clients, *, silently):
     """Returns the seconds until a write is acknowledged, and the terms that it took."""
     leader = world.observer.wait_leader()
-    process, term = world.cluster.nodes[leader], world.observer.status(leader).term
-    written, ends = threading.Event(), []
+    process = world.cluster.nodes[leader]
+    term = world.observer.status(leader).term
+    written = threading.Event()
+    ends = []
 
     def write(node):
         clients[node].create_key(f"key-{uuid4()}")

@@ -117,7 +117,8 @@ def run_command(line):
 
 
 def run_commands(is_first):
-    result, parameters = {}, ""
+    result = {}
+    parameters = ""
     Path("k.pub").unlink(missing_ok=True)
     for place, line in enumerate(COMMANDS):
         if not line.startswith("!"):
@@ -201,7 +202,9 @@ def _drop_secret(result):
 
 def run_calls(is_first):
     with Client(load_profile()) as kms:
-        calls, result, place = list_calls(kms, is_first), None, 0
+        calls = list_calls(kms, is_first)
+        result = None
+        place = 0
         while True:
             try:
                 method, subject, arguments = calls.send(result)

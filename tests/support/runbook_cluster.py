@@ -24,7 +24,9 @@ class RunbookCluster:
     """
 
     def __init__(self, shell, cleanup):
-        self.shell, self.folder, self._cleanup = shell, shell.folder, cleanup
+        self.shell = shell
+        self.folder = shell.folder
+        self._cleanup = cleanup
 
     def deploy(self, prepare):
         self.shell.run(INIT)

@@ -18,7 +18,8 @@ from qkms_node.config.sections import MetricsSection, Rule
 from qkms_node.config.tls import ListenerSection
 from qkms_qkd.http.tls import client_context
 
-A, B = "sae:a", "sae:b"
+A = "sae:a"
+B = "sae:b"
 NODE = "node-1"
 PAIRS = Rule(
     principals=("spiffe://qkms.dev/sae/*",),

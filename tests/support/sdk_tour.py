@@ -138,7 +138,9 @@ def use_client():
         local = kms.leased_key(key).encrypt(b"text", context=CONTEXT).ciphertext
         assert kms.decrypt(key, local, context=CONTEXT).plaintext == b"text"
 
-        content, sealed, opened = os.urandom(200_000), io.BytesIO(), io.BytesIO()
+        content = os.urandom(200_000)
+        sealed = io.BytesIO()
+        opened = io.BytesIO()
         kms.seal_file(key, io.BytesIO(content), sealed)
         kms.open_file(io.BytesIO(sealed.getvalue()), opened)
         assert opened.getvalue() == content
@@ -196,7 +198,8 @@ def sign_with_key_objects():
     from qkms_client.jwt import JwtSigner
     from qkms_client.key_objects import load_private_key
 
-    name, now = x509.Name.from_rfc4514_string("CN=tour"), datetime.now(UTC)
+    name = x509.Name.from_rfc4514_string("CN=tour")
+    now = datetime.now(UTC)
     with Client.from_profile() as kms:
         for algorithm, alg in (("ECDSA_P256_SHA256", "ES256"), ("RSA_2048", "RS256"), ("ED25519", "EdDSA")):
             key = create(kms, algorithm=algorithm)

@@ -59,8 +59,16 @@ class SeedingSite:
         self.roots = RootStore(config.node.data_dir, factory, "test", node_id)
         self.links = Links(f"kme-of-{node_id}", links, AdmissionRules(allow_relays=True), poll_s=60)
         proposer = Proposer(cluster.replica, 1.0)
-        store, members, notes = cluster.store, Members(config), Notes(cluster.replica)
-        now_s, now_ms = lambda: cluster.now_ms / 1000, lambda: cluster.now_ms
+        store = cluster.store
+        members = Members(config)
+        notes = Notes(cluster.replica)
+
+        def now_s():
+            return cluster.now_ms / 1000
+
+        def now_ms():
+            return cluster.now_ms
+
         self.survey = Survey(
             node_id, members, store, cluster, Reports(node_id, notes, self.roots, self.links, now_ms)
         )
@@ -89,7 +97,8 @@ class SeedingCluster:
         self.fibre = Fibre()
         self.now_ms = 1_000_000
         self.proposals = 0
-        self.leader, self.connected = "node-1", frozenset(NODES)
+        self.leader = "node-1"
+        self.connected = frozenset(NODES)
         self.store = LedgerStore(asyncio.get_running_loop())
         self.replica = LocalReplica("node-1", self)
         self.sites = {n: SeedingSite(self, n) for n in NODES}
@@ -147,7 +156,8 @@ class SeedingCluster:
 
     async def turn(self, leader: str = "node-1", only: Sequence[str] = NODES, passing_ms: int = 2_000) -> None:
         """Runs one maintenance pass at each site and advances the clock."""
-        self.leader, self.connected = leader, frozenset(only)
+        self.leader = leader
+        self.connected = frozenset(only)
         for name in only:
             await self.sites[name].links.poll()
             await self.sites[name].voter.erase_ended()

@@ -31,7 +31,8 @@ from qkms_client.transport.flow import Callback, Event, Flow, Pause, Send
 from qkms_client.transport.methods import RevisionToken
 from qkms_client.transport.routing import Router
 
-PAYMENTS, LEDGER = "spiffe://qkms.dev/service/payments", "spiffe://qkms.dev/service/ledger"
+PAYMENTS = "spiffe://qkms.dev/service/payments"
+LEDGER = "spiffe://qkms.dev/service/ledger"
 Alter = Callable[[pb.Session, str], None]
 
 

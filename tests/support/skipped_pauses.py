@@ -22,7 +22,8 @@ class SkippedPauses:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self._skipping = False
         self._ahead_s: defaultdict[object, float] = defaultdict(float)
-        blocking, awaiting = Runner._perform, AsyncRunner._perform
+        blocking = Runner._perform
+        awaiting = AsyncRunner._perform
 
         def perform(client, step, stream):
             return self._shift(client, blocking(client, self._skip(client, step), stream))

@@ -57,7 +57,8 @@ class Hashes:
 
 def base_2b(data: bytes, bits: int, count: int) -> list[int]:
     """Algorithm 4."""
-    value, width = int.from_bytes(data, "big"), len(data) * 8
+    value = int.from_bytes(data, "big")
+    width = len(data) * 8
     return [value >> (width - bits * (i + 1)) & ((1 << bits) - 1) for i in range(count)]
 
 
@@ -92,7 +93,8 @@ def wots_public(hashes: Hashes, address: Address, pair: int, signature: bytes, m
 
 def fors_public(hashes: Hashes, address: Address, pair: int, signature: bytes, digest: bytes) -> bytes:
     """Algorithm 17."""
-    p, roots = hashes.p, []
+    p = hashes.p
+    roots = []
     trees = parts(signature, (1 + p.a) * p.n)
     for number, (index, tree) in enumerate(zip(base_2b(digest, p.a, p.k), trees, strict=True)):
         secret, *path = parts(tree, p.n)
@@ -110,18 +112,22 @@ def mgf1(name: str, seed: bytes, length: int) -> bytes:
 
 def verify(p: Parameters, public: bytes, message: bytes, signature: bytes, context: bytes = b"") -> bool:
     """Algorithms 24 and 20: pure SLH-DSA."""
-    seed, root, r = public[: p.n], public[p.n :], signature[: p.n]
+    seed = public[: p.n]
+    root = public[p.n :]
+    r = signature[: p.n]
     message = b"\0" + bytes([len(context)]) + context + message
     name = "sha256" if p.n == 16 else "sha512"
     inner = hashlib.new(name, r + seed + root + message).digest()
     digest = mgf1(name, r + seed + inner, p.m)
 
     height = p.h // p.d
-    md, tree_bytes = (p.k * p.a + 7) // 8, (p.h - height + 7) // 8
+    md = (p.k * p.a + 7) // 8
+    tree_bytes = (p.h - height + 7) // 8
     tree = int.from_bytes(digest[md : md + tree_bytes], "big") % (1 << (p.h - height))
     leaf = int.from_bytes(digest[md + tree_bytes :], "big") % (1 << height)
 
-    hashes, fors_bytes = Hashes(p, seed), p.k * (1 + p.a) * p.n
+    hashes = Hashes(p, seed)
+    fors_bytes = p.k * (1 + p.a) * p.n
     fors, hypertree = signature[p.n : p.n + fors_bytes], signature[p.n + fors_bytes :]
     node = fors_public(hashes, Address(0, tree), leaf, fors, digest[:md])
     wots_bytes = (2 * p.n + 3) * p.n
@@ -129,5 +135,6 @@ def verify(p: Parameters, public: bytes, message: bytes, signature: bytes, conte
         address = Address(layer, tree)
         node = wots_public(hashes, address, leaf, part[:wots_bytes], node)
         node = climb(hashes, address, TREE, 0, leaf, node, parts(part[wots_bytes:], p.n))
-        leaf, tree = tree % (1 << height), tree >> height
+        leaf = tree % (1 << height)
+        tree = tree >> height
     return node == root

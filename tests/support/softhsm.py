@@ -34,10 +34,12 @@ def hanging(folder: Path) -> Path | None:
 
 
 def _build_wrapper(folder: Path, name: str, *defines: str) -> Path | None:
-    compiler, real = shutil.which("cc"), module()
+    compiler = shutil.which("cc")
+    real = module()
     if compiler is None or real is None:
         return None
-    built, source = folder / f"{name}.so", Path(__file__).with_name(f"{name}.c")
+    built = folder / f"{name}.so"
+    source = Path(__file__).with_name(f"{name}.c")
     options = ["-std=gnu11", "-shared", "-fPIC", f'-DREAL="{real}"', *defines]
     subprocess.run([compiler, *options, "-o", str(built), str(source), "-ldl"], check=True)
     return built

@@ -15,8 +15,11 @@ from qkms_client.errors import QkmsError
 def main() -> None:
     ended = threading.Event()
     threading.Thread(target=lambda: (sys.stdin.read(), ended.set()), daemon=True).start()
-    done, errors, sealed = 0, [], {}
-    primaries, ciphertexts = {}, []
+    done = 0
+    errors = []
+    sealed = {}
+    primaries = {}
+    ciphertexts = []
     with Client.from_profile(sys.argv[1]) as kms:
         while not ended.is_set():
             name = f"steady-{done // 20}"

@@ -123,7 +123,8 @@ class _Engine(SyncObj):  # type: ignore[misc]  # the library is untyped
     @replicated  # type: ignore[untyped-decorator]
     def put(self, command: bytes) -> bytes:
         machine = self._owner.machine
-        machine.effects, machine.digest = self.effects, self.state_digest
+        machine.effects = self.effects
+        machine.digest = self.state_digest
         answer = machine.apply(self.raftLastApplied + 1, 0, command)
         self.state_digest = machine.digest
         return answer
@@ -137,7 +138,8 @@ class StockNode(Node):
 
     def load(self) -> None:
         self._clock_reads = 0
-        limits, root = self.world.limits, f"{ROOT}/{self.name}"
+        limits = self.world.limits
+        root = f"{ROOT}/{self.name}"
         self.outgoing: list[tuple[str, bytes]] = []
         configuration = SyncObjConf(
             autoTick=False,
@@ -175,13 +177,15 @@ class StockNode(Node):
         except Exception as error:  # the library's own thread logs it and continues
             self.world.trace_event(self.name, "swallowed", repr(error))
         self._take_state()
-        outgoing, self.outgoing = self.outgoing, []
+        outgoing = self.outgoing
+        self.outgoing = []
         for peer, data in sorted(outgoing, key=lambda item: item[0]):
             self.world.network.send(self.name, peer, data)
         return _TICK_S
 
     def _take_state(self) -> None:
-        self.machine.effects, self.machine.digest = self._engine.effects, self._engine.state_digest
+        self.machine.effects = self._engine.effects
+        self.machine.digest = self._engine.state_digest
 
     def fell(self, error: Exception) -> None:
         problem = f"{self.name}: {type(error).__name__}: {error}"
@@ -191,7 +195,8 @@ class StockNode(Node):
     # Clients.
 
     def propose(self, command: Command, timeout_s: float, ended: OnEnded) -> None:
-        run, over = self.run, False
+        run = self.run
+        over = False
 
         def finish(end: Ended) -> None:
             nonlocal over

@@ -19,8 +19,10 @@ from pathlib import Path
 
 UNITS = Path(__file__).parents[2] / "examples" / "systemd"
 USER = "999"
-ALLOW, ERRNO = 0x7FFF0000, 0x00050000
-EQUAL, MASKED_EQUAL = 4, 7
+ALLOW = 0x7FFF0000
+ERRNO = 0x00050000
+EQUAL = 4
+MASKED_EQUAL = 7
 
 
 class Comparison(ctypes.Structure):

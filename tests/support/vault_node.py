@@ -33,7 +33,9 @@ class Vault:
     """A node, its operator ALICE as `sdk`, and a client of its Vault listener without a certificate."""
 
     def __init__(self, node, port, sdk):
-        self.node, self.port, self.sdk = node, port, sdk
+        self.node = node
+        self.port = port
+        self.sdk = sdk
         self.plain = self.connect()
 
     def connect(self, material=None):

@@ -77,7 +77,8 @@ def find_missing_pages(source: str) -> list[str]:
 
 def find_unindexed(docs: Path) -> list[str]:
     """The pages that the index does not link to, itself or through the README.md of a folder."""
-    indexed, pending = {docs / "README.md"}, [docs / "README.md"]
+    indexed = {docs / "README.md"}
+    pending = [docs / "README.md"]
     for index in pending:
         targets = {(index.parent / link).resolve() for link in LINK.findall(index.read_text())}
         pending += [each for each in targets - indexed if each.name == "README.md" and docs in each.parents]

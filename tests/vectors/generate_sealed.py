@@ -21,7 +21,8 @@ from tests.vectors.reference import (
 )
 from tests.vectors.writing import Case, publish
 
-ALGORITHM, KEY_ID = "AES_256_GCM", "orders"
+ALGORITHM = "AES_256_GCM"
+KEY_ID = "orders"
 
 
 def flipped(data: bytes, index: int) -> bytes:
@@ -154,12 +155,16 @@ def data_cases() -> list[Case]:
 
 
 def cipher_case(algorithm: str, key_bytes: int, *, convergent: bool) -> Case:
-    material, context = sample("K_v", key_bytes).ljust(32, b"\0"), {"context": "YQ=="}
-    key, plaintext, aad = context_key(material, 3, context, algorithm), sample("plaintext", 70), b"order 17"
+    material = sample("K_v", key_bytes).ljust(32, b"\0")
+    context = {"context": "YQ=="}
+    key = context_key(material, 3, context, algorithm)
+    plaintext = sample("plaintext", 70)
+    aad = b"order 17"
     r = sample("r", 24)
     if convergent:
         r = mac(expand(key, lp(b"qkms/convergence-key/v1"), 32), number(len(aad)) + aad + plaintext)[:24]
-    block, header = expand(key, lp(b"qkms/sealed-data/v1", r), 64), b"\x01" + (3).to_bytes(4, "big") + r
+    block = expand(key, lp(b"qkms/sealed-data/v1", r), 64)
+    header = b"\x01" + (3).to_bytes(4, "big") + r
     encrypt = chacha_seal if algorithm == "CHACHA20_POLY1305" else gcm_seal
     body = encrypt(block[:key_bytes], bytes(12), plaintext, lp(b"qkms/sealed-data/v1", header) + aad)
     return {
@@ -197,7 +202,8 @@ def power(h: int, exponent: int) -> int:
 
 
 def inverse(x: int) -> int:
-    result, square = 1 << 127, x
+    result = 1 << 127
+    square = x
     for _ in range(127):
         square = gcm_product(square, square)
         result = gcm_product(result, square)
@@ -206,7 +212,8 @@ def inverse(x: int) -> int:
 
 def two_keys_case() -> Case:
     """One GCM ciphertext and tag that opens under two message keys (an invisible salamander)."""
-    r, version = sample("r", 24), 3
+    r = sample("r", 24)
+    version = 3
     header = b"\x01" + version.to_bytes(4, "big") + r
     aad = lp(b"qkms/sealed-data/v1", header)
     keys = [sample("first K_ctx", 32), sample("second K_ctx", 32)]
@@ -239,7 +246,9 @@ def two_keys_case() -> Case:
 
 
 def local_cases() -> list[Case]:
-    key, nonce, payload = sample("key file", 32), sample("seal nonce", 24), b"the roots of node-1"
+    key = sample("key file", 32)
+    nonce = sample("seal nonce", 24)
+    payload = b"the roots of node-1"
     file_key = expand(key, lp(b"qkms/local-seal/v1", nonce), 32)
     aad = lp(b"qkms/local-seal/v1", b"\x01", b"dev", b"node-1")
     sealed = b"\x01" + nonce + gcm_seal(file_key, bytes(12), payload, aad)

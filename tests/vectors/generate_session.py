@@ -17,7 +17,8 @@ def session_case(title: str, *, key_ids: list[str], epoch: int, psk: bytes) -> C
     x_i, x_r = x25519(scalar_i, BASE_POINT), x25519(scalar_r, BASE_POINT)
     nonce_i, nonce_r = sample("initiator's nonce", 32), sample("responder's nonce", 32)
     session_id = "0d2cf7d8-2d6b-4a0e-a2a4-0c4b9f9e7a11"
-    initiator, responder = "spiffe://qkms.dev/service/payments", "spiffe://qkms.dev/service/ledger"
+    initiator = "spiffe://qkms.dev/service/payments"
+    responder = "spiffe://qkms.dev/service/ledger"
     th = sha256(
         lp(
             b"qkms/session-transcript/v1", number(1), session_id.encode(), initiator.encode(), responder.encode(),

@@ -54,7 +54,8 @@ def pytest_configure() -> None:
 
 def pytest_sessionfinish(session: pytest.Session) -> None:
     left = [(log, found, {happened for *_, happened in log}) for log in LOGS if (found := replayed(log))]
-    kept, covered = [], set()
+    kept = []
+    covered = set()
     while left:
         best = max(left, key=lambda one: len(one[2] - covered) / (20 + len(one[0])))
         if best[2] <= covered:

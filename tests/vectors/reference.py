@@ -35,7 +35,9 @@ def mac(key: bytes, data: bytes) -> bytes:
 
 def expand(prk: bytes, info: bytes, length: int) -> bytes:
     """HKDF-Expand, RFC 5869, 2.3."""
-    output, block, count = b"", b"", 1
+    output = b""
+    block = b""
+    count = 1
     while len(output) < length:
         block = mac(prk, block + info + bytes([count]))
         output += block
@@ -52,19 +54,31 @@ def x25519(scalar: bytes, u: bytes) -> bytes:
     """RFC 7748, 5: the Montgomery ladder."""
     k = int.from_bytes(scalar, "little") & ~(7 | 1 << 255) | 1 << 254
     x1 = int.from_bytes(u, "little") & (1 << 255) - 1
-    x2, z2, x3, z3, swap = 1, 0, x1, 1, 0
+    x2 = 1
+    z2 = 0
+    x3 = x1
+    z3 = 1
+    swap = 0
     for t in reversed(range(255)):
         bit = k >> t & 1
         if swap ^ bit:
             x2, x3, z2, z3 = x3, x2, z3, z2
         swap = bit
-        a, b, c, d = x2 + z2, x2 - z2, x3 + z3, x3 - z3
-        aa, bb = a * a % P25519, b * b % P25519
-        da, cb = d * a, c * b
-        x3, z3 = (da + cb) ** 2 % P25519, x1 * (da - cb) ** 2 % P25519
-        x2, z2 = aa * bb % P25519, (aa - bb) * (aa + 121665 * (aa - bb)) % P25519
+        a = x2 + z2
+        b = x2 - z2
+        c = x3 + z3
+        d = x3 - z3
+        aa = a * a % P25519
+        bb = b * b % P25519
+        da = d * a
+        cb = c * b
+        x3 = (da + cb) ** 2 % P25519
+        z3 = x1 * (da - cb) ** 2 % P25519
+        x2 = aa * bb % P25519
+        z2 = (aa - bb) * (aa + 121665 * (aa - bb)) % P25519
     if swap:
-        x2, z2 = x3, z3
+        x2 = x3
+        z2 = z3
     return (x2 * pow(z2, P25519 - 2, P25519) % P25519).to_bytes(32, "little")
 
 
@@ -92,7 +106,8 @@ SBOX = _substitution()
 
 def _round_keys(key: bytes) -> list[bytes]:
     words = [key[i : i + 4] for i in range(0, len(key), 4)]
-    constant, width = 1, len(words)
+    constant = 1
+    width = len(words)
     for i in range(width, 4 * (width + 7)):
         word = words[-1]
         if i % width == 0:

@@ -147,7 +147,8 @@ def test_a_real_tunnel_runs_under_keys_of_the_cluster(
 def test_a_key_that_a_reload_removed_is_put_back(healthy: World, tunnel: Sequence[End], tmp_path: Path) -> None:
     one, other = tunnel
     logs = tmp_path / "one", tmp_path / "other"
-    before, period = frozenset({one.shared_key()}), agents.long_period()
+    before = frozenset({one.shared_key()})
+    period = agents.long_period()
     with (
         agent(healthy, one, other, ("ledger", "payments"), logs[0], period=period),
         agent(healthy, other, one, ("payments", "ledger"), logs[1], period=period),

@@ -30,7 +30,8 @@ def test_each_node_verifies_and_decrypts_results_of_the_others(
     mac_key = payments.create_key(new_key_id(), algorithm="HMAC_SHA256")
     kem_key = payments.create_key(new_key_id(), algorithm="X25519MLKEM768")
     signed = {algorithm: payments.sign(key, MESSAGE) for algorithm, key in signing.items()}
-    mac, shared = payments.mac(mac_key, MESSAGE), payments.encapsulate(kem_key)
+    mac = payments.mac(mac_key, MESSAGE)
+    shared = payments.encapsulate(kem_key)
     for key in (*signing.values(), mac_key, kem_key):
         assert payments.rotate_key(key, expected_primary_version=1).version.version == 2
 

@@ -59,7 +59,9 @@ def rotating(client: Client, key: str, stop: Event) -> int:
 def test_a_backup_made_under_load_is_restored_on_another_cluster(
     healthy: World, make_world: MakeWorld, tmp_path: Path, new_key_id: Callable[[], str]
 ) -> None:
-    key, signer, file = new_key_id(), new_key_id(), str(tmp_path / "backup")
+    key = new_key_id()
+    signer = new_key_id()
+    file = str(tmp_path / "backup")
     client = healthy.payments
     client.create_key(key)
     sealed = [client.encrypt(key, b"kept").ciphertext]

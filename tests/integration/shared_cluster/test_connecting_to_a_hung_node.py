@@ -13,7 +13,8 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 def test_first_calls_do_not_queue_for_a_node_that_hangs(healthy, new_key_id):
     """Each attempt to connect takes its whole time, and a client makes one connection to a node at a time."""
-    key, known = new_key_id(), healthy.payments.profile
+    key = new_key_id()
+    known = healthy.payments.profile
     healthy.payments.create_key(key)
     healthy.observer.wait_agreement()
     leader = healthy.observer.wait_leader()

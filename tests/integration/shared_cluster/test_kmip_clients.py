@@ -32,7 +32,8 @@ from qkms_node.frontends.kmip.ttlv import Item, Type, structure
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.filterwarnings("ignore::DeprecationWarning")]
 
-AES, MASK = enums.CryptographicAlgorithm.AES, enums.CryptographicUsageMask
+AES = enums.CryptographicAlgorithm.AES
+MASK = enums.CryptographicUsageMask
 GCM = {"cryptographic_algorithm": AES, "block_cipher_mode": enums.BlockCipherMode.GCM, "tag_length": 16}
 
 
@@ -111,7 +112,9 @@ def test_keys_of_others_are_taken_in_and_used(client_of):
 
 
 def test_pykmip_encrypts_and_wraps_in_its_default_version(client_of):
-    kek, key, masks = bytes(range(32)), bytes(range(16)), [MASK.WRAP_KEY, MASK.UNWRAP_KEY, MASK.MAC_GENERATE]
+    kek = bytes(range(32))
+    key = bytes(range(16))
+    masks = [MASK.WRAP_KEY, MASK.UNWRAP_KEY, MASK.MAC_GENERATE]
     cbc = {"block_cipher_mode": enums.BlockCipherMode.CBC, "padding_method": enums.PaddingMethod.ANSI_X923}
     with client_of(enums.KMIPVersion.KMIP_1_2) as client, client_of(enums.KMIPVersion.KMIP_1_2, node=1) as other:
         uid = client.register(SymmetricKey(AES, 128, key, [MASK.ENCRYPT, MASK.DECRYPT]))
@@ -139,7 +142,8 @@ def test_pykmip_encrypts_and_wraps_in_its_default_version(client_of):
 
 @pytest.mark.parametrize("version", [enums.KMIPVersion.KMIP_1_2, enums.KMIPVersion.KMIP_2_0], ids=lambda v: v.name)
 def test_pykmip_keeps_the_secrets_of_truenas_and_barbican(client_of, version):
-    rsa, pss = enums.CryptographicAlgorithm.RSA, {"padding_method": enums.PaddingMethod.PSS}
+    rsa = enums.CryptographicAlgorithm.RSA
+    pss = {"padding_method": enums.PaddingMethod.PSS}
     with client_of(version) as client:
         secret = client.register(SecretData(b"passphrase", enums.SecretDataType.PASSWORD))
         client.activate(secret)
@@ -177,7 +181,8 @@ def test_pykmip_pages_through_its_own_objects(client_of, version):
 
 
 def test_clients_that_race_for_a_name_at_different_nodes_get_one_key(client_of):
-    names, barrier = [str(uuid4()) for _ in range(3)], threading.Barrier(3, timeout=patient(30))
+    names = [str(uuid4()) for _ in range(3)]
+    barrier = threading.Barrier(3, timeout=patient(30))
 
     def create_or_find(client, name):
         barrier.wait()
@@ -200,7 +205,8 @@ def test_clients_that_race_for_a_name_at_different_nodes_get_one_key(client_of):
 def test_libkmip_creates_gets_and_destroys_a_key(client_of, faces, bits):
     if find_library("radosgw") != libkmip.LIBRARY:
         pytest.skip(OPTIONAL + libkmip.LIBRARY)
-    kmip, name = faces["kmip"], str(uuid4())
+    kmip = faces["kmip"]
+    name = str(uuid4())
 
     def run(node, *operation):
         connection = (kmip["addresses"][node], kmip["ca"], kmip["certificate"], kmip["private_key"])
@@ -219,10 +225,8 @@ def test_libkmip_creates_gets_and_destroys_a_key(client_of, faces, bits):
 
 def test_the_life_of_a_key_is_that_of_the_profile_for_symmetric_keys(faces, healthy):
     """The steps and outcomes of the cases SKLC-M-1 to SKLC-M-3 of KMIP Profiles 2.1."""
-    algorithm, length = (
-        Item(Tag.CRYPTOGRAPHIC_ALGORITHM, Type.ENUMERATION, 3),
-        Item(Tag.CRYPTOGRAPHIC_LENGTH, Type.INTEGER, 256),
-    )
+    algorithm = Item(Tag.CRYPTOGRAPHIC_ALGORITHM, Type.ENUMERATION, 3)
+    length = Item(Tag.CRYPTOGRAPHIC_LENGTH, Type.INTEGER, 256)
     wanted = (Tag.STATE, Tag.CRYPTOGRAPHIC_USAGE_MASK, Tag.DIGEST, Tag.INITIAL_DATE, Tag.LAST_CHANGE_DATE)
     with Wire(faces, (2, 1)) as wire:
         kind = Item(Tag.OBJECT_TYPE, Type.ENUMERATION, 2)

@@ -80,7 +80,8 @@ def test_a_pod_needs_only_variables_and_bad_tokens_are_refused(healthy, api, new
         "QKMS_CA": str(healthy.cluster.authority.certificate_path),
         "QKMS_TOKEN_FILE": str(tmp_path / "token"),
     }
-    claims, header = jwt.decode(token, options={"verify_signature": False}), jwt.get_unverified_header(token)
+    claims = jwt.decode(token, options={"verify_signature": False})
+    header = jwt.get_unverified_header(token)
 
     def sign(**changes):
         """The API server issues no token for less than ten minutes."""
@@ -117,7 +118,8 @@ def test_every_node_finds_the_keys_by_discovery(healthy, api):
 
 def test_a_vault_client_logs_in_at_every_node(healthy, api, new_key_id, tmp_path):
     (tmp_path / "jwks.json").write_text(api.kubectl("get", "--raw", "/openid/v1/jwks"))
-    cluster, token = healthy.cluster, request_token(api, "--audience", "qkms")
+    cluster = healthy.cluster
+    token = request_token(api, "--audience", "qkms")
     healthy.payments.create_key(key := new_key_id())
     with registered(healthy, api, "--jwks", tmp_path / "jwks.json"):
         for node in healthy.nodes:

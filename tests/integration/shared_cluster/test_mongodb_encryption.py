@@ -20,7 +20,8 @@ RANDOM = Algorithm.AEAD_AES_256_CBC_HMAC_SHA_512_Random
 
 @pytest.fixture(scope="module")
 def mongo(tmp_path_factory):
-    folder, [port] = tmp_path_factory.mktemp("mongod"), free_ports(1)
+    folder = tmp_path_factory.mktemp("mongod")
+    [port] = free_ports(1)
     command = [program("mongod"), "--dbpath", folder, "--bind_ip", "127.0.0.1", "--port", str(port)]
     with subprocess.Popen([*command, "--nounixsocket", "--logpath", folder / "log"]) as server:
         try:
@@ -34,7 +35,8 @@ def mongo(tmp_path_factory):
 @pytest.fixture
 def encryption_at(mongo, faces, healthy, tmp_path):
     """Makes clients with empty caches, by the number of their node."""
-    kmip, both = faces["kmip"], tmp_path / "client.pem"
+    kmip = faces["kmip"]
+    both = tmp_path / "client.pem"
     both.write_text(Path(kmip["certificate"]).read_text() + Path(kmip["private_key"]).read_text())
     tls = {"kmip": {"tlsCAFile": kmip["ca"], "tlsCertificateKeyFile": str(both)}}
 

@@ -175,10 +175,12 @@ def test_no_method_serves_a_member(healthy: World, who: Identity) -> None:
     credentials = grpc.ssl_channel_credentials(
         files.ca.read_bytes(), files.private_key.read_bytes(), files.certificate.read_bytes()
     )
-    refused, served = {}, {}
+    refused = {}
+    served = {}
     with grpc.secure_channel(healthy.cluster.network.rpc("node-1"), credentials) as channel:
         for method in methods():
-            stub, request = stub_of(channel, method), acceptable_request(method)
+            stub = stub_of(channel, method)
+            request = acceptable_request(method)
             try:
                 refused[method.full_name] = how_refused(stub, request)
             except NotRefused:

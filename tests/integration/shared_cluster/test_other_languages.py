@@ -52,7 +52,8 @@ class Example:
     """An example, built by the documented commands in a folder that looks like a checkout with `make up`."""
 
     def __init__(self, language, folder, world):
-        self.language, self._folder = language, folder
+        self.language = language
+        self._folder = folder
         made = shutil.ignore_patterns("node_modules", "bin", "qkms")
         shutil.copytree(ROOT / "examples" / language, folder / "examples" / language, ignore=made)
         (folder / "var").mkdir()
@@ -81,7 +82,8 @@ class StandIn(key_pb2_grpc.KeyServiceServicer):
     def __init__(self, error, forward):
         self.address = f"127.0.0.1:{free_ports(1)[0]}"
         self.request_ids = []
-        self.error, self._forward = error, forward
+        self.error = error
+        self._forward = forward
 
     def CreateKey(self, request, context):  # noqa: N802
         self.request_ids.append(request.request_id)
@@ -99,7 +101,8 @@ def stand_in(healthy):
         def start(error=None, forward=None, identity=Identity("node", "stand-in"), host="127.0.0.1"):  # noqa: B008
             files = healthy.cluster.authority.issue(identity, addresses=(host,))
             pair = (files.private_key.read_bytes(), files.certificate.read_bytes())
-            servicer, server = StandIn(error, forward), grpc.server(stack.enter_context(ThreadPoolExecutor()))
+            servicer = StandIn(error, forward)
+            server = grpc.server(stack.enter_context(ThreadPoolExecutor()))
             key_pb2_grpc.add_KeyServiceServicer_to_server(servicer, server)
             credentials = grpc.ssl_server_credentials([pair], files.ca.read_bytes(), require_client_auth=True)
             server.add_secure_port(servicer.address, credentials)
@@ -128,7 +131,8 @@ def test_no_ip_address_is_sent_as_the_server_name(example, nodes, new_key_id):
 
 def test_a_request_id_has_one_effect_while_the_first_node_is_stopped(example, healthy, nodes, new_key_id):
     healthy.cluster.member("node-1").kill()
-    key, request_id = new_key_id(), str(uuid.uuid4())
+    key = new_key_id()
+    request_id = str(uuid.uuid4())
     for replayed in ("false", "true"):
         done = example.run("--key", key, "--request-id", request_id)
         assert done.stderr.startswith(f"retrying after {nodes[0]}")

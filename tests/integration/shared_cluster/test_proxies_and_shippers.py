@@ -64,7 +64,9 @@ def start(tmp_path):
 
 
 def test_syslog_ng_delivers_every_record_after_an_outage_of_the_siem(start, tmp_path):
-    [port], calls, control = free_ports(1), tmp_path / "calls.jsonl", tmp_path / "ctl"
+    [port] = free_ports(1)
+    calls = tmp_path / "calls.jsonl"
+    control = tmp_path / "ctl"
     calls.write_text("".join(json.dumps({"number": n, "method": "Encrypt"}) + "\n" for n in range(RECORDS)))
     siem = f'destination siem {{ network("{HOST}" port({port}) template("${{qkms.number}}\\n")); }};\n'
     block = read_block("operate/audit.md", "syslog-ng", {"/var/log/qkms/calls.jsonl": calls})
@@ -90,7 +92,10 @@ def test_syslog_ng_delivers_every_record_after_an_outage_of_the_siem(start, tmp_
 
 @pytest.mark.cluster
 def test_haproxy_avoids_a_sealed_and_a_dead_node(start, faces, healthy, new_key_id, tmp_path):
-    [port], vault, key, node = free_ports(1), faces["vault"], new_key_id(), healthy.nodes[0]
+    [port] = free_ports(1)
+    vault = faces["vault"]
+    key = new_key_id()
+    node = healthy.nodes[0]
     healthy.payments.create_key(key)
     addresses = {f"10.0.0.{n}:8200": url.removeprefix("https://") for n, url in enumerate(vault["addresses"], 1)}
     own = {"127.0.0.1:8300": f"{HOST}:{port}", "/etc/vault.d/qkms-ca.pem": vault["ca"]}
@@ -102,7 +107,8 @@ def test_haproxy_avoids_a_sealed_and_a_dead_node(start, faces, healthy, new_key_
         """Each call has a connection of its own, so every node in the rotation gets two."""
         for _ in range(6):
             with httpx.Client(verify=context, trust_env=False, timeout=patient(10)) as client:
-                url, headers = f"https://{HOST}:{port}/v1/transit/encrypt/{key}", {"X-Vault-Token": vault["token"]}
+                url = f"https://{HOST}:{port}/v1/transit/encrypt/{key}"
+                headers = {"X-Vault-Token": vault["token"]}
                 try:
                     client.post(url, headers=headers, json={"plaintext": "eA=="}).raise_for_status()
                 except httpx.HTTPError as error:
@@ -122,7 +128,9 @@ def test_haproxy_avoids_a_sealed_and_a_dead_node(start, faces, healthy, new_key_
 
 
 async def test_nginx_admits_only_nodes_to_a_kme_without_tls_and_outlasts_its_restart(start, tmp_path):
-    (port, plain), vendor, callers = free_ports(2), Vendor(tmp_path / "vendor"), []
+    (port, plain) = free_ports(2)
+    vendor = Vendor(tmp_path / "vendor")
+    callers = []
     device, sae = vendor.issue("KMS A", x509.IPAddress(ip_address(HOST))), vendor.issue("node-1")
     names = {"kms-a.pem": device.certificate, "kms-a.key": device.private_key, "sae-ca.pem": vendor.ca}
     replacements = {f"/etc/nginx/{name}": path for name, path in names.items()}

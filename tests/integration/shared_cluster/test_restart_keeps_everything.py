@@ -6,7 +6,9 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 
 def test_keys_survive_sigkill_of_all_nodes(healthy, new_key_id):
-    kms, key, cluster = healthy.payments, new_key_id(), healthy.cluster
+    kms = healthy.payments
+    key = new_key_id()
+    cluster = healthy.cluster
     kms.create_key(key)
     encrypted = kms.encrypt(key, b"attack at dawn")
     kms.rotate_key(key)

@@ -38,7 +38,8 @@ class Caller:
 
 @pytest.fixture(scope="module")
 def callers(lasting: World, tmp_path_factory: pytest.TempPathFactory) -> dict[str, Caller]:
-    ours, folder = lasting.cluster.authority, tmp_path_factory.mktemp("strangers")
+    ours = lasting.cluster.authority
+    folder = tmp_path_factory.mktemp("strangers")
     who = Identity("node", "node-1")
     # A second CA object on a copy of the cluster's CA, so that the cluster's files stay unchanged.
     twin_folder = folder / "twin"

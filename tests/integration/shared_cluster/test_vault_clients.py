@@ -62,7 +62,8 @@ def test_a_key_lives_as_in_vault(transit, new_key_id):
 
 
 def test_mounts_and_deletions_apply_at_every_node(faces, healthy, new_key_id):
-    settings, mount = faces["vault"], f"{new_key_id()}/prod"
+    settings = faces["vault"]
+    mount = f"{new_key_id()}/prod"
     first, second, third = (
         hvac.Client(at, settings["token"], verify=settings["ca"]) for at in settings["addresses"][:3]
     )

@@ -50,7 +50,9 @@ def test_only_matching_export_types_are_served(vault, healthy, new_key_id, algor
 
 @pytest.mark.parametrize("key_type", ["aes256-gcm96", "hmac"])
 def test_hmac_key_reproduces_the_hmacs_of_every_version(vault, new_key_id, key_type):
-    key, transit, macs = new_key_id(), vault.secrets.transit, {}
+    key = new_key_id()
+    transit = vault.secrets.transit
+    macs = {}
     vault.write_data(f"transit/keys/{key}", data={"type": key_type, "exportable": True})
     for _ in range(2):
         _, version, mac = transit.generate_hmac(key, b64encode(b"row").decode())["data"]["hmac"].split(":")
@@ -74,7 +76,9 @@ def test_hmac_key_needs_an_exportable_key(vault, new_key_id):
 
 
 def test_imported_hmac_key_of_any_length_is_base64(vault, healthy, new_key_id):
-    key, secret, client = new_key_id(), os.urandom(48), healthy.payments
+    key = new_key_id()
+    secret = os.urandom(48)
+    client = healthy.payments
     client.create_key(key, algorithm="HMAC_SHA256", exportable=True, skip_initial_version=True)
     client.import_version(key, secret)
 

@@ -79,7 +79,8 @@ async def test_a_vault_server_unseals_itself_after_a_rotation_and_without_any_on
 
 
 async def test_a_vault_server_starts_although_it_first_reaches_a_sealed_node(faces, healthy, new_key_id, tmp_path):
-    key, (sealed, *_) = new_key_id(), healthy.nodes
+    key = new_key_id()
+    (sealed, *_) = healthy.nodes
     healthy.payments.create_key(key)
     first, *_, last = (int(address.rpartition(":")[2]) for address in faces["vault"]["addresses"])
     ports = iter([first] * 2)  # the balancer's check is late; Vault also connects to renew its token
@@ -96,7 +97,8 @@ async def test_a_vault_server_starts_although_it_first_reaches_a_sealed_node(fac
 
 
 def test_inspect_detects_a_snapshot_taken_without_the_seal(faces, healthy, new_key_id, tmp_path):
-    key, snapshot = new_key_id(), tmp_path / "snapshot"
+    key = new_key_id()
+    snapshot = tmp_path / "snapshot"
     inspect = [program("vault"), "operator", "raft", "snapshot", "inspect", snapshot]
     healthy.payments.create_key(key)
     vault = Vault(tmp_path, read_seal(faces, key, faces["vault"]["address"]))
@@ -134,7 +136,8 @@ def run(faces, healthy):
 
 
 def test_vaults_command_line_manages_keys(run, new_key_id):
-    vault, key = program("vault"), new_key_id()
+    vault = program("vault")
+    key = new_key_id()
 
     assert "Sealed" in run(vault, "status")
     run(vault, "write", "-force", f"transit/keys/{key}")
@@ -151,7 +154,9 @@ def test_vaults_command_line_manages_keys(run, new_key_id):
 
 
 def test_sops_encrypts_files(run, faces, new_key_id, tmp_path):
-    sops, key, secrets = program("sops"), new_key_id(), tmp_path / "secrets.json"
+    sops = program("sops")
+    key = new_key_id()
+    secrets = tmp_path / "secrets.json"
     secrets.write_text('{"password": "attack at dawn"}')
     options = ("--hc-vault-transit", f"{faces['vault']['address']}/v1/transit/keys/{key}")
     run(sops, "encrypt", *options, "--in-place", str(secrets))

@@ -35,7 +35,8 @@ class Ends:
     """PeerKeys of one member; answers immediately, on the engine's thread."""
 
     def __init__(self, quantum: Quantum, me: str) -> None:
-        self._quantum, self._me = quantum, me
+        self._quantum = quantum
+        self._me = me
 
     def draw(self, peer: str, done: Callable[[PeerKey | str], None], can_wait: bool) -> None:
         self._quantum.can_wait.append(can_wait)
@@ -90,7 +91,9 @@ class MeshPair:
     """Two members and the links between them."""
 
     def __init__(self, authority: Any, members: dict[str, str]) -> None:
-        self.authority, self.members, self.quantum = authority, dict(list(members.items())[:2]), Quantum()
+        self.authority = authority
+        self.members = dict(list(members.items())[:2])
+        self.quantum = Quantum()
         self.nodes: dict[str, KeyedMesh] = {}
 
     def start(

@@ -20,7 +20,9 @@ class Recorder:
         self.up: set[str] = set()
         self.unknown: set[str] = set()
         self.losses = 0
-        self.claim, self.visits, self.heard = None, [], []
+        self.claim = None
+        self.visits = []
+        self.heard = []
         self.messages: list[tuple[str, Message]] = []
         mesh.attach(self)
 

@@ -155,7 +155,8 @@ class ToyMember:
             await self._gone()
 
     async def _gone(self) -> None:
-        process, self._process = self._process, None
+        process = self._process
+        self._process = None
         assert process is not None
         await process.wait()
         if self._reader is not None:

@@ -53,7 +53,8 @@ class Tally:
         return f"{name}:{self.counts[name]}".encode()
 
     def snapshot(self) -> Iterable[bytes]:
-        counts, kept = list(self.counts.items()), dict(self.kept)
+        counts = list(self.counts.items())
+        kept = dict(self.kept)
         rows = (f"{name} {count}|".encode() + kept.get(name, b"") for name, count in counts)
         return itertools.chain([self.digest], rows)
 
@@ -70,7 +71,9 @@ class Tally:
                 kept[name] = ballast
 
         def install() -> Iterable[object]:
-            self.digest, self.counts, self.kept = digest, counts, kept
+            self.digest = digest
+            self.counts = counts
+            self.kept = kept
             return ()
 
         return install

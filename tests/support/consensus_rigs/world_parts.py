@@ -65,7 +65,9 @@ class Machine:
         assert self.history.chain[count] == digest, "a snapshot of another history"
 
         def install() -> Iterable[object]:
-            self.count, self.time_ms, self._digest = count, time_ms, digest
+            self.count = count
+            self.time_ms = time_ms
+            self._digest = digest
             return ()
 
         return install

@@ -27,7 +27,8 @@ HEADER.create_time.GetCurrentTime()
 CONTENT = preamble(HEADER.SerializeToString()) + b"chunks"
 SIGNER = Signer(NODE.certificate.read_bytes(), NODE.private_key.read_bytes())
 SIGNATURE = SIGNER.sign(hashlib.sha256(CONTENT).digest(), len(CONTENT))
-SIGNED, LISTED = HOME / "signed", HOME / "c-listed.backup"
+SIGNED = HOME / "signed"
+LISTED = HOME / "c-listed.backup"
 SIGNED.write_bytes(CONTENT)
 
 
@@ -41,7 +42,8 @@ def cut_sample():
 
 
 FRAME = cut_sample()
-SEGMENT, BEFORE = HOME / "file.segment", segment.preamble(HEADER.SerializeToString())
+SEGMENT = HOME / "file.segment"
+BEFORE = segment.preamble(HEADER.SerializeToString())
 ENCRYPTED = segment.FrameCipher(bytes(32), bytes(32), BEFORE).encrypt(b"rows", FRAME.start, FRAME.end, 1, 1, 1)
 
 DECODERS = (

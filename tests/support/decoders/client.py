@@ -181,7 +181,8 @@ private_key = "node.key"
 [endpoints]
 node-1 = "127.0.0.1:2"
 """
-CERTIFICATE, PRIVATE_KEY = PROFILES / "altered.pem", PROFILES / "altered.key"
+CERTIFICATE = PROFILES / "altered.pem"
+PRIVATE_KEY = PROFILES / "altered.key"
 
 
 def _profile(certificate: Path, private_key: Path) -> Profile:

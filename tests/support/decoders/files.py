@@ -69,14 +69,16 @@ def _open_calls() -> None:
 
 PKI = folder("pki")
 AUTHORITY = development.DevelopmentPki(PKI / "authority")
-OFFLINE_CA, SHOWN = authority.Authority.create(PKI / "offline", "CA"), PKI / "shown.pem"
+OFFLINE_CA = authority.Authority.create(PKI / "offline", "CA")
+SHOWN = PKI / "shown.pem"
 LEAF = AUTHORITY.issue(development.Identity("node", "node-1"))
 LEAF_DER = x509.load_pem_x509_certificate(LEAF.certificate.read_bytes()).public_bytes(serialization.Encoding.DER)
 CA_PEM = AUTHORITY.certificate_path.read_bytes()
 CA = x509.load_pem_x509_certificate(CA_PEM)
 CA_DER = CA.public_bytes(serialization.Encoding.DER)
 FINGERPRINT = CA.fingerprint(hashes.SHA256()).hex()
-CA_KEY, PASSPHRASE = PKI / "ca.key", PKI / "ca.pass"
+CA_KEY = PKI / "ca.key"
+PASSPHRASE = PKI / "ca.pass"
 AUTHORITY.authority.save_key(CA_KEY, b"passphrase")
 PASSPHRASE.touch(mode=0o600)
 PASSPHRASE.write_bytes(b"passphrase")
@@ -87,7 +89,9 @@ class Pair:
 
     def __init__(self, name: str) -> None:
         home = folder(name)
-        self.ca, self.certificate, self.private_key = home / "ca.pem", home / "node.pem", home / "node.key"
+        self.ca = home / "ca.pem"
+        self.certificate = home / "node.pem"
+        self.private_key = home / "node.key"
         self.ca.write_bytes(CA_PEM)
         self.certificate.write_bytes(LEAF.certificate.read_bytes())
         self.private_key.write_bytes(LEAF.private_key.read_bytes())

@@ -28,7 +28,8 @@ from qkms_node.service.sites import notes
 
 def _apply_report(raw: bytes) -> None:
     """What the leader accepts from a witness must not stop the nodes that apply it."""
-    state, witness = State(), MemberRecord("w", "w:1", "w:2", "w", MemberRole.VOTER)
+    state = State()
+    witness = MemberRecord("w", "w:1", "w:2", "w", MemberRole.VOTER)
     for command in (commands.BootstrapMembers((witness,)), commands.RaiseVersion(SUPPORTED)):
         apply(state, command, 1)
     if is_own_report(state, "test", "w", raw):

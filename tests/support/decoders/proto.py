@@ -46,7 +46,8 @@ RSA_PUBLIC = (
 
 START = audit.Head(0, audit.calls_genesis("c", "node-1"))
 LINE, HEAD = audit.append(START, {"time_ms": 1_700_000_000_000, "principal": "p", "method": "x", "code": "OK"})
-ED25519, MLDSA65 = Ed25519PrivateKey.from_private_bytes(KEY), MLDSA65PrivateKey.from_seed_bytes(KEY)
+ED25519 = Ed25519PrivateKey.from_private_bytes(KEY)
+MLDSA65 = MLDSA65PrivateKey.from_seed_bytes(KEY)
 AUDIT_KEY = audit.AuditPublicKey(ED25519.public_key().public_bytes_raw(), MLDSA65.public_key().public_bytes_raw())
 
 
@@ -76,7 +77,8 @@ def _anchor(raw: bytes) -> bool:
 def _stream(raw: bytes) -> Iterator[bytes]:
     """Header and records of a backup that arrives in pieces."""
     header, before = backup.read_preamble(raw)
-    opener, frames = backup.ChunkDecryptor(KEY, before), backup.FrameReader()
+    opener = backup.ChunkDecryptor(KEY, before)
+    frames = backup.FrameReader()
     yield header
     for place in range(len(before), len(raw), 30_011):
         yield from frames.feed(opener.feed(raw[place : place + 30_011]))

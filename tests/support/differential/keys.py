@@ -124,13 +124,16 @@ async def _export(run):
 
 
 async def _certify(run):
-    authority, subject = Ed25519PrivateKey.generate(), x509.Name.from_rfc4514_string("CN=releases,O=Example")
+    authority = Ed25519PrivateKey.generate()
+    subject = x509.Name.from_rfc4514_string("CN=releases,O=Example")
     names = x509.SubjectAlternativeName([x509.DNSName("releases.example")])
     template = x509.CertificateSigningRequestBuilder(subject).add_extension(names, False).sign(authority, None)
-    chain, template = "", template.public_bytes(Encoding.PEM).decode()
+    chain = ""
+    template = template.public_bytes(Encoding.PEM).decode()
     for kind in SIGNING:
         name = await run.share_key(f"certified-{kind}", 2, type=kind)
-        path, version = f"transit/keys/{name}", run.random.choice((1, 2))
+        path = f"transit/keys/{name}"
+        version = run.random.choice((1, 2))
         made = await run.compare("POST", f"{path}/csr", {"csr": template, "version": version}, ("csr",))
         theirs, ours = (x509.load_pem_x509_csr(each.data["csr"].encode()) for each in (made.vault, made.node))
         is_same = ours.tbs_certrequest_bytes == theirs.tbs_certrequest_bytes
@@ -149,7 +152,8 @@ async def _certify(run):
 
 async def _mount(run):
     path = run.name_key("team/prod")
-    mount, config = f"sys/mounts/{path}", {"default_lease_ttl": "1h", "listing_visibility": "hidden"}
+    mount = f"sys/mounts/{path}"
+    config = {"default_lease_ttl": "1h", "listing_visibility": "hidden"}
     engine = {"type": "transit", "description": "Keys", "seal_wrap": True, "config": config}
     for method, target, body in (
         *(("GET", mount, {}), ("GET", f"{mount}/tune", {}), ("LIST", f"{path}/keys", {}), ("DELETE", mount, {})),

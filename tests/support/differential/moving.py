@@ -70,7 +70,8 @@ async def generate_imports(run, material):
 
 
 async def generate_restores(run):
-    name, closed = await run.share_key("backed-up"), await run.create_key("closed", exportable=True)
+    name = await run.share_key("backed-up")
+    closed = await run.create_key("closed", exportable=True)
     backup = (await run.compare("GET", f"transit/backup/{name}", varying=("backup",))).vault.data["backup"]
     for other in (closed, "missing"):
         await run.compare("GET", f"transit/backup/{other}")
@@ -87,7 +88,8 @@ async def generate_restores(run):
 
 
 async def generate_exports(run, public_key):
-    destination, source = run.name_key("destination"), await run.share_key("source")
+    destination = run.name_key("destination")
+    source = await run.share_key("source")
     await run.compare("POST", f"transit/keys/{destination}/import", {"type": "rsa-4096", "public_key": public_key})
     ends = ("", "", "/latest", "/v2", "/1", "/0", "/9", "/first")
     pairs = (*[f"{destination}/{source}"] * 6, f"missing/{source}", f"{destination}/missing", f"{source}/{source}")

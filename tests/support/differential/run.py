@@ -170,7 +170,8 @@ class Run:
 
     async def share_key(self, name, versions=3, **settings):
         """Creates a key in Vault, and restores its backup at the node; returns its name."""
-        name, settings = self.name_key(name), {"exportable": True, "allow_plaintext_backup": True, **settings}
+        name = self.name_key(name)
+        settings = {"exportable": True, "allow_plaintext_backup": True, **settings}
         for path, body in ((name, settings), *[(f"{name}/rotate", {})] * (versions - 1)):
             assert (reply := await self.ask_vault("POST", f"transit/keys/{path}", body)).ok, reply
         backup = (await self.ask_vault("GET", f"transit/backup/{name}")).data

@@ -196,7 +196,8 @@ class AccessInAnyOrder(LedgerMachine):
     def open_session(self, name: str, initiator: str, responder: str, offer: int, low: bool) -> None:
         known = self.sessions.get(name)
         required = int(Grade.QKD_PQC) if low else 0
-        refusal, changes = "", known is None
+        refusal = ""
+        changes = known is None
         if known is not None and (known.initiator, known.responder, known.offer) != (initiator, responder, offer):
             refusal = "SESSION_EXISTS"
         elif known is None and self.over_quota(initiator):
@@ -220,7 +221,9 @@ class AccessInAnyOrder(LedgerMachine):
 
     @rule(name=names, who=people, answer=small)
     def answer_session(self, name: str, who: str, answer: int) -> None:
-        session, refusal, changes = self.seen(name, who), "", True
+        session = self.seen(name, who)
+        refusal = ""
+        changes = True
         if session is None:
             refusal = "SESSION_NOT_FOUND"
         elif session.responder != who:
@@ -232,11 +235,14 @@ class AccessInAnyOrder(LedgerMachine):
         record = AnswerRecord(b"c%d" % answer, b"x", b"n")
         self.do(c.AnswerSession(request(principal=who), name, record), refusal, changes=changes)
         if session is not None and not refusal and changes:
-            session.state, session.answer = "ANSWERED", answer
+            session.state = "ANSWERED"
+            session.answer = answer
 
     @rule(name=names, who=people, tag=small)
     def confirm_session(self, name: str, who: str, tag: int) -> None:
-        session, refusal, changes = self.seen(name, who), "", True
+        session = self.seen(name, who)
+        refusal = ""
+        changes = True
         role = "initiator" if session is not None and session.initiator == who else "responder"
         if session is None:
             refusal = "SESSION_NOT_FOUND"
@@ -279,7 +285,8 @@ class AccessInAnyOrder(LedgerMachine):
 
     @rule(key=names, node=st.sampled_from(("node-1", "node-2")), length=st.integers(1, 4), head=small)
     def anchor_audit(self, key: str, node: str, length: int, head: int) -> None:
-        mine, refusal = self.anchors.setdefault(key, {}), ""
+        mine = self.anchors.setdefault(key, {})
+        refusal = ""
         digest_ = b"%d" % head * 32
         if self.audit_keys.get(key) != node:
             refusal = "AUDIT_KEY_UNKNOWN"

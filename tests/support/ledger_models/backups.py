@@ -31,7 +31,8 @@ class BackupsInAnyOrder(LedgerMachine):
     @rule(key=st.sampled_from(("", "a", "b")), offset_ms=st.integers(-900, 900), is_current=st.booleans())
     def back_up(self, key, offset_ms, is_current):
         self.count += 1
-        now_ms, history = self.pass_time(100), self.world.state.history_id + (not is_current)
+        now_ms = self.pass_time(100)
+        history = self.world.state.history_id + (not is_current)
         command = report(key, history, now_ms + offset_ms, self.count)
         self.do(command, changes=is_current)
         if is_current:

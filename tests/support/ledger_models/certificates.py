@@ -32,7 +32,9 @@ class CertificatesInAnyOrder(LedgerMachine):
     def __init__(self):
         super().__init__()
         self.issued = []
-        self.families, self.issuers, self.cutoffs = set(), set(), {}
+        self.families = set()
+        self.issuers = set()
+        self.cutoffs = {}
         self.logins = {}
 
     def add(self, principal, family, first_issue_ms, issuer):
@@ -71,7 +73,8 @@ class CertificatesInAnyOrder(LedgerMachine):
     @rule(data=st.data())
     @precondition(lambda self: self.issued)
     def log_in(self, data):
-        one, name = data.draw(st.sampled_from(self.issued)), f"{len(self.logins):032x}"
+        one = data.draw(st.sampled_from(self.issued))
+        name = f"{len(self.logins):032x}"
         principal = one.id.principal
         command = c.CreateToken(request(principal=principal), name, principal, 10**9, certificate=one.id)
         if self.do(command, "PERMISSION_DENIED" if self.is_revoked(one) else "").changed:
@@ -86,7 +89,8 @@ class CertificatesInAnyOrder(LedgerMachine):
 
     @rule(principal=PRINCIPALS, ago_ms=st.sampled_from((0, 1, 400)))
     def revoke_by_principal(self, principal, ago_ms):
-        cutoff, earlier = self.world.time_ms - ago_ms, self.cutoffs.get(principal, 0)
+        cutoff = self.world.time_ms - ago_ms
+        earlier = self.cutoffs.get(principal, 0)
         self.revoke(Selector(principal=principal, issued_before_ms=cutoff), cutoff > earlier)
         self.cutoffs[principal] = max(cutoff, earlier)
 

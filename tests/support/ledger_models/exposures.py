@@ -42,8 +42,13 @@ class ExposuresInAnyOrder(LedgerMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.in_use, self.with_qkd, self.last = {1}, {1}, 1
-        self.present, self.removed, self.sets, self.requested = "s1", "", 1, False
+        self.in_use = {1}
+        self.with_qkd = {1}
+        self.last = 1
+        self.present = "s1"
+        self.removed = ""
+        self.sets = 1
+        self.requested = False
         self.under = [1]
         self.known: set[int] = set()
 
@@ -60,7 +65,8 @@ class ExposuresInAnyOrder(LedgerMachine):
     @rule(qkd=st.sampled_from((True, True, False)))
     def rotate(self, qkd: bool) -> None:
         epoch = self.last + 1
-        ids, commitment = (f"q{epoch}",) if qkd else (), b"commitment-%d" % epoch
+        ids = (f"q{epoch}",) if qkd else ()
+        commitment = b"commitment-%d" % epoch
         shares = {node: share(node, qkd_key_id="".join(ids)) for node in NODES[1:]}
         grade = Grade.QKD_PQC if qkd else Grade.PQC
         self.do(c.StageRoot(epoch, self.last, grade, "node-1", commitment, ids, NODES, shares))
@@ -68,7 +74,8 @@ class ExposuresInAnyOrder(LedgerMachine):
             self.do(c.ConfirmRoot(epoch, node, commitment))
         self.do(c.WrapToRecovery(epoch, self.present or "none", b"sealed"), changes=bool(self.present))
         self.do(c.ActivateRoot(epoch))
-        self.last, self.requested = epoch, False
+        self.last = epoch
+        self.requested = False
         self.in_use.add(epoch)
         self.with_qkd |= {epoch} if qkd else set()
         self.attack()
@@ -93,7 +100,8 @@ class ExposuresInAnyOrder(LedgerMachine):
     @rule(back=st.sampled_from((None, 0, 0, 0, 1)))
     def set_key(self, back: int | None) -> None:
         """`back`: how many epochs before the active one the secret is; None: there is no secret."""
-        epoch, refusal = 0 if back is None else self.last - back, ""
+        epoch = 0 if back is None else self.last - back
+        refusal = ""
         if not epoch and self.is_safe():
             refusal = "RECOVERY_CONFLICT"
         elif epoch and epoch not in self.in_use & self.with_qkd:
@@ -101,7 +109,9 @@ class ExposuresInAnyOrder(LedgerMachine):
         self.do(setting(f"s{self.sets + 1}", self.present or self.removed, epoch), refusal)
         if not refusal:
             self.sets += 1
-            self.present, self.removed, self.under = f"s{self.sets}", "", [epoch] if epoch else []
+            self.present = f"s{self.sets}"
+            self.removed = ""
+            self.under = [epoch] if epoch else []
             self.attack()
 
     @rule(is_current=st.sampled_from((True, True, False)))

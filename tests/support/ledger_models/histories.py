@@ -22,7 +22,10 @@ class HistoriesInAnyOrder(LedgerMachine):
 
     def __init__(self):
         super().__init__()
-        self.issued, self.highest, self.kept, self.copies = set(), 0, {}, []
+        self.issued = set()
+        self.highest = 0
+        self.kept = {}
+        self.copies = []
 
     @rule(key_id=st.sampled_from(KEYS))
     def make_a_version(self, key_id):
@@ -53,7 +56,9 @@ class HistoriesInAnyOrder(LedgerMachine):
         rows, self.kept = data.draw(st.sampled_from(self.copies))
         now_ms = self.pass_time(2_000_000)
         rows_at_hand = rows if alone else list(snapshot(seeded().state))
-        self.world.state, self.twin, self.answered = restore(rows_at_hand), restore(rows_at_hand), []
+        self.world.state = restore(rows_at_hand)
+        self.twin = restore(rows_at_hand)
+        self.answered = []
         if alone:
             outcome = self.do(c.StartHistory(request(), "node-1", HistoryCause.CONTINUED_ALONE, now_ms))
         else:

@@ -64,7 +64,8 @@ class ImportsInAnyOrder(RuleBasedStateMachine):
 
     @invariant()
     def the_model_agrees(self):
-        state, numbers = self.world.state, sorted(self.sources)
+        state = self.world.state
+        numbers = sorted(self.sources)
         assert list(iterate_numbers(state, KEY)) == numbers
         assert list(iterate_numbers(state, KEY, after=3)) == [n for n in numbers if n > 3]
         assert [n for n in numbers if state.versions[KEY, n].state is VersionState.ACTIVE] == numbers[-1:]

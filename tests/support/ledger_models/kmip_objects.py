@@ -30,7 +30,10 @@ class ObjectsInAnyOrder(LedgerMachine):
 
     def __init__(self):
         super().__init__()
-        self.names, self.changed, self.grouped, self.destroyed = {}, {}, set(), set()
+        self.names = {}
+        self.changed = {}
+        self.grouped = set()
+        self.destroyed = set()
 
     def judge(self, names, checked):
         live = self.names.keys() - self.destroyed
@@ -42,22 +45,26 @@ class ObjectsInAnyOrder(LedgerMachine):
 
     @rule(names=NAMES, behind=st.integers(0, 3), replaces=st.booleans(), data=st.data())
     def create(self, names, behind, replaces, data):
-        uid, checked = f"kmip-{len(self.names)}", self.world.state.revision - behind
+        uid = f"kmip-{len(self.names)}"
+        checked = self.world.state.revision - behind
         old = self.pick(data) if replaces and self.names else ""
         outcome = self.do(creation(uid, build_record(names, replaces=old), checked), self.judge(names, checked))
         for each, held in ((uid, names), (old, [])) if outcome.changed else ():
             if each:
-                self.names[each], self.changed[each] = held, outcome.revision
+                self.names[each] = held
+                self.changed[each] = outcome.revision
 
     @precondition(lambda self: self.names)
     @rule(names=NAMES, behind=st.integers(0, 3), grouped=st.booleans(), stale=st.booleans(), data=st.data())
     def change(self, names, behind, grouped, stale, data):
-        uid, checked = self.pick(data), self.world.state.revision - behind
+        uid = self.pick(data)
+        checked = self.world.state.revision - behind
         record = build_record(names, attributes=(GROUP,) * grouped)
         refusal = "ETAG_MISMATCH" if stale else self.judge(set(names) - set(self.names[uid]), checked)
         outcome = self.do(c.ChangeObject(request(), uid, record, self.changed[uid] - stale, checked), refusal)
         if outcome.changed:
-            self.names[uid], self.changed[uid] = names, outcome.revision
+            self.names[uid] = names
+            self.changed[uid] = outcome.revision
             self.grouped = self.grouped - {uid} | ({uid} if grouped else set())
 
     @precondition(lambda self: self.names)

@@ -24,7 +24,8 @@ class WatchedWorld(LeadTimeWorld):
     def do(self, command, later_ms=1):
         if KEY not in self.state.keys:
             return super().do(command, later_ms)
-        key, old = self.key, self.state.versions[KEY, self.key.primary]
+        key = self.key
+        old = self.state.versions[KEY, self.key.primary]
         outcome = super().do(command, later_ms)
         if outcome.changed and isinstance(command, c.BeginRotation):
             self.is_requested = True
@@ -53,7 +54,8 @@ class RotationsWithLeadTime(RuleBasedStateMachine):
     @initialize(grade=st.sampled_from((Grade.PQC, Grade.QKD_PQC)), prefer_qkd=st.booleans())
     def begin(self, grade, prefer_qkd):
         self.world = WatchedWorld.begin(grade, prefer_qkd=prefer_qkd)
-        self.late, self.backup = [], save(self.world)
+        self.late = []
+        self.backup = save(self.world)
 
     def do(self, command):
         self.world.do(c.AdvanceTime(), 0)
@@ -90,7 +92,8 @@ class RotationsWithLeadTime(RuleBasedStateMachine):
 
     @rule(immediately=st.booleans())
     def rotate(self, immediately):
-        key, options = self.world.key, {"immediately": True} if immediately else {}
+        key = self.world.key
+        options = {"immediately": True} if immediately else {}
         if key.staged:
             self.do(c.ActivateVersion(request(), KEY, key.staged, key.primary, **options))
         else:
@@ -99,7 +102,8 @@ class RotationsWithLeadTime(RuleBasedStateMachine):
     @rule(data=st.data())
     def operate(self, data):
         key = self.world.key
-        staged, primary = (request(), KEY, key.staged), (request(), KEY, key.primary)
+        staged = (request(), KEY, key.staged)
+        primary = (request(), KEY, key.primary)
         commands = [
             c.StageVersion(request(), KEY, self.world.make_version(), NODES),
             c.ValidateVersion(*staged),

@@ -75,7 +75,8 @@ class MembersInAnyOrder(LedgerMachine):
     @rule(name=names, elsewhere=st.booleans(), token=small)
     def add(self, name: str, elsewhere: bool, token: int) -> None:
         """Adds a member; `token` 0 means without a token."""
-        host, refusal = "node-1" if elsewhere else name, ""
+        host = "node-1" if elsewhere else name
+        refusal = ""
         known = self.members.get(name)
         if not self.members:
             refusal = "NOT_FOUNDED"
@@ -100,7 +101,8 @@ class MembersInAnyOrder(LedgerMachine):
 
     @rule(name=names)
     def promote(self, name: str) -> None:
-        refusal, changes = self.missing(name), name not in self.voters
+        refusal = self.missing(name)
+        changes = name not in self.voters
         if not refusal and changes and name not in self.joined:
             refusal = "MEMBER_NOT_READY"
         self.do(c.PromoteMember(request(), name), refusal, changes=changes)
@@ -133,7 +135,8 @@ class MembersInAnyOrder(LedgerMachine):
 
     @rule(name=names, mode=st.sampled_from(("keyfile", "pkcs11")))
     def report_settings(self, name: str, mode: str) -> None:
-        settings, refusal = SettingsRecord("", (), mode), "" if name in self.members else "NOT_A_MEMBER"
+        settings = SettingsRecord("", (), mode)
+        refusal = "" if name in self.members else "NOT_A_MEMBER"
         self.do(c.ReportSettings(name, settings), refusal, changes=self.settings.get(name) != settings)
         if not refusal:
             self.settings[name] = settings
@@ -147,7 +150,8 @@ class MembersInAnyOrder(LedgerMachine):
 
     @rule(whom=st.one_of(st.just(""), names), source=names)
     def transfer(self, whom: str, source: str) -> None:
-        refusal, changes = "", True
+        refusal = ""
+        changes = True
         if whom and whom not in self.voters:
             refusal = self.missing(whom) or "MEMBER_NOT_READY"
         elif whom and whom == source:
@@ -172,7 +176,9 @@ class MembersInAnyOrder(LedgerMachine):
 
     @rule(name=names, token=st.integers(1, 2), csr=small)
     def redeem(self, name: str, token: int, csr: int) -> None:
-        known, refusal, changes = self.tokens.get(name), "", True
+        known = self.tokens.get(name)
+        refusal = ""
+        changes = True
         if known is None or known.number != token:
             refusal = "JOIN_TOKEN_INVALID"
         elif known.used_by is not None:

@@ -39,7 +39,10 @@ class TicketsInAnyOrder(LedgerMachine):
 
     def __init__(self):
         super().__init__()
-        self.used, self.staged, self.numbers, self.lowest = {}, {}, {KEY: [], "other": []}, 1
+        self.used = {}
+        self.staged = {}
+        self.numbers = {KEY: [], "other": []}
+        self.lowest = 1
         self.disputed = set()
 
     def beginning(self):
@@ -65,7 +68,8 @@ class TicketsInAnyOrder(LedgerMachine):
             self.do(command, "TICKET_REJECTED" if number < expected else "ROTATION_PENDING")
         else:
             self.do(command)
-            self.used[qkd_key_id.lower()], self.staged[key_id] = (key_id, number), number
+            self.used[qkd_key_id.lower()] = (key_id, number)
+            self.staged[key_id] = number
             self.numbers[key_id].append(number)
 
     @rule(qkd_key_id=st.sampled_from("abcA"))

@@ -38,15 +38,15 @@ class RecoveriesInAnyOrder(LedgerMachine):
     def beginning(self):
         other = begin(6)
         other.do(c.CompromiseVersion(request(), KEY, 2, "stolen"))
-        self.backup, self.primary = other.state, 3
-        self.held, self.destroyed, self.marked, self.foreign, self.is_deleted = (
-            {1, 2, 3},
-            set(),
-            set(),
-            set(),
-            False,
-        )
-        self.recovered, self.highest = set(), 3
+        self.backup = other.state
+        self.primary = 3
+        self.held = {1, 2, 3}
+        self.destroyed = set()
+        self.marked = set()
+        self.foreign = set()
+        self.is_deleted = False
+        self.recovered = set()
+        self.highest = 3
         return begin(3)
 
     @rule(numbers=st.sets(st.integers(1, 6), min_size=1, max_size=3), replaces=st.booleans())
@@ -59,13 +59,13 @@ class RecoveriesInAnyOrder(LedgerMachine):
         command = recovery(self.backup, *sorted(numbers), replaces=replaces)
         if self.do(command, (*refusals, "")[0], changes=bool(added)).changed:
             if self.is_deleted:
-                self.primary, self.is_deleted, self.highest = max(added), False, max(self.highest, 6)
+                self.primary = max(added)
+                self.is_deleted = False
+                self.highest = max(self.highest, 6)
                 assert self.world.state.keys[KEY].disabled
-            self.held, self.destroyed, self.recovered = (
-                self.held | added,
-                self.destroyed - added,
-                self.recovered | added,
-            )
+            self.held = self.held | added
+            self.destroyed = self.destroyed - added
+            self.recovered = self.recovered | added
             self.marked |= added & {2}
             self.highest = max(self.highest, *added)
 
@@ -99,7 +99,10 @@ class RecoveriesInAnyOrder(LedgerMachine):
             self.destroyed.add(number)
         if deletes:
             self.do(c.DeleteKey(request(), KEY))
-            self.is_deleted, self.destroyed, self.marked, self.foreign = True, set(), set(), set()
+            self.is_deleted = True
+            self.destroyed = set()
+            self.marked = set()
+            self.foreign = set()
 
     @invariant()
     def matches(self):

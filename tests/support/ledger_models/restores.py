@@ -65,7 +65,9 @@ class RestoresInAnyOrder(LedgerMachine):
         if refusal or done_before:
             return
         if part == 0:
-            self.gathering, self.torn, self.rootless = name, torn, rootless
+            self.gathering = name
+            self.torn = torn
+            self.rootless = rootless
         self.torn = self.torn or torn
         self.next_part = part + 1
 
@@ -82,7 +84,8 @@ class RestoresInAnyOrder(LedgerMachine):
         command = c.FinishRestore(request(), name, parts, "node-1", ("node-1",), True)
         self.do(command, refusal, changes=name not in self.finished)
         if not refusal and name not in self.finished:
-            self.finished, self.gathering = {name}, ""
+            self.finished = {name}
+            self.gathering = ""
             self.keys = {"saved"}
             self.had_keys = True
 

@@ -100,7 +100,8 @@ class RootsInAnyOrder(LedgerMachine):
         refusal = "" if expected == self.active else "EPOCH_CONFLICT"
         self.do(c.RequestRoot(request(), expected), refusal, changes=not self.wanted)
         if not refusal and not self.wanted:
-            self.wanted, self.refused = True, None
+            self.wanted = True
+            self.refused = None
 
     @rule(epoch=st.sampled_from((0, 0, 0, 1, 2)))
     def refuse_root(self, epoch: int) -> None:
@@ -110,7 +111,8 @@ class RootsInAnyOrder(LedgerMachine):
         changes = epoch == self.active and not staged and (self.wanted or self.refused != epoch)
         self.do(c.RefuseRoot(epoch, "no keys"), changes=changes)
         if changes:
-            self.wanted, self.refused = False, epoch
+            self.wanted = False
+            self.refused = epoch
 
     @rule(node=nodes, keys_number=st.integers(1, 2))
     def register(self, node: str, keys_number: int) -> None:
@@ -134,7 +136,8 @@ class RootsInAnyOrder(LedgerMachine):
         relays, qber = (relays, qber) if sealing else ((), 0.0)
         shares = {node: share(node, b"s%d" % number, sealing, relays, qber) for node in NODES[1:]}
         grade = Grade.QKD_PQC if seeds else Grade.PQC
-        refusal, known = "", self.epochs.get(number)
+        refusal = ""
+        known = self.epochs.get(number)
         if known is None:
             if ahead != 1:
                 refusal = "EPOCH_CONFLICT"
@@ -148,7 +151,8 @@ class RootsInAnyOrder(LedgerMachine):
         self.do(command, refusal, changes=known is None)
         if known is None and not refusal:
             self.epochs[number] = Epoch(bool(seeds), self.active, shares=dict.fromkeys(NODES[1:], sealing))
-            self.epochs[number].relays, self.epochs[number].qber = set(relays), qber
+            self.epochs[number].relays = set(relays)
+            self.epochs[number].qber = qber
             self.last = number
             self.used |= set(seeds)
             self.refused = None
@@ -156,7 +160,8 @@ class RootsInAnyOrder(LedgerMachine):
     @rule(number=epochs, node=nodes, wrong=st.sampled_from((False, False, False, True)))
     def confirm(self, number: int, node: str, wrong: bool) -> None:
         number = self.at(number)
-        epoch, refusal = self.epochs.get(number), ""
+        epoch = self.epochs.get(number)
+        refusal = ""
         if epoch is None:
             refusal = "EPOCH_NOT_FOUND"
         elif epoch.state == "ABORTED":
@@ -193,7 +198,9 @@ class RootsInAnyOrder(LedgerMachine):
     def replace_envelope(self, number: int, node: str, key_id: str, relays: tuple[str, ...], qber: float) -> None:
         number = self.at(number)
         relays, qber = (relays, qber) if key_id else ((), 0.0)
-        epoch, refusal, changes = self.epochs.get(number), "", False
+        epoch = self.epochs.get(number)
+        refusal = ""
+        changes = False
         if epoch is None:
             refusal = "EPOCH_NOT_FOUND"
         else:
@@ -214,7 +221,9 @@ class RootsInAnyOrder(LedgerMachine):
     @rule(number=epochs)
     def activate(self, number: int) -> None:
         number = self.at(number)
-        epoch, refusal, changes = self.epochs.get(number), "", True
+        epoch = self.epochs.get(number)
+        refusal = ""
+        changes = True
         if epoch is None:
             refusal = "EPOCH_NOT_FOUND"
         elif epoch.state in ("ACTIVE", "RETIRED", "DESTROYED"):
@@ -229,7 +238,9 @@ class RootsInAnyOrder(LedgerMachine):
         if epoch is not None and not refusal and changes:
             if self.active:
                 self.epochs[self.active].state = "RETIRED"
-            epoch.state, self.active, self.wanted = "ACTIVE", number, False
+            epoch.state = "ACTIVE"
+            self.active = number
+            self.wanted = False
 
     @rule()
     def take_the_whole_way(self) -> None:
@@ -258,7 +269,8 @@ class RootsInAnyOrder(LedgerMachine):
     @rule(number=epochs)
     def abort(self, number: int) -> None:
         number = self.at(number)
-        epoch, refusal = self.epochs.get(number), ""
+        epoch = self.epochs.get(number)
+        refusal = ""
         if epoch is None:
             refusal = "EPOCH_NOT_FOUND"
         elif epoch.state not in ("STAGED", "ABORTED"):
@@ -266,7 +278,8 @@ class RootsInAnyOrder(LedgerMachine):
         changes = epoch is not None and epoch.state == "STAGED"
         self.do(c.AbortRoot(number, "why"), refusal, changes=changes)
         if epoch is not None and changes:
-            epoch.state, epoch.shares = "ABORTED", {}
+            epoch.state = "ABORTED"
+            epoch.shares = {}
 
     @rule()
     def stage_and_give_up(self) -> None:
@@ -283,13 +296,15 @@ class RootsInAnyOrder(LedgerMachine):
         if not refusal:
             self.versions[key_id] = self.active
             self.promised[key_id] = self.epochs[self.active].qkd
-            self.refuses[key_id], self.limits[key_id] = refuses, limit
+            self.refuses[key_id] = refuses
+            self.limits[key_id] = limit
             self.relayed[key_id] = bool(self.epochs[self.active].relays)
             self.seen[key_id] = self.epochs[self.active].qber
 
     @rule(key_id=st.sampled_from(("a", "b")), refuses=yes_or_no)
     def let_refuse(self, key_id: str, refuses: bool) -> None:
-        refusal, changes = "", self.refuses.get(key_id) != refuses
+        refusal = ""
+        changes = self.refuses.get(key_id) != refuses
         if key_id not in self.versions:
             refusal = "KEY_NOT_FOUND"
         elif changes and refuses:
@@ -302,7 +317,8 @@ class RootsInAnyOrder(LedgerMachine):
 
     @rule(key_id=st.sampled_from(("a", "b")), limit=limits)
     def limit_qber(self, key_id: str, limit: float) -> None:
-        refusal, changes = "", self.limits.get(key_id) != limit
+        refusal = ""
+        changes = self.limits.get(key_id) != limit
         if key_id not in self.versions:
             refusal = "KEY_NOT_FOUND"
         elif changes and limit:
@@ -345,7 +361,9 @@ class RootsInAnyOrder(LedgerMachine):
     @rule(number=epochs)
     def destroy(self, number: int) -> None:
         number = self.at(number)
-        epoch, refusal, changes = self.epochs.get(number), "", True
+        epoch = self.epochs.get(number)
+        refusal = ""
+        changes = True
         if epoch is None:
             refusal = "EPOCH_NOT_FOUND"
         elif epoch.state == "DESTROYED":
@@ -358,7 +376,10 @@ class RootsInAnyOrder(LedgerMachine):
             refusal = "EPOCH_IN_USE"
         self.do(c.DestroyRoot(number), refusal, changes=changes)
         if epoch is not None and not refusal and changes:
-            epoch.state, epoch.shares, epoch.rejected, epoch.recovery = "DESTROYED", {}, set(), ""
+            epoch.state = "DESTROYED"
+            epoch.shares = {}
+            epoch.rejected = set()
+            epoch.recovery = ""
 
     @rule(set_id=st.sampled_from(("s1", "s2")), expected=sets)
     def set_recovery(self, set_id: str, expected: str) -> None:

@@ -42,7 +42,8 @@ class SaeKeysInAnyOrder(LedgerMachine):
         slaves = tuple(dict.fromkeys((slave, "c" if both else slave)))
         ids = [f"k{(first + n) % 5}" for n in range(number)]
         known = [self.keys.get(key_id) for key_id in ids]
-        refusal, changes = "", True
+        refusal = ""
+        changes = True
         if any(known):
             changes = False
             if any(key is None or (key.master, key.slaves) != (master, slaves) for key in known):
@@ -79,7 +80,8 @@ class SaeKeysInAnyOrder(LedgerMachine):
 
     def give(self, ids: list[str], master: str, slave: str, asked: int) -> None:
         known = [self.keys.get(key_id) for key_id in ids]
-        refusal, changes = "", True
+        refusal = ""
+        changes = True
         if all(key is not None and key.had.get(slave) == asked for key in known):
             changes = False
         elif any(key is None or key.gone_ms is not None or slave in key.had for key in known):

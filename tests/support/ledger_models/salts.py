@@ -14,7 +14,8 @@ from qkms_node.ledger.keys.records import TransitRecord
 from qkms_node.ledger.members.cluster_version import RELEASE_0_5
 
 KEY = "payments"
-SALT, SALTED = b"s" * WRAPPED_SALT_BYTES, b"\x01" + bytes(16)
+SALT = b"s" * WRAPPED_SALT_BYTES
+SALTED = b"\x01" + bytes(16)
 
 
 def wrap(epoch, salt=b""):
@@ -22,7 +23,8 @@ def wrap(epoch, salt=b""):
 
 
 def importing(**more):
-    asked, origin = request(), Origin(Format.VAULT, hmac_key=b"unsalted")
+    asked = request()
+    origin = Origin(Format.VAULT, hmac_key=b"unsalted")
     key = c.CreateKey(asked, KEY, "AES_256_GCM", 0, 30_000, {}, None, transit=TransitRecord())
     versions = tuple(c.ImportedVersion(n, wrap(1), b"check", origin=origin) for n in (1, 2))
     return c.ImportKey(asked, key, 1, versions, NODES, c.WhenPresent.MERGE, **more)
@@ -71,7 +73,8 @@ class SaltsInAnyOrder(LedgerMachine):
 
     @rule(data=st.data())
     def rewrap(self, data):
-        seen, epoch = data.draw(st.sampled_from(self.forms)), self.world.state.active_epoch
+        seen = data.draw(st.sampled_from(self.forms))
+        epoch = self.world.state.active_epoch
         wrapped = wrap(epoch, SALT if is_salted(seen.check_value) else b"")
         moves = seen == self.forms[-1] and seen.epoch != epoch
         self.do(c.RewrapVersions(epoch, (c.Rewrapped(KEY, 1, seen.epoch, wrapped),)), changes=moves)

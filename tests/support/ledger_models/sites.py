@@ -28,7 +28,8 @@ class SitesInAnyOrder(LedgerMachine):
 
     def __init__(self):
         super().__init__()
-        self.declared, self.kmes = {}, {}
+        self.declared = {}
+        self.kmes = {}
         self.hops = {}  # by epoch
         self.confirmed = set()
 
@@ -46,7 +47,8 @@ class SitesInAnyOrder(LedgerMachine):
         wanted = dict(zip(NODES, where, strict=True))
         sites = {site: " ".join(n for n in NODES if wanted[n] == site) for site in "ab"}
         command = declare(self.world, sites | {"c": stranger})
-        refusal, changes = "TOPOLOGY_INVALID" if stranger else "", wanted != self.declared
+        refusal = "TOPOLOGY_INVALID" if stranger else ""
+        changes = wanted != self.declared
         if first:
             command = c.BootstrapTopology(command.declaration)
             refusal, changes = ("", False) if self.declared else (refusal, True)
@@ -72,7 +74,8 @@ class SitesInAnyOrder(LedgerMachine):
     @precondition(lambda self: self.world.state.last_epoch)
     @rule(pair=st.sampled_from(list(combinations(NODES, 2))))
     def pass_directly(self, pair):
-        epoch, refusal = self.world.state.last_epoch, ""
+        epoch = self.world.state.last_epoch
+        refusal = ""
         if self.site(pair[0]) != self.site(pair[1]):
             refusal = "SHARE_BELOW_GRADE"
         outcome = self.world.do(c.RecordDirectHop(epoch, *pair), 0)

@@ -55,7 +55,10 @@ class TransitInAnyOrder(LedgerMachine):
 
     def __init__(self):
         super().__init__()
-        self.keys, self.kept, self.mounts, self.serial = {}, {}, {}, 0
+        self.keys = {}
+        self.kept = {}
+        self.mounts = {}
+        self.serial = 0
         self.enable("team")
         self.create("a")
         self.discard("a", True)

@@ -16,7 +16,8 @@ from qkms_client import CertificateSelector, Rule
 ANN, BOB = (identity.uri for identity in SERVICES)
 POD = "spiffe://qkms.dev/service/pod"
 PLATFORM = Ed25519PrivateKey.from_private_bytes(bytes(32))
-LOGIN_MS, HOUR_MS = 600_000, 3_600_000
+LOGIN_MS = 600_000
+HOUR_MS = 3_600_000
 ACTIONS = ("keys.*", "crypto.*", "crypto.encrypt", "crypto.decrypt", "keys.rotate", "keys.update", "keys.destroy")
 WIDE = Rule(("keys.*", "crypto.*", "grants.create"))
 
@@ -37,7 +38,8 @@ def draw_rule(walk):
 async def set_up(walk):
     await walk.admin.create_policy("p1", [WIDE])
     await walk.admin.create_role("r1", principals=["spiffe://qkms.dev/service/*"], policies=["p1"])
-    walk.access.policies["p1"], walk.access.roles["r1"] = [WIDE], (["spiffe://qkms.dev/service/*"], ["p1"])
+    walk.access.policies["p1"] = [WIDE]
+    walk.access.roles["r1"] = (["spiffe://qkms.dev/service/*"], ["p1"])
     await walk.vault(walk.operator, "sys/mounts/team", type="transit")
 
 
@@ -58,9 +60,11 @@ def draw_verb(walk, exists):
 
 @step(4)
 async def change_a_policy(walk):
-    policies, name = walk.access.policies, walk.pick(("p1", "p2", "p3", "p4"))
+    policies = walk.access.policies
+    name = walk.pick(("p1", "p2", "p3", "p4"))
     sdk, denied = pick_administrator(walk)
-    verb, rules = draw_verb(walk, name in policies), [draw_rule(walk) for _ in range(walk.rng.randint(1, 4))]
+    verb = draw_verb(walk, name in policies)
+    rules = [draw_rule(walk) for _ in range(walk.rng.randint(1, 4))]
     refusal = refuse_verb(verb, name in policies, "POLICY")
     if verb == "delete":
         is_used = any(name in assigned for _, assigned in walk.access.roles.values())
@@ -75,8 +79,11 @@ async def change_a_policy(walk):
 
 @step(3)
 async def change_a_role(walk):
-    roles, name, (sdk, denied) = walk.access.roles, walk.pick(("r1", "r2")), pick_administrator(walk)
-    verb, assigned = draw_verb(walk, name in roles), walk.rng.sample(("p1", "p2", "p3"), walk.rng.randint(1, 2))
+    roles = walk.access.roles
+    name = walk.pick(("r1", "r2"))
+    (sdk, denied) = pick_administrator(walk)
+    verb = draw_verb(walk, name in roles)
+    assigned = walk.rng.sample(("p1", "p2", "p3"), walk.rng.randint(1, 2))
     principals = walk.pick(([ANN], [BOB, POD], ["spiffe://qkms.dev/service/*"], ["spiffe://qkms.dev/service/*"]))
     refusals = {refuse_verb(verb, name in roles, "ROLE")} - {""}
     if verb == "delete":
@@ -107,7 +114,9 @@ async def explain_a_decision(walk):
 @step(3)
 async def grant(walk):
     """Prefers what the grantee may not do yet."""
-    grantor, action, ttl_ms = walk.pick_caller(), walk.pick(ACTIONS[2:4]), walk.pick((30_000, HOUR_MS))
+    grantor = walk.pick_caller()
+    action = walk.pick(ACTIONS[2:4])
+    ttl_ms = walk.pick((30_000, HOUR_MS))
     pairs = [(who, key) for who in (ANN, BOB) for key in walk.keys.values() if who != grantor.principal]
     lacking = [(who, key) for who, key in pairs if not walk.access.decide(who, action, key.name, key.creator, ())]
     grantee, key = walk.pick([pair for pair in lacking if pair[1].algorithm == AES] or pairs)
@@ -162,8 +171,10 @@ def start_lifetime(walk, token):
 
 @step(2)
 async def issue_a_token(walk):
-    (sdk, denied), ttl = pick_administrator(walk), timedelta(hours=walk.pick((1, 24 * 30)))
-    limit, principal = walk.pick((None, ttl * 1.5)), POD if denied else walk.pick((ANN, BOB))
+    (sdk, denied) = pick_administrator(walk)
+    ttl = timedelta(hours=walk.pick((1, 24 * 30)))
+    limit = walk.pick((None, ttl * 1.5))
+    principal = POD if denied else walk.pick((ANN, BOB))
     made = await walk.expect(sdk.create_token(principal, ttl=ttl, max_ttl=limit), denied)
     last_ms = walk.now_ms + limit.total_seconds() * 1000 if limit else inf
     add_token(walk, made.token, made.record.name, principal, ttl.total_seconds() * 1000, last_ms=last_ms)
@@ -246,7 +257,8 @@ async def change_the_issuer(walk):
     if walk.logins is None:
         public = jwt.get_algorithm_by_name("EdDSA").to_jwk(PLATFORM.public_key(), as_dict=True)
         settings = {"url": "https://platform.invalid", "audience": "qkms", "claims": {"sub": ["pod"]}}
-        ttl, keys = timedelta(milliseconds=LOGIN_MS), json.dumps({"keys": [public]})
+        ttl = timedelta(milliseconds=LOGIN_MS)
+        keys = json.dumps({"keys": [public]})
         await walk.expect(walk.admin.create_issuer("ci", principal=POD, jwks=keys, ttl=ttl, **settings))
         walk.logins = Logins()
     elif walk.chance(0.4):
@@ -255,7 +267,8 @@ async def change_the_issuer(walk):
     else:
         deletes = walk.chance(0.4)
         await (walk.admin.delete_issuer("ci") if deletes else walk.admin.update_issuer("ci", revoke_logins=True))
-        walk.logins.is_revoked, walk.logins = True, None if deletes else Logins()
+        walk.logins.is_revoked = True
+        walk.logins = None if deletes else Logins()
     assert len([each async for each in walk.admin.list_issuers()]) == (walk.logins is not None)
     for token in walk.tokens[-4:]:
         await walk.attempt(look_up(walk, token))

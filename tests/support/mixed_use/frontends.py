@@ -49,7 +49,8 @@ def encoded(data):
 
 class Frontends:
     def __init__(self, sim):
-        self._folder, self._host = sim.runtime.folder, sim.hosts[NODE]
+        self._folder = sim.runtime.folder
+        self._host = sim.hosts[NODE]
         listeners = self._host.node._listeners
         self._screen = listeners.api.screen
         self._vault = VaultApi(listeners.api, listeners._read_vault_status)
@@ -74,7 +75,8 @@ class Frontends:
             async def receive_body(_):
                 return content
 
-            peer, headers = self._connect("vault", certificate), {"x-vault-token": token} if token else {}
+            peer = self._connect("vault", certificate)
+            headers = {"x-vault-token": token} if token else {}
             chain = certificate and certificate.chain
             request = Request(method, f"/v1/{path}", query, headers, b"", peer, f"/v1/{path}", chain, receive_body)
             caller = await self._vault.authenticate(request)

@@ -5,7 +5,10 @@ from dataclasses import dataclass, field
 
 import key_model
 
-AES, HMAC, ED25519, KEM = "AES_256_GCM", "HMAC_SHA256", "ED25519", "ML_KEM_768"
+AES = "AES_256_GCM"
+HMAC = "HMAC_SHA256"
+ED25519 = "ED25519"
+KEM = "ML_KEM_768"
 VAULT_TYPES = {AES: "aes256-gcm96", HMAC: "hmac", ED25519: "ed25519"}
 DEFAULT_GRACE_MS = 86_400_000
 CLOSED = {
@@ -52,7 +55,8 @@ class Key(key_model.Key):
     labels: dict = field(default_factory=dict)
     materials: dict = field(default_factory=lambda: defaultdict(Material))
 
-    __eq__, __hash__ = object.__eq__, object.__hash__
+    __eq__ = object.__eq__
+    __hash__ = object.__hash__
 
     def numbered(self, number):
         """A backup lacks the versions that were trimmed."""

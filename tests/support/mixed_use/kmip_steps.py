@@ -14,7 +14,9 @@ from qkms_node.frontends.kmip.enumerations import Algorithm, ObjectType, Operati
 from qkms_node.frontends.kmip.tags import Tag
 
 ANY_OBJECT = "kmip-"
-ACTIVE, DEACTIVATED, COMPROMISED = 2, 3, 4
+ACTIVE = 2
+DEACTIVATED = 3
+COMPROMISED = 4
 
 
 def pick_object(walk):
@@ -24,7 +26,8 @@ def pick_object(walk):
 @step(2)
 async def create_an_object(walk):
     draw_name(walk)
-    secret, caller = walk.rng.randbytes(32) if walk.chance(0.4) else None, walk.operator
+    secret = walk.rng.randbytes(32) if walk.chance(0.4) else None
+    caller = walk.operator
     if not walk.deny(service := walk.pick_caller(), ANY_OBJECT, "keys.create", "keys.import") and not any(
         "*1" in rule.keys for rules in walk.access.policies.values() for rule in rules
     ):
@@ -47,7 +50,8 @@ async def create_an_object(walk):
 @step(3)
 async def get_an_object(walk):
     """Get also returns a compromised one."""
-    key, caller = pick_object(walk), walk.pick_caller()
+    key = pick_object(walk)
+    caller = walk.pick_caller()
     refusals = walk.deny(caller, key.name, "keys.export") or key.list_refusals(1) - {"VERSION_COMPROMISED"}
     found = await walk.expect(walk.kmip(caller, Operation.GET, key), refusals)
     assert key.materials[1].agrees("secret", read(found, Tag.KEY_MATERIAL))
@@ -56,7 +60,9 @@ async def get_an_object(walk):
 @step(3)
 async def encrypt_and_decrypt_with_an_object(walk):
     """The result is standard AES-GCM."""
-    key, caller, data = pick_object(walk), walk.pick_caller(), walk.rng.randbytes(20)
+    key = pick_object(walk)
+    caller = walk.pick_caller()
+    data = walk.rng.randbytes(20)
     seen = key.materials[1].seen
     if "kmip" not in seen or walk.chance(0.5):
         refusals = deny_unless_exported(walk, caller, key, "crypto.encrypt") or refuse_protection(key)
@@ -80,7 +86,8 @@ def deny_unless_exported(walk, caller, key, action):
 
 @step(1.5)
 async def revoke_an_object(walk):
-    key, is_compromised = pick_object(walk), walk.chance(0.3)
+    key = pick_object(walk)
+    is_compromised = walk.chance(0.3)
     reason = RevocationReason.KEY_COMPROMISE if is_compromised else RevocationReason.SUPERSEDED
     call = walk.kmip(walk.operator, Operation.REVOKE, key, revocation_reason={"revocation_reason_code": reason})
     has_ended = key.versions[0].state in ENDED
@@ -106,7 +113,8 @@ async def destroy_an_object(walk):
 @step(2)
 async def locate_objects(walk):
     """Locate finds those that the caller may list, and that are not destroyed."""
-    caller, objects = walk.pick_caller(), [key for key in walk.keys.values() if key.origin == "kmip"]
+    caller = walk.pick_caller()
+    objects = [key for key in walk.keys.values() if key.origin == "kmip"]
     kept = [key for key in objects if key.versions[0].state not in ENDED]
     if visible := {key.name for key in kept if not walk.deny(caller, key.name, "keys.list")}:
         found = await walk.expect(walk.kmip(caller, Operation.LOCATE))

@@ -51,7 +51,8 @@ async def add_versions(walk, key):
 
 @step(4)
 async def create_natively(walk):
-    caller, name = walk.pick_caller(), draw_name(walk)
+    caller = walk.pick_caller()
+    name = draw_name(walk)
     if name in (key.name for key in walk.deleted) or (walk.keys and walk.chance(0.1)):
         name = walk.pick_key().name
     fields = {
@@ -75,7 +76,9 @@ async def create_natively(walk):
 
 @step(3)
 async def create_in_transit(walk):
-    caller, name, algorithm = walk.pick_caller(tokens=True), draw_name(walk), walk.pick((AES, *VAULT_TYPES))
+    caller = walk.pick_caller(tokens=True)
+    name = draw_name(walk)
+    algorithm = walk.pick((AES, *VAULT_TYPES))
     size = {"key_size": 32} if algorithm == HMAC else {}
     call = walk.vault(caller, Key(name=name).path("keys"), type=VAULT_TYPES[algorithm], **size)
     await walk.expect(call, walk.deny(caller, name, "keys.create"))
@@ -84,8 +87,10 @@ async def create_in_transit(walk):
 
 @step(8)
 async def rotate(walk):
-    key, in_transit = walk.pick_key(), walk.chance(0.4)
-    caller, expected = walk.pick_caller(tokens=in_transit), key.primary + (not in_transit and walk.chance(0.1))
+    key = walk.pick_key()
+    in_transit = walk.chance(0.4)
+    caller = walk.pick_caller(tokens=in_transit)
+    expected = key.primary + (not in_transit and walk.chance(0.1))
     if in_transit:
         call = walk.vault(caller, key.path("keys", "rotate"))
     else:
@@ -104,7 +109,8 @@ async def await_confirmation(walk, key):
 
 @step(3)
 async def stage(walk):
-    key, caller = walk.pick_key(origins=("native", "vault")), walk.pick_caller()
+    key = walk.pick_key(origins=("native", "vault"))
+    caller = walk.pick_caller()
     refusals = walk.deny(caller, key.name, "keys.stage") or key.stage(walk.now_ms)
     await walk.expect(caller.sdk.stage_version(key.name), refusals)
     await await_confirmation(walk, key)
@@ -117,7 +123,8 @@ async def stage(walk):
 async def activate(walk, key, number, caller=None):
     if walk.keys.get(key.name) is not key:
         raise StepOver
-    caller, expected = caller or walk.operator, key.primary
+    caller = caller or walk.operator
+    expected = key.primary
     refusals = walk.deny(caller, key.name, "keys.activate") or key.activate(number, expected, walk.now_ms)
     await walk.expect(caller.sdk.activate_version(key.name, number, expected_primary_version=expected), refusals)
     await compare(walk, key)
@@ -125,7 +132,8 @@ async def activate(walk, key, number, caller=None):
 
 @step(4)
 async def finish_staging(walk):
-    key, caller = walk.pick(key for key in walk.keys.values() if key.staged), walk.pick_caller()
+    key = walk.pick(key for key in walk.keys.values() if key.staged)
+    caller = walk.pick_caller()
     number = key.staged if walk.chance(0.8) else walk.pick_number(key)
     match walk.pick(("validate", "activate", "abort")):
         case "validate":
@@ -141,8 +149,10 @@ async def finish_staging(walk):
 
 @step(10)
 async def change_a_version(walk):
-    key, caller = walk.pick_key(), walk.pick_caller()
-    number, verb = walk.pick_number(key), walk.pick(("disable", "enable", "enable", "compromise", "restore"))
+    key = walk.pick_key()
+    caller = walk.pick_caller()
+    number = walk.pick_number(key)
+    verb = walk.pick(("disable", "enable", "enable", "compromise", "restore"))
     if verb == "restore":
         scheduled = [n for n, version in enumerate(key.versions, 1) if version.state == "DESTROY_SCHEDULED"]
         number = walk.pick(scheduled or [number])
@@ -155,8 +165,11 @@ async def change_a_version(walk):
 
 @step(6)
 async def destroy(walk):
-    key, caller, grace_ms = walk.pick_key(), walk.pick_caller(), walk.pick((0, 60_000, 7 * DEFAULT_GRACE_MS, None))
-    number, grace = walk.pick_number(key), None if grace_ms is None else timedelta(milliseconds=grace_ms)
+    key = walk.pick_key()
+    caller = walk.pick_caller()
+    grace_ms = walk.pick((0, 60_000, 7 * DEFAULT_GRACE_MS, None))
+    number = walk.pick_number(key)
+    grace = None if grace_ms is None else timedelta(milliseconds=grace_ms)
     if key.primary > 1 and walk.chance(0.6):
         number = walk.rng.randrange(1, key.primary)
     grace_ms = DEFAULT_GRACE_MS if grace_ms is None else grace_ms
@@ -175,8 +188,10 @@ async def cancel_destruction(walk, key, number):
 @step(4)
 async def disable_or_enable(walk):
     disabled = [key for key in walk.keys.values() if key.disabled]
-    key, in_transit = walk.pick(disabled) if disabled and walk.chance(0.9) else walk.pick_key(), walk.chance(0.3)
-    caller, disables = walk.pick_caller(tokens=in_transit), walk.chance(0.1 if key.disabled else 0.6)
+    key = walk.pick(disabled) if disabled and walk.chance(0.9) else walk.pick_key()
+    in_transit = walk.chance(0.3)
+    caller = walk.pick_caller(tokens=in_transit)
+    disables = walk.chance(0.1 if key.disabled else 0.6)
     verb = "disable" if disables else "enable"
     if not in_transit:
         call = getattr(caller.sdk, f"{verb}_key")(key.name)
@@ -191,8 +206,10 @@ async def disable_or_enable(walk):
 
 @step(7)
 async def update(walk):
-    key, caller = walk.pick_key(origins=("native", "vault")), walk.pick_caller()
-    least, flag = walk.rng.randint(max(1, key.least_kept), key.primary + 1), walk.chance(0.4)
+    key = walk.pick_key(origins=("native", "vault"))
+    caller = walk.pick_caller()
+    least = walk.rng.randint(max(1, key.least_kept), key.primary + 1)
+    flag = walk.chance(0.4)
     settings = [
         ("min_decrypt_version", "least", least),
         ("min_encrypt_version", "least_protecting", least),
@@ -219,7 +236,8 @@ async def update(walk):
 @step(1)
 async def delete_natively(walk):
     """Sometimes destroys every version first. The name stays taken."""
-    key, caller = walk.pick_key(origins=("native",)), walk.pick_caller()
+    key = walk.pick_key(origins=("native",))
+    caller = walk.pick_caller()
     for number, version in enumerate(key.versions, 1) if walk.chance(0.5) and not key.protected else ():
         if version.state in ("ACTIVE", "PRE_ACTIVATION"):
             await walk.expect(walk.admin.compromise_version(key.name, number), key.compromise(number))
@@ -236,7 +254,8 @@ async def delete_natively(walk):
 
 @step(2)
 async def read(walk):
-    key, caller = walk.pick_key(*VAULT_TYPES), walk.pick_caller(tokens=True)
+    key = walk.pick_key(*VAULT_TYPES)
+    caller = walk.pick_caller(tokens=True)
     if key.algorithm == ED25519 and key.list_refusals(key.primary):
         raise StepOver  # the response may have no public key, and then needs no permission for one
     actions = ("keys.get", "crypto.public_key") if key.algorithm == ED25519 else ("keys.get",)

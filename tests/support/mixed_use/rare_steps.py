@@ -108,7 +108,8 @@ async def a_key_is_imported_and_exported_in_wrapped_form(walk):
     walk.forgotten |= {"brought", "copied", "other"}
     pem = (await call("transit/wrapping_key", "GET"))["public_key"]
     secrets = [walk.rng.randbytes(32) for _ in range(2)]
-    public, kek = load_pem_public_key(pem.encode()), walk.rng.randbytes(32)
+    public = load_pem_public_key(pem.encode())
+    kek = walk.rng.randbytes(32)
     wrapped_kek = public.encrypt(kek, OAEP(MGF1(SHA256()), SHA256(), None))
     first, second = (encoded(wrapped_kek + aes_key_wrap_with_padding(kek, secret)) for secret in secrets)
     await call("transit/keys/brought/import", ciphertext=first, type="aes256-gcm96", exportable=True)
@@ -124,7 +125,8 @@ async def a_key_is_imported_and_exported_in_wrapped_form(walk):
 async def a_destroyed_version_comes_back_from_a_backup(walk):
     walk.forgotten.add("lost")
     await walk.admin.create_key("lost")
-    made, file = await walk.admin.encrypt("lost", DATA), io.BytesIO()
+    made = await walk.admin.encrypt("lost", DATA)
+    file = io.BytesIO()
     await walk.admin.save_backup(file.write, passphrase=PASSPHRASE, argon2_memory_kib=8_192)
     await walk.admin.rotate_key("lost")
     await walk.admin.destroy_version("lost", 1, grace=timedelta())
@@ -140,13 +142,15 @@ async def an_object_authenticates(walk):
     def call(operation, **payload):
         return walk.kmip(walk.operator, operation, key, **payload)
 
-    key, secret = None, walk.rng.randbytes(32)
+    key = None
+    secret = walk.rng.randbytes(32)
     content = {"key_block": key_block(secret, algorithm=Algorithm.HMAC_SHA256, bits=256)}
     attributes = {"activation_date": Date(1), "cryptographic_usage_mask": EVERY_USE}
     hashed = await call(Operation.HASH, cryptographic_parameters={"hashing_algorithm": Hashing.SHA_256}, data=DATA)
     assert read(hashed, Tag.DATA) == hashlib.sha256(DATA).digest()
     made = await call(Operation.REGISTER, **registration(ObjectType.SYMMETRIC_KEY, content, **attributes))
-    key, mac = Key(name=read(made, Tag.UNIQUE_IDENTIFIER)), hmac.digest(secret, DATA, "sha256")
+    key = Key(name=read(made, Tag.UNIQUE_IDENTIFIER))
+    mac = hmac.digest(secret, DATA, "sha256")
     walk.forgotten.add(key.name)
     assert (
         read(await call(Operation.MAC, data=DATA), Tag.MAC_DATA)
@@ -180,7 +184,8 @@ async def a_grant_never_exceeds_its_grantor(walk):
     def grant(action):
         return grantor.sdk.create_grant("heir", actions=[action], keys=["x.prod"], ttl=timedelta(minutes=1))
 
-    admin, grantor = walk.admin, walk.frontends.issue(Identity("operator", "mixed-grantor"))
+    admin = walk.admin
+    grantor = walk.frontends.issue(Identity("operator", "mixed-grantor"))
     await admin.create_policy("story", [Rule(("grants.create", "crypto.encrypt"))])
     await admin.create_role("story", principals=[grantor.principal], policies=["story"])
     await expect_refusal(walk, grant("crypto.decrypt"), "PERMISSION_DENIED")

@@ -23,7 +23,9 @@ def run(seed, steps, wanted=frozenset()):
 
     With `wanted` operations, the walk has the stories too, and goes on for a while if one has not been served.
     """
-    runtime, served, end = runtimes.Runtime(seed), set(), Pipeline._end
+    runtime = runtimes.Runtime(seed)
+    served = set()
+    end = Pipeline._end
 
     def note_end(pipeline, call, error=None):
         end(pipeline, call, error)

@@ -18,7 +18,9 @@ PASSPHRASE = b"a long passphrase for backups"
 
 @step(2)
 async def import_a_version(walk):
-    key, caller, secret = walk.pick_key(AES, HMAC, origins=("native",)), walk.pick_caller(), walk.rng.randbytes(32)
+    key = walk.pick_key(AES, HMAC, origins=("native",))
+    caller = walk.pick_caller()
+    secret = walk.rng.randbytes(32)
     refusals = walk.deny(caller, key.name, "keys.import") or key.stage(walk.now_ms)
     await walk.expect(caller.sdk.import_version(key.name, secret), refusals)
     key.materials[key.staged].seen["secret"] = secret
@@ -30,7 +32,8 @@ async def export(walk):
     """Every API returns the same material."""
     key = walk.pick_key(*VAULT_TYPES)
     in_transit = key.algorithm == ED25519 or walk.chance(0.5)
-    caller, number = walk.pick_caller(tokens=in_transit), walk.pick_number(key)
+    caller = walk.pick_caller(tokens=in_transit)
+    number = walk.pick_number(key)
     refusals = key.list_refusals(number) | (set() if key.exportable else {"NOT_EXPORTABLE"})
     refusals = walk.deny(caller, key.name, "keys.export", *["keys.get"] * in_transit) or refusals
     if in_transit:
@@ -51,9 +54,11 @@ async def configure(walk, key, caller, **settings):
     refusals = {"INVALID_FIELD", "MIN_VERSION_TOO_HIGH"} if is_invalid else ()
     refusals = walk.deny(caller, key.name, "keys.update", *["keys.export"] * reveals) or refusals
     await walk.expect(walk.vault(caller, key.path("keys", "config"), **settings), refusals)
-    key.least, key.least_protecting = least, settings.get("min_encryption_version", key.least_protecting)
+    key.least = least
+    key.least_protecting = settings.get("min_encryption_version", key.least_protecting)
     key.protected = not settings.get("deletion_allowed", not key.protected)
-    key.exportable, key.allows_backup = key.exportable or exports, key.allows_backup or backs_up
+    key.exportable = key.exportable or exports
+    key.allows_backup = key.allows_backup or backs_up
     await compare(walk, key)
 
 
@@ -77,7 +82,8 @@ async def reveal_a_native_key(walk):
 
 @step(2)
 async def trim(walk):
-    key, caller = walk.pick_key(origins=("vault",)), walk.pick_caller(tokens=True)
+    key = walk.pick_key(origins=("vault",))
+    caller = walk.pick_caller(tokens=True)
     if walk.chance(0.6):
         await configure(
             walk, key, walk.operator, **set_minimums(walk.rng.randint(key.least_kept or 1, key.primary))
@@ -86,10 +92,12 @@ async def trim(walk):
     is_valid = key.least_kept <= kept <= min(key.least or 1, key.least_protecting)
     refusals = walk.deny(caller, key.name, "keys.destroy") or ("" if is_valid else "INVALID_FIELD")
     await walk.expect(walk.vault(caller, key.path("keys", "trim"), min_available_version=kept), refusals)
-    trimmed, key.least_kept = key.versions[: kept - 1] if kept > key.least_kept else [], kept
+    trimmed = key.versions[: kept - 1] if kept > key.least_kept else []
+    key.least_kept = kept
     for version in trimmed:
         if version.state not in ENDED:
-            version.state, version.destroy_ms = "DESTROY_SCHEDULED", walk.now_ms + DEFAULT_GRACE_MS
+            version.state = "DESTROY_SCHEDULED"
+            version.destroy_ms = walk.now_ms + DEFAULT_GRACE_MS
     walk.add_bound(walk.now_ms + DEFAULT_GRACE_MS, partial(compare, walk, key), ERASING_MS)
     await compare(walk, key)
 
@@ -114,7 +122,8 @@ def discard(walk, key):
 
 @step(2.5)
 async def delete_in_transit(walk):
-    key, caller = walk.pick_key(*VAULT_TYPES, origins=("native", "vault")), walk.pick_caller(tokens=True)
+    key = walk.pick_key(*VAULT_TYPES, origins=("native", "vault"))
+    caller = walk.pick_caller(tokens=True)
     if key.origin == "vault" and walk.chance(0.6):
         await configure(walk, key, walk.operator, deletion_allowed=True)
     refusals = () if key.origin == "vault" and not key.protected else {"DELETION_PROTECTED"}
@@ -126,7 +135,8 @@ async def delete_in_transit(walk):
 
 @step(3)
 async def recover_or_erase(walk):
-    (key, path), caller = walk.pick((await list_deleted(walk)).items()), walk.pick_caller(tokens=True)
+    (key, path) = walk.pick((await list_deleted(walk)).items())
+    caller = walk.pick_caller(tokens=True)
     if key.name in walk.forgotten or (key.name in walk.keys and caller is not walk.operator):
         raise StepOver
     if walk.chance(0.7):
@@ -146,7 +156,8 @@ async def recover_or_erase(walk):
 @step(3)
 async def back_up(walk):
     """Follows only keys whose versions all fit into a backup."""
-    key, caller = walk.pick_key(origins=("vault",)), walk.pick_caller(tokens=True)
+    key = walk.pick_key(origins=("vault",))
+    caller = walk.pick_caller(tokens=True)
     kept = key.versions[max(1, key.least_kept) - 1 :]
     if key.disabled or any(each.state not in ("ACTIVE", "DEACTIVATED") for each in kept):
         raise StepOver
@@ -169,12 +180,13 @@ async def back_up(walk):
 @step(5)
 async def restore(walk):
     """A backup undoes neither a compromise nor a disable."""
-    (text, saved), caller = (
-        walk.pick(each for each in walk.backups if each[1].name not in walk.forgotten),
-        walk.pick_caller(tokens=True),
-    )
-    live, force, name = walk.keys.get(saved.name), walk.chance(0.7), saved.name
-    refusals, actions = set(), ["keys.create", "keys.import"]
+    (text, saved) = walk.pick(each for each in walk.backups if each[1].name not in walk.forgotten)
+    caller = walk.pick_caller(tokens=True)
+    live = walk.keys.get(saved.name)
+    force = walk.chance(0.7)
+    name = saved.name
+    refusals = set()
+    actions = ["keys.create", "keys.import"]
     if live and force:
         actions += ["keys.delete", "keys.destroy", *["keys.update"] * live.protected]
     elif live:
@@ -189,14 +201,16 @@ async def restore(walk):
     await walk.expect(call, walk.deny(caller, name, *actions) | refusals)
     if live:
         discard(walk, live)
-    versions, materials = copy.deepcopy(saved.versions), saved.materials.copy()
+    versions = copy.deepcopy(saved.versions)
+    materials = saved.materials.copy()
     walk.keys[name] = replace(saved, versions=versions, materials=materials, creator=caller.principal)
     await compare(walk, walk.keys[name])
 
 
 @step(1)
 async def save_the_cluster(walk):
-    walk.cluster_backup, file = None, io.BytesIO()
+    walk.cluster_backup = None
+    file = io.BytesIO()
     await walk.admin.save_backup(file.write, passphrase=PASSPHRASE, argon2_memory_kib=8_192)
     kept = [
         (key, number)
@@ -214,7 +228,8 @@ async def recover_a_destroyed_version(walk):
     key, number = walk.pick(
         (key, n) for key, n in kept if walk.keys.get(key.name) is key and key.numbered(n).state == "DESTROYED"
     )
-    replaces, names = walk.chance(0.8), [f"{key.name}/versions/{number}"]
+    replaces = walk.chance(0.8)
+    names = [f"{key.name}/versions/{number}"]
     call = walk.admin.recover_versions(file, "node-1", names, passphrase=PASSPHRASE, replace_destroyed=replaces)
     await walk.expect(call, "" if replaces else "VERSION_DESTROYED")
     version = key.numbered(number)

@@ -58,7 +58,9 @@ def is_native(key, number):
 
 @step(10)
 async def encrypt(walk):
-    key, caller, data = walk.pick_key(AES, AES, KEM), walk.pick_caller(), walk.rng.randbytes(20)
+    key = walk.pick_key(AES, AES, KEM)
+    caller = walk.pick_caller()
+    data = walk.rng.randbytes(20)
     context, way = walk.pick(({}, CONTEXT)), walk.pick(("encrypt", "batch", "data_key"))
     if not is_native(key, key.primary):
         raise StepOver
@@ -82,7 +84,9 @@ async def encrypt(walk):
 
 @step(8)
 async def encrypt_in_transit(walk):
-    key, caller, data = walk.pick_key(AES), walk.pick_caller(tokens=True), walk.rng.randbytes(20)
+    key = walk.pick_key(AES)
+    caller = walk.pick_caller(tokens=True)
+    data = walk.rng.randbytes(20)
     number = walk.pick_number(key) if walk.chance(0.4) else 0
     if is_data_key := not number and walk.chance(0.3):
         call = walk.vault(caller, key.path("datakey/plaintext"))
@@ -122,7 +126,8 @@ async def rewrap(walk):
     )
     if is_vaults and product.context:
         raise StepOver
-    context, in_transit = product.context, is_vaults or (not product.context and walk.chance(0.5))
+    context = product.context
+    in_transit = is_vaults or (not product.context and walk.chance(0.5))
     caller = walk.pick_caller(tokens=in_transit)
     refusals = refuse_reading(key, product, context) | refuse_protection(key, 0, context)
     refusals = walk.deny(caller, key.name, "crypto.rewrap", context=context) or refusals
@@ -131,15 +136,19 @@ async def rewrap(walk):
         number, output = split(made["ciphertext"])
     else:
         made = await walk.expect(caller.sdk.rewrap(key.name, product.output, context=context), refusals)
-        number, output = made.version, made.ciphertext
+        number = made.version
+        output = made.ciphertext
     assert number == key.primary
     keep(walk, key, number, product.data, output, context)
 
 
 @step(7)
 async def sign_or_mac(walk):
-    key, data, in_transit = walk.pick_key(HMAC, ED25519), walk.rng.randbytes(20), walk.chance(0.5)
-    caller, number = walk.pick_caller(tokens=in_transit), walk.pick_number(key) if walk.chance(0.4) else 0
+    key = walk.pick_key(HMAC, ED25519)
+    data = walk.rng.randbytes(20)
+    in_transit = walk.chance(0.5)
+    caller = walk.pick_caller(tokens=in_transit)
+    number = walk.pick_number(key) if walk.chance(0.4) else 0
     method, _, path, field = OF_PROOFS[key.algorithm]
     refusals = refuse_protection(key, number)
     if not in_transit and number not in (0, key.primary) and not key.allows_older:
@@ -150,7 +159,8 @@ async def sign_or_mac(walk):
         used, output = split((await walk.expect(call, refusals))[field])
     else:
         made = await walk.expect(getattr(caller.sdk, method)(key.name, data, version=number or None), refusals)
-        used, output = made.version, getattr(made, "mac" if key.algorithm == HMAC else "signature")
+        used = made.version
+        output = getattr(made, "mac" if key.algorithm == HMAC else "signature")
     assert used == (number or key.primary)
     seen = key.materials[used].seen
     if key.algorithm == HMAC and "secret" in seen:
@@ -162,10 +172,12 @@ async def sign_or_mac(walk):
 
 @step(7)
 async def verify(walk):
-    (product, key), in_transit = pick_product(walk, HMAC, ED25519), walk.chance(0.5)
+    (product, key) = pick_product(walk, HMAC, ED25519)
+    in_transit = walk.chance(0.5)
     if key.algorithm != product.algorithm:
         raise StepOver
-    caller, data = walk.pick_caller(tokens=in_transit), product.data if walk.chance(0.8) else b"altered"
+    caller = walk.pick_caller(tokens=in_transit)
+    data = product.data if walk.chance(0.8) else b"altered"
     _, method, _, field = OF_PROOFS[key.algorithm]
     refusals = walk.deny(caller, key.name, f"crypto.{method}") or key.list_refusals(product.number)
     if in_transit:
@@ -179,7 +191,8 @@ async def verify(walk):
 
 @step(2)
 async def get_public_key(walk):
-    key, caller = walk.pick_key(ED25519), walk.pick_caller()
+    key = walk.pick_key(ED25519)
+    caller = walk.pick_caller()
     number = walk.pick(n for n, version in enumerate(key.versions, 1) if version.state != "PRE_ACTIVATION")
     refusals = walk.deny(caller, key.name, "crypto.public_key") or key.list_refusals(number)
     found = await walk.expect(caller.sdk.get_public_key(key.name, version=number), refusals)
@@ -188,7 +201,8 @@ async def get_public_key(walk):
 
 @step(3)
 async def encapsulate_and_decapsulate(walk):
-    key, caller = walk.pick_key(KEM), walk.pick_caller()
+    key = walk.pick_key(KEM)
+    caller = walk.pick_caller()
     if walk.chance(0.5):
         refusals = walk.deny(caller, key.name, "crypto.encapsulate") or refuse_protection(key)
         made = await walk.expect(caller.sdk.encapsulate(key.name), refusals)
@@ -203,7 +217,8 @@ async def encapsulate_and_decapsulate(walk):
 @step(2)
 async def derive(walk):
     """A named version derives what it has derived before, as long as it decrypts."""
-    key, caller = walk.pick_key(AES, origins=("native",)), walk.pick_caller()
+    key = walk.pick_key(AES, origins=("native",))
+    caller = walk.pick_caller()
     number = walk.pick_number(key) if walk.chance(0.5) else 0
     refusals = key.list_refusals(number) if number else refuse_protection(key)
     refusals = walk.deny(caller, key.name, "crypto.derive", context=CONTEXT) or refusals

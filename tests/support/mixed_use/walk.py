@@ -19,7 +19,8 @@ EDGE_MS = 400
 ERASING_MS = 2_500
 """The time that the node's maintenance may take to destroy a version or end a grant that is due."""
 
-STEPS, STORIES = {}, []
+STEPS = {}
+STORIES = []
 
 
 def step(weight):
@@ -48,18 +49,27 @@ class Bound:
 
 class Walk:
     def __init__(self, sim):
-        self.sim, self.rng, self.frontends = sim, sim.runtime.make_rng("mixed use"), Frontends(sim)
+        self.sim = sim
+        self.rng = sim.runtime.make_rng("mixed use")
+        self.frontends = Frontends(sim)
         self.operator = self.frontends.issue(OPERATOR)
         self.admin = self.operator.sdk
         self.certificates = [self.frontends.issue(identity) for identity in SERVICES]
-        self.access, self.tokens, self.logins = Access(), [], None
-        self.keys, self.deleted, self.products, self.backups = {}, [], [], []
+        self.access = Access()
+        self.tokens = []
+        self.logins = None
+        self.keys = {}
+        self.deleted = []
+        self.products = []
+        self.backups = []
         self.forgotten = set()
         """The names of keys that the model no longer follows, so that the others get more steps."""
         self.cluster_backup = None
         self.compromised = set()
         """The materials that were ever marked so."""
-        self.bounds, self.numbers, self.log = [], count(1), deque(maxlen=400)
+        self.bounds = []
+        self.numbers = count(1)
+        self.log = deque(maxlen=400)
 
     # Choices.
 

@@ -67,7 +67,8 @@ class Peer:
     """The HTTP listeners of one node."""
 
     def __init__(self, faces):
-        self.faces, self.clients = faces, {}
+        self.faces = faces
+        self.clients = {}
         for name in ("vault", "xks", "etsi014", "skip"):
             context = ssl.create_default_context(cafile=faces[name]["ca"])
             if name != "xks":
@@ -93,7 +94,8 @@ class Peer:
         return self.clients["vault"].request(method, f"/v1/{expand(path)}", headers=token, **given)
 
     def ask_xks(self, path, body):
-        face, content = self.faces["xks"], json.dumps(body)
+        face = self.faces["xks"]
+        content = json.dumps(body)
         url = f"{face['address']}{face['path']}/{path}"
         request = AWSRequest("POST", url, headers={"Content-Type": "application/json"}, data=content)
         credentials = Credentials(face["access_key_id"], face["secret_access_key"])

@@ -18,7 +18,9 @@ from qkms_node.frontends.kmip.names import Operation, State, Tag
 from qkms_node.frontends.kmip.table import VERSIONS, build_version
 from qkms_node.frontends.kmip.ttlv import Item, Type, decode, encode, structure
 
-KEY, IV, DATA = bytes(range(32)), bytes(range(12)), b"disk"
+KEY = bytes(range(32))
+IV = bytes(range(12))
+DATA = b"disk"
 PAST, FUTURE = Date(1_000_000_000), Date(4_000_000_000)
 ONE, TWO, UNSET = Number(1), Number(2), Number(0)
 EXTENSION = Item(0x540001, Type.TEXT, "vendor")
@@ -128,7 +130,9 @@ class Peer:
         host, port = files["address"].split(":")
         plain = socket.create_connection((host, int(port)), patient(30))
         self._socket = context.wrap_socket(plain, server_hostname=host)
-        self._stream, self.version, self._shared = self._socket.makefile("rb"), (1, 4), None
+        self._stream = self._socket.makefile("rb")
+        self.version = (1, 4)
+        self._shared = None
 
     def close(self):
         self._stream.close()

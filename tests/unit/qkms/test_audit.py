@@ -27,7 +27,8 @@ START = Head(0, calls_genesis("c", "node-1"))
 
 
 def chain(length: int, start: Head = START) -> tuple[list[bytes], Head]:
-    lines, head = [], start
+    lines = []
+    head = start
     for number in range(length):
         line, head = append(head, {"principal": f"p{number}", "code": "OK", "text": 'é"\n'})
         lines.append(line)
@@ -38,7 +39,8 @@ LINES, END = chain(5)
 
 
 def signed(head: Head, node: str = "node-1") -> tuple[AuditPublicKey, SignedHead]:
-    one, other = Ed25519PrivateKey.from_private_bytes(bytes(32)), MLDSA65PrivateKey.from_seed_bytes(bytes(32))
+    one = Ed25519PrivateKey.from_private_bytes(bytes(32))
+    other = MLDSA65PrivateKey.from_seed_bytes(bytes(32))
     key = AuditPublicKey(one.public_key().public_bytes_raw(), other.public_key().public_bytes_raw())
     data = statement("c", node, key.key_id, head)
     return key, SignedHead(node, key.key_id, head, one.sign(data), other.sign(data))

@@ -18,7 +18,8 @@ FILE = PREAMBLE + b"".join(FRAMES)
 
 def read(path, content):
     path.write_bytes(content)
-    found, problems = read_segment(path), []
+    found = read_segment(path)
+    problems = []
     with path.open("rb") as file:
         counters = [frame.head.counter for frame in walk_frames(file, len(PREAMBLE), problems)]
     return found and found.last.counter, counters, problems

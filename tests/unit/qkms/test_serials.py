@@ -43,7 +43,8 @@ def test_new_serial_fits_and_tells_its_time():
 
 def test_renewal_continues_the_lineage_of_a_foreign_certificate(tmp_path):
     old = Vendor(tmp_path).issue("device").content
-    known, renewed = read_identifiers(old.public_bytes(Encoding.DER)), format_serial(generate_renewal_serial(old))
+    known = read_identifiers(old.public_bytes(Encoding.DER))
+    renewed = format_serial(generate_renewal_serial(old))
     assert renewed != known.serial
     assert read_lineage(renewed) == read_lineage(known.serial)
     assert read_first_issue_ms(renewed, 0) == known.first_issue_ms == old.not_valid_before_utc.timestamp() * 1000

@@ -8,7 +8,8 @@ from hypothesis import strategies as st
 
 from qkms.session_ids import may_open, owned_id
 
-ALICE, MALLORY = "spiffe://qkms.dev/service/alice", "spiffe://qkms.dev/service/mallory"
+ALICE = "spiffe://qkms.dev/service/alice"
+MALLORY = "spiffe://qkms.dev/service/mallory"
 
 
 def lp(*parts: bytes) -> bytes:

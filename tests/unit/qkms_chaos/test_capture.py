@@ -48,7 +48,9 @@ def test_both_directions_are_captured_completely_and_once_even_when_read_late(
     said = secrets.token_bytes(300_000)
     for attempt in range(5):
         all_said.clear()
-        seen, unseen, folder = Echo(), Echo(), tmp_path / str(attempt)
+        seen = Echo()
+        unseen = Echo()
+        folder = tmp_path / str(attempt)
         with Capture([seen.port], folder) as capture:
             seen.ask(said)
             unseen.ask(b"not this" * 100)

@@ -186,7 +186,8 @@ def test_rsa_rotates_and_old_ciphertexts_decrypt(owner: Client, keys: Mapping[st
     key = keys["RSA_3072_OAEP_SHA256"]
     public = cast(RSAPublicKey, load_der_public_key(owner.get_public_key(key).public_key))
     assert public.public_numbers().e == 65537
-    sealed, elsewhere = owner.encrypt(key, bytes(318)), public.encrypt(MESSAGE, OAEP)
+    sealed = owner.encrypt(key, bytes(318))
+    elsewhere = public.encrypt(MESSAGE, OAEP)
     assert owner.rotate_key(key, timeout=patient(60)).version.version == 2
     assert owner.decrypt(key, sealed).plaintext == bytes(318)
     assert owner.decrypt(key, elsewhere, version=1).plaintext == MESSAGE
@@ -226,7 +227,8 @@ def test_shared_secrets_of_old_versions_decapsulate(
     owner: Client, keys: Mapping[str, str], algorithm: str
 ) -> None:
     key = keys[algorithm]
-    made, public = owner.encapsulate(key), owner.get_public_key(key)
+    made = owner.encapsulate(key)
+    public = owner.get_public_key(key)
     owner.rotate_key(key)
     assert len(made.shared_secret) == 32
     assert owner.decapsulate(key, made).shared_secret == made.shared_secret
@@ -256,7 +258,8 @@ def test_shared_secrets_of_old_versions_decapsulate(
 def test_a_digest_stands_for_its_message(
     owner: Client, keys: Mapping[str, str], algorithm: str, digest: str
 ) -> None:
-    key, hashed = keys[algorithm], hashlib.new(digest, MESSAGE).digest()
+    key = keys[algorithm]
+    hashed = hashlib.new(digest, MESSAGE).digest()
     assert owner.verify(key, MESSAGE, owner.sign(key, hashed, digested=True))
     assert owner.verify(key, hashed, owner.sign(key, MESSAGE), digested=True)
     with pytest.raises(e.InvalidField, match=f"digest: has {len(hashed) - 1} bytes") as caught:
@@ -372,7 +375,8 @@ def test_a_suspended_or_destroyed_version_cannot_be_used(owner: Client, algorith
 
 
 def test_rewrapping_brings_a_ciphertext_under_the_primary_version(owner: Client) -> None:
-    key, context = owner.create_key(f"key-{uuid4().hex[:12]}").key_id, {"tenant": "a"}
+    key = owner.create_key(f"key-{uuid4().hex[:12]}").key_id
+    context = {"tenant": "a"}
     sealed = owner.encrypt(key, MESSAGE, context=context, aad=b"x")
     same = owner.rewrap(key, sealed, context=context, aad=b"x")
     assert (same.ciphertext, same.version, same.source_version) == (sealed.ciphertext, 1, 1)
@@ -418,7 +422,8 @@ async def test_both_clients_have_the_same_calls(kms: Sdk, keys: Mapping[str, str
 async def test_generating_a_slow_key_does_not_block_the_node(
     server: MemoryServer, keys: Mapping[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    scheme, served = ALGORITHMS["RSA_4096_PSS_SHA256"], 0
+    scheme = ALGORITHMS["RSA_4096_PSS_SHA256"]
+    served = 0
     draw = scheme.draw
 
     def slowly(random: RandomBytes) -> VersionSecret:

@@ -65,7 +65,8 @@ async def test_before_continues_a_listing(long_log):
 
 async def test_a_time_is_found_without_reading_the_rest(long_log, monkeypatch):
     kms, _ = long_log
-    asked, page = [], audit_backwards.audit_page
+    asked = []
+    page = audit_backwards.audit_page
 
     def count(rules, chain, wanted, node, token, size, timeout):
         asked.extend([int(token or 0)] if size > 1 else [])

@@ -228,7 +228,8 @@ async def test_a_watch_continues_at_another_node_without_gaps_or_duplicates(clus
 
 async def test_a_client_connects_while_all_threads_of_the_event_loop_are_busy(cluster: ScriptedCluster) -> None:
     cluster.on_all(GET, key_pb2.GetKeyRequest, lambda *_: key_pb2.GetKeyResponse(header=header()))
-    loop, end = asyncio.get_running_loop(), threading.Event()
+    loop = asyncio.get_running_loop()
+    end = threading.Event()
     loop.set_default_executor(ThreadPoolExecutor(1))
     busy = loop.run_in_executor(None, end.wait)
     try:

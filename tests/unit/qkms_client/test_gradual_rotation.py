@@ -112,7 +112,8 @@ def test_a_verifier_with_a_cache_rejects_tokens_after_a_rotation_in_one_step(kms
 
 def test_with_a_lead_time_it_rejects_none(kms, qkms, key, jwks_url):
     assert qkms(f"keys create {key} --algorithm RSA_2048 --lead-time 2s").exit_code == 0
-    verifier, deadline = jwt.PyJWKClient(jwks_url, lifespan=CACHE_S), time.monotonic() + patient(30)
+    verifier = jwt.PyJWKClient(jwks_url, lifespan=CACHE_S)
+    deadline = time.monotonic() + patient(30)
     assert verify_from_cache(verifier, issue(kms, key)) == 1
     assert qkms(f"keys rotate {key} --gradual").exit_code == 0
     assert list_kids(kms, key) == [1, 2]
@@ -232,7 +233,8 @@ def test_a_restore_starts_the_lead_time_again_and_searches_span_the_jump_in_numb
             kms.create_key("index", algorithm="HMAC_SHA256", allow_older_versions=True)
             kms.begin_rotation(kms.create_key("tokens", algorithm="ED25519", lead_time=HOUR))
             wait_until_published(kms)
-            stored, backup = kms.mac("index", b"ada"), server.back_up()
+            stored = kms.mac("index", b"ada")
+            backup = server.back_up()
         server.lose_data()
         lost = datetime.now(UTC)
         server.restore(backup)

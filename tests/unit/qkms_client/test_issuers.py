@@ -142,7 +142,8 @@ async def test_bad_edits_change_nothing(operator, name, edits, error, problem):
 
 
 def test_a_node_refuses_edits_that_it_would_have_to_ignore():
-    edit, whole = {"name": "a", "edit": {"add": ["b"]}}, {"name": "c", "patterns": ["d"]}
+    edit = {"name": "a", "edit": {"add": ["b"]}}
+    whole = {"name": "c", "patterns": ["d"]}
     for claims, problem in (([edit, whole], "cannot be combined"), ([{"name": "a", "edit": {}}], "is empty")):
         with pytest.raises(InvalidField, match=problem):
             parse_edits(pb.IssuerSettings(claims=claims))
@@ -176,7 +177,8 @@ async def test_a_service_cannot_add_an_issuer(payments, name):
 
 
 def test_the_command_line_manages_issuers(server, tmp_path, name):
-    qkms, keys = Line(server, tmp_path), tmp_path / "sa.pub"
+    qkms = Line(server, tmp_path)
+    keys = tmp_path / "sa.pub"
     keys.write_text(to_pem(KEYS["RS256"]), encoding="utf-16")
     common = "--url", "joe", "--audience", "qkms", "--principal", "spiffe://qkms.dev/service/{sub}"
     made = qkms("issuer", "create", name, *common, "--claim", "sub=a", "--claim", "sub=b=c", "--jwks", str(keys))
@@ -192,7 +194,8 @@ def test_the_command_line_manages_issuers(server, tmp_path, name):
 
 
 def test_deleting_an_issuer_names_the_grants_and_tokens_of_its_principals(server, tmp_path, name):
-    qkms, held = Line(server, tmp_path), f"{SERVICES}{name}/job"
+    qkms = Line(server, tmp_path)
+    held = f"{SERVICES}{name}/job"
     with server.client("operator") as client:
         client.create_issuer(name, **SETTINGS | {"principal": f"{SERVICES}{name}/{{repository}}"})
         client.create_key(name)
@@ -206,7 +209,8 @@ def test_deleting_an_issuer_names_the_grants_and_tokens_of_its_principals(server
 
 
 def test_the_command_line_warns_of_shared_names_and_of_a_cluster_that_cannot_sign(server, tmp_path, name):
-    qkms, keys = Line(server, tmp_path), tmp_path / "keys.json"
+    qkms = Line(server, tmp_path)
+    keys = tmp_path / "keys.json"
     keys.write_text(SETTINGS["jwks"])
 
     def create(suffix, url, template):
@@ -234,9 +238,11 @@ def test_the_command_line_warns_of_shared_names_and_of_a_cluster_that_cannot_sig
 
 
 def test_explain_warns_that_a_login_is_refused_what_only_administrators_do(server, tmp_path, name):
-    qkms, keys = Line(server, tmp_path), tmp_path / "keys.json"
+    qkms = Line(server, tmp_path)
+    keys = tmp_path / "keys.json"
     keys.write_text(SETTINGS["jwks"])
-    job, other = f"{SERVICES}{name}/job", f"{SERVICES}{name}-other"
+    job = f"{SERVICES}{name}/job"
+    other = f"{SERVICES}{name}-other"
     common = "--url", "joe", "--audience", "qkms", "--claim", "sub=*", "--jwks", str(keys)
     qkms("issuer", "create", name, *common, "--principal", f"{SERVICES}{name}/{{sub}}")
     qkms("policy", "create", name, "--allow", "backup.save", "--allow", "crypto.random")

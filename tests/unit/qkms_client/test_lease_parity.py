@@ -67,7 +67,8 @@ def outcome(function, *args, **options):
 @example("cards", b"x", {"a": "x" * MAX_REQUEST_BYTES}, b"")
 @example("tenants", b"x", None, b"")
 def test_encrypt(kms, key, plaintext, context, aad):
-    leased, options = kms.leased_key(key), {"context": context, "aad": aad}
+    leased = kms.leased_key(key)
+    options = {"context": context, "aad": aad}
     expected = outcome(kms.encrypt, key, plaintext, **options)
     assert outcome(leased.encrypt, plaintext, **options) == expected
     if expected == 1:

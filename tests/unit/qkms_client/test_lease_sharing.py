@@ -24,7 +24,8 @@ from qkms_dev.cluster.waits import patient
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
-ACME, OTHER = {"tenant": "acme"}, {"tenant": "other"}
+ACME = {"tenant": "acme"}
+OTHER = {"tenant": "other"}
 USES = ("crypto.lease", "crypto.encrypt", "crypto.decrypt")
 RULES = [
     Rule(("keys.*",)),
@@ -161,7 +162,8 @@ def test_misses_do_not_each_wait_for_a_quorum_that_only_leases_need(kms, key, se
 def test_bad_ciphertexts_push_out_no_lease_in_use(kms, key, sent, monkeypatch):
     monkeypatch.setattr(lease_book, "MAX_LEASES", 2)
     monkeypatch.setattr(lease_book, "MAX_UNPROVEN", 2)
-    leased, read = kms.leased_key(key), kms.encrypt(key, b"x", context=OTHER)
+    leased = kms.leased_key(key)
+    read = kms.encrypt(key, b"x", context=OTHER)
     written = leased.encrypt(b"x", context=ACME)
     leased.decrypt(read, context=OTHER)
     for number in range(5):
@@ -174,7 +176,8 @@ def test_bad_ciphertexts_push_out_no_lease_in_use(kms, key, sent, monkeypatch):
 
 
 def test_refusals_are_limited_in_number_and_time():
-    refusals, versions = Refusals(), range(2 * lease_refusals.MAX_REFUSALS)
+    refusals = Refusals()
+    versions = range(2 * lease_refusals.MAX_REFUSALS)
     for version in versions:
         refusals.record(("keys/cards", (), version), e.VersionNotFound(""), 0.0)
     assert sum(refusals.bars(("keys/cards", (), each), 1.0) for each in versions) == lease_refusals.MAX_REFUSALS
@@ -221,7 +224,10 @@ async def test_a_waiting_task_keeps_its_own_deadline():
 
 
 def test_a_waiting_thread_keeps_its_own_deadline_and_takes_over_after_a_failure():
-    flights, begun, end, done = Flights(), threading.Event(), threading.Event(), []
+    flights = Flights()
+    begun = threading.Event()
+    end = threading.Event()
+    done = []
 
     def fail(_):
         begun.set()
@@ -239,7 +245,8 @@ def test_a_waiting_thread_keeps_its_own_deadline_and_takes_over_after_a_failure(
 
 
 def test_a_barred_key_is_not_asked_for_in_any_context():
-    book, slot = lease_book.LeaseBook(), ("keys/a", (("tenant", "1"),), 0)
+    book = lease_book.LeaseBook()
+    slot = ("keys/a", (("tenant", "1"),), 0)
     book.bar("keys/a", 0.0)
     assert (book.barred("keys/a", 1.0), book.barred("keys/b", 1.0)) == (True, False)
     assert not book.should_ask(slot, 1.0)

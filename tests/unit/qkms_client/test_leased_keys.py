@@ -119,7 +119,8 @@ def test_a_lease_that_cannot_be_had_leaves_half_of_the_time_to_the_call(
     server: MemoryServer, kms: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     kms.update_key("cards", max_staleness=timedelta(milliseconds=1))
-    limit, left = patient(1), []
+    limit = patient(1)
+    left = []
     with Client(replace(server.profile("payments"), timeout_s=limit)) as leasing:
         monkeypatch.setattr(leasing, "encrypt", lambda *_, timeout, **__: left.append(timeout))
         server.cut()
@@ -128,7 +129,8 @@ def test_a_lease_that_cannot_be_had_leaves_half_of_the_time_to_the_call(
 
 
 def test_each_renewal_comes_at_half_of_the_time() -> None:
-    book, renewals = lease_book.LeaseBook(), []
+    book = lease_book.LeaseBook()
+    renewals = []
     book.add(lease_book.Lease("keys/cards", (), 1, Grade.PQC, Cipher(bytes(32)), 1, 60.0, 30.0))
     for now in range(150):
         for lease, _ in book.due(now):

@@ -170,7 +170,8 @@ def test_any_payload_gives_claims(payload):
 
 
 def test_github_is_asked_for_each_token(monkeypatch):
-    asked, responses = [], [(200, {"value": TOKEN}), (503, {}), (200, []), (403, {})]
+    asked = []
+    responses = [(200, {"value": TOKEN}), (503, {}), (200, []), (403, {})]
 
     class GitHub(BaseHTTPRequestHandler):
         def do_GET(self):

@@ -23,7 +23,9 @@ pytestmark = [pytest.mark.node, pytest.mark.slow]
 PAGE = (Path(__file__).resolve().parents[3] / "docs" / "operate" / "logins.md").read_text()
 GITHUB, GITLAB = Issuer("https://token.actions.githubusercontent.com"), Issuer("https://gitlab.com")
 KUBERNETES = Issuer("https://kubernetes.default.svc.cluster.local")
-USES_KEY, HAS_NO_ROLE, REFUSED = "uses the key", "has no role", "refused"
+USES_KEY = "uses the key"
+HAS_NO_ROLE = "has no role"
+REFUSED = "refused"
 
 
 def github(event="push", ref="refs/heads/main", repository="acme/shop", owner="4711", **more):

@@ -40,9 +40,15 @@ class Platform:
     """A node with the issuer `ci` and the key `cards`. `asked` counts the tokens that clients have taken."""
 
     def __init__(self, served, kind):
-        self.node, self.admin, self.issuer, self._kind = served.node, served.admin, Issuer(), kind
-        self.address, self.ca = served.node.config.enrol.listen, served.node.authority.certificate_path
-        self.claims, self.asked, self.clients = {}, 0, []
+        self.node = served.node
+        self.admin = served.admin
+        self.issuer = Issuer()
+        self._kind = kind
+        self.address = served.node.config.enrol.listen
+        self.ca = served.node.authority.certificate_path
+        self.claims = {}
+        self.asked = 0
+        self.clients = []
 
     def issue(self):
         self.asked += 1
@@ -126,7 +132,8 @@ async def test_renewals_interrupt_neither_calls_nor_watches_and_no_call_connects
     monkeypatch.setattr(login_module, "RENEW_AT", (0.3 / 3600, 0.4 / 3600))
     client = both.connect()
     await call(client, "encrypt", "cards", b"x")
-    first, missing = client._connections.main["node-1"], []
+    first = client._connections.main["node-1"]
+    missing = []
     watch = client.watch_keys("cards")
     await call(watch, "open") if isinstance(client, Client) else await watch.open()
     while client._credentials.changes < 7:
@@ -253,7 +260,8 @@ async def test_a_load_balancers_name_needs_the_trust_domain_and_a_proxy_resolves
 
 
 async def test_logins_spread_over_the_addresses(platform):
-    used, port = [], split_address(platform.address)[1]
+    used = []
+    port = split_address(platform.address)[1]
     async with (
         forwarding(lambda: used.append(1) or port) as one,
         forwarding(lambda: used.append(2) or port) as other,
@@ -308,7 +316,8 @@ async def test_a_watch_waits_until_an_expired_certificate_file_is_replaced(both,
         (tmp_path / "new").replace(tmp_path / "client.pem")
 
     async with both.admin.watch_keys("cards") as earlier:
-        profile, resume_token = both.admin.profile, earlier.resume_token
+        profile = both.admin.profile
+        resume_token = earlier.resume_token
     own = {name: getattr(profile, name).read_bytes() for name in ("certificate", "private_key")}
     write(not_after=datetime.now(UTC) + timedelta(seconds=3))
     files = dict.fromkeys(("certificate", "private_key"), tmp_path / "client.pem")
@@ -448,7 +457,8 @@ async def test_the_command_keeps_files_fresh(platform, tmp_path):
     (tmp_path / "token").write_text(platform.issuer.token())
     variables = {"QKMS_LOGIN": platform.address, "QKMS_CA": platform.ca, "QKMS_TOKEN_FILE": tmp_path / "token"}
     async with start("qkms", "login", "--json", "--out", tmp_path / "out", "--keep-fresh", **variables) as process:
-        pair, contents = tmp_path / "out" / "client.pem", set()
+        pair = tmp_path / "out" / "client.pem"
+        contents = set()
         for _ in range(2):
             assert (await read_event(process))["principal"] == PRINCIPAL
             contents.add(pair.read_bytes())

@@ -11,7 +11,8 @@ from vault_backups import encrypt, make_backup
 
 @pytest.mark.slow
 def test_moved_keys_survive_a_restore_and_move_into_a_new_history(monkeypatch):
-    wrapping_keys, wrap = set(), vault_import.wrap
+    wrapping_keys = set()
+    wrap = vault_import.wrap
     monkeypatch.setattr(vault_import, "wrap", lambda *args: wrapping_keys.add(args[1]) or wrap(*args))
     with LosableServer() as server:
         with server.client("operator") as kms:

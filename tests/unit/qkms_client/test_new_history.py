@@ -66,7 +66,8 @@ def test_the_kubernetes_plugin_serves_from_its_cache_until_the_restore(server, m
     monkeypatch.setattr(wrapping_keys, "FALLBACK_S", patient(3))
     with server.client("etcd") as kms:
         kms.create_key("etcd")
-        backup, keys = server.back_up(), WrappingKeys(kms, "etcd", 3_600.0)
+        backup = server.back_up()
+        keys = WrappingKeys(kms, "etcd", 3_600.0)
         keys.check()
         ciphertext, used = keys.encrypt(b"seed")
         server.lose_data()

@@ -43,7 +43,8 @@ def search(kms, key):
 
 @pytest.mark.parametrize("call", ALGORITHMS)
 def test_an_older_version_is_used_only_if_named_and_allowed(kms, call):
-    key, use = create(kms, ALGORITHMS[call], rotations=0), getattr(kms, call)
+    key = create(kms, ALGORITHMS[call], rotations=0)
+    use = getattr(kms, call)
     before = use(key, b"data")
     kms.rotate_key(key)
     assert use(key, b"data", version=1) == before
@@ -88,7 +89,8 @@ def test_the_setting_is_refused_for_encryption(kms):
 
 
 def test_a_search_gets_every_mac_that_was_handed_out(kms):
-    key, stored = create(kms, rotations=0), []
+    key = create(kms, rotations=0)
+    stored = []
     for _ in range(3):
         stored.insert(0, kms.mac(key, b"ada"))
         assert kms.mac_all_versions(key, b"ada") == stored
@@ -145,7 +147,8 @@ async def test_other_listeners_and_retirement(tmp_path):
     rules = Rule(principals=(ALICE.uri,), actions=("*",)), Rule(principals=(BOB.uri,), actions=("crypto.mac",))
     rules += (Rule(principals=(BOB.uri,), actions=("crypto.sign",)),)
     async with frontend_node(tmp_path, rules) as node, AsyncClient(node.node.profile(BOB)) as bob:
-        admin, port = node.admin, crypto_pb2_grpc.CryptoServiceStub(node.crypto)
+        admin = node.admin
+        port = crypto_pb2_grpc.CryptoServiceStub(node.crypto)
         for key, algorithm in (
             ("index", "HMAC_SHA256"),
             ("early", "ED25519"),

@@ -33,7 +33,8 @@ def test_paths_are_relative_to_the_file_and_the_order_of_nodes_is_kept(tmp_path:
 
 
 def test_profiles_are_searched_in_order(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    named, home = tmp_path / "named", tmp_path / "home/.config/qkms"
+    named = tmp_path / "named"
+    home = tmp_path / "home/.config/qkms"
     for folder in (named, home):
         folder.mkdir(parents=True)
         written(folder)

@@ -9,11 +9,13 @@ from qkms_client import Member, MemberRole, errors
 from qkms_client import ReplacementAction as Action
 from qkms_client.replacement import Membership, Request, plan_step
 
-LEARNER, VOTER = MemberRole.LEARNER, MemberRole.VOTER
+LEARNER = MemberRole.LEARNER
+VOTER = MemberRole.VOTER
 
 
 def node(number, role=VOTER, **changes):
-    name, host = f"node-{number}", f"10.0.0.{number}"
+    name = f"node-{number}"
+    host = f"10.0.0.{number}"
     state = {"joined": True, "holds_root": True, "epochs": (1,), "seal_mode": "keyfile", "site": name}
     member = Member(name, f"{host}:9201", True, f"{host}:9101", name, role, role, **state)
     return replace(member, **changes)

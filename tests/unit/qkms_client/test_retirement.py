@@ -127,7 +127,8 @@ async def test_no_version_is_destroyed_unless_the_logs_are_complete(cluster, sdk
     if "damage" in gap:
         calls[5 if gap == "damaged" else 2].damage = "does not follow"
     if gap == "unrecorded":
-        calls[5].method, calls[5].line = "audit/resumed", b'{"lost":3}'
+        calls[5].method = "audit/resumed"
+        calls[5].line = b'{"lost":3}'
     changes = [audit_pb2.AuditRecord(number=7, time=ago(40), method="disable_version")]
     if gap == "member removed":
         changes += [

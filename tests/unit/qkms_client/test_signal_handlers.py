@@ -78,7 +78,9 @@ def test_a_finalizer_within_a_use_closes_and_reports_the_uses(server, monkeypatc
         return find(*arguments)
 
     monkeypatch.setattr("qkms_client.sync.leasing.REPORT_S", patient(10))
-    kms, owners, find = server.client("finalized"), [Owner()], lease_book.LeaseBook._find
+    kms = server.client("finalized")
+    owners = [Owner()]
+    find = lease_book.LeaseBook._find
     cards = kms.leased_key("cards")
     for _ in range(3):
         cards.encrypt(b"x")

@@ -35,7 +35,8 @@ def kms():
 
 
 def sign_both_ways(kms, key, name, **options):
-    options["hash_algorithm"], digest = name, hashlib.new(name, b"data").digest()
+    options["hash_algorithm"] = name
+    digest = hashlib.new(name, b"data").digest()
     made = kms.batch([batch.sign(key, b"data", **options), batch.sign(key, digest, digested=True, **options)])
     for signature in made:
         assert kms.verify(key, b"data", signature, **options)

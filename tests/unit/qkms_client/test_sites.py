@@ -15,7 +15,8 @@ from scripted_nodes import Refuse, header
 
 pytestmark = pytest.mark.node
 
-ENCRYPT, STATUS = "CryptoService/Encrypt", "ClusterService/GetStatus"
+ENCRYPT = "CryptoService/Encrypt"
+STATUS = "ClusterService/GetStatus"
 
 
 async def test_topology_is_read_modified_and_written(tmp_path, kind):

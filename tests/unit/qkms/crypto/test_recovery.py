@@ -48,7 +48,8 @@ def test_the_recovery_secret_keeps_its_derivation() -> None:
 
 
 def test_an_envelope_with_a_secret_needs_that_and_the_private_key() -> None:
-    sealed, other = encrypt_to(KEY.private.public, b"root", ("a",), KEY.secret), made()[0]
+    sealed = encrypt_to(KEY.private.public, b"root", ("a",), KEY.secret)
+    other = made()[0]
     assert decrypt_with(KEY.private, sealed, ("a",), KEY.secret) == b"root"
     for private, secret in ((KEY.private, b""), (KEY.private, other.secret), (other.private, KEY.secret)):
         with pytest.raises(SealedRejected):

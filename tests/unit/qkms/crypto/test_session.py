@@ -179,7 +179,8 @@ def flip(data: bytes, bit: int) -> bytes:
 
 @given(st.sampled_from(["mlkem", "x25519", "nonce"]), st.booleans(), st.integers(0, 1184 * 8 - 1))
 def test_transcript_depends_on_every_bit_of_offer_and_answer(part: str, of_offer: bool, bit: int) -> None:
-    offer, answer = OFFER, ANSWER
+    offer = OFFER
+    answer = ANSWER
     if part == "nonce":
         offer = replace(offer, nonce=flip(offer.nonce, bit)) if of_offer else offer
         answer = answer if of_offer else replace(answer, nonce=flip(answer.nonce, bit))
@@ -202,7 +203,10 @@ def test_nonces_and_x25519_keys_are_not_interchangeable() -> None:
     st.integers(0, 255),
 )
 def test_every_key_depends_on_every_bit_of_every_secret(part: str, bit: int) -> None:
-    psk, secrets, th, suite = PSK, SECRETS, bytes(32), 1
+    psk = PSK
+    secrets = SECRETS
+    th = bytes(32)
+    suite = 1
     if part == "psk":
         psk = flip(psk, bit)
     elif part == "th":

@@ -45,7 +45,8 @@ def test_lock_file_created_by_root_belongs_to_the_folders_owner(tmp_path):
 
 @as_root
 def test_target_of_a_linked_lock_file_keeps_its_owner(tmp_path):
-    folder, target = tmp_path / "data", tmp_path / "target"
+    folder = tmp_path / "data"
+    target = tmp_path / "target"
     folder.mkdir()
     os.chown(folder, USER, USER)
     target.touch()

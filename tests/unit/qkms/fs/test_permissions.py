@@ -37,7 +37,9 @@ def test_only_the_owner_and_readers_of_roots_files_have_access(
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
 def test_only_new_files_go_to_the_folders_owner(tmp_path):
-    folder, outside, user = tmp_path / "data", tmp_path / "outside", 65532
+    folder = tmp_path / "data"
+    outside = tmp_path / "outside"
+    user = 65532
     for each in (folder, outside):
         each.mkdir()
         for name in ("old", "replaced"):
@@ -58,7 +60,10 @@ def test_only_new_files_go_to_the_folders_owner(tmp_path):
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
 def test_owner_gains_nothing_by_renaming_meanwhile(tmp_path, monkeypatch):
-    folder, moved, outside, user = tmp_path / "data", tmp_path / "moved", tmp_path / "outside", 65532
+    folder = tmp_path / "data"
+    moved = tmp_path / "moved"
+    outside = tmp_path / "outside"
+    user = 65532
     for each in (folder, outside):
         each.mkdir()
         (each / "secret").touch()

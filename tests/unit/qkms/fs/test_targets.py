@@ -39,7 +39,9 @@ def write(request):
 @pytest.mark.parametrize("exists", [True, False])
 def test_links_are_written_through(write, tmp_path, exists):
     (tmp_path / "version").mkdir()
-    first, second, destination = tmp_path / "first", tmp_path / "version/second", tmp_path / "version/file"
+    first = tmp_path / "first"
+    second = tmp_path / "version/second"
+    destination = tmp_path / "version/file"
     first.symlink_to("version/second")
     second.symlink_to("file")
     if exists:

@@ -47,7 +47,8 @@ def no_garbage_collection():
 @pytest.mark.parametrize("request_of", [ask_kme, fetch_telemetry, fetch_issuer_keys])
 async def test_a_request_that_ends_during_the_handshake_closes_its_connection(tmp_path, monkeypatch, request_of):
     monkeypatch.setattr(fetching, "TIMEOUT_S", TIMEOUT_S)
-    files, accepted = DevelopmentPki(tmp_path).issue(Identity("node", "node-1")), asyncio.Queue()
+    files = DevelopmentPki(tmp_path).issue(Identity("node", "node-1"))
+    accepted = asyncio.Queue()
     async with await asyncio.start_server(lambda *ends: accepted.put_nowait(ends), "127.0.0.1", 0) as server:
         request = asyncio.create_task(request_of(f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}", files))
         reader, writer = await accepted.get()

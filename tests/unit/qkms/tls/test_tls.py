@@ -79,7 +79,10 @@ OLD_ROOT = issue(None, "old root", CA, days=(-9, -1))
 NO_DEPTH = issue(ROOT, "no depth", x509.BasicConstraints(ca=True, path_length=0))
 ADDRESS = issue(ROOT, "leaf", x509.SubjectAlternativeName([x509.IPAddress(ip_address("127.0.0.1"))]))
 WEAK = issue(ROOT, "leaf", dns(HOST), key=rsa.generate_private_key(65537, 1024))  # noqa: S505
-BOTH, NEITHER, AS_CLIENT, AS_SERVER = {"server", "client"}, set(), {"client"}, {"server"}
+BOTH = {"server", "client"}
+NEITHER = set()
+AS_CLIENT = {"client"}
+AS_SERVER = {"server"}
 
 
 def below(*extensions, **options):
@@ -152,7 +155,9 @@ class Standard:
         if own:
             (folder / "own.pem").write_bytes(own.pem.content + own.private.content)
             context.load_cert_chain(folder / "own.pem")
-        self.context, self._server, self._host = context, server, host
+        self.context = context
+        self._server = server
+        self._host = host
         self.restart()
 
     def restart(self, session=None):
@@ -299,7 +304,8 @@ def test_data_survives_any_segmentation(step):
 
 
 def test_both_ends_learn_why_a_handshake_failed():
-    client, server = dial(CASES["expired"][0]), serve()
+    client = dial(CASES["expired"][0])
+    server = serve()
     with pytest.raises(tls.TlsError, match="certificate has expired"):
         connect(client, server)
     assert server.peer is None
@@ -330,7 +336,8 @@ def test_unusable_files_are_refused(tmp_path):
 
 
 def test_reloader_keeps_the_previous_files_and_reports_once(tmp_path):
-    ca, problems = tmp_path / "ca.pem", []
+    ca = tmp_path / "ca.pem"
+    problems = []
 
     def replace(content):
         (tmp_path / "new").write_bytes(content)
@@ -349,7 +356,9 @@ def test_reloader_keeps_the_previous_files_and_reports_once(tmp_path):
 
 def test_reloader_retries_after_a_transient_read_error(tmp_path, monkeypatch):
     monkeypatch.setattr("qkms.tls.reload.RETRY_S", 0)
-    ca, new, problems = tmp_path / "ca.pem", tmp_path / "new.pem", []
+    ca = tmp_path / "ca.pem"
+    new = tmp_path / "new.pem"
+    problems = []
     ca.write_bytes(ROOT.pem.content)
     reloader = Reloader([ca], lambda: tls.client_context([ca]), problems.append)
     new.write_bytes(OLD_ROOT.pem.content)

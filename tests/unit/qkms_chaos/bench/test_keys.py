@@ -27,7 +27,8 @@ class _Blocked:
 
 def test_an_encrypt_in_progress_at_the_end_of_a_phase_is_counted() -> None:
     async def run() -> KeysResult:
-        result, prober = KeysResult(1), _Blocked()
+        result = KeysResult(1)
+        prober = _Blocked()
         async with _Phases(cast(AsyncClient, prober), result)("listing"):
             asyncio.get_running_loop().call_later(0.01, prober.answer.set)
         return result

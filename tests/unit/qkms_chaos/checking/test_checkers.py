@@ -11,7 +11,9 @@ from qkms_chaos.checking.history import Op, Outcome, Value
 from qkms_chaos.checking.invariants import check_history
 
 BOUND_S = 2.0
-OK, REFUSED, UNKNOWN = Outcome.OK, Outcome.REFUSED, Outcome.UNKNOWN
+OK = Outcome.OK
+REFUSED = Outcome.REFUSED
+UNKNOWN = Outcome.UNKNOWN
 Values = dict[str, Value]
 Checker = Callable[[Sequence[Op]], list[str]]
 

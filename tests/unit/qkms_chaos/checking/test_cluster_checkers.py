@@ -10,7 +10,9 @@ from qkms_chaos.checking import audit, membership, watches
 from qkms_chaos.checking.history import Op, Outcome, Value
 from qkms_chaos.checking.invariants import check_history
 
-OK, REFUSED, UNKNOWN = Outcome.OK, Outcome.REFUSED, Outcome.UNKNOWN
+OK = Outcome.OK
+REFUSED = Outcome.REFUSED
+UNKNOWN = Outcome.UNKNOWN
 ME = "spiffe://qkms.dev/service/payments"
 Checker = Callable[[Sequence[Op]], list[str]]
 
@@ -66,7 +68,8 @@ def members(node: str, **parts: Value) -> Op:
     return Op(f"end@{node}", "members", "", 99, 99, OK, {}, answer, "", node)
 
 
-VOTES, LEARNS = "VOTER acts VOTER", "LEARNER acts LEARNER"
+VOTES = "VOTER acts VOTER"
+LEARNS = "LEARNER acts LEARNER"
 CHAIN = (
     Chain().add(1, "create_key", request_id="a").add(2, "rotate_key", request_id="b").add(3, "rotate_key", "k2")
 )

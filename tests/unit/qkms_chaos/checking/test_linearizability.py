@@ -15,7 +15,8 @@ from qkms_chaos.checking.key_model import Call, State, Watched, calls, step
 from qkms_chaos.checking.linearizability import Result, check_key
 
 ALL = Watched(frozenset(), every=True)
-READS, CHANGES = ("get", "encrypt", "decrypt"), ("disable", "enable", "stage", "activate", "abort", "destroy")
+READS = ("get", "encrypt", "decrypt")
+CHANGES = ("disable", "enable", "stage", "activate", "abort", "destroy")
 CALLS = ("rotate", "rotate", *READS, *CHANGES)
 
 
@@ -35,7 +36,8 @@ def an_order_exists(chosen: Sequence[tuple[Op, Call]], state: State) -> bool:
 
 def small_history(rng: random.Random) -> list[Op]:
     """Up to seven operations with the ledger's answers, some of which are then falsified."""
-    newest, planned = 1, [Planned("c0", "create", {"request_id": "r0"}, 0.0, 0.5, 1.0)]
+    newest = 1
+    planned = [Planned("c0", "create", {"request_id": "r0"}, 0.0, 0.5, 1.0)]
     for n in range(1, rng.randint(2, 6) + 1):
         call = rng.choice(CALLS)
         start = rng.choice((1, 2, 3, 4, 5, 6))
@@ -129,12 +131,14 @@ def op(
     if replayed is not None:
         answer["replayed"] = replayed
     if call in READS:
-        args, answer = {"level": level, **args}, {"level": level, **answer}
+        args = {"level": level, **args}
+        answer = {"level": level, **answer}
     return Op(f"c{next(_numbers)}", call, KEY, start, end, outcome, args, answer, reason)
 
 
 _numbers = itertools.count()
-UNKNOWN, REFUSED = Outcome.UNKNOWN, Outcome.REFUSED
+UNKNOWN = Outcome.UNKNOWN
+REFUSED = Outcome.REFUSED
 CREATED = op("create", 0, 1, reported=1, request_id="create")
 ROTATED = op("rotate", 2, 3, reported=2, request_id="a", expected=1)
 

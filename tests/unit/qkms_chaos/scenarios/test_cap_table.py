@@ -15,7 +15,8 @@ from qkms_chaos.scenarios.saved import HISTORY, Record, build_record, save
 from qkms_chaos.scenarios.verdict import Verdict
 from qkms_chaos.workload.faulted import FaultedRun
 
-OK, REFUSED = Outcome.OK, Outcome.REFUSED
+OK = Outcome.OK
+REFUSED = Outcome.REFUSED
 
 
 def op(process: str, call: str, start: float, reason: str = "", took: float = 0.01, level: str = "") -> Op:
@@ -74,7 +75,8 @@ def saved(folder: Path, name: str, run: FaultedRun = RUN, **changed: object) -> 
 
 
 def test_saved_runs_become_the_table_of_a_file(tmp_path: Path) -> None:
-    runs, file = tmp_path / "runs", tmp_path / "README.md"
+    runs = tmp_path / "runs"
+    file = tmp_path / "README.md"
     saved(runs, "one")
     saved(runs, "two", replace(RUN, ops=RUN.ops[:4]), seed=2)
     file.write_text(f"before\n{BEGIN}\nan older table\n{END}\nafter\n")
@@ -99,7 +101,8 @@ def test_saved_runs_become_the_table_of_a_file(tmp_path: Path) -> None:
 def test_a_table_that_cannot_be_written_leaves_the_file_unchanged(
     tmp_path: Path, broken: list[str], text: str, said: str
 ) -> None:
-    runs, file = tmp_path / "runs", tmp_path / "README.md"
+    runs = tmp_path / "runs"
+    file = tmp_path / "README.md"
     saved(runs, "one", breaches=broken)
     file.write_text(text)
     done = CliRunner().invoke(cap_table_command, ["--from", str(runs), "--write", str(file)])

@@ -13,7 +13,8 @@ from qkms_chaos.workload.faulted import FaultedRun
 from qkms_chaos.workload.records import ACTIVATED, RootStep
 from qkms_client.types import EpochState, Grade, RootEpoch, RootHop
 
-CUT, REPAIR = kinds.CutFibre("kme-a", "kme-b"), kinds.RepairFibre("kme-a", "kme-b")
+CUT = kinds.CutFibre("kme-a", "kme-b")
+REPAIR = kinds.RepairFibre("kme-a", "kme-b")
 FAULTS = {
     "fibre-cut-ring": (CUT, kinds.AskRoot(), kinds.AwaitRoot(), REPAIR),
     "fibre-cut-chain": (CUT, kinds.AskRoot(), kinds.AwaitRefusal(), REPAIR),

@@ -30,7 +30,8 @@ def _journal(root: SimulatedPath) -> DurableJournal:
 
 @pytest.mark.parametrize("changes", range(1, 40))
 def test_flushed_entries_survive_a_kill_and_then_a_power_loss(world: World, changes: int) -> None:
-    disk, root = world.disks["node-1"], path_on(world.calls, "node-1")
+    disk = world.disks["node-1"]
+    root = path_on(world.calls, "node-1")
     flushed = 1
     disk.changes_left = changes
     try:
@@ -53,7 +54,8 @@ def test_flushed_entries_survive_a_kill_and_then_a_power_loss(world: World, chan
 
 @pytest.mark.parametrize("changes", range(1, 13))
 def test_a_loaded_snapshot_survives_a_power_loss(world: World, changes: int) -> None:
-    disk, root = world.disks["node-1"], path_on(world.calls, "node-1")
+    disk = world.disks["node-1"]
+    root = path_on(world.calls, "node-1")
     meta = Meta(cluster_id="cluster", index=7, term=1, time_ms=0)
     disk.changes_left = changes
     try:

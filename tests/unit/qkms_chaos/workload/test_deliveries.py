@@ -5,7 +5,8 @@ import pytest
 from qkms_chaos.checking.history import Outcome
 from qkms_chaos.workload.deliveries import Attempt, breaches
 
-K1, K2 = {"k1": b"one"}, {"k2": b"two"}
+K1 = {"k1": b"one"}
+K2 = {"k2": b"two"}
 DRAWN = Attempt("a", "draw", "node-1", (), 200, "", K1)
 GIVEN = Attempt("b", "collect", "node-2", ("k1",), 200, "", K1)
 NOT_THERE = Attempt("b", "collect", "node-3", ("k1",), 400, "not found", {})

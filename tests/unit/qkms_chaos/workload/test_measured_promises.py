@@ -6,7 +6,9 @@ from qkms_chaos.checking.history import Op, Outcome
 from qkms_chaos.workload.revocation import KEY, RevocationRun
 from qkms_chaos.workload.rotation import DESTROYED, KEYS, RotationRun
 
-OK, REFUSED, UNKNOWN = Outcome.OK, Outcome.REFUSED, Outcome.UNKNOWN
+OK = Outcome.OK
+REFUSED = Outcome.REFUSED
+UNKNOWN = Outcome.UNKNOWN
 ROTATING = KEYS[0]
 
 

@@ -77,14 +77,18 @@ def db(kms, engine, monkeypatch):
 @pytest.mark.parametrize("change", ["key", "table", "schema", "both"])
 def test_values_are_counted_and_moved_after_a_change(db, kms, engine, change):
     db.fill(db.define(unique=True))
-    new, former = {}, {}
+    new = {}
+    former = {}
     if change in ("key", "both"):
-        new["key"], former["from_key"] = create_key(kms), db.key
+        new["key"] = create_key(kms)
+        former["from_key"] = db.key
     if change in ("table", "both"):
         db.run("ALTER TABLE users RENAME TO people")
-        new["name"], former["from_name"] = "people", "users.email"
+        new["name"] = "people"
+        former["from_name"] = "users.email"
     if change == "schema":
-        new["schema"], former["from_name"] = sa.inspect(engine).default_schema_name, "users.email"
+        new["schema"] = sa.inspect(engine).default_schema_name
+        former["from_name"] = "users.email"
     table = db.define(**new)
     db.run(table.insert().values(email="new@example.com"))
     with pytest.raises(e.CiphertextRejected) as caught:
@@ -130,7 +134,8 @@ def test_former_version_that_is_disabled_is_named(db, kms, engine):
 
 
 def test_plaintext_is_encrypted_only_on_request(db, engine, caplog):
-    plain, table = db.fill(db.define(kind=sa.Text())), db.define()
+    plain = db.fill(db.define(kind=sa.Text()))
+    table = db.define()
     if engine.name == "postgresql":
         with pytest.raises(ValueError, match="TYPE bytea USING"):
             reencrypt(engine, table.c.email, from_plaintext=True)
@@ -165,7 +170,9 @@ def test_what_may_not_be_plaintext_is_left_alone(db, kms, engine):
 def test_move_resumes_and_keeps_concurrent_writes(db, engine, monkeypatch):
     db.fill(db.define(kind=sa.Text(collation="NOCASE" if engine.name == "sqlite" else None)))
     db.make_binary()
-    table, encrypt_all, pages = db.define(), cells.Cells.encrypt_all, []
+    table = db.define()
+    encrypt_all = cells.Cells.encrypt_all
+    pages = []
 
     def encrypt_during_writes(self, values):
         pages.append(values)

@@ -286,7 +286,8 @@ def test_keys_carry_through_nested_queries(compare):
 
 def test_parameters_tell_branches_apart_only_while_they_differ(compare):
     def unite(m, first, second):
-        user, old = m.User.__table__.c, m.archive.c
+        user = m.User.__table__.c
+        old = m.archive.c
         return sa.union(
             sa.select(sa.literal(first), user.id, user.email), sa.select(sa.literal(second), old.id, old.email)
         )
@@ -554,7 +555,8 @@ def test_constructs_of_postgresql(compare):
 def test_array_can_be_stored_but_not_searched(create_engine, secret):
     pair = []
     for kind in (sa.Text(), secret("t.emails")):
-        engine, column = create_engine(), sa.Column("emails", postgresql.ARRAY(kind))
+        engine = create_engine()
+        column = sa.Column("emails", postgresql.ARRAY(kind))
         table = sa.Table("t", sa.MetaData(), sa.Column("id", sa.Integer, primary_key=True), column)
         with engine.begin() as connection:
             table.create(connection)

@@ -36,7 +36,9 @@ from unique_keys import create_key
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
-ADA, BOB, EVE = "ada@example.com", "bob@example.com", "ève@example.com"
+ADA = "ada@example.com"
+BOB = "bob@example.com"
+EVE = "ève@example.com"
 
 
 @pytest.fixture
@@ -133,7 +135,8 @@ def test_comparisons_match_exactly(db):
     assert db.find(email.is_not(None)) == [1, 2, 4, 5]
     assert db.run(sa.select(db.User.id).filter_by(email=BOB)) == [(2,)]
     assert db.run(sa.select(sa.func.count(email))) == [(4,)]
-    alias, inner = orm.aliased(db.User), sa.select(db.User).subquery()
+    alias = orm.aliased(db.User)
+    inner = sa.select(db.User).subquery()
     assert db.run(sa.select(alias.id).where(alias.email == BOB)) == [(2,)]
     assert db.run(sa.select(inner.c.email).where(inner.c.email == BOB)) == [(BOB,)]
     assert db.run(sa.select(sa.select(email).where(email == BOB).exists())) == [(True,)]
@@ -148,7 +151,8 @@ def test_rows_are_grouped_and_deduplicated_by_their_primary_key(db):
 
     db.run(sa.schema.CreateTable(Admin.__table__))
     db.run(sa.insert(Admin), [{"id": 1, "email": ADA}, {"id": 2, "email": BOB}])
-    alias, both = orm.aliased(user), sa.select(user.id, user.email)
+    alias = orm.aliased(user)
+    both = sa.select(user.id, user.email)
     for statement in (
         sa.select(user).distinct(),
         sa.select(alias).distinct(),
@@ -196,7 +200,8 @@ def test_search_uses_the_index_of_the_database(db, engine):
 
 
 def test_every_kind_of_write_keeps_the_index(db, engine):
-    user, table = db.User, db.User.__table__
+    user = db.User
+    table = db.User.__table__
     insert = (sqlite if engine.name == "sqlite" else postgresql).insert(table)
     db.run(insert.values([{"id": 1, "email": "a"}, {"id": 2, "email": "b"}]))
     upsert = insert.values(id=1, email="f")
@@ -249,8 +254,11 @@ def test_search_fails_rather_than_miss_rows(db, kms, server, skipped_pauses, mon
 
 def test_statements_that_would_go_wrong_are_refused(db, engine):
     db.add(ADA)
-    user, email, value = db.User, db.User.email, ADA
-    ids, upsert = sa.select(user.id), (sqlite if engine.name == "sqlite" else postgresql).insert(user).values(id=1)
+    user = db.User
+    email = db.User.email
+    value = ADA
+    ids = sa.select(user.id)
+    upsert = (sqlite if engine.name == "sqlite" else postgresql).insert(user).values(id=1)
     statements = [
         lambda: ids.where(email.like("a%")),
         lambda: ids.where(email > "a"),
@@ -349,7 +357,8 @@ def test_shared_subqueries_are_checked_once(monkeypatch):
     for _ in range(10):
         shared = query.cte()
         query = sa.select(shared).where(shared.c.a.in_(sa.select(shared)))
-    visits, get_children = [], sa.CTE.get_children
+    visits = []
+    get_children = sa.CTE.get_children
     monkeypatch.setattr(sa.CTE, "get_children", lambda cte, **options: visits.append(cte) or get_children(cte))
     with sa.create_engine("sqlite://", poolclass=sa.NullPool).connect() as connection:
         assert connection.scalar(query) == 1
@@ -459,7 +468,8 @@ def test_mixins_and_annotations_bind_each_column_separately(db, kms, engine):
 
 def test_logs_and_errors_show_no_plaintext(db, kms, engine, caplog):
     caplog.set_level(logging.INFO, "sqlalchemy.engine")
-    secret, texts = "hunter" + "2", []
+    secret = "hunter" + "2"
+    texts = []
 
     def fail(kind, statement, parameters=None):
         with pytest.raises(kind) as caught:

@@ -107,7 +107,8 @@ def test_signer_resumes_when_an_unusable_version_is_replaced(kms, call, error):
 
 def test_sudden_rotations_under_load_fail_no_token(kms):
     name = create_key(kms, "ECDSA_P256_SHA256")
-    signer, done = JwtSigner(kms, name), threading.Event()
+    signer = JwtSigner(kms, name)
+    done = threading.Event()
 
     def issue():
         tokens = []

@@ -97,7 +97,8 @@ def test_openssl_accepts_certificates_requests_and_crls(kms, tmp_path, algorithm
 
 @pytest.mark.parametrize("algorithm", ["ECDSA_P256_SHA256", "RSA_2048", "ED25519"])
 def test_openssl_accepts_ocsp_responses(keys, tmp_path, algorithm):
-    key, digest = keys[algorithm], None if algorithm == "ED25519" else SHA256()
+    key = keys[algorithm]
+    digest = None if algorithm == "ED25519" else SHA256()
     ca = build_ca(key, digest)
     leaf = start_leaf().issuer_name(CA).sign(key, digest)
     builder = ocsp.OCSPResponseBuilder().responder_id(ocsp.OCSPResponderEncoding.HASH, ca)
@@ -159,7 +160,8 @@ def test_superseded_version_does_not_sign_without_the_setting(kms):
 
 
 def test_signature_by_other_material_is_never_returned(kms, monkeypatch):
-    key, other = load_private_key(kms, create_key(kms, "ED25519")), create_key(kms, "ED25519")
+    key = load_private_key(kms, create_key(kms, "ED25519"))
+    other = create_key(kms, "ED25519")
     sign = kms.sign
     monkeypatch.setattr(kms, "sign", lambda name, *rest, **options: sign(other, *rest, **options))
     with pytest.raises(e.VersionConflict, match="load it again"):
@@ -186,7 +188,8 @@ def test_what_the_key_cannot_do_is_refused(keys, algorithm, arguments, text):
 
 
 def test_prehashed_digest_and_empty_salt(keys):
-    key, padding = keys["RSA_2048"], PSS(MGF1(SHA256()), 0)
+    key = keys["RSA_2048"]
+    padding = PSS(MGF1(SHA256()), 0)
     signature = key.sign(sha256(b"message").digest(), padding, Prehashed(SHA256()))
     key.public_key().verify(signature, b"message", padding, SHA256())
     with pytest.raises(ValueError, match="the digest is 7 bytes"):
@@ -194,7 +197,8 @@ def test_prehashed_digest_and_empty_salt(keys):
 
 
 def test_rsa_decrypts_with_its_version_after_a_rotation(kms):
-    name, padding = create_key(kms, "RSA_2048"), OAEP(MGF1(SHA256()), SHA256(), None)
+    name = create_key(kms, "RSA_2048")
+    padding = OAEP(MGF1(SHA256()), SHA256(), None)
     key = load_private_key(kms, name)
     ciphertext = key.public_key().encrypt(b"secret", padding)
     kms.rotate_key(name)

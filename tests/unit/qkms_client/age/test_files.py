@@ -22,7 +22,8 @@ SIZES = [0, 1, CHUNK - 1, CHUNK, CHUNK + 1, 3 * CHUNK]
 
 @pytest.mark.parametrize("size", SIZES)
 def test_files_of_any_size_come_back(kms: Client, size: int) -> None:
-    plain, parts = os.urandom(size), []
+    plain = os.urandom(size)
+    parts = []
     content = sealed(kms, plain, done=parts.append)
     assert sum(parts) == size
     assert opened(kms, content) == plain
@@ -63,7 +64,8 @@ def test_a_context_is_needed_again(kms: Client) -> None:
 @pytest.mark.skipif(shutil.which("age") is None, reason="needs age: make test-tools")
 def test_age_and_the_sdk_decrypt_each_others_files(kms, age, profile, tmp_path, monkeypatch):
     plain = os.urandom(CHUNK + 7)
-    ours, theirs = tmp_path / "ours.age", tmp_path / "theirs.age"
+    ours = tmp_path / "ours.age"
+    theirs = tmp_path / "theirs.age"
     ours.write_bytes(sealed(kms, plain))
     done = age("-d", "-j", "qkms", str(ours))
     assert (done.stdout, done.returncode) == (plain, 0), done.stderr

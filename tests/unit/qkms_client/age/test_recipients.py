@@ -59,7 +59,8 @@ def test_the_error_lists_every_key(kms, useless):
 
 
 def test_only_the_first_64_keys_are_tried(kms, useless):
-    missing, good = useless["KEY_NOT_FOUND"], wrap(kms, "backups")
+    missing = useless["KEY_NOT_FOUND"]
+    good = wrap(kms, "backups")
     assert opened(kms, build_file(*[missing] * 63, good)) == b"plain"
     with pytest.raises(e.KeyNotFound, match="1 more were not tried"):
         opened(kms, build_file(*[missing] * 64, good))
@@ -81,7 +82,8 @@ def test_a_rate_limited_key_leaves_time_for_others_and_is_retryable(server):
 
 
 def test_attempts_share_one_deadline(monkeypatch):
-    now, turns = 0.0, []
+    now = 0.0
+    turns = []
     monkeypatch.setattr(recipients, "monotonic", lambda: now)
     attempts = Attempts([Recipient(index, key, b"") for index, key in enumerate(("slow", "denied"))], 10)
     for each, seconds in attempts:

@@ -47,7 +47,8 @@ def read_folder(folder):
 
 @pytest.mark.parametrize("armor", [False, True])
 def test_a_rewrapped_file_outlives_its_old_version(kms, key, tmp_path, armor):
-    path, before = tmp_path / ("n" * 255), sealed(kms, PLAIN, key, armor=armor)
+    path = tmp_path / ("n" * 255)
+    before = sealed(kms, PLAIN, key, armor=armor)
     path.write_bytes(before)
     kms.rotate_key(key)
     assert kms.rewrap_file(key, path) == RewrappedFile(f"keys/{key}", 2, 1, True)
@@ -113,7 +114,8 @@ def test_a_file_of_another_cluster_is_not_current_by_its_version_number(kms, abr
 
 
 def test_files_are_counted_and_rewrapped_after_a_restore(tmp_path):
-    kept, lost = tmp_path / "kept.age", tmp_path / "lost.age"
+    kept = tmp_path / "kept.age"
+    lost = tmp_path / "lost.age"
     with LosableServer() as server:
         with server.client("operator") as kms:
             kms.seal_file(kms.create_key("backups"), io.BytesIO(PLAIN), kept)
@@ -145,7 +147,8 @@ def test_a_file_moves_only_to_a_key_that_opens_it(kms, key, old):
 
 
 def test_the_context_is_needed_and_kept(kms, key, tmp_path):
-    path, context = tmp_path / "dump.age", {"tenant": "acme"}
+    path = tmp_path / "dump.age"
+    context = {"tenant": "acme"}
     path.write_bytes(sealed(kms, PLAIN, key, context=context))
     kms.rotate_key(key)
     with pytest.raises(e.CiphertextRejected):
@@ -206,7 +209,8 @@ def test_extended_attributes_stay_and_the_folder_grants_no_new_access(kms, key, 
 
 
 def test_content_is_synced_before_the_rename_and_the_folder_after(kms, key, old, tmp_path, monkeypatch):
-    synced, sync = [], os.fsync
+    synced = []
+    sync = os.fsync
 
     def record(descriptor):
         synced.append((os.fstat(descriptor).st_ino, versions(kms, old)))

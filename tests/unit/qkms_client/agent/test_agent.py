@@ -228,7 +228,8 @@ def test_two_agents_that_overwrite_each_other_give_up(monkeypatch: pytest.Monkey
         target := Memory(), Reporter("t", lambda _, **fields: told.append(fields.get("problem", "")))
     )
     maintained.install(AgreedKey("t/1", bytes(32), "PQC"), Turn(1), begins=True)
-    target.keeps_losing, target.lost = True, "the interface had another key"
+    target.keeps_losing = True
+    target.lost = "the interface had another key"
     for _ in range(9):
         maintained.check()
     assert len(target.keys) == 1 + installer.MAX_RESTORES
@@ -280,7 +281,8 @@ def test_ends_that_disagree_about_who_begins_still_succeed(end: Callable[..., En
 
 
 def test_the_file_has_the_key_and_a_copy_of_the_previous_one(tmp_path: Path) -> None:
-    path, log = tmp_path / "tunnel.key", tmp_path / "log"
+    path = tmp_path / "tunnel.key"
+    log = tmp_path / "log"
     note = "import os,sys; open(sys.argv[1],'a').write(os.environ['QKMS_KEY_ID']+'\\n')"
     target = FileTarget(path, "base64", (sys.executable, "-c", note, str(log)))
     first, second = (AgreedKey(f"t/{n}", bytes((n,)) * 32, "PQC") for n in (1, 2))

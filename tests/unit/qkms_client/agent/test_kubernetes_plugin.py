@@ -145,7 +145,8 @@ def outage(server, kms):
 
 
 def test_an_outage_is_bridged_for_a_limited_time(server, kms):
-    clock, events = ShiftedClock(), []
+    clock = ShiftedClock()
+    events = []
     keys = start(kms, clock, report=lambda event, **_: events.append(event))
     stored = sealed(keys)
     with outage(server, kms):
@@ -345,7 +346,9 @@ def test_decrypt_obeys_the_deadline_during_an_outage(kms, tmp_path):
 @pytest.mark.slow
 def test_calls_that_wait_for_the_cluster_block_neither_status_nor_loaded_keys(server, kms, tmp_path, monkeypatch):
     request = encrypt_under_an_unloaded_version(kms, tmp_path)
-    decrypt, entered, released = kms.decrypt, threading.Semaphore(0), threading.Event()
+    decrypt = kms.decrypt
+    entered = threading.Semaphore(0)
+    released = threading.Event()
 
     def hang(*arguments, correlation_id, **options):
         if correlation_id == "waits":
@@ -429,7 +432,9 @@ def test_data_stays_readable_under_either_spelling_of_the_key(kms, tmp_path, pre
 
 
 def test_uids_are_logged_and_audited(server, kms, tmp_path):
-    events, own = [], server.client("audited")  # the other tests' refusals would have this one only counted
+    # the other tests' refusals would have this one only counted
+    events = []
+    own = server.client("audited")
     own.name = kms.name
     with own, served(own, tmp_path / "kms.sock", events) as stub:
         made = stub.Encrypt(pb.EncryptRequest(plaintext=b"seed", uid="uid-1"))
@@ -473,7 +478,8 @@ def test_a_live_socket_is_not_taken_but_a_dead_one_is(kms, tmp_path):
 
 def test_a_plugin_that_lost_its_socket_ends_and_keeps_that_of_its_successor(kms, tmp_path, monkeypatch):
     monkeypatch.setattr(plugin, "CHECK_S", 0.02)
-    path, other = tmp_path / "kms.sock", tmp_path / "other.sock"
+    path = tmp_path / "kms.sock"
+    other = tmp_path / "other.sock"
     with ThreadPoolExecutor() as pool, socket.socket(socket.AF_UNIX) as successor:
         serving = pool.submit(serve, WrappingKeys(kms, kms.name, HOUR_S), path, threading.Event(), print)
         while not serving.done() and not path.exists():

@@ -107,7 +107,8 @@ async def test_base64_applies_to_the_ciphertext(qkms: Line) -> None:
 
 @pytest.mark.usefixtures("sealing")
 async def test_new_files_are_private_and_never_overwrite(qkms: Line, tmp_path: Path) -> None:
-    source, target = tmp_path / "in", tmp_path / "out"
+    source = tmp_path / "in"
+    target = tmp_path / "out"
     source.write_bytes(EVERY_BYTE)
     arguments = ("encrypt", "payments", "--in", str(source), "--out", str(target))
     assert (await qkms(*arguments)).exit_code == failure.DONE
@@ -221,7 +222,8 @@ async def test_a_watch_prints_events_and_resumes(qkms: Line, cluster: ScriptedCl
     for node in cluster.nodes.values():
         node.on_stream("KeyService/WatchKeys", key_pb2.WatchKeysRequest, told)
     arguments = ("keys", "watch", "payments", "--json", "--count", "1", "--token-file", str(tmp_path / "token"))
-    first, second = await qkms(*arguments), await qkms(*arguments)
+    first = await qkms(*arguments)
+    second = await qkms(*arguments)
     assert [json.loads(r.stdout)["revision"] for r in (first, second)] == [5, 6]
     sent = cluster.nodes["node-1"].requests("KeyService/WatchKeys")
     assert [r.resume_token for r in sent if isinstance(r, key_pb2.WatchKeysRequest)] == ["", "token-0"]

@@ -94,7 +94,8 @@ def lost(
     method: str = "", interrupt: type[BaseException] | None = None, times: int = sys.maxsize
 ) -> Iterator[None]:
     """Loses the answers to one mutation, or to all of them, after the node has applied it."""
-    send, left = Runner._send, iter(range(times))
+    send = Runner._send
+    left = iter(range(times))
 
     def deaf(self: Runner, step: Send) -> Event:
         event = send(self, step)

@@ -204,7 +204,8 @@ def test_ambiguous_secret_is_imported_with_warning(qkms):
 
 
 def test_private_key_does_not_become_hmac_key(server, qkms):
-    key, pem = create_key(qkms, "HMAC_SHA256"), private_key("p384")
+    key = create_key(qkms, "HMAC_SHA256")
+    pem = private_key("p384")
     for content in (pem, pem.decode().encode("utf-16"), expected(pem)):
         assert "an asymmetric key" in qkms("keys", "import", key, data=content, code=USAGE).stderr
     with Client(server.profile("operator")) as client, pytest.raises(PrivateKeyInvalid, match="HMAC_SHA256"):
@@ -212,7 +213,8 @@ def test_private_key_does_not_become_hmac_key(server, qkms):
 
 
 def test_secret_data_takes_a_key_file_only_as_it_is(qkms):
-    key, pem = create_key(qkms, "SECRET_DATA"), private_key("p384")
+    key = create_key(qkms, "SECRET_DATA")
+    pem = private_key("p384")
     assert "--format raw" in qkms("keys", "import", key, data=pem, code=USAGE).stderr
     qkms("keys", "import", key, "--format", "raw", data=pem)
     qkms(
@@ -239,16 +241,16 @@ def test_private_jwk_is_decoded(kind):
     key = load_pem_private_key(private_key(kind), None)
     public = key.public_key()
     if kind == "rsa":
-        jwk, own = {"kty": "RSA"}, key.private_numbers()
+        jwk = {"kty": "RSA"}
+        own = key.private_numbers()
         members = {"n": own.public_numbers.n, "e": 65537, "d": own.d, "p": own.p, "q": own.q}
     elif kind == "p384":
-        jwk, own = {"kty": "EC", "crv": "P-384"}, key.private_numbers()
+        jwk = {"kty": "EC", "crv": "P-384"}
+        own = key.private_numbers()
         members = {"x": own.public_numbers.x, "y": own.public_numbers.y, "d": own.private_value}
     else:
-        jwk, members = (
-            {"kty": "OKP", "crv": "Ed25519"},
-            {"x": public.public_bytes_raw(), "d": key.private_bytes_raw()},
-        )
+        jwk = {"kty": "OKP", "crv": "Ed25519"}
+        members = {"x": public.public_bytes_raw(), "d": key.private_bytes_raw()}
     jwk |= {name: encode_url(value) for name, value in members.items()}
     assert decode_material(json.dumps(jwk).encode(), None, bytes).data == expected(private_key(kind))
     with pytest.raises(InvalidInput, match="damaged"):

@@ -28,7 +28,8 @@ ISSUER = (
     "issuer create N --url https://localhost:1 --audience qkms --claim owner=4711 --claim 'ref=v*' "
     "--principal spiffe://qkms.dev/service/N/{sub} --ttl 15m"
 )
-STATIC, PINNED = f"{ISSUER} --jwks old.json", f"{ISSUER} --ca ca.pem"
+STATIC = f"{ISSUER} --jwks old.json"
+PINNED = f"{ISSUER} --ca ca.pem"
 ALLOW = "--allow 'crypto.*' --key 'pay.*'"
 STRICT = f"policy create N {ALLOW} --deny crypto.decrypt"
 ROLE = f"{STRICT}; policy create N-2 {ALLOW}; role create N --policy N --policy N-2 --principal a --principal b"
@@ -109,7 +110,8 @@ def read_etag(qkms, update):
 @pytest.mark.parametrize(("before", "update", "warning"), WIDENING, ids=[each[1] for each in WIDENING])
 def test_a_widening_update_asks_on_a_terminal_and_warns_in_a_script(qkms, name, before, update, warning):
     qkms(before)
-    etag, warning = read_etag(qkms, update), warning.replace("N", name)
+    etag = read_etag(qkms, update)
+    warning = warning.replace("N", name)
     declined = qkms(update, answer="n\n", code=2)
     assert warning in declined.stderr
     assert read_etag(qkms, update) == etag

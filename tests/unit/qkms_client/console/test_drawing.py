@@ -117,7 +117,8 @@ def test_the_worse_end_of_a_link_counts_and_a_cut_link_outlasts_its_nodes():
     assert read_line() == ("var(--qk-bad)", "state unknown, last down")
     del view.link_errors["a"]
     assert read_line() == ("var(--qk-good)", "QBER")
-    view.reports, view.link_errors = {"a": [link("a", "b")]}, {"a": QkmsError("no response")}
+    view.reports = {"a": [link("a", "b")]}
+    view.link_errors = {"a": QkmsError("no response")}
     assert read_line() == ("var(--qk-off)", "state unknown, last usable")
 
 

@@ -20,15 +20,18 @@ PRIVATE = ec.generate_private_key(ec.SECP256R1()).private_bytes(Encoding.DER, Pr
 @pytest.fixture(scope="module")
 def kek(tmp_path_factory):
     """A key pair of a cloud: the files of the private and of the public key."""
-    folder, key = tmp_path_factory.mktemp("kek"), rsa.generate_private_key(65537, 2048)
-    private, public = folder / "private.pem", folder / "public.pem"
+    folder = tmp_path_factory.mktemp("kek")
+    key = rsa.generate_private_key(65537, 2048)
+    private = folder / "private.pem"
+    public = folder / "public.pem"
     private.write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
     public.write_bytes(key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo))
     return private, public
 
 
 def unwrapped(kek, wrapped, digest):
-    private, size = kek[0], 256
+    private = kek[0]
+    size = 256
     options = []
     for name, value in (("padding_mode", "oaep"), ("oaep_md", digest), ("mgf1_md", digest)):
         options += ["-pkeyopt", f"rsa_{name}:{value}"]
@@ -63,7 +66,8 @@ def test_what_cannot_work_is_refused(kek):
 
 
 def test_direct_wrapping_is_offered_only_for_material_that_fits(kek):
-    public, both = kek[1].read_bytes(), (Method.RSA_OAEP_SHA256_AES_KWP, Method.RSA_OAEP_SHA256)
+    public = kek[1].read_bytes()
+    both = (Method.RSA_OAEP_SHA256_AES_KWP, Method.RSA_OAEP_SHA256)
     assert list_methods(Cloud.GCP, public, bytes(190)) == both
     assert unwrapped(kek, wrap_for(Cloud.GCP, public, bytes(190), method=both[1]), "sha256") == bytes(190)
     assert list_methods(Cloud.GCP, public, bytes(191)) == both[:1]

@@ -88,7 +88,9 @@ def check(jwk: dict[str, str], signature: bytes) -> None:
             Ed25519PublicKey.from_public_bytes(data(jwk, "x")).verify(signature, MESSAGE)
         case "EC":
             curve, digest = CURVES[jwk["crv"]]
-            x, y, half = data(jwk, "x"), data(jwk, "y"), len(signature) // 2
+            x = data(jwk, "x")
+            y = data(jwk, "y")
+            half = len(signature) // 2
             assert len(x) == len(y) == half == (curve.key_size + 7) // 8
             public = ec.EllipticCurvePublicKey.from_encoded_point(curve, b"\4" + x + y)
             r, s = (int.from_bytes(part, "big") for part in (signature[:half], signature[half:]))

@@ -29,7 +29,9 @@ def test_both_ends_get_the_same_keys_despite_lost_responses(lost_answers: int) -
 
 
 def test_the_responder_may_start_first_and_the_id_is_announced_once_joinable() -> None:
-    relay, told, identifier = Relay(), [], uuid4()
+    relay = Relay()
+    told = []
+    identifier = uuid4()
     responder = joining(PendingSession(identifier))
     for _ in range(20):
         responder.turn(relay)
@@ -44,7 +46,8 @@ def swapped_offer(session: pb.Session, caller: str) -> None:
     """A man in the middle offers the responder his own key."""
     if caller == LEDGER:
         mine = HybridPrivateKey.generate().public
-        session.offer.mlkem_public_key, session.offer.x25519_public_key = mine.mlkem, mine.x25519
+        session.offer.mlkem_public_key = mine.mlkem
+        session.offer.x25519_public_key = mine.x25519
 
 
 def other_answer(session: pb.Session, caller: str) -> None:
@@ -136,7 +139,8 @@ def test_a_different_session_than_requested_is_rejected(field: str, value: Any, 
 
 
 def test_a_responder_that_expects_another_initiator_does_not_answer() -> None:
-    relay, identifier = Relay(), uuid4()
+    relay = Relay()
+    identifier = uuid4()
     play(
         relay,
         opening(PendingSession(identifier), timeout=2.0),
@@ -160,7 +164,8 @@ def test_a_lower_grade_than_required_is_rejected_by_either_end() -> None:
 
 
 def test_an_end_without_a_peer_times_out_and_can_resume_with_its_pending_session() -> None:
-    relay, pending = Relay(), PendingSession()
+    relay = Relay()
+    pending = PendingSession()
     (alone,) = play(relay, opening(pending, timeout=3.0))
     assert type(alone.error) is e.SessionNotEstablished
     assert "has not joined" in str(alone.error)
@@ -172,7 +177,8 @@ def test_an_end_without_a_peer_times_out_and_can_resume_with_its_pending_session
 
 
 def test_a_fresh_offer_for_a_session_that_exists_is_refused() -> None:
-    relay, identifier = Relay(), uuid4()
+    relay = Relay()
+    identifier = uuid4()
     play(relay, opening(PendingSession(identifier), timeout=1.0))
     (again,) = play(relay, opening(PendingSession(identifier), timeout=1.0))
     assert type(again.error) is e.SessionExists
@@ -188,8 +194,10 @@ def test_a_closed_session_ends_the_wait() -> None:
 
 
 def test_a_session_confirmed_and_closed_between_two_polls_is_established() -> None:
-    relay, identifier = Relay(), uuid4()
-    initiator, responder = opening(PendingSession(identifier)), joining(PendingSession(identifier))
+    relay = Relay()
+    identifier = uuid4()
+    initiator = opening(PendingSession(identifier))
+    responder = joining(PendingSession(identifier))
     while not initiator.over:
         initiator.turn(relay)
         if relay.session is None or not relay.session.responder_tag:
@@ -204,7 +212,8 @@ def test_a_session_confirmed_and_closed_between_two_polls_is_established() -> No
 
 @pytest.mark.parametrize("cut_off", [PAYMENTS, LEDGER])
 def test_an_interrupted_end_can_retry_its_call_after_the_peer_has_closed(cut_off: str) -> None:
-    relay, identifier = Relay(), uuid4()
+    relay = Relay()
+    identifier = uuid4()
     ends = {PAYMENTS: opening, LEDGER: joining}
     pending = {name: PendingSession(identifier) for name in ends}
     running = {name: make(pending[name]) for name, make in ends.items()}
@@ -226,8 +235,10 @@ def test_an_interrupted_end_can_retry_its_call_after_the_peer_has_closed(cut_off
 
 
 def test_a_session_closed_before_both_confirmed_is_not_established() -> None:
-    relay, identifier = Relay(), uuid4()
-    initiator, responder = opening(PendingSession(identifier)), joining(PendingSession(identifier))
+    relay = Relay()
+    identifier = uuid4()
+    initiator = opening(PendingSession(identifier))
+    responder = joining(PendingSession(identifier))
     while not relay.session or not relay.session.responder_tag:
         initiator.turn(relay)
         responder.turn(relay)

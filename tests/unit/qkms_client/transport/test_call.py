@@ -95,7 +95,8 @@ def test_a_large_batch_waits_only_once_for_a_node_that_hangs() -> None:
         assert isinstance(step.request, crypto_pb2.BatchRequest)
         return crypto_pb2.BatchResponse(answers=[one] * len(step.request.calls))
 
-    rules, item = replace(stage.rules, pace=None), batch.encrypt("payments", b"x")
+    rules = replace(stage.rules, pace=None)
+    item = batch.encrypt("payments", b"x")
     found = stage.play(run([item.flow(rules, None) for _ in range(3 * MAX_BATCH_CALLS)]), reply)
     assert isinstance(found, list)
     assert {type(each) for each in found} == {Encrypted}

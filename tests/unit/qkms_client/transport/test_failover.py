@@ -14,8 +14,11 @@ from qkms_client import STALE_OK, AsyncClient, Client, Grade
 from qkms_client import errors as e
 from scripted_nodes import Drop, Refuse, ScriptedCluster, header
 
-CREATE, GET, ROTATE = "KeyService/CreateKey", "KeyService/GetKey", "KeyService/RotateKey"
-LIST, ENCRYPT = "KeyService/ListKeys", "CryptoService/Encrypt"
+CREATE = "KeyService/CreateKey"
+GET = "KeyService/GetKey"
+ROTATE = "KeyService/RotateKey"
+LIST = "KeyService/ListKeys"
+ENCRYPT = "CryptoService/Encrypt"
 
 
 def created(request: Message, revision: int = 7, leader: str = "", replayed: bool = False) -> Message:
@@ -72,7 +75,8 @@ async def test_a_lost_response_is_requested_again_with_the_same_request_id(
 
 
 async def test_the_callers_request_id_is_used(cluster: ScriptedCluster, sdk: Sdk) -> None:
-    ledger, request_id = Ledger(lost_answers=0), uuid4()
+    ledger = Ledger(lost_answers=0)
+    request_id = uuid4()
     cluster.on_all(CREATE, key_pb2.CreateKeyRequest, ledger.create)
     first = await sdk("create_key", "payments", request_id=request_id)
     again = await sdk("create_key", "payments", request_id=str(request_id).upper())

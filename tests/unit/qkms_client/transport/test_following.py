@@ -29,14 +29,19 @@ from scripted_nodes import header
 
 pytestmark = pytest.mark.slow
 
-LIST, GET, CREATE = "ClusterService/ListEndpoints", "KeyService/GetKey", "KeyService/CreateKey"
+LIST = "ClusterService/ListEndpoints"
+GET = "KeyService/GetKey"
+CREATE = "KeyService/CreateKey"
 
 
 class Advertised:
     """What the scripted nodes say. `histories`, `cluster_ids`: by node, where they differ from the default."""
 
     def __init__(self, cluster):
-        self.addresses, self.revision, self.histories, self.cluster_ids = dict(cluster.endpoints), 5, {}, {}
+        self.addresses = dict(cluster.endpoints)
+        self.revision = 5
+        self.histories = {}
+        self.cluster_ids = {}
         for name, node in cluster.nodes.items():
             node.on(LIST, cluster_pb2.ListEndpointsRequest, lambda *_, name=name: self.list_endpoints(name))
             node.on(GET, key_pb2.GetKeyRequest, lambda *_, n=name: key_pb2.GetKeyResponse(**self.describe(n)))
@@ -47,7 +52,8 @@ class Advertised:
     def make_header(self, name):
         history = self.histories.get(name, 0)
         made = header(history + self.revision, node=name, leader="node-1", term=1 if history else 9)
-        made.history, made.endpoints_hash = history, hash_endpoints(self.addresses)
+        made.history = history
+        made.endpoints_hash = hash_endpoints(self.addresses)
         return made
 
     def describe(self, name):
@@ -129,7 +135,8 @@ async def test_only_the_advertised_node_gets_calls(cluster, advertised, open_sdk
         case "another CA":
             await cluster.serve("node-2", DevelopmentPki(tmp_path / "other").issue(Identity("node", "node-2")))
         case "another cluster":
-            advertised.cluster_ids["node-2"], advertised.histories["node-2"] = "other", 1_000
+            advertised.cluster_ids["node-2"] = "other"
+            advertised.histories["node-2"] = 1_000
     sdk = open_sdk(select(cluster, "node-1"))
     await find_server(sdk)
     await wait_for_nodes(sdk, "node-1", "node-3")
@@ -204,7 +211,8 @@ async def test_a_client_continues_if_it_may_no_longer_look_for_its_profile(
     cluster, advertised, open_sdk, tmp_path, monkeypatch
 ):
     """As in a service that gives up its privileges after the start."""
-    path, stat = write_profile(select(cluster, "node-1"), tmp_path / "profile.toml"), os.stat
+    path = write_profile(select(cluster, "node-1"), tmp_path / "profile.toml")
+    stat = os.stat
 
     def deny(name, **options):  # File modes would not stop root.
         if str(name) == str(path):
@@ -260,7 +268,8 @@ async def test_a_short_program_remembers_members_for_its_next_run(
     cluster, advertised, kind, tmp_path, monkeypatch
 ):
     end_at_once(monkeypatch)
-    path, first = write_profile(select(cluster, "node-1"), tmp_path / "profile.toml"), cluster.endpoints["node-1"]
+    path = write_profile(select(cluster, "node-1"), tmp_path / "profile.toml")
+    first = cluster.endpoints["node-1"]
 
     async def run():
         sdk = Sdk(load_profile(path), kind)
@@ -363,7 +372,8 @@ async def test_forked_workers_draw_nodes_of_their_own(cluster, advertised, monke
     await find_server(sdk)
     await until(lambda: sdk.client._rules.router._near == 3)
     await sdk.close()
-    state, preferred = sdk.client._rules.spread.getstate(), set()
+    state = sdk.client._rules.spread.getstate()
+    preferred = set()
     for _ in range(50):
         sdk.client._rules.spread.setstate(state)  # as each child inherits it
         sdk.client._reset_after_fork()
@@ -372,7 +382,8 @@ async def test_forked_workers_draw_nodes_of_their_own(cluster, advertised, monke
 
 
 async def test_following_does_not_keep_a_forgotten_client_alive(cluster, advertised, kind):
-    before, sdk = set(threading.enumerate()), Sdk(select(cluster, "node-1"), kind)
+    before = set(threading.enumerate())
+    sdk = Sdk(select(cluster, "node-1"), kind)
     await find_server(sdk)
     await wait_for_nodes(sdk, *cluster.nodes)
     client = weakref.ref(sdk.client)

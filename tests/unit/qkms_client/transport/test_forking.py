@@ -67,14 +67,16 @@ async def test_an_async_client_works_in_several_event_loops(cluster: ScriptedClu
 
 
 def test_only_the_living_objects_are_reset(monkeypatch: pytest.MonkeyPatch) -> None:
-    hooks, called = {}, []
+    hooks = {}
+    called = []
     monkeypatch.setattr(os, "register_at_fork", hooks.update)
 
     class Owner(list):  # equal to the others, and without a hash
         def reset(self) -> None:
             called.append(id(self))
 
-    guard, owners = ForkGuard(), [Owner() for _ in range(3)]
+    guard = ForkGuard()
+    owners = [Owner() for _ in range(3)]
     for position in range(3):
         guard.on_fork(owners[position].reset)
     del owners[1]

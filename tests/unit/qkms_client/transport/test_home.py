@@ -87,7 +87,8 @@ def test_a_name_is_where_the_node_is_that_responds():
 
 
 def test_a_file_without_sites_gets_them_and_keeps_the_site_when_the_listed_node_is_gone(tmp_path):
-    path, directory = tmp_path / "members", open_directory("west-1")
+    path = tmp_path / "members"
+    directory = open_directory("west-1")
     file = MemberFile(path, directory)
     directory.record_members(list_members(dict.fromkeys(SITES)), 1, "test")
     older = {name: value for name, value in json.loads(file.encode_changes()).items() if "site" not in name}
@@ -102,7 +103,8 @@ def test_a_file_without_sites_gets_them_and_keeps_the_site_when_the_listed_node_
 
 
 def test_only_failures_that_last_make_a_client_leave_and_one_call_tries_to_return():
-    home, names = Home({}, "west"), ["west-1", "east-1"]
+    home = Home({}, "west")
+    names = ["west-1", "east-1"]
     home.record_members(list_members(), 1)
     for time in (0, 100, 100.1):
         home.record_failure("west-1", time, time)

@@ -24,7 +24,8 @@ class Balancer:
     """Passes a node's two ports on."""
 
     def __init__(self):
-        self.open, self.forgotten = {}, set()
+        self.open = {}
+        self.forgotten = set()
         self.replies = Counter()
         """How often clients have sent something, by port."""
 
@@ -50,7 +51,8 @@ async def connect(tmp_path, kind, monkeypatch):
     async with AsyncExitStack() as stack:
 
         async def start():
-            node, balancer = await stack.enter_async_context(local_node(tmp_path)), Balancer()
+            node = await stack.enter_async_context(local_node(tmp_path))
+            balancer = Balancer()
             ports = [int(each.rpartition(":")[2]) for each in (node.address, node.config.rpc.crypto_listen)]
             servers = [await asyncio.start_server(partial(balancer.accept, port), HOST, 0) for port in ports]
             for server in servers:
@@ -95,7 +97,8 @@ async def test_idle_connections_carry_pings(connect, monkeypatch):
 
 
 def test_only_the_first_timeout_at_a_silent_node_reconnects():
-    connections, late = Connections(), DeadlineExceeded("late")
+    connections = Connections()
+    late = DeadlineExceeded("late")
     assert not connections.is_silent("node", Event(2), begun=1)
     assert not connections.is_silent("node", Event(4, error=late), begun=1)
     assert connections.is_silent("node", Event(6, error=late), begun=3)

@@ -20,7 +20,9 @@ class Pod:
     """Attempts end at once, with `failure` if there is one."""
 
     def __init__(self, monkeypatch):
-        self.now, self.attempts, self.failure = 0.0, [], None
+        self.now = 0.0
+        self.attempts = []
+        self.failure = None
         monkeypatch.setattr(module, "attempt_login", self._attempt)
         monkeypatch.setattr(module, "start", lambda *_: False)
         monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: self.now))
@@ -81,7 +83,8 @@ def test_the_certificate_serves_to_its_end_while_logins_fail(pod, failure, caplo
     pod.now = HOUR
     with pytest.raises(type(failure)):
         pod.call()
-    pod.failure, pod.now = None, pod.now + 10
+    pod.failure = None
+    pod.now = pod.now + 10
     assert pod.call() < 0.01
     assert pod.credentials.renewed(pod.now)
 

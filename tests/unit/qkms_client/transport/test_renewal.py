@@ -49,7 +49,8 @@ async def node(tmp_path: Path) -> AsyncIterator[LocalNode]:
 
 def ending(node: LocalNode, identity: Identity, left: timedelta, age: timedelta = timedelta(days=80)) -> Profile:
     """A profile whose certificate has this time left."""
-    profile, now = node.profile(identity), datetime.now(UTC)
+    profile = node.profile(identity)
+    now = datetime.now(UTC)
     node.authority.issue(identity, not_before=now - age, not_after=now + left)
     return profile
 
@@ -61,7 +62,8 @@ def certificate(profile: Profile) -> x509.Certificate:
 async def test_a_running_client_renews_its_certificate_before_it_expires(node: LocalNode) -> None:
     profile = ending(node, ALICE, timedelta(days=10))
     profile.private_key.chmod(0o640)
-    old, old_key = certificate(profile), profile.private_key.read_bytes()
+    old = certificate(profile)
+    old_key = profile.private_key.read_bytes()
     async with AsyncClient(replace(profile, renew=True)) as client:
 
         async def renewed() -> bool:

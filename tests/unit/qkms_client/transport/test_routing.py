@@ -81,7 +81,8 @@ def test_a_nodes_retry_delay_is_honoured_up_to_a_limit() -> None:
 def test_every_choice_is_a_node_of_the_profile_with_a_bounded_wait(
     history: list[tuple[str, bool, float, float]],
 ) -> None:
-    routes, now = router(), 0.0
+    routes = router()
+    now = 0.0
     for node, good, spread, passed in history:
         now += passed
         if good:
@@ -96,7 +97,8 @@ def test_every_choice_is_a_node_of_the_profile_with_a_bounded_wait(
 
 @given(st.floats(0, 1))
 def test_all_nodes_are_asked_when_each_fails(spread: float) -> None:
-    routes, asked = router(), []
+    routes = router()
+    asked = []
     for _ in NODES:
         choice = routes.choose(0.0, mutation=False)
         asked.append(choice.endpoint)
@@ -115,7 +117,8 @@ def test_one_call_tries_a_failed_node_again_before_the_others_follow() -> None:
 
 
 def test_a_node_that_keeps_responding_slowly_is_left_until_it_is_healthy() -> None:
-    routes, now = router(), 100.0
+    routes = router()
+    now = 100.0
     while routes.choose(now, mutation=False).endpoint == "node-1":
         routes.record_response("node-1", now, now + 1, 50.0)
         now += 1
@@ -170,7 +173,8 @@ def test_a_node_that_hangs_is_left_at_once_but_not_one_that_serves_other_calls()
 
 
 def test_a_node_that_hangs_is_asked_last_while_all_are_slow() -> None:
-    routes, now = router(), 10.0
+    routes = router()
+    now = 10.0
     routes.record_timeout("node-1", now, now)
     for _ in range(50):
         now += 0.1
@@ -182,7 +186,9 @@ def test_a_node_that_hangs_is_asked_last_while_all_are_slow() -> None:
 @given(st.lists(st.tuples(st.integers(0, 2), st.floats(0, 20)), max_size=60), st.integers(0, 2))
 def test_a_dead_node_costs_one_call_in_each_period(calls: list[tuple[int, float]], dead: int) -> None:
     """`calls`: how many others are under way when the next one is made, and the time until then."""
-    routes, now, tried = router(), 0.0, []
+    routes = router()
+    now = 0.0
+    tried = []
     routes.record_failure(NODES[dead], now, now, spread=0.0)
     for others, passed in calls:
         now += passed

@@ -100,7 +100,8 @@ def test_only_the_methods_in_use_are_compiled():
 
 def test_a_record_can_be_built_while_its_first_use_is_interrupted():
     """As by a signal handler, or by another thread."""
-    kind, built = define(frozen), []
+    kind = define(frozen)
+    built = []
 
     def interrupt(frame, event, _):
         if event == "call" and frame.f_code.co_name == "_process_class":

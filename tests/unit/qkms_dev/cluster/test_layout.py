@@ -186,7 +186,8 @@ def test_a_port_is_not_given_twice_if_it_is_the_only_one_asked_for() -> None:
 
 def test_ports_that_were_taken_meanwhile_are_replaced_where_that_is_possible(tmp_path: Path) -> None:
     layout = open_layout(tmp_path)
-    first, second = layout.kme_ports["kme-1"], layout.node_ports["node-2"]
+    first = layout.kme_ports["kme-1"]
+    second = layout.node_ports["node-2"]
     with socket.create_server(("127.0.0.1", first.etsi014)):
         free = with_free_ports(layout)
     assert free.kme_ports["kme-1"].etsi014 != first.etsi014

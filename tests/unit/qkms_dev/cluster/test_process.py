@@ -21,7 +21,10 @@ DEAF_TO_SIGTERM = (
     "while True: signal.pause()"
 )
 
-GONE, SLEEPING, STOPPED, ZOMBIE = "gone", "S", "T", "Z"
+GONE = "gone"
+SLEEPING = "S"
+STOPPED = "T"
+ZOMBIE = "Z"
 
 Start = Callable[[str], Process]
 

@@ -12,7 +12,8 @@ class Reader(HTMLParser):
 
     def __init__(self, text):
         super().__init__()
-        self.texts, self._open = [], []
+        self.texts = []
+        self._open = []
         self.feed(text)
         assert self._open == []
 

@@ -25,7 +25,8 @@ def test_notice_is_a_month_ahead_but_after_the_time_for_a_renewal(lifetime, left
 
 
 def test_the_first_to_end_are_named_until_a_week_after_their_last_call(monkeypatch):
-    clients, now = ExpiringClients(), time.time()
+    clients = ExpiringClients()
+    now = time.time()
     for number in range(expiring_clients.MAX_REMEMBERED + 1, 0, -1):
         clients.note_call(CertificateId(str(number), "01", f"sae-{number}", 1, ()), now + number * DAY + 60)
     monkeypatch.setattr(time, "time", lambda: now + 2 * DAY)

@@ -87,7 +87,8 @@ def test_the_grade_is_that_of_the_given_or_the_primary_version() -> None:
 
 
 def test_a_rate_limit_refills_and_is_separate_for_each_principal() -> None:
-    world, clock = seeded(), ManualClock()
+    world = seeded()
+    clock = ManualClock()
     guard = guard_of(world, clock=clock)
     give(world, RuleRecord(("keys.get",), per_minute=60, burst=2), to="*")
     assert [code_of(guard, "alice", "keys.get", "k") for _ in range(3)] == ["", "", "RATE_LIMITED"]
@@ -106,7 +107,8 @@ def test_a_rate_limit_refills_and_is_separate_for_each_principal() -> None:
 
 
 def test_grantees_share_the_rate_limit_of_their_grantor() -> None:
-    world, clock = seeded(), ManualClock()
+    world = seeded()
+    clock = ManualClock()
     guard = guard_of(world, clock=clock)
     give(world, RuleRecord(("crypto.*",), per_minute=60, burst=3), to="alice")
     for grantee in ("bob", "carol"):

@@ -66,7 +66,9 @@ def test_a_certificate_that_does_not_name_one_principal_is_refused(
 
 async def test_a_common_name_or_a_host_name_cannot_claim_a_principal_at_a_node(tmp_path: Path) -> None:
     async with local_node(tmp_path) as node:
-        ca, key, now = node.authority, ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC)
+        ca = node.authority
+        key = ec.generate_private_key(ec.SECP256R1())
+        now = datetime.now(UTC)
         claims = [x509.DNSName(ADMIN)]
         leaf = ca.authority.sign_for_period(
             key.public_key(), build_name(ADMIN), claims, now, now + timedelta(hours=1)

@@ -45,7 +45,8 @@ def test_no_case_or_mount_gets_past_a_deny(key_id, data):
 
 
 def test_pairs_of_saes_keep_their_case_and_colons():
-    pair, action = "saePairs/sae:A/sae:b", "northbound.draw"
+    pair = "saePairs/sae:A/sae:b"
+    action = "northbound.draw"
     assert is_allowed(pair, "saePairs/*", deny="saePairs/sae:a/*", action=action)
     assert not is_allowed(pair, "saePairs/*", deny="saePairs/sae:A/*", action=action)
 

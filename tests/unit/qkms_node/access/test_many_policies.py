@@ -75,10 +75,12 @@ def is_allowed(guard, call):
 
 @pytest.mark.parametrize("seed", range(3))
 def test_decisions_after_random_changes_are_those_of_all_rules(seed):
-    rng, world = random.Random(seed), seeded()
+    rng = random.Random(seed)
+    world = seeded()
     world.do(c.RaiseVersion(RELEASE_0_4))
     world.create("alice.key")
-    guard, fixed = Guard(CONFIGURED, (), lambda: nullcontext(world.state)), rules.compile_configured(CONFIGURED)
+    guard = Guard(CONFIGURED, (), lambda: nullcontext(world.state))
+    fixed = rules.compile_configured(CONFIGURED)
     for step in range(120):
         if not world.do(draw_change(rng)).changed:
             continue

@@ -192,7 +192,8 @@ def test_restore_replays_a_new_owner_and_a_new_condition():
     cluster = Cluster()
     cluster.give(RuleRecord(("*",)))
     cluster.create("k", "thief")
-    backup, shared = save(cluster.world), replace(OWN, creators=("db-*",))
+    backup = save(cluster.world)
+    shared = replace(OWN, creators=("db-*",))
     cluster.do(c.UpdateKey(request(), "k", c.KeyChanges(creator="bob")))
     cluster.do(c.UpdatePolicy(request(), "p", 0, "", (shared,)))
     restored, findings = catch_up(backup, cluster.world)
@@ -269,12 +270,14 @@ async def front(tmp_path):
         await front.admin.create_policy("own", [Rule(("*",), own_keys=True)])
         await front.admin.create_role("own", principals=[BOB.uri, CAROL.uri], policies=["own"])
         async with AsyncClient(front.node.profile(BOB)) as bob, AsyncClient(front.node.profile(CAROL)) as carol:
-            front.bob, front.carol = bob, carol
+            front.bob = bob
+            front.carol = carol
             yield front
 
 
 async def test_every_listener_keeps_callers_to_their_own_keys(front):
-    bob, carol = front.bob, front.carol
+    bob = front.bob
+    carol = front.carol
     assert (await bob.create_key("mine", allow_leases=True)).creator == BOB.uri
     await carol.create_key("hers", allow_leases=True)
     await carol.create_key("gone", skip_initial_version=True)

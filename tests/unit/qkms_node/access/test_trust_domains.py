@@ -81,7 +81,8 @@ def test_each_ca_names_its_own_domain(configure):
     ids=lambda uris: repr(uris)[:60],
 )
 def test_foreign_ca_names_nothing_else(configure, uris):
-    svid, context = SPIRE.issue(*uris, common_name="root"), build_rpc_tls(configure()).build_context()
+    svid = SPIRE.issue(*uris, common_name="root")
+    context = build_rpc_tls(configure()).build_context()
     assert context.verify(svid.der) is None
     assert f"may name only the trust domain {DOMAIN};" in context.explain_refusal(svid.der)
 
@@ -96,7 +97,8 @@ def test_signing_certificate_is_no_client(configure, extension):
 
 
 def test_unknown_ca_is_not_told_the_domains(configure):
-    svid, context = ForeignCa().issue(WORKLOAD), build_rpc_tls(configure()).build_context()
+    svid = ForeignCa().issue(WORKLOAD)
+    context = build_rpc_tls(configure()).build_context()
     assert (context.verify(svid.der), context.explain_refusal(svid.der)) == (None, UNTRUSTED)
 
 

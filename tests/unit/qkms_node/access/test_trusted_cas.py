@@ -15,10 +15,8 @@ def test_only_a_readable_file_trusts(tmp_path, monkeypatch, damage):
     monkeypatch.setattr(trusted_cas, "RECHECK_S", 0)
     path = DevelopmentPki(tmp_path).certificate_path
     pem = path.read_bytes()
-    fingerprint, trusted = (
-        x509.load_pem_x509_certificate(pem).fingerprint(SHA256()).hex(),
-        trusted_cas.TrustedCas(path),
-    )
+    fingerprint = x509.load_pem_x509_certificate(pem).fingerprint(SHA256()).hex()
+    trusted = trusted_cas.TrustedCas(path)
     assert fingerprint in trusted
     path.unlink()
     if damage is not None:

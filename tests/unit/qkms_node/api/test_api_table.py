@@ -64,7 +64,8 @@ def test_comment_matches_request(name: str) -> None:
 
 @pytest.mark.parametrize("name", METHODS)
 def test_comment_matches_handler(name: str) -> None:
-    properties, declared = METHODS[name][1], DECLARED[name]
+    properties = METHODS[name][1]
+    declared = DECLARED[name]
     named = set(re.findall(r"`([^`]+)`", properties["Action"]))
     assert named <= ACTIONS, "there is no such action"
     assert set(declared.actions) <= named, "the handler declares another action"

@@ -191,7 +191,8 @@ async def test_a_caller_that_does_not_read_answers_is_slowed_down(node: LocalNod
             for number in range(count):
                 await stream.write(pb.StreamRequest(id=number, call=random(65_536)))
             await stream.done_writing()
-            before, served = -1, 0
+            before = -1
+            served = 0
             while served < MAX_STREAM_CALLS or before < served:
                 before = served
                 await asyncio.sleep(0.3)

@@ -29,12 +29,14 @@ POLICIES = (
     (PolicyRule(CRYPTO, rate_limit=RateLimit(per_minute=60_000, burst=1_000)),),
 )
 CONTEXTS: tuple[dict[str, str], ...] = ({}, {"tenant": "acme"}, {"tenant": "other"})
-STEPS, CALLS = 60, 6
+STEPS = 60
+CALLS = 6
 
 
 async def changed(kms: AsyncClient, dice: random.Random) -> None:
     """Makes a change that may be refused."""
-    key, version = dice.choice("ab"), dice.randint(1, 4)
+    key = dice.choice("ab")
+    version = dice.randint(1, 4)
     changes: tuple[Callable[[], Any], ...] = (
         lambda: kms.rotate_key(key),
         lambda: kms.disable_version(key, version),
@@ -59,7 +61,8 @@ async def outcome(call: Any) -> Any:
 
 @pytest.mark.parametrize("seed", range(3))
 async def test_caches_change_no_response(seed: int, tmp_path: Path) -> None:
-    dice, served = random.Random(seed), 0
+    dice = random.Random(seed)
+    served = 0
     sealed: list[dict[str, Any]] = [{"name": "keys/a", "ciphertext": b"\1\0\0\0\1" + bytes(60)}]
     async with (
         local_node(tmp_path, (Rule(principals=(ALICE.uri,), actions=("*",)),)) as node,
@@ -76,11 +79,9 @@ async def test_caches_change_no_response(seed: int, tmp_path: Path) -> None:
         for _ in range(STEPS):
             await changed(kms, dice)
             for _ in range(CALLS):
-                stub, key, context = (
-                    dice.choice(stubs),
-                    dice.choice(("a", "a", "b", "absent")),
-                    dice.choice(CONTEXTS),
-                )
+                stub = dice.choice(stubs)
+                key = dice.choice(("a", "a", "b", "absent"))
+                context = dice.choice(CONTEXTS)
                 name = f"keys/{key}"
                 call, request = dice.choice(
                     (
@@ -94,7 +95,8 @@ async def test_caches_change_no_response(seed: int, tmp_path: Path) -> None:
                     )
                 )
                 one = await outcome(call(request))
-                guard, versions = node.node.base.guard, node.node._background.versions
+                guard = node.node.base.guard
+                versions = node.node._background.versions
                 with pytest.MonkeyPatch.context() as empty:
                     empty.setattr(guard, "_decisions", {})
                     empty.setattr(versions, "_selections", {})

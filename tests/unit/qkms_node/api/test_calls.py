@@ -167,7 +167,8 @@ async def test_rotation_is_idempotent_and_guarded(node: LocalNode) -> None:
         request = key_pb2.RotateKeyRequest(
             request_id=str(uuid.uuid4()), name="keys/rotating", expected_primary_version=1
         )
-        first, again = await keys.RotateKey(request), await keys.RotateKey(request)
+        first = await keys.RotateKey(request)
+        again = await keys.RotateKey(request)
         assert (first.replayed, again.replayed) == (False, True)
         assert first.version == again.version
         request.expected_primary_version = 2
@@ -193,7 +194,8 @@ async def test_a_reused_request_id_reveals_nothing_to_another_caller(node: Local
 
 async def test_versions_are_disabled_enabled_destroyed_and_restored(node: LocalNode) -> None:
     async with node.channel() as channel:
-        keys, crypto = key_pb2_grpc.KeyServiceStub(channel), crypto_pb2_grpc.CryptoServiceStub(channel)
+        keys = key_pb2_grpc.KeyServiceStub(channel)
+        crypto = crypto_pb2_grpc.CryptoServiceStub(channel)
         await keys.CreateKey(creation("stately"))
         sealed = await crypto.Encrypt(crypto_pb2.EncryptRequest(name="keys/stately", plaintext=b"x"))
         opening = crypto_pb2.DecryptRequest(name="keys/stately", ciphertext=sealed.ciphertext)
@@ -261,7 +263,8 @@ async def test_a_watch_delivers_in_order_and_resumes(node: LocalNode) -> None:
 
 async def test_a_node_without_a_quorum_refuses_writes_and_labels_reads(node: LocalNode) -> None:
     async with node.channel() as channel:
-        keys, crypto = key_pb2_grpc.KeyServiceStub(channel), crypto_pb2_grpc.CryptoServiceStub(channel)
+        keys = key_pb2_grpc.KeyServiceStub(channel)
+        crypto = crypto_pb2_grpc.CryptoServiceStub(channel)
         node.replica.cut()
         try:
             code, info, _ = await refusal(keys.GetKey(key_pb2.GetKeyRequest(name="keys/payments")))

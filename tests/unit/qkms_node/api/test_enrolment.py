@@ -69,7 +69,8 @@ async def test_a_retried_enrolment_returns_the_same_certificate(cluster: Enrolli
 
 
 async def test_a_refused_request_does_not_consume_the_token(cluster: EnrollingCluster) -> None:
-    invitation, second = await cluster.invite("node-4"), await cluster.invite("node-5")
+    invitation = await cluster.invite("node-4")
+    second = await cluster.invite("node-5")
     _, csr = make_csr("qkms.dev", "node-4")
     _, foreign = make_csr("qkms.dev", "node-5")
     node_5, token_5 = parse_token(second.token)
@@ -303,7 +304,8 @@ async def test_a_node_gets_its_site_the_links_and_the_policy_of_the_ledger(clust
 
 async def test_a_node_names_each_kme_of_its_site(cluster):
     await declare_chain(cluster)
-    token, url = (await cluster.invite("node-4", site="b")).token, "https://127.0.0.4:1"
+    token = (await cluster.invite("node-4", site="b")).token
+    url = "https://127.0.0.4:1"
     for options, problem in (
         ({"kme_urls": [url]}, "use the KMEs kme-ba, kme-bc"),
         ({"kme_urls": [url, f"kme-bc={url}"]}, "needs a name of its own"),
@@ -332,7 +334,8 @@ async def test_a_join_token_has_256_bits_lasts_an_hour_and_is_stored_as_a_hash(c
     invitation = await cluster.operator.add_member("node-4", "127.0.0.4:9101", "127.0.0.4:9201")
     _, secret = parse_token(invitation.token)
     with cluster.node.node.base.store.view() as state:
-        record, now_ms = state.join_tokens["node-4"], state.time_ms
+        record = state.join_tokens["node-4"]
+        now_ms = state.time_ms
     assert (len(secret), record.token_hash) == (32, hashlib.sha256(secret).digest())
     assert 0 < record.expire_ms - now_ms <= 3_600_000
     assert not any(form in b"".join(cluster.node.ledger()) for form in (secret, invitation.token.encode()))
@@ -367,7 +370,8 @@ async def test_joining_and_renewing_call_only_a_node_with_the_right_host_name(
     cluster, monkeypatch, kind, host, is_called
 ):
     monkeypatch.setitem(joining.RETRY_POLICY, "retryableStatusCodes", ["ABORTED"])
-    node, token = cluster.node, (await cluster.invite("node-4")).token
+    node = cluster.node
+    token = (await cluster.invite("node-4")).token
     material = node.authority.issue(Identity(kind, "other"), addresses=(host,))
     async with recording_server(material) as (address, called):
         with pytest.raises(JoinFailed):

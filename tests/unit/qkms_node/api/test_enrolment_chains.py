@@ -28,7 +28,9 @@ def replace_intermediate(cluster):
 
 
 async def test_a_node_joins_at_a_node_that_has_renewed(cluster, intermediate):
-    paths, now, day = cluster.node.config.tls, datetime.now(UTC), timedelta(days=1)
+    paths = cluster.node.config.tls
+    now = datetime.now(UTC)
+    day = timedelta(days=1)
     cluster.node.authority.issue(Identity("node", "node-1"), not_before=now - 80 * day, not_after=now + day)
 
     async def has_renewed():
@@ -44,13 +46,15 @@ async def test_a_node_joins_at_a_node_that_has_renewed(cluster, intermediate):
 
 
 async def test_a_retry_gets_the_chain_too(cluster, intermediate):
-    invitation, (_, csr) = await cluster.invite("node-4"), make_csr("qkms.dev", "node-4")
+    invitation = await cluster.invite("node-4")
+    (_, csr) = make_csr("qkms.dev", "node-4")
     _, info, text = await refusal(cluster.ask(asking(invitation, csr)))
     assert info.reason == "CA_UNAVAILABLE"
     assert "cannot store the chain" in text
 
     request = asking(invitation, csr, accepts_chain=True)
-    first, again = await cluster.ask(request), await cluster.ask(request)
+    first = await cluster.ask(request)
+    again = await cluster.ask(request)
     assert again.replayed
     assert (again.certificate, again.chain) == (first.certificate, first.chain)
     assert len(first.chain) == 1

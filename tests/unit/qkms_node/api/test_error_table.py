@@ -71,7 +71,8 @@ def test_the_table_has_exactly_the_codes_that_are_raised() -> None:
 def test_a_rich_status_carries_reason_retry_and_field() -> None:
     error = QkmsError("NO_QUORUM", "no quorum", 0.25, leader="node-2")
     status = status_pb2.Status.FromString(rich_status(error))
-    info, retry = error_details_pb2.ErrorInfo(), error_details_pb2.RetryInfo()
+    info = error_details_pb2.ErrorInfo()
+    retry = error_details_pb2.RetryInfo()
     assert status.details[0].Unpack(info)
     assert status.details[1].Unpack(retry)
     assert (info.reason, dict(info.metadata)) == ("NO_QUORUM", {"leader": "node-2"})

@@ -91,7 +91,8 @@ def with_telemetry(**fields):
 
 
 async def test_join_shows_every_library_file_and_url_that_the_old_member_chose(nodes, capsys):
-    library, token = nodes.folder / "other.so", nodes.folder / "token"
+    library = nodes.folder / "other.so"
+    token = nodes.folder / "token"
     library.touch()
     token.touch(mode=0o600)
     token.write_text("abc")

@@ -21,7 +21,8 @@ async def begin(intake, amount, principal="alice"):
 async def test_the_oldest_goes_first_and_other_principals_pass():
     intake = Intake(10)
     await intake.enter("alice", 6)
-    large, small = await begin(intake, 20), await begin(intake, 1)
+    large = await begin(intake, 20)
+    small = await begin(intake, 1)
     assert (await begin(intake, 10, "bob")).done()
     intake.leave("alice", 6)
     await large

@@ -105,7 +105,8 @@ def flip_signature(token):
 
 
 async def test_login_issues_a_client_certificate_without_a_ledger_write(at):
-    before, token = at.node.node.base.store.revision, ISSUER.token(exp=time.time() + 30, jti="j1")
+    before = at.node.node.base.store.revision
+    token = ISSUER.token(exp=time.time() + 30, jti="j1")
     with at.node.node.base.store.view() as state:
         generation = state.issuers["ci"].generation
     response = await at.log_in(f" {token}\n")
@@ -159,7 +160,9 @@ async def test_every_algorithm_logs_in_and_is_bound_to_its_key(at):
 
 async def test_bad_tokens_are_refused_with_their_reason_and_never_recorded(at, capfd):
     await at.admin.update_issuer("ci", claims={"sub": ["shop", "secret-*"], "/a/b": ["hidden"]})
-    now, stranger, good = time.time(), Issuer(), {"a": {"b": "hidden"}}
+    now = time.time()
+    stranger = Issuer()
+    good = {"a": {"b": "hidden"}}
     own_keys = {"jwk": stranger.jwk, "jku": "https://127.0.0.1:1/keys", "x5u": "https://127.0.0.1:1/x"}
     cases = [
         ("malformed", ""),
@@ -350,7 +353,8 @@ async def test_node_behind_the_issuer_asks_for_a_retry_until_it_knows_better(tmp
         for number in range(10):
             await at.admin.create_issuer(f"i{number}", **Issuer(f"https://{number}.invalid").settings())
         await at.admin.create_issuer("ci", **ISSUER.settings())
-        response, later = await at.log_in(ISSUER.token()), at.node.ledger()
+        response = await at.log_in(ISSUER.token())
+        later = at.node.ledger()
         at.node.replica.cut()
         list(at.node.machine.restore(earlier)())
         async with open_channel(at.node, response) as channel:
@@ -372,9 +376,11 @@ async def test_node_behind_the_issuer_asks_for_a_retry_until_it_knows_better(tmp
 async def test_node_without_a_ca_forwards_logins_over_one_connection(at, tmp_path, monkeypatch):
     monkeypatch.setattr(shared_channels, "PAUSE_S", 0.01)
     shutil.copytree(tmp_path / "pki", tmp_path / "front" / "pki")
-    ledger, enrol = at.node.ledger(), signing_sections(tmp_path / "front")["enrol"]
+    ledger = at.node.ledger()
+    enrol = signing_sections(tmp_path / "front")["enrol"]
     async with local_node(tmp_path / "front", ledger=ledger, enrol=enrol) as node:
-        front, members = LoginNode(node, None), node.node.base.members
+        front = LoginNode(node, None)
+        members = node.node.base.members
         _, info, message = await refusal(front.log_in(ISSUER.token()))
         assert (info.reason, "has no CA" in message) == ("CA_UNAVAILABLE", True)
 
@@ -383,7 +389,8 @@ async def test_node_without_a_ca_forwards_logins_over_one_connection(at, tmp_pat
         peers = {"a-down": replace(own, rpc_address="127.0.0.1:1"), "b": replace(own, rpc_address=at.node.address)}
         known = SimpleNamespace(peers=lambda _: peers, topology=members.topology)
         monkeypatch.setattr(node.node._background._signers, "_members", known)
-        opened, probe = [], signers.node_certificate
+        opened = []
+        probe = signers.node_certificate
         monkeypatch.setattr(signers, "node_certificate", lambda *given: opened.append(given[0]) or probe(*given))
         responses = await asyncio.gather(*(front.log_in(ISSUER.token()) for _ in range(5)))
         assert opened.count(at.node.address) == 1

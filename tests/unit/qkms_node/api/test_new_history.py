@@ -83,7 +83,8 @@ async def test_a_lost_version_is_neither_altered_nor_another_key(node):
 
 
 async def test_kmip_objects_work_on_both_sides_of_the_gap(node):
-    kmip, data = node.kmip, Item(Tag.DATA, Type.BYTES, b"secret")
+    kmip = node.kmip
+    data = Item(Tag.DATA, Type.BYTES, b"secret")
     old = await kmip.create(named("old"))
     await start_history(node)
     registered = (await kmip.call(*registration(named("registered")))).get(Tag.UNIQUE_IDENTIFIER)

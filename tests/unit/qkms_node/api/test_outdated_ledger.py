@@ -144,7 +144,9 @@ async def test_header_names_level_revision_and_age(node):
 
 
 async def test_at_least_waits_for_its_revision(node, monkeypatch):
-    waiting, reach, revision = asyncio.Event(), Freshness._reach, node.node.base.store.revision + 5
+    waiting = asyncio.Event()
+    reach = Freshness._reach
+    revision = node.node.base.store.revision + 5
     monkeypatch.setattr(Freshness, "_reach", lambda *arguments: waiting.set() or reach(*arguments))
     async with AsyncClient(node.profile()) as kms:
         read = asyncio.create_task(kms.get_key("cards", consistency=at_least(revision)))

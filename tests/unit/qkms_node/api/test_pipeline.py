@@ -32,7 +32,8 @@ from qkms_node.service.crypto import encryption
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
-CALLER, RANDOM = Caller("rpc", ALICE.uri), pb.RandomBytesRequest(length=1)
+CALLER = Caller("rpc", ALICE.uri)
+RANDOM = pb.RandomBytesRequest(length=1)
 TRACE = "0af7651916cd43dd8448eb211c80319c"
 TRACEPARENT = (("traceparent", f"00-{TRACE}-b7ad6b7169203331-01"),)
 
@@ -52,15 +53,14 @@ async def node(tmp_path):
 @pytest.mark.parametrize(("meanwhile", "code"), [("disable", "KEY_DISABLED"), ("lose quorum", "TOO_STALE")])
 async def test_a_queued_signature_is_checked_again(node, monkeypatch, meanwhile, code):
     await node.admin.create_key("k", algorithm="ED25519")
-    scheme, replica, started, proceed = (
-        SIGNATURES["ED25519"],
-        node.node.replica,
-        threading.Event(),
-        threading.Event(),
-    )
+    scheme = SIGNATURES["ED25519"]
+    replica = node.node.replica
+    started = threading.Event()
+    proceed = threading.Event()
     monkeypatch.setattr(scheme, "cost_ms", lambda _: 5.0)
     monkeypatch.setattr(scheme, "sign", lambda *_: started.set() or (proceed.wait(60) and b"signature"))
-    freshness, stale_at_first = node.node.node.base.freshness, [False]
+    freshness = node.node.node.base.freshness
+    stale_at_first = [False]
     within = freshness.within
     monkeypatch.setattr(
         freshness, "within", lambda bound: stale_at_first.pop() if stale_at_first else within(bound)
@@ -95,7 +95,8 @@ async def test_the_batches_of_one_principal_share_one_turn(node, monkeypatch):
 
 async def test_calls_beyond_a_turn_at_the_crypto_port_wait(node, monkeypatch):
     monkeypatch.setattr(calls, "CALLS_PER_TURN", 3)
-    sizes, audit = [], node.node.node.base.calls
+    sizes = []
+    audit = node.node.node.base.calls
     write = audit.write
     monkeypatch.setattr(audit, "write", lambda records, **how: sizes.append(len(records)) or write(records, **how))
     stub = crypto_pb2_grpc.CryptoServiceStub(node.crypto)
@@ -105,13 +106,15 @@ async def test_calls_beyond_a_turn_at_the_crypto_port_wait(node, monkeypatch):
 
 async def test_slow_items_share_the_deadline_of_their_batch(node, monkeypatch):
     await node.admin.create_key("k", algorithm="ED25519")
-    proceed, scheme = threading.Event(), SIGNATURES["ED25519"]
+    proceed = threading.Event()
+    scheme = SIGNATURES["ED25519"]
     monkeypatch.setattr(scheme, "cost_ms", lambda _: 5.0)
     monkeypatch.setattr(scheme, "sign", lambda *_: proceed.wait(60) and b"signature")
     request = pb.SignRequest(name="keys/k", message=b"")
     items = [(node.api.crypto.Sign, request, None)] * 3 * QUEUED_ITEMS
     items.append((node.api.crypto.RandomBytes, RANDOM, None))
-    timeouts, submit = [], node.api.pipeline.submit
+    timeouts = []
+    submit = node.api.pipeline.submit
     monkeypatch.setattr(
         node.api.pipeline, "submit", lambda call, done: timeouts.append(call.timeout_s) or submit(call, done)
     )
@@ -145,10 +148,8 @@ async def test_incidents_and_calls_of_a_stream_have_the_callers_trace(node, monk
 async def test_a_chosen_nonce_needs_the_permission_to_decrypt(node):
     uid = await node.kmip.create(attribute("Activation Date", 1, Type.TIME))
     await node.admin.update_policy("bob", [Rule(("crypto.encrypt",))])
-    encrypt, nonce = (
-        (Operation.ENCRYPT, uid, Item(Tag.DATA, Type.BYTES, b"x")),
-        Item(Tag.IV_COUNTER_NONCE, Type.BYTES, bytes(12)),
-    )
+    encrypt = (Operation.ENCRYPT, uid, Item(Tag.DATA, Type.BYTES, b"x"))
+    nonce = Item(Tag.IV_COUNTER_NONCE, Type.BYTES, bytes(12))
     assert await node.kmip.attempt(encrypt, (*encrypt, nonce), caller=BOB) == [None, Reason.PERMISSION_DENIED]
     await node.admin.update_policy("bob", [Rule(("keys.export",))])
     assert await node.kmip.attempt((*encrypt, nonce), caller=BOB) == [None]
@@ -190,7 +191,8 @@ async def test_the_work_of_a_batch_is_linear_in_its_items(node, protocol):
 
 
 def test_nonces_are_distinct_and_not_kept(monkeypatch):
-    now, drawn = [0.0], []
+    now = [0.0]
+    drawn = []
     monkeypatch.setattr(encryption, "time", SimpleNamespace(monotonic=lambda: now[0]))
     monkeypatch.setattr(
         encryption, "os", SimpleNamespace(urandom=lambda size: drawn.append(size) or os.urandom(size))

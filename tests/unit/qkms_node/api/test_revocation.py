@@ -79,7 +79,8 @@ async def test_principal_covers_what_was_first_issued_before(node, tmp_path):
 async def test_issue_date_spares_later_certificates(node, tmp_path):
     old = issue(node, BOB, tmp_path / "old")
     await asyncio.sleep(0.002)
-    cutoff, new = datetime.now(UTC), issue(node, BOB, tmp_path / "new")
+    cutoff = datetime.now(UTC)
+    new = issue(node, BOB, tmp_path / "new")
     await node.admin.revoke_certificates(CertificateSelector(principal=BOB.uri, issued_before=cutoff))
     assert (await is_served(old), await is_served(new)) == (False, True)
 
@@ -201,7 +202,8 @@ async def test_renewal_needs_no_quorum_and_enters_the_inventory_later(node, tmp_
 
 
 async def test_renewal_that_leaves_its_ca_is_recorded_or_refused(node, tmp_path, monkeypatch):
-    root, profile = node.authority.authority, issue(node, BOB, tmp_path / "forged")
+    root = node.authority.authority
+    profile = issue(node, BOB, tmp_path / "forged")
     key = generate_key()
     stolen = Authority(key, root.trusted, [root.sign_intermediate(key.public_key(), "node-2")])
     for path, content in zip(
@@ -257,7 +259,8 @@ async def test_recovery_needs_the_nodes_certificate_and_its_disk(node):
 
 
 async def test_recovery_can_revoke_a_stolen_ca(node, tmp_path):
-    known, forged = node.profile(BOB), issue(node, BOB, tmp_path / "forged")
+    known = node.profile(BOB)
+    forged = issue(node, BOB, tmp_path / "forged")
     assert await is_served(known)
     stolen_ca = {"issuer": identify(node.authority.certificate_path).key_hash}
     prove(node)

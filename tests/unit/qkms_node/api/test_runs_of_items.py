@@ -67,7 +67,8 @@ async def run(node, items, caller=CALLER):
 
 
 def after_first_item(monkeypatch, change):
-    pending, write = [change], Cipher.encrypt
+    pending = [change]
+    write = Cipher.encrypt
 
     def encrypt_and_change(*arguments):
         ciphertext = write(*arguments)
@@ -104,7 +105,9 @@ async def make_ciphertexts(node):
 
 async def observe(node, send):
     """What `send` returns, and the audit records and counts that it causes. Their order is not promised."""
-    reporter, before, counts = node.api.pipeline._reporter, len(node.records()), Counter()
+    reporter = node.api.pipeline._reporter
+    before = len(node.records())
+    counts = Counter()
 
     def count(method, code, _, seconds):
         if method.startswith("CryptoService/") and method != "CryptoService/Batch":
@@ -127,7 +130,8 @@ async def observe(node, send):
 @pytest.fixture
 def followers(monkeypatch):
     """Counts the items that joined a run, by method."""
-    counts, follow = Counter(), Leaders.follow
+    counts = Counter()
+    follow = Leaders.follow
 
     def count(*arguments):
         runs = follow(*arguments)
@@ -141,14 +145,17 @@ def followers(monkeypatch):
 
 
 async def test_random_batches_have_the_results_and_records_of_single_calls(node, followers):
-    made, stub = await make_ciphertexts(node), crypto_pb2_grpc.CryptoServiceStub(node.rpc)
+    made = await make_ciphertexts(node)
+    stub = crypto_pb2_grpc.CryptoServiceStub(node.rpc)
     tag = (await stub.Mac(pb.MacRequest(name="keys/mac", data=b"x"))).mac
 
     def build(item):
-        name, context = f"keys/{item.key}", CONTEXTS[item.context]
+        name = f"keys/{item.key}"
+        context = CONTEXTS[item.context]
         ciphertext = made.get((item.key, item.version, item.context), b"") + b"!" * item.is_bad
         bound = {"name": name, "context": {"": "x"} if item.is_bad and item.field != "decrypt" else context}
-        of_mac, mac = "keys/mac" if item.context else name, tag[item.is_bad :]
+        of_mac = "keys/mac" if item.context else name
+        mac = tag[item.is_bad :]
         return item.field, {
             "encrypt": pb.EncryptRequest(**bound, plaintext=item.data, correlation_id=item.id),
             "decrypt": pb.DecryptRequest(**bound, ciphertext=ciphertext, correlation_id=item.id),
@@ -252,7 +259,8 @@ def encode(data):
 
 
 async def test_alike_items_ask_the_guard_once_and_have_a_record_each(node, monkeypatch):
-    asked, require = [], Guard.require
+    asked = []
+    require = Guard.require
     monkeypatch.setattr(Guard, "require", lambda *call: asked.append(call[1]) or require(*call))
     assert await run(node, [encrypt(node, "bound", tenant=str(n)) for n in range(20)]) == ["OK"] * 20
     assert asked.count(BOB.uri) == 1
@@ -263,7 +271,8 @@ async def test_alike_items_ask_the_guard_once_and_have_a_record_each(node, monke
 
 
 async def test_items_that_take_turns_follow_their_own_leaders_in_order(node, monkeypatch):
-    asked, require = [], Guard.require
+    asked = []
+    require = Guard.require
     monkeypatch.setattr(Guard, "require", lambda *call: asked.append(call[1]) or require(*call))
     keys = ["open", "bound", "bound"] * 5
     assert await run(node, [encrypt(node, key, tenant="a") for key in keys]) == ["OK"] * 15
@@ -309,12 +318,15 @@ async def test_no_item_of_a_run_is_answered_without_its_audit_record(node, monke
 
 
 def test_a_decision_outside_a_shared_step_neither_leads_nor_follows():
-    decision, call, follower = NotedDecision("crypto.decrypt", "k", True, "rule"), Trail(), Follower()
+    decision = NotedDecision("crypto.decrypt", "k", True, "rule")
+    call = Trail()
+    follower = Follower()
     admit = shared(lambda key: call.note(decision) or object())
 
     def check():
         trail.set(call)
-        call.shared_steps, follower.step = (), Step()
+        call.shared_steps = ()
+        follower.step = Step()
         answer = admit("k")
         follower.step.add(call.shared_steps)
         call.note(decision, ["tenant"])
@@ -331,7 +343,8 @@ def test_a_decision_outside_a_shared_step_neither_leads_nor_follows():
 
 async def test_a_revoked_certificate_stops_a_running_batch(node, monkeypatch):
     """The ledger applies commands on another thread, so one may arrive between any two items."""
-    store, revoked = node.node.node.base.store, []
+    store = node.node.node.base.store
+    revoked = []
 
     def revoke():
         revoked.append(True)

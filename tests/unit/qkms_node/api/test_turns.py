@@ -9,14 +9,17 @@ from leftovers import collector_off, list_garbage
 from qkms_node.api import turns as module
 from qkms_node.api.turns import Turns
 
-FLOODER, OTHER = ("flooder", "large"), ("other", "large")
+FLOODER = ("flooder", "large")
+OTHER = ("other", "large")
 
 
 class Loop:
     """Work in units of one turn. `order` has the name of each step."""
 
     def __init__(self):
-        self.turns, self.now, self.order = Turns(), 0.0, []
+        self.turns = Turns()
+        self.now = 0.0
+        self.order = []
 
     async def work(self, name, *steps):
         for cost in steps:

@@ -11,7 +11,8 @@ from qkms_node.assembly import shared_channels
 
 async def test_failed_channel_is_replaced(monkeypatch):
     monkeypatch.setattr(shared_channels, "PAUSE_S", 0.01)
-    opened, closed = [], []
+    opened = []
+    closed = []
 
     @asynccontextmanager
     async def open_channel(address):

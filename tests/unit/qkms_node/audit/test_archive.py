@@ -119,7 +119,8 @@ def test_a_node_that_began_with_a_snapshot_archives_its_files(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(audit, "AUDIT_HISTORY", 20)
-    world, spool = seeded(), Spool(tmp_path / "audit", 4_096, batch=8)
+    world = seeded()
+    spool = Spool(tmp_path / "audit", 4_096, batch=8)
     spool.start()
     for number in range(100):
         world.create(f"k{number}")

@@ -70,7 +70,8 @@ async def test_a_record_that_cannot_be_written_at_once_refuses_its_call_unless_a
     monkeypatch.setattr(call_log, "QUICK_S", 1e9)
     monkeypatch.setattr(call_log, "PROBE_S", 3600.0)  # only calls try the disk again
     log.write([record(0)])
-    usual, broken = ChainFiles.write, [True, True]
+    usual = ChainFiles.write
+    broken = [True, True]
 
     def failing(self: ChainFiles, lines: list[bytes], head: Head) -> None:
         if broken and broken.pop():

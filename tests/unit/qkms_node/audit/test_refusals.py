@@ -41,7 +41,8 @@ def test_memory_is_bounded_however_many_callers_are_refused() -> None:
 
 @given(st.lists(st.tuples(st.sampled_from("abc"), st.sampled_from(["X", "Y"])), max_size=300))
 def test_records_and_counts_add_up_to_all_calls(calls: list[tuple[str, str]]) -> None:
-    refusals, found = Refusals(), Counter[tuple[str, str]]()
+    refusals = Refusals()
+    found = Counter[tuple[str, str]]()
     for caller, code in calls:
         found[caller, code] += not refusals.counts(record(1, caller, code))
     for told in refusals.due(0, at_once=True):

@@ -43,7 +43,8 @@ def started(folder: Path) -> Spool:
 
 
 def test_files_and_window_always_form_one_chain(tmp_path: Path) -> None:
-    world, spool = seeded(), started(tmp_path)
+    world = seeded()
+    spool = started(tmp_path)
     for _ in range(60):
         grow(world, spool, 1)
         lines = texts(tmp_path, 0, window_of(world))
@@ -57,7 +58,8 @@ def test_files_and_window_always_form_one_chain(tmp_path: Path) -> None:
 
 
 def test_a_restarted_spool_continues_without_a_gap_or_a_duplicate(tmp_path: Path) -> None:
-    world, spool = seeded(), started(tmp_path)
+    world = seeded()
+    spool = started(tmp_path)
     grow(world, spool, 25)
     spool.close()
     grow(world, again := started(tmp_path), 25)
@@ -66,7 +68,8 @@ def test_a_restarted_spool_continues_without_a_gap_or_a_duplicate(tmp_path: Path
 
 
 def test_a_gap_after_a_snapshot_is_not_reported_as_damage(tmp_path: Path) -> None:
-    world, spool = seeded(), started(tmp_path)
+    world = seeded()
+    spool = started(tmp_path)
     grow(world, spool, 20)
     for number in range(60):
         world.create(f"far-{number}")
@@ -76,7 +79,8 @@ def test_a_gap_after_a_snapshot_is_not_reported_as_damage(tmp_path: Path) -> Non
 
 
 def test_a_changed_record_is_detected_in_the_files_and_in_the_window(tmp_path: Path) -> None:
-    world, spool = seeded(), started(tmp_path)
+    world = seeded()
+    spool = started(tmp_path)
     grow(world, spool, 60)
     for place in (0, 1, 2):
         path = segments(tmp_path, STEM)[place]
@@ -92,7 +96,8 @@ def test_a_changed_record_is_detected_in_the_files_and_in_the_window(tmp_path: P
 def test_a_failed_spool_reports_the_reason_and_recovers_when_started_again(tmp_path: Path) -> None:
     blocked = tmp_path / "audit"
     blocked.write_text("in the way")
-    world, spool = seeded(), started(blocked)
+    world = seeded()
+    spool = started(blocked)
     assert "File exists" in spool.failure
     grow(world, spool, 10)
     blocked.unlink()

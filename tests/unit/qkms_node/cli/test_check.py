@@ -138,7 +138,8 @@ def with_section(home: Path, section: str, fields: str) -> Config:
 
 def test_pre_shared_keys_are_checked(home):
     section = '[northbound]\nsaes = ["enc-*"]\npsk_file = "psks.txt"'
-    config, file = with_section(home, "northbound.skip", section), home / "psks.txt"
+    config = with_section(home, "northbound.skip", section)
+    file = home / "psks.txt"
     [missing] = warnings(config)  # removing the file is a way to withdraw all keys
     assert (list(errors(config)), "psks.txt has no pre-shared key" in missing) == ([], True)
     file.touch(0o600)
@@ -152,7 +153,8 @@ def test_pre_shared_keys_are_checked(home):
 
 
 def test_a_client_ca_is_checked(home: Path) -> None:
-    config, file = with_section(home, "integrations.kmip", 'client_ca = "vendor.pem"'), home / "vendor.pem"
+    config = with_section(home, "integrations.kmip", 'client_ca = "vendor.pem"')
+    file = home / "vendor.pem"
     assert "integrations.kmip.client_ca" in "".join(errors(config))
     file.write_text("-----BEGIN CERTIFICATE-----\ndamaged")
     assert "vendor.pem" in "".join(errors(config))

@@ -44,7 +44,8 @@ def test_a_witness_does_not_continue_alone(tmp_path):
 def test_root_leaves_no_file_that_the_nodes_user_cannot_open(line, tmp_path):
     nodes = ["--node=a=127.0.0.1", "--node=b=127.0.0.2"]
     assert CliRunner().invoke(main, ["init", *nodes, f"--dir={tmp_path / 'new'}"]).exit_code == 0
-    data, user = tmp_path / "new" / "a" / "data", 65532
+    data = tmp_path / "new" / "a" / "data"
+    user = 65532
     journal = DurableJournal(data / "raft" / "journal", "qkms", "a", 4_096)
     journal.flush()
     journal._destroy()

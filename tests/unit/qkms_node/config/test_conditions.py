@@ -143,7 +143,8 @@ def test_a_learned_baseline_is_named(home):
 
 
 def test_reserved_permissions_of_others_are_reported_until_denied():
-    world, service = LedgerWorld(), "spiffe://example/service/*"
+    world = LedgerWorld()
+    service = "spiffe://example/service/*"
     configured = [
         Rule(principals=("spiffe://example/operator/*", "root", "spiffe://spire/*"), actions=("*",)),
         Rule(principals=("job",), actions=("backup.save_to_recovery_key",)),

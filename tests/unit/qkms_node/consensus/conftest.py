@@ -146,7 +146,8 @@ async def make_cluster(
         members = []
         for node_id, address in addresses.items():
             tls = authority.node(node_id)
-            config, folder = tmp_path / f"{node_id}.json", tmp_path / node_id
+            config = tmp_path / f"{node_id}.json"
+            folder = tmp_path / node_id
             folder.mkdir()
             settings = {
                 "node_id": node_id,

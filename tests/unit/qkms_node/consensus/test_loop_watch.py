@@ -18,7 +18,9 @@ pytestmark = pytest.mark.node
 
 def find_stalls(seconds, step_s, loop_every_s, timing=None):
     """The times at which the watch reports a loop that runs this often."""
-    posted, stalls, ran_at = [], [], 0.0
+    posted = []
+    stalls = []
+    ran_at = 0.0
     watch = LoopWatch(posted.append, timing or Timing())
     for now in (step * step_s for step in range(int(seconds / step_s))):
         if now - ran_at >= loop_every_s:

@@ -19,7 +19,8 @@ SEEDS = [int(seed) for seed in os.environ.get("WORLD_SEEDS", "").split(",") if s
 
 def disturb(world: RaftWorld, turns: int) -> None:
     """Sends random requests and causes random faults for some turns."""
-    rng, names = world.rng, list(world.nodes)
+    rng = world.rng
+    names = list(world.nodes)
     for _ in range(turns):
         up = [name for name in names if world.nodes[name].raft is not None]
         down = [name for name in names if name not in up]

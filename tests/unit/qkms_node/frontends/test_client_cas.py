@@ -26,7 +26,8 @@ from signed_by_aws import ask
 
 pytestmark = [pytest.mark.node, pytest.mark.skipif(shutil.which("openssl") is None, reason="needs openssl")]
 
-NODE, OPERATOR = Identity("node", "node-1").uri, Identity("operator", "admin").uri
+NODE = Identity("node", "node-1").uri
+OPERATOR = Identity("operator", "admin").uri
 NAMES = {
     "server": ("kms.example", "IP:127.0.0.1"),
     "array": ("array-1", "DNS:array-1.example"),
@@ -103,7 +104,8 @@ async def test_another_ca_cannot_name_a_node_or_an_operator(tmp_path, pki):
             assert node.node.base.guard.explain(Call(principal, "policies.set")).decision.allowed is (
                 name == "array"
             )
-        member, trusted = node.authority.issue(ALICE), context(pki)
+        member = node.authority.issue(ALICE)
+        trusted = context(pki)
         trusted.load_cert_chain(member.certificate, member.private_key)
         with pytest.raises(ssl.SSLError, match="unknown ca"):
             await request(vault.listen, trusted, "POST", "/v1/transit/random")

@@ -270,19 +270,23 @@ async def check(node, subject, row, code, condition):
 
 @pytest.mark.parametrize("condition", CONDITIONS, ids=lambda condition: condition.__name__)
 async def test_frontends_agree(node, condition, monkeypatch):
-    audit, node.patch, node.recorded = node.node.node.base.calls, monkeypatch, []
+    audit = node.node.node.base.calls
+    node.patch = monkeypatch
+    node.recorded = []
     write = audit.write
     monkeypatch.setattr(
         audit, "write", lambda records, **how: node.recorded.extend(records) or write(records, **how)
     )
     is_object = condition in OF_OBJECTS
     uid = (await node.kmip.create(attribute("Activation Date", 1, Type.TIME))).value if is_object else ""
-    subject, rows = await create_subject(node, "team.", uid), list_rows(node.api)
+    subject = await create_subject(node, "team.", uid)
+    rows = list_rows(node.api)
     groups = [(rows, ())]
     if condition in PER_ACTION:
         actions = sorted({row.action for row in rows} - {""})
         groups = [([row for row in rows if row.action == action], (action,)) for action in actions]
-    problems, frontends = [], set()
+    problems = []
+    frontends = set()
     for group, arguments in groups:
         expect = await condition(node, subject, *arguments)
         for row in group:
@@ -303,7 +307,8 @@ async def test_urgent_operations_pass_the_concurrency_limit(node):
 
 
 async def test_every_listener_route_and_operation_has_a_row(node, monkeypatch):
-    rows, subject = list_rows(node.api), await create_subject(node)
+    rows = list_rows(node.api)
+    subject = await create_subject(node)
     listeners = {field for field, _ in list_listeners(node.node.config)} - {"raft.listen", "metrics.listen"}
     assert len(listeners) == len({row.listener for row in rows} | {"enrol"})  # which serves only Enrol
 
@@ -317,7 +322,8 @@ async def test_every_listener_route_and_operation_has_a_row(node, monkeypatch):
     in_kmip = {Operation(item.value).name for item in offered.all(Tag.OPERATION)} - {"QUERY", "DISCOVER_VERSIONS"}
     assert in_kmip <= {row.label for row in rows if row.frontend == "kmip"}
 
-    reached, admit = set(), node.api.pipeline._admit
+    reached = set()
+    admit = node.api.pipeline._admit
     monkeypatch.setattr(node.api.pipeline, "_admit", lambda call: reached.add(call.operation) or admit(call))
     await node.admin.update_policy("bob", [Rule(("keys.*", "crypto.*"))])
     for row in sorted(rows, key=lambda row: row.frontend != "kmip"):
@@ -347,7 +353,8 @@ async def test_a_response_whose_action_was_not_checked_is_withheld(node):
 
 
 async def test_policies_that_sufficed_for_kmip_and_vault_still_do(node):
-    subject, rows = await create_subject(node), [row for row in list_rows(node.api) if "token" not in row.frontend]
+    subject = await create_subject(node)
+    rows = [row for row in list_rows(node.api) if "token" not in row.frontend]
     for action, sufficed in (
         ("keys.export", lambda row: row.frontend == "kmip" and row.use),
         ("crypto.derive", lambda row: row.frontend == "vault" and "Mac" in row.method and row.kind == "aes"),
@@ -373,7 +380,8 @@ async def test_only_vault_accepts_a_token_in_place_of_a_certificate(node):
 
 
 async def test_every_frontend_confirms_a_denial(node, monkeypatch):
-    subject, rows = await create_subject(node), list_rows(node.api)
+    subject = await create_subject(node)
+    rows = list_rows(node.api)
     rows = {row.frontend: row for row in rows if row.use == PROTECT or row.action == "northbound.draw"}.values()
     assert {"rpc", "vault", "xks", "kmip", "etsi014", "skip"} <= {row.frontend for row in rows}
     await node.admin.create_policy("nothing", [Rule(("*",), allow=False)])

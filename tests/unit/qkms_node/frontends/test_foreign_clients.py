@@ -52,7 +52,8 @@ class Site:
         return Material(self.front.node.config.tls.ca, *svid.mount(self.bundle.parent / str(uuid4())))
 
     def profile(self, svid, **settings):
-        files, endpoints = self.mount(svid), {"node-1": self.front.node.address}
+        files = self.mount(svid)
+        endpoints = {"node-1": self.front.node.address}
         return Profile(endpoints, files.ca, files.certificate, files.private_key, **settings)
 
     def channel(self, svid, listener="rpc"):
@@ -98,13 +99,15 @@ class Holder:
     """Stands in for the node that issues the certificate of a KMIP client."""
 
     def __init__(self, material):
-        self.authority, self.issue = self, lambda _: material
+        self.authority = self
+        self.issue = lambda _: material
 
 
 @pytest.fixture
 async def site(tmp_path):
     """The rules allow everybody everything, and WORKLOAD is in access.admin."""
-    ca, bundle = ForeignCa(), tmp_path / "bundle.pem"
+    ca = ForeignCa()
+    bundle = tmp_path / "bundle.pem"
     bundle.write_bytes(ca.pem)
     domains = (TrustDomain(name=DOMAIN, ca=bundle),)
     async with frontend_node(tmp_path, admin=(ALICE.uri, WORKLOAD), trust_domains=domains) as front:
@@ -128,7 +131,8 @@ async def test_workload_is_served_and_other_names_are_refused(site):
 
 
 async def test_no_chain_lets_a_foreign_ca_name_an_operator(site):
-    issuing, genuine = ForeignCa("issuing", site.ca), site.front.node.authority.issue(ALICE)
+    issuing = ForeignCa("issuing", site.ca)
+    genuine = site.front.node.authority.issue(ALICE)
     borrowed = x509.load_pem_x509_certificates(genuine.certificate.read_bytes() + genuine.ca.read_bytes())
 
     def pad(svid):
@@ -184,7 +188,8 @@ async def test_foreign_ca_cannot_pass_a_certificate_off_as_a_login(site):
 
 
 async def test_removed_ca_ends_connections_streams_and_tokens(site):
-    svid, successor = site.ca.issue(WORKLOAD), ForeignCa()
+    svid = site.ca.issue(WORKLOAD)
+    successor = ForeignCa()
     token = await site.log_in(svid)
     async with site.channel(svid) as rpc, site.channel(svid, "crypto") as crypto:
         watch = key_pb2_grpc.KeyServiceStub(rpc).WatchKeys(key_pb2.WatchKeysRequest())
@@ -211,8 +216,10 @@ async def test_removed_ca_ends_connections_streams_and_tokens(site):
 @pytest.mark.parametrize("by", ["principal", "serial", "issuer"])
 async def test_revocation_holds_at_every_listener(site, by):
     issuing = ForeignCa("issuing", site.ca)
-    svid, spared = issuing.issue(WORKLOAD), site.ca.issue(f"spiffe://{DOMAIN}/other")
-    token, (leaf, issuer) = await site.log_in(svid), map(read_identifiers, svid.der)
+    svid = issuing.issue(WORKLOAD)
+    spared = site.ca.issue(f"spiffe://{DOMAIN}/other")
+    token = await site.log_in(svid)
+    (leaf, issuer) = map(read_identifiers, svid.der)
     value = {"principal": WORKLOAD, "serial": leaf.serial, "issuer": issuer.key_hash}[by]
     await site.front.admin.revoke_certificates(CertificateSelector(**{by: value}), force=True)
     assert (await site.use(token)).status_code == 403
@@ -259,7 +266,8 @@ async def test_sdk_follows_the_files_and_leaves_renewal_to_their_issuer(site, ca
     ids=["ed25519", "p521"],
 )
 async def test_key_works_wherever_tls_permits(site, generate, kind):
-    svid, ca = site.ca.issue(WORKLOAD, key=generate()), ForeignCa("unusual", key=generate())
+    svid = site.ca.issue(WORKLOAD, key=generate())
+    ca = ForeignCa("unusual", key=generate())
     site.trust(site.ca.pem + ca.pem)
     for listener in LISTENERS:
         assert (await site.call(svid, listener) == "ok") is (listener != "rpc"), listener
@@ -268,7 +276,8 @@ async def test_key_works_wherever_tls_permits(site, generate, kind):
 
 
 async def test_sdk_tells_why_a_certificate_is_refused(site):
-    servers, unusual = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), ed448.Ed448PrivateKey.generate()
+    servers = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH])
+    unusual = ed448.Ed448PrivateKey.generate()
     site.trust(site.ca.pem + ForeignCa("unusual", key=unusual).pem)
     for svid, reason in (
         (site.ca.issue(WORKLOAD, key=unusual), "its key is Ed448"),

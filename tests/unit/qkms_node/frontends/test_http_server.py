@@ -311,7 +311,8 @@ async def test_a_stop_cuts_requests_that_take_too_long(served, echo):
 @pytest.mark.slow
 async def test_any_bytes_are_answered(served, monkeypatch):
     monkeypatch.setattr(request_response, "ARRIVAL_S", 0.01)
-    chance, context = random.Random(1), served.client()
+    chance = random.Random(1)
+    context = served.client()
     for _ in range(100):
         data = bytearray(chance.choice((HEAD + b"content-length: 3\r\n\r\nabc", CHUNKED + b"1\r\na\r\n0\r\n\r\n")))
         for _ in range(chance.randrange(1, 5)):

@@ -161,7 +161,8 @@ async def test_a_burst_of_handshakes_does_not_evict_itself(tmp_path, monkeypatch
     async with listening(tmp_path, Echo, limit=64) as served:
         session = tls.Session(tls.client_context([served.ca]), "127.0.0.1")
         session.receive(b"")
-        hello, loop = session.drain(), asyncio.get_running_loop()
+        hello = session.drain()
+        loop = asyncio.get_running_loop()
         with ExitStack() as held:
             burst = [held.enter_context(socket.create_connection(("127.0.0.1", served.port))) for _ in range(120)]
             for each in burst:
@@ -172,9 +173,11 @@ async def test_a_burst_of_handshakes_does_not_evict_itself(tmp_path, monkeypatch
 
 async def test_removing_a_ca_closes_its_connections(tmp_path):
     async with listening(tmp_path, Echo) as served:
-        own, other = served.ca.read_bytes(), DevelopmentPki(tmp_path / "other", "other CA")
+        own = served.ca.read_bytes()
+        other = DevelopmentPki(tmp_path / "other", "other CA")
         served.ca.write_bytes(own + other.certificate_path.read_bytes())
-        staying, leaving = await opened(served, "alice"), await opened(served, "bob", other)
+        staying = await opened(served, "alice")
+        leaving = await opened(served, "bob", other)
         served.ca.write_bytes(b"damaged")
         assert await echoes(await opened(served, "bob", other)), "the previous file stays in force"
         served.ca.write_bytes(own)
@@ -195,7 +198,8 @@ async def test_last_client_ca_can_be_withdrawn(tmp_path, left):
 async def test_expiry_closes_an_idle_connection(tmp_path, monkeypatch):
     async with listening(tmp_path, Echo) as served:
         monkeypatch.setattr(listener, "EXPIRED_S", 0.0)
-        staying, context = await opened(served, "bob"), served.client()
+        staying = await opened(served, "bob")
+        context = served.client()
         end = datetime.now(UTC) + timedelta(seconds=1 + patient(0.5))
         files = served.authority.issue(Identity("service", "alice"), not_after=end)
         context.load_cert_chain(files.certificate, files.private_key)

@@ -40,7 +40,8 @@ async def node(tmp_path, monkeypatch):
     async with frontend_node(tmp_path, rules, limits=limits) as started:
         await started.admin.create_policy("bob", [Rule(("*",))])
         await started.admin.create_role("bob", principals=[BOB.uri], policies=["bob"])
-        started.api, started.patch = started.node.node._listeners.api, monkeypatch
+        started.api = started.node.node._listeners.api
+        started.patch = monkeypatch
         yield started
 
 
@@ -136,7 +137,9 @@ async def test_an_open_stream_keeps_no_answered_call(node):
 @pytest.mark.parametrize("end", ["success", "failure", "cancellation", "disconnection"])
 async def test_calls_that_wait_for_slow_cryptography(node, monkeypatch, end):
     await node.admin.create_key("k", algorithm="ED25519")
-    scheme, started, proceed = SIGNATURES["ED25519"], [], threading.Event()
+    scheme = SIGNATURES["ED25519"]
+    started = []
+    proceed = threading.Event()
 
     def sign(*_):
         started.append(None)
@@ -150,7 +153,8 @@ async def test_calls_that_wait_for_slow_cryptography(node, monkeypatch, end):
         lambda stub: stub.Batch(pb.BatchRequest(calls=[{"sign": SIGN}] * 20)),
         lambda stub: stub.Stream([pb.StreamRequest(call={"sign": SIGN})]),
     ]
-    slots, work = node.api.pipeline.limiter.calls, node.node.node.base.work
+    slots = node.api.pipeline.limiter.calls
+    work = node.node.node.base.work
     async with nothing_stays():
         for open_channel, way in [(node.node.channel, way) for way in ways] + [
             (node.node.crypto_channel, way) for way in ways[:2]
@@ -185,7 +189,8 @@ async def test_unfinished_requests(node, listener, end):
         "kmip": bytes.fromhex("42007801") + (90_000).to_bytes(4),
     }[listener]
     host, _, port = node.addresses[listener].rpartition(":")
-    connections, budget = node.node.node._listeners.own[listener]._open, node.api.pipeline.limiter.bytes
+    connections = node.node.node._listeners.own[listener]._open
+    budget = node.api.pipeline.limiter.bytes
     async with nothing_stays():
         _, writer = await asyncio.open_connection(host, port, ssl=context)
         writer.write(head + bytes(50_000))

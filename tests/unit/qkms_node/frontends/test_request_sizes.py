@@ -17,7 +17,8 @@ LIMITS = (
 async def test_body_size_limits(tmp_path):
     async with frontend_node(tmp_path) as served:
         for listener, path, limit, status in LIMITS:
-            url, method = served.url(listener, path), "POST" if listener in ("vault", "etsi014") else "GET"
+            url = served.url(listener, path)
+            method = "POST" if listener in ("vault", "etsi014") else "GET"
             largest = await served.http.request(method, url, content=b"{}".ljust(limit))
             assert largest.status_code == 200, largest.text
             refused = await served.http.request(method, url, content=b"{}".ljust(limit + 1))

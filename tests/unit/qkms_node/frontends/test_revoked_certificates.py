@@ -36,7 +36,8 @@ def identify(path):
 @pytest.mark.parametrize("is_open", [True, False], ids=["open connections", "new connections"])
 async def test_every_operation_is_refused(node, monkeypatch, is_open):
     monkeypatch.setattr(listener, "EXPIRED_S", 3_600)
-    subject, rows = await create_subject(node), list_rows(node.api)
+    subject = await create_subject(node)
+    rows = list_rows(node.api)
     harmless = {row.frontend: row for row in rows if row.use or row.label in ("status", "entropy", "scrape")}
     for row in harmless.values() if is_open else ():
         assert await row.send(node, subject) != "PERMISSION_DENIED", row

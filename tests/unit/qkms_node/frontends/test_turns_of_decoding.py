@@ -92,7 +92,9 @@ async def node(tmp_path):
 
 def slow_down(monkeypatch, owner, name, concerns=lambda *_: True):
     """Returns a list that grows with each call of a function, which seems to take a day."""
-    function, clock, runs = getattr(owner, name), time.perf_counter, []
+    function = getattr(owner, name)
+    clock = time.perf_counter
+    runs = []
 
     def take_a_day(*arguments, **options):
         if concerns(*arguments):

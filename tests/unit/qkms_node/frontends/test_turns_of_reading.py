@@ -13,7 +13,8 @@ from qkms_node.frontends.connection import Connection, ListenerProtocol
 
 class Recorder(ListenerProtocol):
     def __init__(self):
-        self.turns, self.received = turns.Turns(), []
+        self.turns = turns.Turns()
+        self.received = []
 
     def data_received(self, data):
         self.received.append(data)
@@ -22,7 +23,8 @@ class Recorder(ListenerProtocol):
 async def test_a_connection_of_an_overdrawn_principal_joins_the_queue(monkeypatch):
     near, far = socket.socketpair()
     owner = SimpleNamespace(authenticate=lambda *_: True, closed=lambda _: None)
-    connection, protocol = Connection(owner, near, ("127.0.0.1", 1)), Recorder()
+    connection = Connection(owner, near, ("127.0.0.1", 1))
+    protocol = Recorder()
     connection.serve(protocol, Caller("crypto", "bob"), None)
     connection.authenticate("bob")
     with far:

@@ -31,9 +31,11 @@ SLOPPY = {
 
 def issue(authority, path, names, change=(b"", b"")):
     """Writes a certificate and its key to `path`. `change`: bytes that are replaced before signing."""
-    key, signer = ec.generate_private_key(ec.SECP256R1()), authority.authority._key
+    key = ec.generate_private_key(ec.SECP256R1())
+    signer = authority.authority._key
     subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name) for name in names])
-    issuer, begin = authority.authority.certificate.subject, END - timedelta(days=2)
+    issuer = authority.authority.certificate.subject
+    begin = END - timedelta(days=2)
     builder = x509.CertificateBuilder(issuer, subject, key.public_key(), 7, begin, END)
     proper = builder.add_extension(x509.BasicConstraints(False, None), True).sign(signer, hashes.SHA256())
     assert change[0] in proper.tbs_certificate_bytes

@@ -70,11 +70,9 @@ def test_warning_ends_a_day_after_the_last_call(tmp_path, monkeypatch):
     pki = OpensslPki(tmp_path)
     root = pki.make("root", None, CA, key=rsa_key(2048))
     chain = Chain((pki.make("a", root, options=PSS).parsed.der, root.parsed.der), float("inf"))
-    weak, certificate, now_s = (
-        weak_certificates.WeakCertificates(),
-        CertificateId("f", "01", "a", 1, ()),
-        time.time(),
-    )
+    weak = weak_certificates.WeakCertificates()
+    certificate = CertificateId("f", "01", "a", 1, ())
+    now_s = time.time()
     assert weak.admit(certificate, chain) == ""
     monkeypatch.setattr(time, "time", lambda: now_s + 2 * weak_certificates.REMEMBERED_S)
     assert weak.list_warnings(lambda _: False) == []

@@ -12,7 +12,8 @@ from qkms_node.keys.aes_modes import Aes, Mode, Padding, decrypt, encrypt
 from qkms_node.keys.errors import InputRefused
 
 KEY, IV = bytes(range(32)), bytes(range(16))
-NIST_KEY, NIST_BLOCK = "2b7e151628aed2a6abf7158809cf4f3c", "6bc1bee22e409f96e93d7e117393172a"
+NIST_KEY = "2b7e151628aed2a6abf7158809cf4f3c"
+NIST_BLOCK = "6bc1bee22e409f96e93d7e117393172a"
 VECTORS = {
     "SP 800-38A, F.1.1": (Aes(Mode.ECB), NIST_KEY, NIST_BLOCK, "3ad77bb40d7a3660a89ecaf32466ef97"),
     "SP 800-38A, F.2.1": (Aes(Mode.CBC, iv=IV), NIST_KEY, NIST_BLOCK, "7649abac8119b246cee98e9b12e9197d"),
@@ -102,7 +103,8 @@ def test_unsuitable_input_is_refused(how, size, field):
 
 
 def test_padded_key_wrap_of_a_short_input_yields_a_gcm_tag():
-    how, nonce = Aes(Mode.KEY_WRAP_WITH_PADDING), bytes.fromhex("a65959a600000008") + b"four"
+    how = Aes(Mode.KEY_WRAP_WITH_PADDING)
+    nonce = bytes.fromhex("a65959a600000008") + b"four"
     short = b"four\0\0\0\1"
     assert AESGCM(KEY).decrypt(nonce, run(how, short).data, None) == b""
     assert how.lets_caller_choose_blocks(short)

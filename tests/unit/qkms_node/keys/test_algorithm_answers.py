@@ -76,10 +76,12 @@ def test_hmac_known_answers_of_rfc_4231(algorithm: str, name: str) -> None:
 
 
 def test_ed25519_known_answers() -> None:
-    scheme, cases = SIGNATURES["ED25519"], lines("asymmetric", "Ed25519", "sign.input")
+    scheme = SIGNATURES["ED25519"]
+    cases = lines("asymmetric", "Ed25519", "sign.input")
     for case in cases[::4]:
         seed, public, message, signed, _ = case.split(":")
-        material, data = VersionSecret(bytes.fromhex(seed)[:32]), bytes.fromhex(message)
+        material = VersionSecret(bytes.fromhex(seed)[:32])
+        data = bytes.fromhex(message)
         signature = bytes.fromhex(signed)[:64]
         assert scheme.public_key(material)[-32:].hex() == public
         assert scheme.sign(material, data, PLAIN) == signature
@@ -138,7 +140,8 @@ def test_rsa_pss_signatures_with_another_salt_length_are_refused() -> None:
     [key] = records([line for line in text if line[:1] in "ne"], "n")
     public = rsa.RSAPublicNumbers(int(key["e"], 16), int(key["n"], 16)).public_key()
     encoded = public.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
-    numbers, count = public.public_numbers(), 0
+    numbers = public.public_numbers()
+    count = 0
     for case in records([line for line in text if line[:1] in "SM"], "SHAAlg"):
         if case["SHAAlg"] == "SHA256":
             message, signature = bytes.fromhex(case["Msg"]), bytes.fromhex(case["S"])
@@ -154,7 +157,8 @@ def test_rsa_pss_signatures_built_from_rfc_8017_are_accepted() -> None:
     material = scheme.draw(token_bytes)
     private = load_der_private_key(bytes(material.reveal()), None, unsafe_skip_rsa_key_validation=True)
     assert isinstance(private, rsa.RSAPrivateKey)
-    n, d = private.public_key().public_numbers().n, private.private_numbers().d
+    n = private.public_key().public_numbers().n
+    d = private.private_numbers().d
     for length, accepted in ((32, True), (0, False), (10, False), (31, False)):
         made = pow(pss_encoded(b"message", bytes(range(length)), 3072), d, n).to_bytes(384, "big")
         assert scheme.verify(scheme.public_key(material), b"message", made, PLAIN) is accepted
@@ -225,11 +229,13 @@ ML_DSA = [("ML_DSA_44", ml_dsa_44), ("ML_DSA_65", ml_dsa_65), ("ML_DSA_87", ml_d
 
 @pytest.mark.parametrize("algorithm", [name for name, _ in ML_DSA])
 def test_ml_dsa_known_answers(algorithm: str) -> None:
-    scheme, count = SIGNATURES[algorithm], 0
+    scheme = SIGNATURES[algorithm]
+    count = 0
     name = f"kat_MLDSA_{algorithm[-2:]}_det_pure.rsp"
     for case in records(lines("asymmetric", "MLDSA", name), "count"):
         material = VersionSecret(bytes.fromhex(case["xi"]))
-        message, manner = bytes.fromhex(case["msg"]), SignatureOptions(context=bytes.fromhex(case.get("ctx", "")))
+        message = bytes.fromhex(case["msg"])
+        manner = SignatureOptions(context=bytes.fromhex(case.get("ctx", "")))
         signature = bytes.fromhex(case["sm"])[: -len(message)]
         public = scheme.public_key(material)
         assert public.endswith(bytes.fromhex(case["pk"]))
@@ -264,7 +270,8 @@ def test_ml_dsa_mu_is_the_message_hashed_with_key_and_context(algorithm: str) ->
     """FIPS 204, 6.2: mu = H(H(pk, 64) || 0 || |ctx| || ctx || M, 64)."""
     scheme = SIGNATURES[algorithm]
     material = scheme.draw(token_bytes)
-    public, raw_size = scheme.public_key(material), dict(ML_DSA)[algorithm].PUBLIC_KEY_SIZE
+    public = scheme.public_key(material)
+    raw_size = dict(ML_DSA)[algorithm].PUBLIC_KEY_SIZE
     tr = hashlib.shake_256(public[-raw_size:]).digest(64)
     mu = hashlib.shake_256(tr + b"\0\x03ctx" + b"message").digest(64)
     signature = scheme.sign(material, mu, SignatureOptions(digested=True))
@@ -303,7 +310,8 @@ def test_slh_dsa_public_keys_are_subject_public_key_info(algorithm: str, oid: in
 
 @pytest.mark.parametrize("algorithm", ["ML_KEM_768", "ML_KEM_1024"])
 def test_ml_kem_known_answers(algorithm: str) -> None:
-    scheme, count = KEMS[algorithm], 0
+    scheme = KEMS[algorithm]
+    count = 0
     name = f"kat_MLKEM_{algorithm.rpartition('_')[2]}.rsp"
     for case in records(lines("asymmetric", "MLKEM", name), "count"):
         known = {part: bytes.fromhex(case[part]) for part in ("d", "z", "pk", "ct", "ss", "ct_n", "ss_n")}

@@ -15,7 +15,8 @@ from qkms_node.keys.algorithms import ALGORITHMS
 from qkms_node.keys.certificate_requests import HASHES, MAX_PEM_BYTES, read_chain, read_template, sign_request
 from qkms_node.keys.errors import InputRefused
 
-KEY, NOW = Ed25519PrivateKey.from_private_bytes(bytes(range(32))), datetime(2030, 1, 1, tzinfo=UTC)
+KEY = Ed25519PrivateKey.from_private_bytes(bytes(range(32)))
+NOW = datetime(2030, 1, 1, tzinfo=UTC)
 SUBJECT = x509.Name.from_rfc4514_string("CN=releases,C=CH")
 NAMES = x509.SubjectAlternativeName([x509.DNSName("releases.example"), x509.DirectoryName(SUBJECT)])
 REQUEST = x509.CertificateSigningRequestBuilder(SUBJECT).add_extension(NAMES, True).sign(KEY, None)
@@ -46,7 +47,8 @@ def test_a_chain_keeps_only_certificates_and_has_a_limit():
 
 @pytest.mark.filterwarnings("ignore::UserWarning")
 def test_damaged_input_is_accepted_or_refused():
-    draw, material = random.Random(1), ALGORITHMS["ED25519"].draw(os.urandom)
+    draw = random.Random(1)
+    material = ALGORITHMS["ED25519"].draw(os.urandom)
     for value, label, read in (
         (REQUEST, "CERTIFICATE REQUEST", lambda text: sign_request("ED25519", material, read_template(text))),
         (CERTIFICATE, "CERTIFICATE", read_chain),

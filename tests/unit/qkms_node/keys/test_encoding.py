@@ -288,7 +288,8 @@ def test_symmetric_material_must_have_the_right_length() -> None:
 
 @pytest.mark.parametrize("algorithm", ["HMAC_SHA256", "HMAC_SHA512"])
 def test_imported_hmac_secrets_of_any_length_give_the_same_macs(algorithm: str) -> None:
-    scheme, name = MACS[algorithm], algorithm.removeprefix("HMAC_")
+    scheme = MACS[algorithm]
+    name = algorithm.removeprefix("HMAC_")
     for size in (16, 20, 31, 32, 33, 64, 65, 128, 129, 512):
         secret = bytes(n * 7 % 256 for n in range(size))
         with decode_material(algorithm, secret, secrets.token_bytes) as material:
@@ -306,7 +307,8 @@ def test_imported_hmac_secrets_of_any_length_give_the_same_macs(algorithm: str) 
 @pytest.mark.parametrize("algorithm", SEEDED)
 def test_a_seed_of_another_size_is_refused(algorithm: str) -> None:
     info = PrivateKeyInfo.from_bytes(pkcs8(made(algorithm)))
-    tag, seed = info.private[0], der.whole(info.private, info.private[0])
+    tag = info.private[0]
+    seed = der.whole(info.private, info.private[0])
     shorter = PrivateKeyInfo(info.algorithm, der.tlv(tag, seed[:-1])).to_bytes()
     assert f"{len(seed) - 1} bytes" in refusal(algorithm, shorter)
 

@@ -74,7 +74,8 @@ def version_holds(case: Case) -> None:
     kek = KeyEncryptionKey(hexed(case["kek"]))
     assert wrap_version(kek, material, bound_version(case), hexed(case["nonce"])).hex() == case["wrapped"]
     assert unwrap(case).reveal().hex() == case["material"]
-    name, public = (case["key_id"], case["version"]), hexed(case["public_key"])
+    name = (case["key_id"], case["version"])
+    public = hexed(case["public_key"])
     assert check_value(material, *name).hex() == case["check_value"]
     assert check_value(material, *name, public).hex() == case["check_value_of_both"]
     check_version(material, *name, b"", hexed(case["check_value"]))

@@ -71,7 +71,8 @@ def flip(data: bytes, bit: int) -> bytes:
 
 
 def test_swapping_the_keys_of_two_key_ids_changes_the_root() -> None:
-    one, two = b"1" * 32, b"2" * 32
+    one = b"1" * 32
+    two = b"2" * 32
     assert mixed(None, LOCAL, [("a", one), ("b", two)]) != mixed(None, LOCAL, [("a", two), ("b", one)])
 
 

@@ -21,7 +21,8 @@ from qkms_node.keys.rsa import Oaep
 
 SCHEME = RSA_GENERAL["RSA_2048"]
 MATERIAL = SCHEME.draw(secrets.token_bytes)
-PKCS8, SPKI = bytes(MATERIAL.reveal()), SCHEME.public_key(MATERIAL)
+PKCS8 = bytes(MATERIAL.reveal())
+SPKI = SCHEME.public_key(MATERIAL)
 KEY = load_der_private_key(PKCS8, None)
 MODULUS = KEY.public_key().public_numbers().n
 

@@ -100,7 +100,8 @@ def test_factors_open_to_fermat_factoring_are_refused() -> None:
 def test_a_private_exponent_open_to_wieners_attack_is_refused() -> None:
     while True:
         common = secrets.randbits(HALF - 5) | 1 << (HALF - 6)
-        p, q = 48 * common // 2 * 2 + 1, 32 * common // 2 * 2 + 1
+        p = 48 * common // 2 * 2 + 1
+        q = 32 * common // 2 * 2 + 1
         if p.bit_length() != HALF or q.bit_length() != HALF:
             continue
         try:
@@ -131,6 +132,7 @@ def test_a_factor_that_is_not_prime_is_refused() -> None:
 def test_primes_pass_and_pseudoprimes_fail() -> None:
     for prime in (5, 7, 65537, 2**127 - 1, drawn(0).p):
         assert is_prime(prime, secrets.token_bytes), prime
-    carmichael, strong_to_many_bases = 561, 3825123056546413051
+    carmichael = 561
+    strong_to_many_bases = 3825123056546413051
     for composite in (9, 25, carmichael, strong_to_many_bases, (2**127 - 1) * (2**89 - 1)):
         assert not is_prime(composite, secrets.token_bytes), composite

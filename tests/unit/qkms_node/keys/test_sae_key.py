@@ -59,9 +59,14 @@ def test_another_root_or_altered_bytes_are_rejected() -> None:
 
 
 def test_a_fresh_key_follows_its_format_and_needs_the_root_and_the_qkd_key():
-    kek, qkd, secret, key = bytes(range(32)), bytes(range(32, 64)), b"s" * 32, b"k" * 32
-    bound, to = SaeKeyBinding("id", "a", ("b",), 3), ShareBinding("id", "q", "node-1", "node-2")
-    sealed, share = wrap_sae_key(KeyEncryptionKey(kek), key, bound, secret), wrap_share(QkdSecret(qkd), secret, to)
+    kek = bytes(range(32))
+    qkd = bytes(range(32, 64))
+    secret = b"s" * 32
+    key = b"k" * 32
+    bound = SaeKeyBinding("id", "a", ("b",), 3)
+    to = ShareBinding("id", "q", "node-1", "node-2")
+    sealed = wrap_sae_key(KeyEncryptionKey(kek), key, bound, secret)
+    share = wrap_share(QkdSecret(qkd), secret, to)
 
     def decrypt(salt, material, info, data):
         return AESGCM(HKDF(SHA256(), 32, salt, info).derive(material)).decrypt(bytes(12), data, None)

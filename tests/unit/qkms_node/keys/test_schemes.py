@@ -40,8 +40,10 @@ def scheme_of(algorithm: str) -> Scheme:
 
 @pytest.mark.parametrize("algorithm", sorted(ALGORITHMS))
 def test_wrapped_material_keeps_its_public_half(algorithm: str) -> None:
-    scheme, material = scheme_of(algorithm), material_of(algorithm)
-    kek, bound = KeyEncryptionKey(b"k" * 32), VersionBinding("orders", 3, algorithm, 7)
+    scheme = scheme_of(algorithm)
+    material = material_of(algorithm)
+    kek = KeyEncryptionKey(b"k" * 32)
+    bound = VersionBinding("orders", 3, algorithm, 7)
     wrapped = wrap_version(kek, material, bound, bytes(12))
     opened = unwrap_version(kek, wrapped, bound)
     assert len(wrapped) == len(material.reveal()) + 28
@@ -144,14 +146,16 @@ def test_a_scheme_accepts_only_the_options_that_it_declares(algorithm: str) -> N
 
 @pytest.mark.parametrize("algorithm", sorted(name for name in KEMS if "SLH" not in name))
 def test_encapsulation_round_trip(algorithm: str) -> None:
-    scheme, material = KEMS[algorithm], material_of(algorithm)
+    scheme = KEMS[algorithm]
+    material = material_of(algorithm)
     ciphertext, secret = scheme.encapsulate(scheme.public_key(material))
     assert scheme.decapsulate(material, ciphertext) == secret
     assert len(secret) == 32
 
 
 def test_an_x25519_key_of_small_order_is_refused() -> None:
-    scheme, material = KEMS["X25519MLKEM768"], material_of("X25519MLKEM768")
+    scheme = KEMS["X25519MLKEM768"]
+    material = material_of("X25519MLKEM768")
     ciphertext, _ = scheme.encapsulate(scheme.public_key(material))
     with pytest.raises(CiphertextRejected):
         scheme.decapsulate(material, ciphertext[:-32] + bytes(32))
@@ -160,7 +164,8 @@ def test_an_x25519_key_of_small_order_is_refused() -> None:
 @pytest.mark.parametrize("raw", [False, True])
 @pytest.mark.parametrize("algorithm", sorted(name for name in SIGNATURES if name.startswith("ECDSA")))
 def test_an_ecdsa_signature_verifies_only_in_its_own_encoding(algorithm: str, raw: bool) -> None:
-    scheme, material = SIGNATURES[algorithm], material_of(algorithm)
+    scheme = SIGNATURES[algorithm]
+    material = material_of(algorithm)
     signature = scheme.sign(material, b"message", SignatureOptions(raw=raw))
     public = scheme.public_key(material)
     assert scheme.verify(public, b"message", signature, SignatureOptions(raw=raw))

@@ -81,7 +81,8 @@ def test_it_is_a_copy_and_read_only() -> None:
 
 
 def test_all_printing_is_redacted(kind: type[Secret]) -> None:
-    secret, shown = kind(CANARY), f"{kind.__name__}(redacted)"
+    secret = kind(CANARY)
+    shown = f"{kind.__name__}(redacted)"
     assert repr(secret) == str(secret) == f"{secret}" == f"{secret:>3}" == f"{secret!r:s}" == shown
     assert f"{[secret]}" == f"[{shown}]"
     stream = io.StringIO()

@@ -23,7 +23,8 @@ def material_of(algorithm):
 
 
 def sign(algorithm, message=MESSAGE, **options):
-    scheme, manner = SIGNATURES[algorithm], SignatureOptions(**options)
+    scheme = SIGNATURES[algorithm]
+    manner = SignatureOptions(**options)
     scheme.check(message, manner)
     return scheme.sign(material_of(algorithm), message, manner)
 
@@ -63,7 +64,8 @@ def openssl_verifies(tmp_path):
 )
 def test_every_hash_signs_messages_and_digests(openssl_verifies, algorithm, options, theirs, hash_name):
     name = HASHES[hash_name].name
-    digest, options = hashlib.new(name, MESSAGE).digest(), {**options, "hash_name": hash_name}
+    digest = hashlib.new(name, MESSAGE).digest()
+    options = {**options, "hash_name": hash_name}
     for signature in (sign(algorithm, **options), sign(algorithm, digest, digested=True, **options)):
         assert openssl_verifies(algorithm, signature, digest, f"digest:{name}", *theirs)
         assert verify(algorithm, signature, **options)
@@ -74,7 +76,8 @@ def test_every_hash_signs_messages_and_digests(openssl_verifies, algorithm, opti
 @pytest.mark.parametrize("size", [1, 20, 36, 64])
 @pytest.mark.parametrize(("algorithm", "padding"), [("ECDSA_P384_SHA384", ""), ("RSA_2048", "pkcs1v15")])
 def test_digest_of_an_unnamed_hash(openssl_verifies, algorithm, padding, size):
-    digest, options = b"\x07" * size, {"digested": True, "hash_name": "none", "padding": padding}
+    digest = b"\x07" * size
+    options = {"digested": True, "hash_name": "none", "padding": padding}
     signature = sign(algorithm, digest, **options)
     assert openssl_verifies(algorithm, signature, digest)
     assert verify(algorithm, signature, digest, **options)
@@ -113,7 +116,9 @@ def test_unsuitable_options_are_refused(algorithm, options, field):
 
 
 def test_wrapped_hmac_key_needs_its_material():
-    material, other, key = VersionSecret(bytes(range(32))), VersionSecret(bytes(range(1, 33))), b"k" * 32
+    material = VersionSecret(bytes(range(32)))
+    other = VersionSecret(bytes(range(1, 33)))
+    key = b"k" * 32
     wrapped = wrap_hmac_key(material, key)
     stored = "f912585a5c1589b8c82ae0a670e5f3ead56c9efadb0b19a8b95aadb05c27c4bcf5c3f76699aecaebf5134252f376de4f"
     assert wrapped.hex() == stored, "ledgers store this format"

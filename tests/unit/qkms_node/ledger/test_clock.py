@@ -22,8 +22,10 @@ from qkms_node.ledger.members.joining import invite
 from qkms_node.ledger.sessions.records import OfferRecord
 from qkms_node.ledger.store.snapshot import digest, restore, snapshot
 
-MINUTE, DAY = 60_000, 24 * HOUR_MS
-WEEK, YEAR = 7 * DAY, 365 * DAY
+MINUTE = 60_000
+DAY = 24 * HOUR_MS
+WEEK = 7 * DAY
+YEAR = 365 * DAY
 NODE = "spiffe://example/node/node-2"
 
 
@@ -88,7 +90,8 @@ def test_lifetimes_hold(world, error_ms, is_made_while_wrong):
     assert world.do(c.CreateGrant(request(), "g", "bob", ("keys.get",), ("payments",), (), MINUTE)).changed
     assert world.do(c.OpenSession(request(), "s", "bob", 1, OfferRecord(b"m", b"x", b"n"), 0, MINUTE)).changed
     invite(world.state, "node-4", b"hash", MINUTE, "alice")
-    state, revision = world.state, world.state.access_revision
+    state = world.state
+    revision = world.state.access_revision
     if is_made_while_wrong:
         jump(world, -error_ms)
         assert state.access_revision > revision, "nodes have cached the grant"

@@ -25,7 +25,8 @@ def test_a_command_without_facts_cannot_be_imported():
 
 @pytest.mark.parametrize("command", COMMANDS, ids=lambda command: command.__name__)
 def test_facts_fit_their_command(command):
-    facts, fields = command.FACTS, set(command.__struct_fields__)
+    facts = command.FACTS
+    fields = set(command.__struct_fields__)
     assert 1 <= facts.since <= SUPPORTED
     assert issubclass(command, Mutation) == (facts.room not in (Room.NONE, Room.SCHEDULED))
     assert issubclass(command, ClientCommand) or facts.room is Room.NONE

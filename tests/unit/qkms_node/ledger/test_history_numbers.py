@@ -18,7 +18,8 @@ def recover(times, version=RELEASE_0_5):
     state = State()
     state.cluster_versions[version] = 0
     for base_s, now_s in zip((0, *times), times, strict=False):
-        base_ms, now_ms = (BACKUP_S + base_s) * 1000, (BACKUP_S + now_s) * 1000
+        base_ms = (BACKUP_S + base_s) * 1000
+        now_ms = (BACKUP_S + now_s) * 1000
         start_history(state, HistoryCause.BACKUP_RESTORED, now_ms, state.revision, base_ms)
         state.revision += 1
     return state.first_version

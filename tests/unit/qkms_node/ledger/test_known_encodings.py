@@ -26,7 +26,9 @@ qkms_node()
 
 
 def list_features(types):
-    features, seen, waiting = set(), set(), list(inspect.multi_type_info(types))
+    features = set()
+    seen = set()
+    waiting = list(inspect.multi_type_info(types))
     while waiting:
         kind = waiting.pop()
         features.add(type(kind).__name__)

@@ -97,7 +97,8 @@ def test_a_step_back_does_what_is_declared(world):
     revoke_now(world)
     before = read_times(world.state)
     world.do(c.AdvanceTime(), -YEAR)
-    after, now_ms = read_times(world.state), world.state.time_ms
+    after = read_times(world.state)
+    now_ms = world.state.time_ms
     for place, (effect, time_ms) in before.items():
         if effect is Effect.LIMITED:
             assert after[place][1] <= now_ms, place

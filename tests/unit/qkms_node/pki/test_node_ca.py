@@ -67,7 +67,8 @@ def test_a_node_of_an_older_ca_gets_a_hint_and_moves_without_losing_the_root_key
         patches.setattr(authority_module, "_build_ca", lambda *arguments: build(*arguments[:-1], 0))
         Authority.create(Path("old"), "example CA")
     bootstrap_cluster(Path("older"), SPEC, ca=open_existing_ca(Path("old"), None))
-    config, key = load(Path("older/node-1/node.toml")), Path("older/node-1/ca.key").read_bytes()
+    config = load(Path("older/node-1/node.toml"))
+    key = Path("older/node-1/ca.key").read_bytes()
     assert any("is the key of the root CA" in warning for warning in warnings(config))
 
     create_successor(Path("new"), Path("old/ca.pem").read_bytes())

@@ -83,8 +83,10 @@ def test_a_crash_during_a_replacement_leaves_a_matching_pair(
 
 @pytest.mark.parametrize("stuck", ["certificate", "private_key"])
 def test_a_file_that_cannot_be_replaced_leaves_the_old_pair(authority, monkeypatch, stuck):
-    paths, other = pair(authority), authority.issue(Identity("node", "node-2"))
-    old, rename = (paths.certificate.read_bytes(), paths.private_key.read_bytes()), Path.rename
+    paths = pair(authority)
+    other = authority.issue(Identity("node", "node-2"))
+    old = (paths.certificate.read_bytes(), paths.private_key.read_bytes())
+    rename = Path.rename
 
     def refuse(source, target):
         if target == getattr(paths, stuck):
@@ -176,15 +178,18 @@ class Clock:
 
 async def test_a_certificate_from_a_clock_that_was_ahead_is_replaced_at_once(authority, ca, tmp_path):
     clock = Clock(authority, ca, tmp_path, ends_in=LIFETIME)
-    now, future = clock.now, clock.now + timedelta(days=365)
-    clock.now, clock.refusal = future, QkmsError("CA_UNAVAILABLE", "no node signs")
+    now = clock.now
+    future = clock.now + timedelta(days=365)
+    clock.now = future
+    clock.refusal = QkmsError("CA_UNAVAILABLE", "no node signs")
     await clock.certificates.step()
     authority.issue(Identity("node", "node-1"), not_before=future, not_after=future + LIFETIME)
     clock.now = now
     await clock.certificates.step()
     assert clock.asked == 2, "the pause between attempts does not last a year"
     assert "is valid only from" in clock.warnings()[0]
-    clock.now, clock.refusal = now + timedelta(hours=1), None
+    clock.now = now + timedelta(hours=1)
+    clock.refusal = None
     await clock.certificates.step()
     assert tls_files.validity(clock.paths)[0] <= datetime.now(UTC)
     assert clock.warnings() == ()

@@ -30,8 +30,10 @@ from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.root_store.seals.factory import SealFactory
 
 CHECK = commitment(RootSecret(bytes(32)), "test", 1)
-ALICE, BOB = "alice", "bob"
-A, B = "enc-a", "enc-b"
+ALICE = "alice"
+BOB = "bob"
+A = "enc-a"
+B = "enc-b"
 
 
 class Faulty(LocalReplica):

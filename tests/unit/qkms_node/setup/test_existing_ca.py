@@ -50,7 +50,8 @@ def lost_cluster(tmp_path, monkeypatch):
 
 
 def test_the_existing_folder_gets_new_certificates_and_keeps_the_profile():
-    operator, old = read_all("example/operator"), Path("example/node-1/node.key").read_bytes()
+    operator = read_all("example/operator")
+    old = Path("example/node-1/node.key").read_bytes()
     shutil.rmtree("example/node-2")
     result = init("--ca=example/ca", *NODES)
     assert result.exit_code == 0, result.output

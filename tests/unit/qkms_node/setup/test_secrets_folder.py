@@ -41,7 +41,9 @@ class Node:
     def __init__(self, folder, name="node-1"):
         bootstrap_cluster(folder / "example", SPEC)
         self.ca = folder / "example" / "ca"
-        self.given, self.secret, self.home = folder / "example" / name, folder / "secret", folder / "volume"
+        self.given = folder / "example" / name
+        self.secret = folder / "secret"
+        self.home = folder / "volume"
 
     def add_seal_key(self):
         write_durably(self.given / "seal.key", os.urandom(32))
@@ -165,7 +167,8 @@ async def test_an_old_volume_moves_to_new_secrets(node, monkeypatch, crash_befor
     bootstrap_cluster(node.ca.parent, SPEC, ca=open_existing_ca(node.ca, None))
     node.add_seal_key()
     if crash_before is not None:
-        rename, steps = Path.rename, iter(range(crash_before, -1, -1))
+        rename = Path.rename
+        steps = iter(range(crash_before, -1, -1))
 
         def crash(path, target):
             if path.is_relative_to(node.home) and not next(steps):
@@ -204,7 +207,8 @@ def test_an_intermediate_made_at_the_node_stays_until_a_newer_one_is_supplied(no
     monkeypatch.setattr(
         os, "access", lambda path, mode: access(path, mode) and node.secret not in Path(path).parents
     )
-    root, files = Authority.open(node.ca), CaFiles(node.given / "ca.key", node.given / "ca.passphrase")
+    root = Authority.open(node.ca)
+    files = CaFiles(node.given / "ca.key", node.given / "ca.passphrase")
     node.add_seal_key()
     ca = NodeCa((config := node.start()).tls, config.ca)
     request = x509.load_pem_x509_csr(ca.create_request("node-1"))

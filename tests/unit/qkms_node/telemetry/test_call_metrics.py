@@ -10,7 +10,8 @@ from qkms_node.telemetry.metrics import _FAST_S, Metrics
 
 @given(st.lists(st.sampled_from(_FAST_S) | st.floats(0, 10), min_size=1))
 def test_durations_fall_into_the_same_buckets(seconds):
-    metrics, plain = Metrics(), Histogram("qkms_rpc_duration_seconds", "", buckets=_FAST_S, registry=None)
+    metrics = Metrics()
+    plain = Histogram("qkms_rpc_duration_seconds", "", buckets=_FAST_S, registry=None)
     metrics.calls_ended("Service/Method", "OK", "none", seconds)
     for each in seconds:
         plain.observe(each)

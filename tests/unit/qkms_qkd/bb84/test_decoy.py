@@ -30,7 +30,8 @@ def test_cutoff_distances() -> None:
 
 
 def test_no_key_remains_at_eleven_percent() -> None:
-    low, high = 0.0, 0.5
+    low = 0.0
+    high = 0.5
     while high - low > 1e-9:
         middle = (low + high) / 2
         low, high = (middle, high) if 1 - 2 * binary_entropy(middle) > 0 else (low, middle)

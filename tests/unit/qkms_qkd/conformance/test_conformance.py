@@ -114,7 +114,8 @@ def files(leaf: Leaf) -> dict[str, str]:
 async def lying(network: KmeNetwork, protocol: str, deviation: str) -> AsyncIterator[str]:
     """The URL of a proxy in front of kme-1 that adds this deviation."""
     [port] = free_ports(1)
-    node, kme = network.node("kme-1"), network.authority.issue("kme", "kme-1")
+    node = network.node("kme-1")
+    kme = network.authority.issue("kme", "kme-1")
     settings = Settings(
         listen=f"127.0.0.1:{port}",
         upstream=url(network, protocol, "kme-1"),

@@ -12,8 +12,10 @@ from qkms_qkd.http.tls import read_ca
 
 @pytest.mark.filterwarnings("ignore::cryptography.utils.CryptographyDeprecationWarning")
 def test_der_is_converted_and_damaged_der_raises_nothing(tmp_path):
-    pem, file = DevelopmentPki(tmp_path / "pki").certificate_path, tmp_path / "ca.der"
-    der, rng = ssl.PEM_cert_to_DER_cert(pem.read_text()), random.Random(0)
+    pem = DevelopmentPki(tmp_path / "pki").certificate_path
+    file = tmp_path / "ca.der"
+    der = ssl.PEM_cert_to_DER_cert(pem.read_text())
+    rng = random.Random(0)
     file.write_bytes(der)
     assert (read_pem(read_ca(file)), read_ca(pem)) == (pem.read_bytes(), pem)
     for place in range(len(der)):

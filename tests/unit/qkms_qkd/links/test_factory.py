@@ -15,7 +15,8 @@ from qkms_qkd.links.factory import LinkOpener, LinkSource
 async def test_status_has_the_certificate_of_each_kme(authority):
     node = authority.issue("node", "node-1")
     files = TlsFiles(node.ca, node.certificate, node.private_key)
-    sources, expected = [], []
+    sources = []
+    expected = []
     async with AsyncExitStack() as stack:
         for name in ("first", "second"):
             kme = await stack.enter_async_context(scripted_kme(authority))

@@ -19,7 +19,8 @@ from qkms_qkd.link import LinkStatus
 from qkms_qkd.links.failover import FailoverLink, KmeLink
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
-HERE, THERE = "kme-1", "kme-2"
+HERE = "kme-1"
+THERE = "kme-2"
 RETRY_S = 0.3
 STATUS = {"key_size": 256, "stored_key_count": 9}
 

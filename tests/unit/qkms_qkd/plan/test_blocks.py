@@ -40,13 +40,15 @@ def test_long_block_keeps_the_single_photons_of_the_key_basis(device, arm, signa
     entropy = binary_entropy(device.parameters.misalignment)
     exact = 0.0
     for share, mean in zip(kept, (signal, signal * 0.05 / 0.48), strict=True):
-        singles, clicks = arm * mean * math.exp(-mean), -math.expm1(-arm * mean)
+        singles = arm * mean * math.exp(-mean)
+        clicks = -math.expm1(-arm * mean)
         exact += 0.6**2 * share * (singles * (1 - entropy) - device.reconciliation * clicks * entropy)
     assert 0.85 < compute_rate(device, 50, 10) / 1e14 / exact < 1
 
 
 def test_mdi_bounds_hold_and_tighten():
-    device, arm = Mdi(dark_counts=1e-12), 0.6 * 0.1
+    device = Mdi(dark_counts=1e-12)
+    arm = 0.6 * 0.1
     short, long = (bound_mdi_singles(device, 20, pulses) for pulses in (1e12, 1e20))
     assert 0 < short.yield_ < long.yield_ < arm**2 / 2 < 1.05 * long.yield_
     assert short.error > long.error > device.misalignment

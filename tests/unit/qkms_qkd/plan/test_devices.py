@@ -51,7 +51,8 @@ def test_a_station_that_measures_gives_keys_over_200_km():
 def test_the_gain_of_a_measuring_station_is_that_of_its_detectors(arm):
     """Averages the clicks of four detectors over all phases; both parties sent bits in the basis of the key."""
     device = Mdi(dark_counts=1e-3, misalignment=0.0)
-    light, silent = arm * device.intensity, 1 - device.dark_counts
+    light = arm * device.intensity
+    silent = 1 - device.dark_counts
 
     def clicks(intensity):
         return 1 - silent * math.exp(-intensity)
@@ -76,7 +77,8 @@ def test_a_chain_of_repeaters_takes_as_long_as_one_that_is_played():
     """The usual approximation overestimates the attempts by at most a fifth for three repeaters."""
     device = Repeater(coupling=1.0, modes=1, fidelity=1.0, swap_success=0.6, swap_quality=1.0, memory_s=1e9)
     random_ = random.Random(7)
-    loss_db, km = 40.0, 200.0
+    loss_db = 40.0
+    km = 200.0
     success = 10 ** (-loss_db / 4 / 10) / 2
 
     def attempts(levels):
@@ -136,7 +138,8 @@ def test_data_sheet_rate(protocol, points, db, bps):
 @pytest.mark.parametrize(("one", "other"), [(0.3, 0.3), (0.02, 0.2), (0.1, 0.0)])
 def test_mdi_test_basis_matches_an_average_over_phases(one, other):
     """Both parties send the same diagonal state: clicks at one output are right, at different outputs wrong."""
-    device, steps = Mdi(dark_counts=1e-3, misalignment=0.02), 500
+    device = Mdi(dark_counts=1e-3, misalignment=0.02)
+    steps = 500
     same = different = 0.0
     for step in range(steps):
         beat = math.sqrt(one * other) / 2 * math.cos(2 * math.pi * step / steps)

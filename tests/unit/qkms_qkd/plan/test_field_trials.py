@@ -29,7 +29,8 @@ def evaluate(link, keys_per_minute=0):
 )
 def test_defaults_stay_below_the_field_trial(link, measured, ideal, source):
     report, text = evaluate(link)
-    [planned], trial = report["links"], report["field_trials"][-1]
+    [planned] = report["links"]
+    trial = report["field_trials"][-1]
     assert measured / 3 < planned["secret_bps"] < measured == trial["measured_bps"]
     assert planned["ideal_bps"] == trial["ideal_bps"] == pytest.approx(ideal, rel=0.002)
     assert measured / 2 < planned["no_margin_bps"] == trial["model_bps"] < measured * 2

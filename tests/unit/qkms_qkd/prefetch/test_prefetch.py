@@ -26,7 +26,8 @@ from qkms_qkd.prefetch.link import PAUSE_S, PrefetchLink, Watermarks
 from qkms_qkd.prefetch.rows import LinkId
 from qkms_qkd.prefetch.store import DATABASE_NAME, PrefetchError, PrefetchStore
 
-HERE, THERE = "kme-1", "kme-2"
+HERE = "kme-1"
+THERE = "kme-2"
 HOUR_S = 3600.0
 SWAPPED = """
 WITH was AS MATERIALIZED (SELECT key_id, sealed FROM keys)

@@ -10,7 +10,8 @@ import pytest
 
 from kmes.kme_network import KmeNetwork
 
-ENC, DEC = "/api/v1/keys/node-2/enc_keys", "/api/v1/keys/node-1/dec_keys"
+ENC = "/api/v1/keys/node-2/enc_keys"
+DEC = "/api/v1/keys/node-1/dec_keys"
 NOT_FOUND = "one or more keys specified are not found on KME"
 
 

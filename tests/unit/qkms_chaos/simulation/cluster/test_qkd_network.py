@@ -239,7 +239,8 @@ def plant_stuck_generator(patch):
 
 
 def plant_unasked_redelivery(patch):
-    draw, drawn = FaultySupply.draw, {}
+    draw = FaultySupply.draw
+    drawn = {}
 
     async def repeat(self, caller, demand):
         return drawn.setdefault(demand.slaves, await draw(self, caller, demand))

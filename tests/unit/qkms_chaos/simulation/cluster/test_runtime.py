@@ -17,7 +17,9 @@ from qkms_node.access.guard import Guard
 
 
 def test_time_is_virtual_within_the_run_and_its_thread_only():
-    runtime, real, seen = Runtime(0), time.time, {}
+    runtime = Runtime(0)
+    real = time.time
+    seen = {}
 
     async def main():
         begun = time.monotonic()
@@ -54,7 +56,8 @@ def test_the_seed_determines_all_randomness():
 
 
 def test_a_killed_process_runs_no_cleanup_and_a_paused_one_catches_up():
-    runtime, events = Runtime(0), []
+    runtime = Runtime(0)
+    events = []
 
     async def work(name):
         try:
@@ -78,7 +81,8 @@ def test_a_killed_process_runs_no_cleanup_and_a_paused_one_catches_up():
 
 
 def test_only_synced_files_survive_a_power_loss():
-    runtime, folder = Runtime(0), Path("/simulated/a/data")
+    runtime = Runtime(0)
+    folder = Path("/simulated/a/data")
 
     async def main():
         disk = runtime.get_machine("a").disk

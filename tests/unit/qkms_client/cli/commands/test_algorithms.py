@@ -86,7 +86,8 @@ def test_signing_options_reach_the_node(qkms: Line, tmp_path: Path) -> None:
         ("ecdsa_p256_sha256", ("--p1363", "--digested"), 64),
         ("ml_dsa_44", ("--signature-context", "releases"), 2420),
     ):
-        key, message = qkms.key(algorithm), bytes(32)
+        key = qkms.key(algorithm)
+        message = bytes(32)
         made = qkms("sign", key, "--base64", *options, data=message)
         assert len(base64.b64decode(made.stdout)) == size
         signature.write_text(made.stdout)
@@ -106,7 +107,8 @@ def test_a_requested_version_must_be_the_primary_one(qkms: Line, command: str, a
 
 
 def test_data_is_authenticated_and_verified(qkms: Line, tmp_path: Path) -> None:
-    key, mac = qkms.key("hmac_sha512"), tmp_path / "mac"
+    key = qkms.key("hmac_sha512")
+    mac = tmp_path / "mac"
     made = qkms("mac", key, "--out", mac, data=MESSAGE)
     assert (made.exit_code, made.stderr, len(mac.read_bytes())) == (failure.DONE, "version 1\n", 64)
     assert base64.b64decode(qkms.json("mac", key, data=MESSAGE)["mac"]) == mac.read_bytes()
@@ -117,7 +119,8 @@ def test_data_is_authenticated_and_verified(qkms: Line, tmp_path: Path) -> None:
 
 def test_a_shared_secret_is_printed_only_on_request(qkms: Line, tmp_path: Path) -> None:
     key = qkms.key("x25519mlkem768")
-    secret, ciphertext = tmp_path / "s", tmp_path / "s.kem"
+    secret = tmp_path / "s"
+    ciphertext = tmp_path / "s.kem"
     made = qkms("encapsulate", key, "--secret-out", secret, "--ciphertext-out", ciphertext)
     assert made.stdout == "version: 1\ngrade: PQC\n"
     assert stat.S_IMODE(secret.stat().st_mode) == 0o600
@@ -133,7 +136,8 @@ def test_a_shared_secret_is_printed_only_on_request(qkms: Line, tmp_path: Path) 
 
 
 def test_a_rewrapped_ciphertext_names_both_versions(qkms: Line) -> None:
-    key, bound = qkms.key("aes_256_gcm"), ("--context", "tenant=7", "--aad", "x")
+    key = qkms.key("aes_256_gcm")
+    bound = ("--context", "tenant=7", "--aad", "x")
     sealed = qkms("encrypt", key, "--base64", *bound, data=MESSAGE).stdout_bytes
     qkms("keys", "rotate", key)
     moved = qkms("rewrap", key, "--base64", *bound, data=sealed)

@@ -40,7 +40,8 @@ def run(qkms):
 
 
 def sign(file, certificate, key):
-    signer, data = Signer(certificate.read_bytes(), key.read_bytes()), file.read_bytes()
+    signer = Signer(certificate.read_bytes(), key.read_bytes())
+    data = file.read_bytes()
     locate_signature(file).write_bytes(signer.sign(hashlib.sha256(data).digest(), len(data)))
 
 
@@ -74,7 +75,8 @@ def test_a_node_that_cannot_sign_still_supplies_a_backup(run, saved, monkeypatch
 
 
 def test_damage_is_found_anywhere(run, saved):
-    data, signature = saved.read_bytes(), locate_signature(saved).read_text()
+    data = saved.read_bytes()
+    signature = locate_signature(saved).read_text()
     flipped = [data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :] for at in (0, 20, len(data) // 2, len(data) - 1)]
     for damaged in (*flipped, data[:-1], data + b"x", b""):
         saved.write_bytes(damaged)
@@ -117,13 +119,15 @@ def test_certificates_of_a_company_ca_sign_through_an_intermediate(tmp_path, kin
         openssl(f"req -x509 -newkey {kind} -nodes -subj /CN={name} {files} {signed} {extensions}")
         return x509.load_pem_x509_certificate((tmp_path / f"{name}.pem").read_bytes())
 
-    root, uri = issue("root", "", ""), "spiffe://example/node/node-1"
+    root = issue("root", "", "")
+    uri = "spiffe://example/node/node-1"
     middle = issue("middle", "root", f"-addext basicConstraints=CA:{str(issuer_is_ca).upper()}")
     leaf = issue("node", "middle", f"-addext basicConstraints=CA:FALSE -addext subjectAltName=URI:{uri}")
     (tmp_path / "chain.pem").write_bytes(leaf.public_bytes(Encoding.PEM) + middle.public_bytes(Encoding.PEM))
     (file := tmp_path / "keys.backup").write_bytes(b"content")
     sign(file, tmp_path / "chain.pem", tmp_path / "node.key")
-    text, now = locate_signature(file).read_bytes(), datetime.now(UTC)
+    text = locate_signature(file).read_bytes()
+    now = datetime.now(UTC)
     with file.open("rb") as source:
         verify_content(source, signature := parse_signature(text))
     if not issuer_is_ca:

@@ -138,7 +138,8 @@ def test_options_are_defaults_for_lines(qkms: Run) -> None:
 
 
 def test_files_the_summary_and_wrong_usage(qkms: Run, tmp_path: Path) -> None:
-    source, target = tmp_path / "in", tmp_path / "out"
+    source = tmp_path / "in"
+    target = tmp_path / "out"
     source.write_bytes(as_lines([{"plaintext": b64(b"x")}, {}]))
     files = ("--in", str(source), "--out", str(target))
     done = qkms("encrypt", "rows", "--batch", "--json", *files)

@@ -40,7 +40,8 @@ def test_the_profile_of_a_service_names_nodes_with_dots(qkms: Run) -> None:
 def test_a_renewed_certificate_keeps_its_owner(qkms: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     """The operator may be root. The service could not replace a file of root when it renews the certificate."""
     qkms("issue", "service", "billing")
-    file, given = Path("billing/billing.pem").resolve(), []
+    file = Path("billing/billing.pem").resolve()
+    given = []
     monkeypatch.setattr(os, "chown", lambda *owner: given.append(owner))
     qkms("renew", "billing/billing.pem")
     assert given == [(file, os.geteuid(), os.getegid())]

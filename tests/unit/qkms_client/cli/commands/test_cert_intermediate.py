@@ -134,7 +134,8 @@ async def test_the_steps_one_by_one(node):
 
 async def test_a_company_signs_with_rsa_below_an_issuing_ca(node):
     Path("node.csr").write_text(await qkms(node, "intermediate node-1 --request"))
-    new, is_ca = "req -newkey rsa:2048 -nodes", "-addext basicConstraints=critical,CA:true"
+    new = "req -newkey rsa:2048 -nodes"
+    is_ca = "-addext basicConstraints=critical,CA:true"
     openssl(f"{new} -x509 -days 999 -subj /CN=Root -keyout root.key -out root.pem")
     openssl(f"{new} {is_ca} -subj /CN=Issuing -keyout issuing.key -out issuing.csr")
     for name, by in (("issuing", "root"), ("node", "issuing")):
@@ -162,7 +163,8 @@ async def test_unusable_certificates_leave_the_current_intermediate(node):
     await qkms(node, "intermediate node-1 --ca ca")
     before = (await renew(node, accepts_chain=True)).chain
     key = x509.load_pem_x509_csr((await qkms(node, "intermediate node-1 --request")).encode()).public_key()
-    root, day = Authority.open(Path("ca")), timedelta(days=1)
+    root = Authority.open(Path("ca"))
+    day = timedelta(days=1)
     for certificate, message in (
         (root.sign_intermediate(generate_key().public_key(), "node-1"), "does not answer this node's request"),
         (Authority.generate("other").sign_intermediate(key, "node-1"), "must have its root"),

@@ -52,7 +52,8 @@ async def test_commands_fail_and_change_nothing(tmp_path, monkeypatch, begin, pr
     root, certificate = write_ca(Path("ca"), begin)
     with DevelopmentPki(tmp_path / "pki").certificate_path.open("ab") as trusted:
         trusted.write(to_pem([certificate]))
-    leaf, old = tmp_path / "old.pem", to_pem(root.issue("spiffe://example/service/a").chain)
+    leaf = tmp_path / "old.pem"
+    old = to_pem(root.issue("spiffe://example/service/a").chain)
     leaf.write_bytes(old)
     ca = CaSection(key_file=tmp_path / "ca/ca.key", passphrase_file=tmp_path / "ca/ca.passphrase")
     async with local_node(tmp_path, admin=(ALICE.uri,), ca=ca) as node, AsyncClient(node.profile()) as admin:

@@ -33,12 +33,10 @@ class Site:
     """A node whose Vault listener has a `client_ca`."""
 
     def __init__(self, folder, stack, monkeypatch):
-        self.pki, self._folder, self._stack, self._patch = (
-            OpensslPki(folder / "openssl"),
-            folder,
-            stack,
-            monkeypatch,
-        )
+        self.pki = OpensslPki(folder / "openssl")
+        self._folder = folder
+        self._stack = stack
+        self._patch = monkeypatch
         self.root = self.pki.make("root", None, CA)
         self.issuing = self.pki.make("issuing", self.root, CA)
         self.other = self.pki.make("other", None, CA)
@@ -47,7 +45,8 @@ class Site:
         self._patch.setattr("qkms_node.service.cluster.versions.SUPPORTED", version)
         started = vault_node(self._folder, version, client_ca=self.pki.join(*cas))
         self.vault = await self._stack.enter_async_context(started)
-        self.sdk, self.base = self.vault.sdk, self.vault.node.node.base
+        self.sdk = self.vault.sdk
+        self.base = self.vault.node.node.base
 
     async def revoke(self, line):
         return await run_revoke(self.vault.node, self._folder, line)
@@ -98,7 +97,9 @@ async def test_root_covers_the_clients_and_tokens_of_a_trusted_intermediate(site
 
 async def test_stored_revocation_of_a_root_covers_its_intermediate_and_older_tokens(site):
     await site.start(site.root, site.issuing)
-    client, token, principal = site.pki.make("array", site.issuing), generate_token(), "external:vault/array"
+    client = site.pki.make("array", site.issuing)
+    token = generate_token()
+    principal = "external:vault/array"
     short = CertificateId(client.parsed.fingerprint, "01", principal, 1, (site.issuing.parsed.key_hash,))
     login = commands.CreateToken(
         *(request(principal=principal), token_id(hash_token(token)), principal, 10**6),
@@ -127,7 +128,8 @@ async def test_old_reissued_and_cross_signed_cas(site):
     pki = site.pki
     old = pki.make("old", None, "", key=rsa_key(2048), options=["-sha1"])
     issuing = pki.make("under old", old, CA)
-    successor, crossed = site.other, pki.make("other", old, CA, key=site.other)
+    successor = site.other
+    crossed = pki.make("other", old, CA, key=site.other)
     await site.start(issuing, crossed, successor, old)
     done = await site.revoke(f"--issuer {pki.make('old', None, CA, key=old).certificate}")
     assert (done.exit_code, "CN=other is a root of its own" in done.stderr) == (0, True), done.output
@@ -148,7 +150,8 @@ async def test_intermediate_of_two_roots_needs_a_confirmation(site):
 
 
 async def test_files_and_names_that_would_leave_clients_served_are_refused(site):
-    pki, ancient = site.pki, site.pki.make("ancient", None, "")
+    pki = site.pki
+    ancient = site.pki.make("ancient", None, "")
     await site.start(site.root, site.other, ancient)
     first, second = pki.make("a", site.root, serial=0x1000), pki.make("b", site.root)
     await site.serves(first, second, pki.make("c", ancient))

@@ -48,7 +48,8 @@ def test_a_timeout_names_the_step_and_a_further_run_keeps_the_token(run):
 
 
 def test_a_token_whose_response_is_lost_is_issued_again(run, monkeypatch):
-    add_member, calls = Client.add_member, []
+    add_member = Client.add_member
+    calls = []
 
     def lose_first_response(*arguments, **options):
         calls.append(add_member(*arguments, **options))

@@ -63,7 +63,8 @@ def shown(result: Result) -> Any:
 def test_a_terminal_gets_fields_and_narrow_lists_and_a_pipe_the_whole_table(
     qkms: Run, key: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    long_id, reason = f"{key}{'x' * 200}", " ".join(["lost"] * 40)
+    long_id = f"{key}{'x' * 200}"
+    reason = " ".join(["lost"] * 40)
     for name in (key, long_id):
         qkms("create", name, "--deletion-protection", "--label", "team=billing")
     qkms("compromise", key, "1", "--reason", reason)
@@ -77,7 +78,8 @@ def test_a_terminal_gets_fields_and_narrow_lists_and_a_pipe_the_whole_table(
     }
     assert (fields["key"], fields["deletion"][:6], fields["label"]) == (key, "locked", "team=billing")
     assert "LOCKED" in qkms("list", "--prefix", key, "--wide").stdout
-    keys, versions = qkms("list", "--prefix", key).stdout, qkms("versions", key).stdout
+    keys = qkms("list", "--prefix", key).stdout
+    versions = qkms("versions", key).stdout
     assert max(map(len, (keys + versions).splitlines())) <= 100
     assert (keys.count("x"), versions.count("lost")) == (200, 40)
     assert reason in qkms("versions", key, "--wide").stdout
@@ -158,7 +160,8 @@ def test_material_is_imported_and_exported_wrapped(qkms: Run, key: str, tmp_path
     qkms("abort", key, "1")
     assert "IMPORTED" in qkms("import", key, "--method", "rsa-oaep-sha256", data=MATERIAL).output
     private = rsa.generate_private_key(public_exponent=65537, key_size=3072)
-    mine, out = tmp_path / "mine.der", tmp_path / "out"
+    mine = tmp_path / "mine.der"
+    out = tmp_path / "out"
     mine.write_bytes(private.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo))
     arguments = ("export", key, "2", "--public-key", str(mine), "--method", "rsa-oaep-sha256", "--out", str(out))
     assert "VERSION_STAGED" in qkms(*arguments).output
@@ -237,7 +240,8 @@ def test_the_example_of_import_parameters_works(qkms: Run, key: str, tmp_path: P
 
 def test_a_file_of_ciphertexts_is_rewrapped_in_order_and_resumed(qkms: Run, key: str, tmp_path: Path) -> None:
     qkms("create", key)
-    source, target = tmp_path / "sealed", tmp_path / "new"
+    source = tmp_path / "sealed"
+    target = tmp_path / "new"
     texts = [f"text {n}".encode() for n in range(12)]
     sealed = [qkms("encrypt", key, "--base64", data=text, group=()).stdout_bytes for text in texts[:6]]
     qkms("rotate", key)
@@ -274,7 +278,8 @@ def test_a_file_is_not_rewrapped_into_itself(qkms: Run, key: str, tmp_path: Path
 @pytest.fixture(scope="module")
 def cloud_key(tmp_path_factory: pytest.TempPathFactory) -> tuple[rsa.RSAPrivateKey, str]:
     """The wrapping key of a cloud, and the file with its public key."""
-    private, file = rsa.generate_private_key(65537, 2048), tmp_path_factory.mktemp("cloud") / "kek.der"
+    private = rsa.generate_private_key(65537, 2048)
+    file = tmp_path_factory.mktemp("cloud") / "kek.der"
     file.write_bytes(private.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo))
     return private, str(file)
 
@@ -342,7 +347,8 @@ def test_export_for_azure_is_wrapped_at_the_node(qkms, key, cloud_key, monkeypat
     qkms("activate", key, "1")
     monkeypatch.delattr(WrappingPrivateKey, "unwrap")  # the only way for the command to see the material
     blob = shown(qkms("export", key, "--for", "azure", cloud_key[1], "--kid", "k"))
-    wrapped, sha1 = decode_url_safe(blob["ciphertext"]), OAEP_HASHES["SHA1"]
+    wrapped = decode_url_safe(blob["ciphertext"])
+    sha1 = OAEP_HASHES["SHA1"]
     ephemeral = cloud_key[0].decrypt(wrapped[:256], padding.OAEP(padding.MGF1(sha1), sha1, None))
     assert aes_key_unwrap_with_padding(ephemeral, wrapped[256:]) == MATERIAL
 

@@ -12,7 +12,8 @@ from qkms_client.cli.commands.qkd.links_watch import HOME_AND_CLEAR, watch_links
 from qkms_client.cli.options import Settings
 from qkms_client.types import Link, LinkSample, LinkState
 
-USUAL, RISEN = 0.033, 0.057
+USUAL = 0.033
+RISEN = 0.057
 
 
 def test_the_sparkline_of_the_qber_shows_an_eavesdropper(

@@ -44,7 +44,8 @@ def test_shares_are_shown_once_and_verified_from_files_or_stdin(qkms: Line, tmp_
 
 
 def test_a_backup_is_saved_verified_and_not_restored_over_keys(qkms: Line, tmp_path: Path) -> None:
-    file, secret = tmp_path / "keys.backup", tmp_path / "passphrase"
+    file = tmp_path / "keys.backup"
+    secret = tmp_path / "passphrase"
     secret.write_bytes(PASSPHRASE + b"\n")
     qkms("keys", "create", "payments")
     assert "no recovery key" in qkms("backup", "save", str(file), code=failure.USAGE).stderr

@@ -46,7 +46,10 @@ class Chain:
         }
         self.members = {node: MemberRecord(node, "", "", node, MemberRole.VOTER) for node in found}
         self.declaration = DeclarationRecord()
-        self.version, self.root, self.uses, self.lacking = 7, {"epoch": 1, "state": "EPOCH_ACTIVE"}, [], set()
+        self.version = 7
+        self.root = {"epoch": 1, "state": "EPOCH_ACTIVE"}
+        self.uses = []
+        self.lacking = set()
         for name, node in cluster.nodes.items():
             node.on("ClusterService/GetStatus", pb.GetStatusRequest, lambda *_, name=name: self.status(name))
         for method, respond in {
@@ -93,7 +96,8 @@ class Chain:
         state = State()
         state.declarations["topology"] = self.declaration
         for node in self.members:
-            state.members[node], state.attachments[node] = self.members[node], self.attachments[node]
+            state.members[node] = self.members[node]
+            state.attachments[node] = self.attachments[node]
         place_member(state, request.node_id, request.site, request.witness)
         self.declaration = state.declarations["topology"]
         self.members[request.node_id] = MemberRecord(request.node_id, "", "", "", MemberRole.LEARNER)
@@ -303,7 +307,8 @@ async def test_aborted_attempt_is_not_the_root(qkms, chain):
 
 async def test_root_show_says_how_each_fact_is_known(qkms, chain):
     use = {"epoch": 2, "state": "EPOCH_ACTIVE", "grade": "QKD_PQC"}
-    chain.root, chain.uses = use, [use]
+    chain.root = use
+    chain.uses = [use]
     plain = (await qkms("root show")).stdout
     assert "Epoch 2 has no recorded path" in plain
     assert "recovery key" not in plain
@@ -418,7 +423,8 @@ def script_removal(cluster, epochs, down=()):
 @pytest.mark.parametrize(("answer", "is_removed"), [(None, True), (False, False)])
 async def test_a_removal_that_leaves_no_route_asks_or_warns(cluster, qkms, monkeypatch, answer, is_removed):
     script_removal(cluster, {})
-    response, asked = pb.ListMembersResponse(members=[{"id": "node-2", "removal_risk": "no route"}]), []
+    response = pb.ListMembersResponse(members=[{"id": "node-2", "removal_risk": "no route"}])
+    asked = []
     cluster.on_all("ClusterService/ListMembers", pb.ListMembersRequest, lambda *_: response)
     monkeypatch.setattr("qkms_client.cli.confirmation.is_interactive", lambda: answer is not None)
     monkeypatch.setattr("click.confirm", lambda question, **_: asked.append(question) or answer)
@@ -459,7 +465,8 @@ async def test_a_holder_that_is_down_does_not_make_a_removal_safe(cluster, qkms)
 async def test_removing_the_only_holder_of_an_epoch(
     cluster, qkms, monkeypatch, arguments, answer, is_mentioned, is_removed
 ):
-    epochs, asked = {"node-1": [1, 2], "node-2": [2], "node-3": [2]}, []
+    epochs = {"node-1": [1, 2], "node-2": [2], "node-3": [2]}
+    asked = []
     script_removal(cluster, epochs)
     monkeypatch.setattr("qkms_client.cli.confirmation.is_interactive", lambda: answer is not None)
     monkeypatch.setattr("click.confirm", lambda question, **_: asked.append(question) or answer)

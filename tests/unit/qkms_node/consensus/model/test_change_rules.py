@@ -5,7 +5,10 @@ import pytest
 from qkms_node.consensus.model.change_rules import MAX_VOTERS, Change, ChangeImpossible, Kind, changed
 from qkms_node.consensus.model.configuration import Configuration, ConfigurationLog, LoggedConfiguration
 
-A, B, C, D = "a", "b", "c", "d"
+A = "a"
+B = "b"
+C = "c"
+D = "d"
 
 
 def members(*names: str) -> dict[str, str]:

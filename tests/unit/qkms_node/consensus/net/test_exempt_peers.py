@@ -8,7 +8,9 @@ from consensus_rigs.keyed_meshes import ENCRYPTION, MeshPair, deliver
 from qkms_node.consensus.model.messages import Probe
 
 REQUIRED = replace(ENCRYPTION, required=True)
-ONE, TWO, THREE = "node-1", "node-2", "node-3"
+ONE = "node-1"
+TWO = "node-2"
+THREE = "node-3"
 
 
 @pytest.fixture

@@ -204,7 +204,8 @@ def ends() -> tuple[FrameEncryptor, FrameDecryptor]:
             receiver_nonce=bytes(32),
         )
 
-    encryptor, decryptor = FrameEncryptor(), FrameDecryptor()
+    encryptor = FrameEncryptor()
+    decryptor = FrameDecryptor()
     encryptor.change(cipher())
     decryptor.expect(cipher())
     return encryptor, decryptor
@@ -231,7 +232,8 @@ def test_a_plain_frame_after_an_encrypted_one_is_refused() -> None:
 
 def test_with_encrypted_only_only_the_key_agreement_is_accepted_in_plain() -> None:
     with reading(encrypted_only=True) as (reader, _):
-        offer, answer = KeyOffer("k", bytes(32), bytes(32)), KeyResponse("k", bytes(32), "")
+        offer = KeyOffer("k", bytes(32), bytes(32))
+        answer = KeyResponse("k", bytes(32), "")
         assert reader.feed(frame(offer) + frame(answer)) == [offer, answer]
         with pytest.raises(FrameRejected, match="plain frame"):
             reader.feed(PROBE)
@@ -263,7 +265,9 @@ def test_an_encrypted_frame_needs_a_hello_and_an_agreed_key() -> None:
 
 @pytest.mark.parametrize("required", [False, True])
 def test_tls_carries_plain_messages_only_until_there_is_a_key(world, monkeypatch, required):
-    inside_tls, send, message = bytearray(), Session.send, Probe(0x0123456789, 0x9876543210)
+    inside_tls = bytearray()
+    send = Session.send
+    message = Probe(0x0123456789, 0x9876543210)
     monkeypatch.setattr(Session, "send", lambda self, data: inside_tls.extend(data) or send(self, data))
     world.quantum.problem = "the fibre is cut"
     one = world.start("node-1", encryption=replace(ENCRYPTION, required=required))

@@ -195,7 +195,8 @@ def test_an_unresolvable_name_does_no_harm(authority: Any, three_members: dict[s
     ("listen", "failed"), [("127.0.0.1", ["[::1]"]), ("[::1]", []), ("127.0.0.2", ["[::1]", "127.0.0.1"])]
 )
 def test_every_address_of_a_name_is_dialed(authority, three_members, monkeypatch, listen, failed):
-    look_up, hosts = socket.getaddrinfo, {"several": ["::1", "127.0.0.1", "127.0.0.2"]}
+    look_up = socket.getaddrinfo
+    hosts = {"several": ["::1", "127.0.0.1", "127.0.0.2"]}
     monkeypatch.setattr(
         socket, "getaddrinfo", lambda n, *a, **k: [x for one in hosts.get(n, [n]) for x in look_up(one, *a, **k)]
     )
@@ -302,14 +303,16 @@ def test_a_configured_dial_address_overrides_the_members_own(
     mesh = Mesh("node-1", "dev", authority.node("node-1"), TIMING, Limits(), lambda *_, **__: None, dial)
     mesh.admit({**three_members, "node-2": "127.0.0.1:1"})
     mesh.bind(three_members["node-1"])
-    one, two = Recorder(mesh), start(three_members, "node-2", authority.node("node-2"))[0]
+    one = Recorder(mesh)
+    two = start(three_members, "node-2", authority.node("node-2"))[0]
     with closing(one, two):
         run([one, two], lambda: one.up == {"node-2"})
 
 
 def test_removing_a_ca_ends_the_routes_that_depend_on_it(authority, three_members, tmp_path):
     other = type(authority)(tmp_path, "other")
-    both, own = tmp_path / "both.pem", tmp_path / "own.pem"
+    both = tmp_path / "both.pem"
+    own = tmp_path / "own.pem"
     for path in (both, own):
         path.write_bytes(authority.ca.read_bytes() + other.ca.read_bytes())
     one, reports = start(three_members, "node-1", replace(authority.node("node-1"), ca=own))

@@ -47,7 +47,8 @@ def test_a_far_voter_that_no_majority_needs_does_not_delay_a_failover():
 
 def test_a_leader_stays_when_round_trips_exceed_all_configured_timers():
     with running(3, evenly(0.6)) as world:
-        term, clients = world.leader().term, Clients(world, 0)
+        term = world.leader().term
+        clients = Clients(world, 0)
         clients.write(follower_of(world), 5)
         clients.read(follower_of(world), 5)
         wait(world, 5)
@@ -80,7 +81,8 @@ def test_a_pause_never_stretches_the_timers():
 def test_a_frozen_peer_is_silent_until_it_answers_again():
     with running(3, evenly(0.0)) as world:
         wait(world, 1)
-        leader, frozen = world.leader(), follower_of(world)
+        leader = world.leader()
+        frozen = follower_of(world)
         frozen.pause()
         wait(world, 1.5)
         assert not leader._raft.round_trips.silent

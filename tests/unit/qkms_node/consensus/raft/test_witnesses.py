@@ -72,7 +72,8 @@ def test_a_witness_gets_an_entry_only_when_the_other_voter_has_it_or_has_been_si
 
 @pytest.mark.parametrize("address", ["new.example:1", "[::1]:1", "no-port", "a..b:1", "a\0b:1", "a" * 64 + ":1"])
 def test_a_witness_introduces_new_members_only_to_a_node_without_a_leader(make_world, address):
-    world, admitted = make_world(), []
+    world = make_world()
+    admitted = []
     _, other, witness = mark_witness(world)
     known = other.core.members.configuration.members
     other.changes._admit = admitted.append

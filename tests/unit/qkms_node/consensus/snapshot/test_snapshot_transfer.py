@@ -31,7 +31,8 @@ def made(folder: Path, history: History, last: int) -> SnapshotFile:
 
 
 def chunks(file: SnapshotFile, size: int = PART) -> list[SnapshotChunk]:
-    data, meta = file.path.read_bytes(), file.meta
+    data = file.path.read_bytes()
+    meta = file.meta
     return [
         SnapshotChunk(1, meta.index, meta.term, file.size, file.digest, at, data[at : at + size])
         for at in range(0, file.size, size)
@@ -146,7 +147,8 @@ def is_whole(store: SnapshotStore, file: SnapshotFile) -> bool:
 @pytest.mark.parametrize("restarted", [False, True])
 def test_an_interrupted_transfer_resumes(tmp_path: Path, restarted: bool) -> None:
     file = made(tmp_path, History(), 20)
-    parts, offer = chunks(file), offer_of(file)
+    parts = chunks(file)
+    offer = offer_of(file)
     store = SnapshotStore(tmp_path / "snapshots", "world")
     half = len(parts) // 2
     for part in parts[:half]:
@@ -174,7 +176,8 @@ def test_a_received_snapshot_is_synced_in_parts(tmp_path: Path, monkeypatch: pyt
 
 def test_a_part_lost_in_a_power_cut_is_detected_and_sent_again(tmp_path: Path) -> None:
     file = made(tmp_path, History(), 20)
-    parts, offer = chunks(file), offer_of(file)
+    parts = chunks(file)
+    offer = offer_of(file)
     store = SnapshotStore(tmp_path / "snapshots", "world")
     for part in parts[:3]:
         store.receive(offer, part.offset, part.data)
@@ -246,7 +249,8 @@ def test_a_leader_keeps_its_majority_while_a_follower_installs(make_world: MakeW
     assert world.run(20, until=lambda: any(n == away and e.endswith("arrived") for n, e, _ in world.reports))
     world.nodes[away].background[0] = (world.now + 5, world.nodes[away].background[0][1])
     world.crash(third)
-    term, begun = term_of(world, leader), world.now
+    term = term_of(world, leader)
+    begun = world.now
     raft = world.nodes[leader].raft
     assert raft is not None
     assert world.run(60, until=lambda: _installed(world.reports, away) or raft.core.role is not Role.LEADER)

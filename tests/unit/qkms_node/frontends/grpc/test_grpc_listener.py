@@ -28,7 +28,8 @@ async def status(channel):
 
 async def test_removing_a_ca_ends_its_calls_and_streams(tmp_path):
     async with local_node(tmp_path) as node:
-        other, ca = DevelopmentPki(tmp_path / "other", "other CA"), node.config.tls.ca
+        other = DevelopmentPki(tmp_path / "other", "other CA")
+        ca = node.config.tls.ca
         own = ca.read_bytes()
         ca.write_bytes(own + other.certificate_path.read_bytes())
         async with node.channel() as staying, node.channel(BOB, other) as leaving:
@@ -104,7 +105,8 @@ async def test_silent_connections_are_dropped_and_callers_stay(tmp_path, monkeyp
 
 
 async def test_a_watcher_that_does_not_read_blocks_no_update():
-    health, request = HealthService(), health_pb2.HealthCheckRequest()
+    health = HealthService()
+    request = health_pb2.HealthCheckRequest()
     stalled, reading = health.Watch(request, None), health.Watch(request, None)
     assert {(await anext(each)).status for each in (stalled, reading)} == {health_pb2.HealthCheckResponse.SERVING}
     health.stop()
@@ -114,7 +116,8 @@ async def test_a_watcher_that_does_not_read_blocks_no_update():
 
 async def test_an_unknown_service_has_no_health(tmp_path):
     async with local_node(tmp_path) as node, node.channel() as channel:
-        stub, request = health_pb2_grpc.HealthStub(channel), health_pb2.HealthCheckRequest(service="absent")
+        stub = health_pb2_grpc.HealthStub(channel)
+        request = health_pb2.HealthCheckRequest(service="absent")
         assert await stub.Check(request).code() is grpc.StatusCode.NOT_FOUND
         assert (await stub.Watch(request).read()).status == health_pb2.HealthCheckResponse.SERVICE_UNKNOWN
 
@@ -124,7 +127,8 @@ async def test_a_busy_stream_ends_with_its_ca(tmp_path, monkeypatch):
     async with local_node(tmp_path) as node, node.channel() as admin:
         await create_key(admin, "k")
         monkeypatch.setattr(node.node.base.freshness, "_timeout_s", 3600.0)
-        other, ca = DevelopmentPki(tmp_path / "other", "other CA"), node.config.tls.ca
+        other = DevelopmentPki(tmp_path / "other", "other CA")
+        ca = node.config.tls.ca
         own = ca.read_bytes()
         ca.write_bytes(own + other.certificate_path.read_bytes())
         later = {"level": "AT_LEAST", "revision": node.node.base.store.revision + 1}

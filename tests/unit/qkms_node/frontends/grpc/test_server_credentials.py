@@ -111,7 +111,8 @@ def test_a_changed_certificate_is_reported_only_once(authority: DevelopmentPki, 
 def test_mismatched_files_leave_the_previous_certificate_in_use(
     authority: DevelopmentPki, material: Material, listener: Listener
 ) -> None:
-    before, key = in_force(material), material.private_key.read_bytes()
+    before = in_force(material)
+    key = material.private_key.read_bytes()
     material.private_key.write_bytes(authority.issue(Identity("node", "node-2")).private_key.read_bytes())
     assert listener.serial_number() == before
     material.certificate.unlink()

@@ -30,12 +30,16 @@ class Schedule:
 
     def __init__(self, seed):
         self.chance = random.Random(seed)
-        self.calls, self.wire, self.client = Echo(), Wire(), H2Connection()
+        self.calls = Echo()
+        self.wire = Wire()
+        self.client = H2Connection()
         self.calls.holds = True
         self.connection = Connection(self.calls)
         self.connection.connection_made(self.wire)
         self.client.initiate_connection()
-        self.expected, self.received, self.open = {}, defaultdict(bytes), set()
+        self.expected = {}
+        self.received = defaultdict(bytes)
+        self.open = set()
         self.is_settled = False
 
     def call(self):
@@ -66,7 +70,8 @@ class Schedule:
         self.connection.data_received(self.client.data_to_send())
 
     def read(self):
-        data, self.wire.written = self.wire.written, b""
+        data = self.wire.written
+        self.wire.written = b""
         for event in self.client.receive_data(data):
             assert not isinstance(event, events.StreamReset | events.ConnectionTerminated)
             if isinstance(event, events.DataReceived):

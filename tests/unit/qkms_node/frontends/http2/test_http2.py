@@ -52,7 +52,8 @@ async def test_frames_may_arrive_in_any_pieces() -> None:
 
 async def test_a_peer_that_reads_late_gets_every_answer() -> None:
     connection, wire, _ = begun()
-    calls, body = 200, bytes(60_000)
+    calls = 200
+    body = bytes(60_000)
     for number in range(calls):
         connection.data_received(request(2 * number + 1, body))
     got = wire.frames()

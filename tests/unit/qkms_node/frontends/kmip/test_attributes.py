@@ -15,7 +15,9 @@ from qkms_node.frontends.kmip.ttlv import Item, Type, structure
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
-ADD, MODIFY, DELETE = Operation.ADD_ATTRIBUTE, Operation.MODIFY_ATTRIBUTE, Operation.DELETE_ATTRIBUTE
+ADD = Operation.ADD_ATTRIBUTE
+MODIFY = Operation.MODIFY_ATTRIBUTE
+DELETE = Operation.DELETE_ATTRIBUTE
 
 
 @pytest.fixture
@@ -47,7 +49,8 @@ async def test_instances_are_added_modified_and_deleted(kmip):
 
 
 async def test_set_adjust_and_current_attribute_of_version_2(kmip):
-    uid, sought = await kmip.create(), structure(Tag.ATTRIBUTE_REFERENCE, custom(0).value[:2])
+    uid = await kmip.create()
+    sought = structure(Tag.ATTRIBUTE_REFERENCE, custom(0).value[:2])
 
     def adjust(how, *amount):
         amounts = (Item(Tag.ADJUSTMENT_VALUE, Type.INTEGER, each) for each in amount)
@@ -80,7 +83,8 @@ async def test_concurrent_changes_are_all_kept(kmip):
 
 
 async def test_every_name_is_unique_and_can_be_changed(kmip):
-    first, second = await kmip.create(named("a"), named("b")), await kmip.create(named("c"))
+    first = await kmip.create(named("a"), named("b"))
+    second = await kmip.create(named("c"))
     taken = [
         creation(named("b")),
         (ADD, second, named("b")),
@@ -142,8 +146,10 @@ async def test_digest_needs_the_permission_to_export_and_leaves_the_key_fresh(km
 
 
 async def test_get_ends_freshness(kmip):
-    group, fresh_member = attribute("Object Group", "g"), Item(Tag.OBJECT_GROUP_MEMBER, Type.ENUMERATION, 1)
-    served, fresh = await kmip.create(group), await kmip.create(group)
+    group = attribute("Object Group", "g")
+    fresh_member = Item(Tag.OBJECT_GROUP_MEMBER, Type.ENUMERATION, 1)
+    served = await kmip.create(group)
+    fresh = await kmip.create(group)
     await kmip.call(Operation.GET, served)
     assert await kmip.locate(fresh_member, group) == [fresh]
 

@@ -35,12 +35,16 @@ from vault_backups import make_backup
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
-KEY, IV, DATA = bytes(range(32)), bytes(range(100, 116)), b"sixteen bytes ok"
+KEY = bytes(range(32))
+IV = bytes(range(100, 116))
+DATA = b"sixteen bytes ok"
 CBC = {"block_cipher_mode": Mode.CBC, "padding_method": Padding.PKCS5}
-GCM, ECB = {"block_cipher_mode": Mode.GCM}, {"block_cipher_mode": Mode.ECB}
+GCM = {"block_cipher_mode": Mode.GCM}
+ECB = {"block_cipher_mode": Mode.ECB}
 HMAC = {"cryptographic_algorithm": Algorithm.HMAC_SHA256}
 RSA = rsa.generate_private_key(65537, 2048)
-VALID, INVALID = 1, 2
+VALID = 1
+INVALID = 2
 
 
 @pytest.fixture
@@ -71,7 +75,8 @@ def encrypt_cbc(key, iv):
 
 async def test_aes_of_every_size_in_every_version(client):
     for size, version in ((16, (1, 2)), (24, (1, 4)), (32, (2, 1))):
-        uid, sender = await client.add_key(key_block(KEY[:size]), extractable=False), client.but(version=version)
+        uid = await client.add_key(key_block(KEY[:size]), extractable=False)
+        sender = client.but(version=version)
         for given in (None, IV):
             made = await sender.call(
                 Operation.ENCRYPT, uid, cryptographic_parameters=CBC, data=DATA, iv_counter_nonce=given
@@ -134,7 +139,8 @@ async def test_ciphertexts_of_earlier_releases_decrypt_with_the_parameters_that_
 async def test_objects_of_earlier_releases_encrypt_as_they_did(client, version):
     """Their clients read IV and tag from the response, and earlier nodes take the tag only in its field."""
     await client.kmip.sdk.create_key("kmip-old", exportable=True, labels={"kmip": "object", "kmip-activated": "1"})
-    cipher, sender = AESGCM(await client.get("kmip-old")), client.but(version=version)
+    cipher = AESGCM(await client.get("kmip-old"))
+    sender = client.but(version=version)
     for given, parameters in ((None, None), (IV, GCM), (IV, GCM | {"padding_method": Padding.PKCS5})):
         made = await sender.call(
             Operation.ENCRYPT, "kmip-old", cryptographic_parameters=parameters, data=DATA, iv_counter_nonce=given
@@ -152,9 +158,11 @@ async def test_gcm_returns_the_iv_of_the_request(client):
 
 
 async def test_gcm_accepts_no_tag_below_12_bytes(client):
-    uid, whole = await client.add_key(key_block(KEY)), AESGCM(KEY).encrypt(IV, DATA, None)
+    uid = await client.add_key(key_block(KEY))
+    whole = AESGCM(KEY).encrypt(IV, DATA, None)
     for size in (-4, 0, 4, 11):
-        data, tag = whole[: len(DATA)], whole[len(DATA) :][:size]
+        data = whole[: len(DATA)]
+        tag = whole[len(DATA) :][:size]
         for form in ({"data": data + tag}, {"data": data, "authenticated_encryption_tag": tag}):
             asked = {"cryptographic_parameters": GCM | {"tag_length": size}, "iv_counter_nonce": IV, **form}
             assert (await client.fail(Operation.DECRYPT, uid, **asked))[1].startswith("tag length: ")
@@ -190,7 +198,8 @@ async def test_no_field_is_dropped(client):
 
 
 async def test_a_caller_that_may_only_encrypt_chooses_no_block(client):
-    uid, sender = await client.add_key(key_block(KEY)), await allow(client, "crypto.encrypt")
+    uid = await client.add_key(key_block(KEY))
+    sender = await allow(client, "crypto.encrypt")
     padded_wrap = {"block_cipher_mode": Mode.AES_KEY_WRAP_PADDING}
     for parameters in (GCM, CBC, padded_wrap):
         await sender.call(Operation.ENCRYPT, uid, cryptographic_parameters=parameters, data=DATA)
@@ -212,7 +221,8 @@ async def test_a_caller_that_may_only_encrypt_chooses_no_block(client):
 
 @pytest.mark.parametrize("allowed", ["crypto.*", "keys.export"])
 async def test_raw_modes_can_be_denied_by_themselves(client, allowed):
-    uid, bob = await client.add_key(key_block(KEY)), await allow(client, allowed)
+    uid = await client.add_key(key_block(KEY))
+    bob = await allow(client, allowed)
     asked = [
         {"cryptographic_parameters": CBC, "data": encrypt_cbc(KEY, IV), "iv_counter_nonce": IV},
         {"cryptographic_parameters": ECB, "data": DATA},

@@ -46,7 +46,8 @@ async def test_attributes_of_the_server_give_way_to_its_own(client):
 
 @pytest.mark.parametrize("version", [(1, 4), (2, 1)])
 async def test_all_attributes_of_one_object_can_register_another(client, version):
-    first, sender = await client.create(activation_date=Date(1)), client.but(version=version)
+    first = await client.create(activation_date=Date(1))
+    sender = client.but(version=version)
     _, *references = (await sender.call(Operation.GET_ATTRIBUTE_LIST, first)).members()
     named = (Operation.GET_ATTRIBUTES, *fields(unique_identifier=first), *references)
     _, *copied = (await client.kmip.call(*named, version=version)).members()
@@ -119,7 +120,9 @@ async def test_extensions_and_empty_fields_are_skipped(client):
 
 
 async def test_as_registered_is_refused_only_for_a_key_that_came_wrapped(client):
-    wrapper, secret, as_registered = await client.add_key(key_block(KEY)), secrets.token_bytes(32), Number(2)
+    wrapper = await client.add_key(key_block(KEY))
+    secret = secrets.token_bytes(32)
+    as_registered = Number(2)
     assert await client.get(wrapper, key_wrap_type=as_registered) == KEY
     data = {"wrapping_method": Number(1), "encryption_key_information": {"unique_identifier": wrapper}}
     block = key_block(aes_key_wrap(KEY, secret), key_wrapping_data=data | {"encoding_option": Number(1)})

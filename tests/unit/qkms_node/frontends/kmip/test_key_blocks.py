@@ -56,7 +56,9 @@ PKCS8 = RSA.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption())
 PKCS1 = RSA.private_bytes(Encoding.DER, PrivateFormat.TraditionalOpenSSL, NoEncryption())
 SPKI = RSA.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
 PUBLIC_PKCS1 = RSA.public_key().public_bytes(Encoding.DER, PublicFormat.PKCS1)
-SYMMETRIC, PRIVATE, PUBLIC = ObjectType.SYMMETRIC_KEY, ObjectType.PRIVATE_KEY, ObjectType.PUBLIC_KEY
+SYMMETRIC = ObjectType.SYMMETRIC_KEY
+PRIVATE = ObjectType.PRIVATE_KEY
+PUBLIC = ObjectType.PUBLIC_KEY
 NO_ENCODING = Number(1)
 
 
@@ -132,10 +134,8 @@ async def test_a_wrong_key_block_creates_nothing(client):
 
 
 async def test_wrapped_get(client):
-    kek, uid = (
-        await client.add_key(key_block(KEK)),
-        await client.add_key(key_block(KEY), sensitive=True, name="disk"),
-    )
+    kek = await client.add_key(key_block(KEK))
+    uid = await client.add_key(key_block(KEY), sensitive=True, name="disk")
     assert (await client.fail(Operation.GET, uid))[0] is Reason.SENSITIVE
     bare = wrapped_by(kek, Mode.NIST_KEY_WRAP, encoding_option=NO_ENCODING)
     got = await client.call(Operation.GET, uid, key_wrapping_specification=bare)
@@ -162,7 +162,8 @@ async def test_wrapped_get(client):
 
 
 async def test_wrapped_get_is_refused(client):
-    kek, uid = await client.add_key(key_block(KEK)), await client.add_key(key_block(KEY))
+    kek = await client.add_key(key_block(KEK))
+    uid = await client.add_key(key_block(KEY))
     locked = await client.add_key(key_block(KEY), extractable=False)
     early = await client.add_key(key_block(KEK), activation_date=None)
     for_data = await client.add_key(key_block(KEK), cryptographic_usage_mask=Usage.ENCRYPT)
@@ -185,7 +186,8 @@ async def test_wrapped_get_is_refused(client):
 
 
 async def test_register_unwraps(client):
-    kek, original = await client.add_key(key_block(KEK)), await client.add_key(key_block(KEY[:24]), name="first")
+    kek = await client.add_key(key_block(KEK))
+    original = await client.add_key(key_block(KEY[:24]), name="first")
     for others in ({}, {"encoding_option": NO_ENCODING}):
         got = await client.call(Operation.GET, original, key_wrapping_specification=wrapped_by(kek, **others))
         uid = await client.add_key(find(got, Tag.KEY_BLOCK))
@@ -213,7 +215,8 @@ async def test_only_a_caller_that_may_decrypt_with_the_wrapping_key_unwraps(clie
     kek = await client.add_key(key_block(KEK), extractable=False)
     await client.kmip.sdk.create_policy("bob", [Rule(("keys.export", "keys.import", "crypto.encrypt"))])
     await client.kmip.sdk.create_role("bob", principals=[BOB.uri], policies=["bob"])
-    wrapped, sender = aes_key_wrap(KEK, KEY), client.but(caller=BOB)
+    wrapped = aes_key_wrap(KEK, KEY)
+    sender = client.but(caller=BOB)
     block = key_block(wrapped, key_wrapping_data=wrapped_by(kek, encoding_option=NO_ENCODING))
     for operation, values in (
         (Operation.REGISTER, registration(SYMMETRIC, {"key_block": block})),
@@ -265,7 +268,8 @@ async def test_a_refused_pair_leaves_no_object(client):
 async def test_a_pair_is_refused_before_its_private_key_exists(client):
     """A client that may not destroy keys could neither undo half a pair, nor retry with the same names."""
     await client.create(name="taken")
-    sdk, sender = client.kmip.sdk, client.but(caller=BOB)
+    sdk = client.kmip.sdk
+    sender = client.but(caller=BOB)
     for action, request, problem in (
         ("keys.get", pair_request(), "may not keys.get"),
         ("keys.import", pair_request(), "may not keys.import"),
@@ -317,10 +321,8 @@ def mutate(item):
 
 
 async def test_no_damaged_request_is_an_internal_error(client):
-    uid, public = (
-        await client.add_key(key_block(KEK)),
-        await client.add_key(key_block(SPKI, KeyFormat.X_509), PUBLIC),
-    )
+    uid = await client.add_key(key_block(KEK))
+    public = await client.add_key(key_block(SPKI, KeyFormat.X_509), PUBLIC)
     wrapping = wrapped_by(uid, Mode.NIST_KEY_WRAP, encoding_option=NO_ENCODING)
     block = key_block(aes_key_wrap(KEK, KEY), algorithm=Algorithm.AES, bits=256, key_wrapping_data=wrapping)
     gcm = {"block_cipher_mode": Mode.GCM, "tag_length": 16, "iv_length": 96}

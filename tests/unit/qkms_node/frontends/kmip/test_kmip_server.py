@@ -43,7 +43,8 @@ async def test_versions_are_agreed_on(api):
 
 
 async def test_any_message_is_answered(api):
-    chance, valid = random.Random(2), message(Operation.QUERY)
+    chance = random.Random(2)
+    valid = message(Operation.QUERY)
     for _ in range(2_000):
         data = bytearray(valid)
         for _ in range(chance.randrange(1, 5)):
@@ -67,7 +68,9 @@ async def converse(reader, writer):
 
 
 async def test_message_is_charged_until_it_is_answered(api, tmp_path, monkeypatch):
-    budget, begun, go_on = Budget(1 << 20, 1 << 20, "bytes"), asyncio.Event(), asyncio.Event()
+    budget = Budget(1 << 20, 1 << 20, "bytes")
+    begun = asyncio.Event()
+    go_on = asyncio.Event()
 
     async def answer(_caller, _message):
         begun.set()
@@ -106,7 +109,9 @@ def terse(api, monkeypatch):
 
 async def test_messages_beyond_the_budget_wait_unread(terse, tmp_path, monkeypatch):
     monkeypatch.setattr("qkms_node.api.intake.WAIT_S", 3600)
-    budget, data, peers = Budget(4 << 20, 4 << 20, "bytes"), zeros(900_000), []
+    budget = Budget(4 << 20, 4 << 20, "bytes")
+    data = zeros(900_000)
+    peers = []
     async with listening(tmp_path, lambda: KmipConnection(terse, budget)) as served:
         for _ in range(5):  # two fit
             before = budget.used

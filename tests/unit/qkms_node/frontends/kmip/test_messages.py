@@ -115,7 +115,8 @@ async def test_query_names_the_documented_profiles(kmip, minor):
 
 
 async def test_placeholder_that_no_operation_has_set_follows_the_latest_object(kmip):
-    first, second = await kmip.create(), await kmip.create()
+    first = await kmip.create()
+    second = await kmip.create()
     steps = (Operation.GET, first), (Operation.GET, second), (Operation.QUERY,), (Operation.DESTROY,)
     assert await kmip.attempt(*steps) == [None] * 4
     assert await kmip.locate() == [first]

@@ -151,7 +151,8 @@ async def test_pages_are_newest_first_and_count_all_matches(kmip):
 
 @in_both_forms
 async def test_storage_status_selects_destroyed_objects(kmip):
-    kept, gone = await kmip.create(), await kmip.create()
+    kept = await kmip.create()
+    gone = await kmip.create()
     reason = structure(Tag.REVOCATION_REASON, [Item(Tag.REVOCATION_REASON_CODE, Type.ENUMERATION, KEY_COMPROMISE)])
     await kmip.call(Operation.REVOKE, gone, reason)
     assert await kmip.locate(*(attribute("Compromise Date", time, Type.TIME) for time in (0, 2**40))) == [gone]
@@ -218,7 +219,10 @@ async def test_one_of_concurrent_claims_wins(kmip, monkeypatch, operation):
     request = creation(name) if operation == "create" else registration(name)
     if operation == "rekey":
         request = Operation.REKEY, await kmip.create(name)
-    barrier, submit, before, waited = asyncio.Barrier(3), Proposer.submit, await kmip.locate(), []
+    barrier = asyncio.Barrier(3)
+    submit = Proposer.submit
+    before = await kmip.locate()
+    waited = []
 
     async def propose_together(self, command):
         if b"master" in encode_command(command) and len(waited) < barrier.parties:
@@ -241,7 +245,9 @@ async def test_default_names_of_pykmip_are_not_unique(kmip):
 async def test_locate_reads_only_the_objects_that_the_index_names(kmip, monkeypatch):
     info = Item(Tag.APPLICATION_NAMESPACE, Type.TEXT, "lto"), Item(Tag.APPLICATION_DATA, Type.TEXT, "tape 1")
     sought = named("master"), GROUP, CUSTOM, attribute("Application Specific Information", info, Type.STRUCTURE)
-    uid, compared, match = await kmip.create(*sought, OTHER_GROUP), [], Criteria.match
+    uid = await kmip.create(*sought, OTHER_GROUP)
+    compared = []
+    match = Criteria.match
     await kmip.create(OTHER_GROUP, attribute("x-db", "other"))
     monkeypatch.setattr(Criteria, "match", lambda self, one: compared.append(one.uid) or match(self, one))
     for field in (*sought, uid):
@@ -327,7 +333,8 @@ async def test_request_names_a_limited_number_of_attributes(kmip):
 
 @pytest.mark.parametrize("kmip", [RELEASE_0_5], indirect=True)
 async def test_objects_that_a_node_with_a_wrong_clock_activates_stay_active(kmip, monkeypatch):
-    active, right = attribute("State", State.ACTIVE, Type.ENUMERATION), time.time
+    active = attribute("State", State.ACTIVE, Type.ENUMERATION)
+    right = time.time
     first = await kmip.create()
     with pytest.raises(errors.IllegalTransition, match="activate it over KMIP"):
         await kmip.sdk.activate_version(first.value, 1)

@@ -30,8 +30,11 @@ from qkms_node.ledger.kmip.records import Usage
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
-SYMMETRIC, SECRET = ObjectType.SYMMETRIC_KEY, ObjectType.SECRET_DATA
-BOTH_WAYS, EXPORT, PASSWORD = Usage.ENCRYPT | Usage.DECRYPT, 0x40, Number(1)
+SYMMETRIC = ObjectType.SYMMETRIC_KEY
+SECRET = ObjectType.SECRET_DATA
+BOTH_WAYS = Usage.ENCRYPT | Usage.DECRYPT
+EXPORT = 0x40
+PASSWORD = Number(1)
 AES = {"cryptographic_algorithm": Algorithm.AES}
 CBC = AES | {"block_cipher_mode": Mode.CBC, "padding_method": Padding.PKCS5}
 KEY = secrets.token_bytes(32)
@@ -154,7 +157,8 @@ async def test_mongodb_enterprise(kmip):
 
 
 async def test_scylladb(kmip):
-    client, namespace = Session(kmip, version=(1, 2)), {"x-key-namespace": "orders"}
+    client = Session(kmip, version=(1, 2))
+    namespace = {"x-key-namespace": "orders"}
     sought = AES | {"object_type": SYMMETRIC, "cryptographic_length": 128, "state": State.ACTIVE}
     sought |= {"cryptographic_usage_mask": BOTH_WAYS, "maximum_items": 1}
     await client.call(Operation.QUERY, query_function=[Number(1), Number(2)])
@@ -172,7 +176,8 @@ async def test_scylladb(kmip):
 
 
 async def test_rook_and_ceph_csi(kmip):
-    client, passphrase = Session(kmip, version=(1, 4)), secrets.token_bytes(128)
+    client = Session(kmip, version=(1, 4))
+    passphrase = secrets.token_bytes(128)
     offered = await client.call(Operation.DISCOVER_VERSIONS, protocol_version=version(1, 4))
     assert list(offered.members()) == fields(protocol_version=version(1, 4))
     block = key_block(passphrase, KeyFormat.OPAQUE, Algorithm.AES, 256)
@@ -223,7 +228,9 @@ async def test_netapp_ontap(kmip):
 
 
 async def test_synology_dsm(kmip):
-    client, passphrase, volume = Session(kmip, version=(1, 2)), secrets.token_bytes(72), secrets.token_hex(18)
+    client = Session(kmip, version=(1, 2))
+    passphrase = secrets.token_bytes(72)
+    volume = secrets.token_hex(18)
     offered = await client.call(Operation.QUERY, query_function=[Number(one) for one in range(1, 7)])
     assert SECRET in [one.value for one in offered.all(Tag.OBJECT_TYPE)]
     assert await client.locate(name=volume) == []

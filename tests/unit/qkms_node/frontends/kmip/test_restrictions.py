@@ -72,13 +72,15 @@ async def test_dates_take_effect_without_a_change_of_the_ledger(kmip, monkeypatc
 
     sealed = (await use(uid, 150)).ciphertext
     seen = [(await outcome(use(uid, at)), await outcome(use(uid, at, sealed))) for at in (50, 150, 250, 350)]
-    early, late = "VERSION_STAGED", "VERSION_DISABLED"
+    early = "VERSION_STAGED"
+    late = "VERSION_DISABLED"
     assert seen == [(early, early), ("OK", early), ("OK", "OK"), (late, "OK")]
     assert [await outcome(use(ending, at)) for at in (250, 350)] == ["OK", late]
 
 
 async def test_sensitive_and_unextractable_keys_work_but_stay_in(kmip):
-    sensitive, locked = await kmip.create(ACTIVE, flag("Sensitive", True)), await kmip.create(ACTIVE)
+    sensitive = await kmip.create(ACTIVE, flag("Sensitive", True))
+    locked = await kmip.create(ACTIVE)
     await kmip.call(Operation.MODIFY_ATTRIBUTE, locked, flag("Extractable", False))
     gets = (Operation.GET, sensitive), (Operation.GET, locked)
     assert await kmip.attempt(*gets, option=CONTINUE) == [Reason.SENSITIVE, Reason.NOT_EXTRACTABLE]

@@ -51,7 +51,8 @@ async def test_rekey_keeps_the_protection_of_an_object(node):
 
 
 async def test_a_rotated_object_serves_its_client_until_that_revokes_it(node):
-    kmip, uid = node.kmip, await node.kmip.create(ACTIVE)
+    kmip = node.kmip
+    uid = await node.kmip.create(ACTIVE)
     before = await kmip.call(Operation.GET, uid)
     await node.admin.rotate_key(uid.value)
     assert await read_values(kmip, uid, "State") == [State.ACTIVE]

@@ -13,7 +13,8 @@ pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 async def test_reads_follow_the_bound_of_each_object(tmp_path):
     async with kmip_node(tmp_path) as kmip:
-        short, long = await kmip.create(named("short")), await kmip.create(named("long"))
+        short = await kmip.create(named("short"))
+        long = await kmip.create(named("long"))
         await kmip.sdk.update_key(long.value, max_staleness=timedelta(hours=1))
 
         async def list_outcomes(uid, name):

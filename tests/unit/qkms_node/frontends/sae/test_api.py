@@ -238,7 +238,8 @@ async def test_names_that_are_not_text_are_answered_with_400(tmp_path: Path) -> 
 
 async def test_every_value_of_a_repeated_extension_must_be_met(tmp_path):
     async with serving(tmp_path) as served, http(served.a) as master:
-        met, unmet = {"qkms_grade": "PQC"}, {"qkms_grade": "QKD+PQC"}
+        met = {"qkms_grade": "PQC"}
+        unmet = {"qkms_grade": "QKD+PQC"}
         for extensions, status in (([unmet, met], 400), ([met, unmet], 400), ([met, met], 200)):
             assert (await served.a.draw(NODE, B, extension_mandatory=extensions)).status == status
         twice = '{"extension_mandatory": [{"qkms_grade": "QKD+PQC", "qkms_grade": "PQC"}]}'

@@ -132,7 +132,8 @@ async def test_a_certificate_cannot_borrow_the_identity_of_a_pre_shared_key(tmp_
     file = write(tmp_path / "psks.txt", f"{A}:{KEY}\n")
     async with serving(tmp_path, (ROUTERS,), psk_file=file) as served:
         # The server looks the identity up, and then passes it over because the suite has another hash.
-        files, suites = served.b.files, "TLS_AES_256_GCM_SHA384:TLS_AES_128_CCM_SHA256"
+        files = served.b.files
+        suites = "TLS_AES_256_GCM_SHA384:TLS_AES_128_CCM_SHA256"
         options = "-tls1_3", "-ciphersuites", suites, "-cert", files.certificate, "-key", files.private_key
         _, capabilities = await get(served, "/capabilities", *options, key="00" * 32)
         assert (capabilities["localSystemID"], capabilities["remoteSystemID"]) == (B, [B])  # it has no peer

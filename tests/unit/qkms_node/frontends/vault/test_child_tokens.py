@@ -37,7 +37,8 @@ class Vault:
     """Calls without a certificate. `parent`: a token of BOB for an hour."""
 
     def __init__(self, front):
-        self.front, self.parent = front, front.token
+        self.front = front
+        self.parent = front.token
 
     async def post(self, verb, by, **body):
         url = self.front.url("vault", f"v1/auth/token/{verb}")

@@ -19,7 +19,9 @@ from vector_files import cases
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
 MOVED = {case["title"]: case for case in cases("vault.json")}
-HI, A, B = "aGk=", "YQ==", "Yg=="
+HI = "aGk="
+A = "YQ=="
+B = "Yg=="
 
 
 @pytest.fixture
@@ -103,7 +105,8 @@ async def test_convergent_version_from_vault_never_encrypts_with_associated_data
 
 
 async def test_grpc_reads_vaults_format_but_never_writes_it(node):
-    name, admin = "aes256-gcm96-derived", node.admin
+    name = "aes256-gcm96-derived"
+    admin = node.admin
     sample = (await move_in(node, name))[0]
     context = {"context": sample["context"]}
     await admin.update_key(name, allow_leases=True)

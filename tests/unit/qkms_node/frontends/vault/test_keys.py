@@ -412,7 +412,8 @@ async def test_a_rate_limit_does_not_leave_a_mount_half_deleted(node):
 
 @pytest.mark.parametrize("upserts", [1, 100])
 async def test_a_mount_is_not_called_disabled_while_a_client_creates_its_key_again(node, monkeypatch, upserts):
-    discard, left = deletion.Deletion.discard, iter(range(upserts))
+    discard = deletion.Deletion.discard
+    left = iter(range(upserts))
 
     async def discard_and_encrypt(*arguments, **options):
         await discard(*arguments, **options)
@@ -439,7 +440,8 @@ async def test_disabling_the_default_mount_deletes_only_the_callers_keys(node):
     for name in ("own", "protected"):
         await node.transit(f"keys/{name}")
     await node.admin.update_key("protected", deletion_protection=True)
-    token, node.token = node.token, (await node.admin.create_token(ALICE.uri, ttl=timedelta(hours=1))).token
+    token = node.token
+    node.token = (await node.admin.create_token(ALICE.uri, ttl=timedelta(hours=1))).token
     await ok(node, "POST transit/keys/others", by_token=True)
     node.token = token
     assert "always exists" in (await node.vault("sys/mounts/transit", "DELETE")).text

@@ -98,7 +98,8 @@ async def test_role_chooses_between_issuers(front):
 
 
 async def test_refusals_have_the_status_of_vault_change_nothing_and_quote_no_token(front, capfd, caplog):
-    before, good = count(front)[0], Issuer(algorithm="EdDSA").token({"kid": None}, jti=None, iat=None, sub=None)
+    before = count(front)[0]
+    good = Issuer(algorithm="EdDSA").token({"kid": None}, jti=None, iat=None, sub=None)
     for body, words in (
         ({"jwt": ISSUER.token(exp=time.time() - 1)}, "it expired"),
         ({"jwt": ISSUER.token(aud="vault")}, "its audience"),
@@ -122,7 +123,8 @@ async def test_refusals_have_the_status_of_vault_change_nothing_and_quote_no_tok
 
 
 async def test_login_is_audited_and_not_remembered(front):
-    jwt, before = ISSUER.token(jti="run-7"), count(front)
+    jwt = ISSUER.token(jti="run-7")
+    before = count(front)
     auth = (await post(front, "auth/kubernetes/login", role="ci", jwt=jwt)).json()["auth"]
     assert count(front)[:2] == (before[0] + 1, before[1])
     records = [json.loads(line) for line in read_audit(front).splitlines() if auth["accessor"] in line]
@@ -150,7 +152,8 @@ async def test_other_methods_name_the_supported_ones(front):
 
 async def test_body_admits_the_largest_token_and_no_more(front):
     await log_in(front, groups="g" * 11_900)
-    url, body = front.url("vault", "v1/auth/jwt/login"), json.dumps({"jwt": ISSUER.token()}).encode()
+    url = front.url("vault", "v1/auth/jwt/login")
+    body = json.dumps({"jwt": ISSUER.token()}).encode()
 
     async def chunks(content):
         yield content
@@ -206,7 +209,8 @@ async def test_token_and_child_end_even_if_a_restore_brings_them_back(front, end
 
 @pytest.mark.parametrize("ending", ENDINGS)
 async def test_ledger_refuses_a_login_that_ended_after_its_verification(front, monkeypatch, ending):
-    create, before = Tokens.create, count(front)[0]
+    create = Tokens.create
+    before = count(front)[0]
 
     async def create_late(*arguments):
         await ENDINGS[ending](front.admin)

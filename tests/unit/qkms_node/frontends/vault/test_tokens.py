@@ -74,7 +74,8 @@ async def test_own_token_ends_with_the_certificate_and_an_issued_one_does_not(va
 
 
 async def test_login_ends_when_its_ca_is_removed(vault, tmp_path):
-    other, ca_file = DevelopmentPki(tmp_path / "other", "another CA"), vault.node.config.tls.ca
+    other = DevelopmentPki(tmp_path / "other", "another CA")
+    ca_file = vault.node.config.tls.ca
     original = ca_file.read_bytes()
     ca_file.write_bytes(original + other.certificate_path.read_bytes())
     ending, staying = [(await vault.log_in(ca.issue(BOB)))["client_token"] for ca in (other, vault.node.authority)]
@@ -152,7 +153,8 @@ async def test_denied_caller_can_only_revoke(vault):
 async def test_token_that_ends_during_a_request_changes_nothing(tmp_path, monkeypatch):
     async with vault_node(tmp_path) as vault:
         await vault.sdk.create_key("payments")
-        issued, rotate = await vault.sdk.create_token(ALICE.uri, ttl=HOUR), TransitKeys.rotate
+        issued = await vault.sdk.create_token(ALICE.uri, ttl=HOUR)
+        rotate = TransitKeys.rotate
 
         async def revoke_and_rotate(*arguments, **options):
             await vault.sdk.revoke_token(issued.record)
@@ -172,7 +174,8 @@ async def test_tokens_revoke_does_not_renew(vault):
 
 
 async def test_retried_revocation_of_own_token_succeeds(vault):
-    record, request_id = (await vault.sdk.create_token(BOB.uri, ttl=HOUR)).record, uuid4()
+    record = (await vault.sdk.create_token(BOB.uri, ttl=HOUR)).record
+    request_id = uuid4()
     async with AsyncClient(vault.node.profile(BOB)) as bob:
         assert [await bob.revoke_token(record, request_id=request_id) for _ in range(2)] == [False, True]
 
@@ -219,7 +222,8 @@ async def test_flood_of_renewals_leaves_the_operator_in_control(vault):
 
 
 async def test_unknown_tokens_share_read_barriers(vault, monkeypatch):
-    barriers, release = [], asyncio.Event()
+    barriers = []
+    release = asyncio.Event()
 
     async def slow_barrier(timeout_s):
         barriers.append(timeout_s)
@@ -256,7 +260,8 @@ async def test_audit_follows_a_token_from_creation_to_use(vault):
 
 
 async def test_ledger_holds_no_token(vault):
-    issued, login = await vault.sdk.create_token(BOB.uri, ttl=HOUR), await vault.log_in()
+    issued = await vault.sdk.create_token(BOB.uri, ttl=HOUR)
+    login = await vault.log_in()
     ledger = b"".join(vault.node.ledger())
     for token in (issued.token, login["client_token"]):
         assert hashlib.sha256(token.encode()).hexdigest()[:16].encode() in ledger

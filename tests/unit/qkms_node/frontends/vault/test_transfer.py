@@ -141,7 +141,8 @@ async def test_no_backup_is_made_that_is_too_large_to_restore(node):
     ],
 )
 async def test_one_bad_version_imports_nothing(node, change):
-    stub, bundle = key_pb2_grpc.KeyServiceStub(node.rpc), decode_backup(make_backup())
+    stub = key_pb2_grpc.KeyServiceStub(node.rpc)
+    bundle = decode_backup(make_backup())
     bundle.versions[-1].MergeFrom(key_pb2.BundledVersion(**change))
     public = (await stub.GetWrappingKey(key_pb2.GetWrappingKeyRequest(name="keys/orders"))).public_key
     wrapped = wrap(Method.MLKEM768_AES_KWP, public, bundle.SerializeToString(), "keys/orders")
@@ -251,7 +252,9 @@ async def test_the_backup_of_a_key_whose_trim_was_undone_restores(node):
 @pytest.mark.parametrize("minimum", [0, 1, 2])
 async def test_such_a_backup_by_an_earlier_release_restores(node, minimum):
     bundle = decode_backup(make_backup(3))
-    bundle.min_available_version, bundle.min_decrypt_version, bundle.min_encrypt_version = 3, minimum, 3
+    bundle.min_available_version = 3
+    bundle.min_decrypt_version = minimum
+    bundle.min_encrypt_version = 3
     backup = encode({"policy": {"type": "qkms"}, "qkms_key_bundle": text(bundle.SerializeToString())})
     await post(node, "restore/restored", backup=backup)
     await node.admin.import_vault_backup("imported", backup)

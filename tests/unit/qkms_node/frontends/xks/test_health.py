@@ -18,7 +18,8 @@ pytestmark = pytest.mark.node
 async def observe(node):
     """Returns the node's status, after checking that ping and Encrypt agree with it."""
     encrypted = await node.xks("keys/archive/encrypt", encryptionAlgorithm="AES_GCM", plaintext="")
-    health, ping = await node.xks("health"), await node.plain.get(node.url("xks", "ping"))
+    health = await node.xks("health")
+    ping = await node.plain.get(node.url("xks", "ping"))
     assert health.status_code == ping.status_code == encrypted.status_code
     return health.json().get("errorName") or health.json()["ekmFleetDetails"][0]["healthStatus"]
 

@@ -53,15 +53,21 @@ def change(state, **chains):
 
 @pytest.mark.slow
 def test_frames_of_two_nodes_continue_a_backup_and_hold_no_key_for_encryptors():
-    rng, overlaps, delivered = random.Random(0), 0, 0
+    rng = random.Random(0)
+    overlaps = 0
+    delivered = 0
     for log in json.loads(lzma.decompress(max(RECORDED, key=lambda path: path.stat().st_size).read_bytes())):
-        nodes, merged, history, sealed = (start(), start()), State(), 0, []
+        nodes = (start(), start())
+        merged = State()
+        history = 0
+        sealed = []
         for index, (time_ms, encoded) in enumerate(log["entries"], start=1):
             command = decode_command(base64.b64decode(encoded))
             sealed += [new.sealed for new in command.new_keys] if isinstance(command, DrawSaeKeys) else []
             for node in nodes:
                 apply(node, command, time_ms)
-                node.index, node.command_number = index, 1
+                node.index = index
+                node.command_number = 1
                 if rng.random() > 0.1 or (frame := cut_frame(node)) is None:
                     continue
                 delivered += len(sealed)
@@ -92,7 +98,8 @@ def test_a_request_that_is_forgotten_and_remembered_again_moves_to_the_end():
 
 
 def test_copies_of_a_scheduled_action_are_counted():
-    node, merged = start(), State()
+    node = start()
+    merged = State()
     for step in (
         lambda: [node.schedule(0, "kind", "name") for _ in range(3)],
         node.take_due,
@@ -121,7 +128,8 @@ def test_too_many_changes_are_dropped_and_leave_a_gap():
 
 
 def test_a_node_that_starts_from_a_snapshot_continues_its_own_frames():
-    node, merged = start(), State()
+    node = start()
+    merged = State()
     change(node, a="x")
     node.command_number = 1
     merge_frame(merged, cut_frame(node))
@@ -134,11 +142,13 @@ def test_a_node_that_starts_from_a_snapshot_continues_its_own_frames():
 
 
 def test_a_frame_of_another_branch_or_format_changes_nothing():
-    node, other = start(), State()
+    node = start()
+    other = State()
     change(other, lost="x")
     change(node, a="x")
     change(node, b="x")
-    frame, before = cut_frame(node), describe(other)
+    frame = cut_frame(node)
+    before = describe(other)
     for bad, why in ((frame, "another branch"), (replace(frame, content=frame.content[:-1]), "cannot read")):
         with pytest.raises(FrameRejected, match=why):
             merge_frame(other, bad)

@@ -19,12 +19,15 @@ from qkms_node.ledger.members.cluster_version import RECOVERY, SERVICES, require
 from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.ledger.store.snapshot import restore, snapshot
 
-ROOT, STOLEN, OTHER = "0" * 64, "1" * 64, "2" * 64
+ROOT = "0" * 64
+STOLEN = "1" * 64
+OTHER = "2" * 64
 NODE_2 = "spiffe://example/node/node-2"
 
 
 def certificate(name, principal="alice", issuer=STOLEN, family="", first_issue_ms=1):
-    lineage, digest = hashlib.sha256((family or name).encode()).digest(), hashlib.sha256(name.encode())
+    lineage = hashlib.sha256((family or name).encode()).digest()
+    digest = hashlib.sha256(name.encode())
     serial = format_serial(build_serial(lineage[:6], first_issue_ms, digest.digest()[:5]))
     return CertificateId(digest.hexdigest(), serial, principal, first_issue_ms, (issuer, ROOT))
 
@@ -63,7 +66,8 @@ def test_removal_revokes_the_member_from_version_8(version):
 
 
 def test_serial_with_a_principal_spares_other_principals():
-    world, one = seeded(), certificate("a", "external:kmip/a")
+    world = seeded()
+    one = certificate("a", "external:kmip/a")
     revoke(world, serial=one.serial, principal=one.principal)
     assert find_revocation(world.state, one)
     assert not find_revocation(world.state, certificate("a", "external:vault/a"))
@@ -102,7 +106,8 @@ def test_keeping_known_certificates():
 
 
 def test_only_logins_end():
-    world, own = seeded(), certificate("own")
+    world = seeded()
+    own = certificate("own")
     world.do(c.CreateToken(request(), "login", "alice", 10**6, certificate=own))
     world.do(c.CreateToken(request(), "older login", "alice", 10**6))
     world.do(c.CreateToken(request(), "for another", "vault", 10**6, certificate=own))
@@ -166,7 +171,8 @@ def test_inventory_changes_no_revision_and_forgets_expired_certificates():
 def test_limits_of_the_inventory(monkeypatch):
     for name, limit in (("MAX_CERTIFICATES_OF_ONE", 2), ("MAX_EXTERNAL", 1), ("MAX_CERTIFICATES", 4)):
         monkeypatch.setattr(inventory, name, limit)
-    world, known = seeded(), {}
+    world = seeded()
+    known = {}
 
     def add(name, principal, source=Source.FIRST_USE, renews="", **fields):
         known[name] = certificate(name, principal, family=renews)
@@ -189,7 +195,9 @@ def renew(world, old, name, issuer, **fields):
 
 def test_flood_of_renewals_neither_hides_a_forgery_nor_displaces_the_owner(monkeypatch):
     monkeypatch.setattr(inventory, "MAX_CERTIFICATES_OF_ONE", 4)
-    world, honest, latest = seeded(), certificate("honest"), certificate("forged")
+    world = seeded()
+    honest = certificate("honest")
+    latest = certificate("forged")
     report(world, honest)
     theft_ms = world.time_ms + 1
     report(world, latest)
@@ -202,7 +210,8 @@ def test_flood_of_renewals_neither_hides_a_forgery_nor_displaces_the_owner(monke
 
 
 def test_forgery_whose_renewal_was_never_reported_stays_tied_to_its_ca():
-    world, forged = seeded(), certificate("forged")
+    world = seeded()
+    forged = certificate("forged")
     theft_ms = world.time_ms
     report(world, forged, lifetime_ms=100)
     renew(world, forged, "laundered", OTHER, lifetime_ms=100)
@@ -214,7 +223,8 @@ def test_forgery_whose_renewal_was_never_reported_stays_tied_to_its_ca():
 
 
 def test_revocation_frees_a_flooded_inventory():
-    world, honest = seeded(), certificate("honest", "bob")
+    world = seeded()
+    honest = certificate("honest", "bob")
     report(world, honest)
     for number in range(inventory.MAX_REVOKED + 1):
         report(world, certificate(f"forged {number}"))
@@ -224,7 +234,8 @@ def test_revocation_frees_a_flooded_inventory():
 
 def test_continuing_alone_revokes_what_lost_entries_have_enrolled():
     world = form_cluster()
-    lost_ms, now_ms = world.time_ms + 1_000, world.time_ms + 2_000
+    lost_ms = world.time_ms + 1_000
+    now_ms = world.time_ms + 2_000
     world.do(c.StartHistory(request(), "node-1", HistoryCause.CONTINUED_ALONE, now_ms), later_ms=0)
     world.do(c.RemoveMember(request(), "node-2"), later_ms=0)
     assert find_revocation(world.state, certificate("lost", NODE_2, first_issue_ms=lost_ms))
@@ -232,7 +243,8 @@ def test_continuing_alone_revokes_what_lost_entries_have_enrolled():
 
 
 def test_unused_join_tokens_of_a_revoked_certificate_end():
-    world, stolen = form_cluster(), certificate("stolen")
+    world = form_cluster()
+    stolen = certificate("stolen")
     report(world, stolen)
     for node, principal in (("unused", "alice"), ("used", "alice"), ("honest", "bob")):
         world.do(c.AddMember(request(principal=principal), node, node, node, node, bytes(32), 10**6))

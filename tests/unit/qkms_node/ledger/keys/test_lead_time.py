@@ -186,7 +186,8 @@ def test_a_version_that_falls_short_of_new_requirements_is_replaced(world):
 
 
 def test_an_import_that_would_sign_at_once_is_refused(world):
-    key, version = c.CreateKey(request(), KEY, "ED25519", 0, 0, {}, None), c.ImportedVersion(2, b"w", b"c")
+    key = c.CreateKey(request(), KEY, "ED25519", 0, 0, {}, None)
+    version = c.ImportedVersion(2, b"w", b"c")
     command = c.ImportKey(request(), key, 1, (version,), NODES, c.WhenPresent.APPEND, numbered_here=True)
     assert world.do(command).code == "ACTIVATION_TOO_EARLY"
     world.update(lead_time_ms=0)

@@ -71,10 +71,8 @@ def test_a_shared_key_that_cannot_encrypt_advises_a_shared_version():
 def test_a_shared_key_gets_no_version_that_the_partner_lacks():
     world = begin()
     share(world)
-    creation, imported = (
-        c.CreateKey(request(), KEY, "AES_256_GCM", 0, 0, {}, None),
-        c.ImportedVersion(2, b"w", b"c"),
-    )
+    creation = c.CreateKey(request(), KEY, "AES_256_GCM", 0, 0, {}, None)
+    imported = c.ImportedVersion(2, b"w", b"c")
     for command in (
         c.RotateKey(request(), KEY, 1, new(2)),
         c.StageVersion(request(), KEY, new(2), NODES),

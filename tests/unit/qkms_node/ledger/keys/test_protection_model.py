@@ -60,8 +60,13 @@ class Walk:
     """A ledger with one key, and the calls on it. It also serves the use cases as store and proposer."""
 
     def __init__(self, seed, name):
-        self.random, self.name, self.world = random.Random(seed), name, seeded()
-        self.state, self.serials, self.materials, self.backups = self.world.state, itertools.count(1), {}, []
+        self.random = random.Random(seed)
+        self.name = name
+        self.world = seeded()
+        self.state = self.world.state
+        self.serials = itertools.count(1)
+        self.materials = {}
+        self.backups = []
         self.principal = "admin"
         guard = Guard(RULES, view=self.view)
         self.deletion = Deletion(guard, self, self, self, GRACE_MS)
@@ -172,7 +177,8 @@ class Walk:
         self.send(c.UpdateKey, c.KeyChanges(**self.random.choice(({name: value}, lifted, lifted))))
 
     async def set_minimum(self):
-        minimum, kind = self.choose_minimum(), self.random.choice((c.UpdateKey, c.ConfigureKey))
+        minimum = self.choose_minimum()
+        kind = self.random.choice((c.UpdateKey, c.ConfigureKey))
         self.send(kind, c.KeyChanges(min_decrypt=minimum, min_encrypt=minimum))
 
     async def trim(self):

@@ -98,7 +98,8 @@ def test_an_object_that_was_revoked_after_the_backup_stays_deactivated():
     ],
 )
 def test_a_later_key_of_the_same_name_must_protect_the_versions_as_well(old, later, refusal):
-    backup, world = begin(2).state, begin(1)
+    backup = begin(2).state
+    world = begin(1)
     backup.keys[KEY] = replace(backup.keys[KEY], **old)
     key = world.state.keys[KEY]
     world.state.keys[KEY] = replace(key, create_ms=key.create_ms + 1, **later)
@@ -113,7 +114,8 @@ def test_a_recovered_object_leaves_its_name_to_the_live_object_of_its_creator(cr
         record = KmipRecord(AES_256, tuple(map(Name, values)))
         state.keys[key_id] = replace(state.keys[KEY], key_id=key_id, creator=creator, kmip=record)
 
-    backup, world = begin(1).state, begin(1)
+    backup = begin(1).state
+    world = begin(1)
     name(backup, KEY, "db", "main", "spare")
     name(world.state, "later", creator, "main")
     world.state.versions["later", 1] = world.state.versions.pop((KEY, 1))

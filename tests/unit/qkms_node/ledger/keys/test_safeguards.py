@@ -184,7 +184,8 @@ def test_a_compromise_outlasts_the_destruction_of_its_version():
     ],
 )
 def test_a_forced_restore_drops_no_demand(changes, lifted):
-    world, [name] = transit_key(), changes
+    world = transit_key()
+    [name] = changes
     assert update(world, **changes) == ""
     outcome = world.do(importing([1], c.WhenPresent.REPLACE))
     assert (outcome.code, name in outcome.message) == ("ILLEGAL_TRANSITION", True)

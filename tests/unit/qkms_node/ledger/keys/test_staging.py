@@ -42,7 +42,8 @@ def bring_in(world: LedgerWorld, import_id: str = "i1", tag: str = "") -> c.Outc
     ("others", "witnesses", "needed"), [(2, 0, 2), (2, 1, 1), (4, 1, 2), (6, 1, 3), (1, 2, 1)]
 )
 def test_validation_needs_the_voters_that_form_a_majority_with_the_witnesses(others, witnesses, needed):
-    world, nodes = seeded(), [f"voter-{number}" for number in range(others + witnesses)]
+    world = seeded()
+    nodes = [f"voter-{number}" for number in range(others + witnesses)]
     world.create()
     world.do(c.BootstrapMembers(tuple(MemberRecord(n, n, n, n, MemberRole.VOTER) for n in nodes)))
     assert world.do(c.BootstrapTopology(DeclarationRecord(witnesses=tuple(nodes[others:])))).changed
@@ -55,7 +56,8 @@ def test_validation_needs_the_voters_that_form_a_majority_with_the_witnesses(oth
 
 def test_a_staged_version_has_a_number_but_is_not_used() -> None:
     world = staged()
-    key, version = world.state.keys["payments"], world.state.versions["payments", 2]
+    key = world.state.keys["payments"]
+    version = world.state.versions["payments", 2]
     assert (key.primary, key.staged, key.version_count) == (1, 2, 2)
     assert (version.state, version.activate_ms) == (VersionState.PRE_ACTIVATION, 0)
     assert version.staging is not None

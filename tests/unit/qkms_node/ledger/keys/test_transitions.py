@@ -101,7 +101,8 @@ def test_no_transition_leaves_destroyed_or_returns_to_pre_activation() -> None:
 
 
 def test_a_compromised_version_never_protects_again() -> None:
-    reached, frontier = {S.COMPROMISED}, {S.COMPROMISED}
+    reached = {S.COMPROMISED}
+    frontier = {S.COMPROMISED}
     while frontier:
         frontier = {
             target

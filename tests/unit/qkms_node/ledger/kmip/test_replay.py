@@ -14,7 +14,8 @@ def test_restrictions_survive_a_restore_and_lost_names_are_reported():
     world = begin(9)
     for uid in ("kmip-locked", "kmip-renamed", "kmip-served"):
         world.do(replace(creation(uid, build_record([], fresh=True), 0), exportable=True))
-    backup, locked = save(world), Restrictions(activate_s=1, sensitive=True, extractable=False)
+    backup = save(world)
+    locked = Restrictions(activate_s=1, sensitive=True, extractable=False)
     changes = {
         "kmip-locked": (request(), build_record([], restrictions=locked)),
         "kmip-renamed": (request(), build_record(["secret name"])),

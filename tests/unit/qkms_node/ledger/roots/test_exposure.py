@@ -42,7 +42,8 @@ def test_roots_from_before_the_upgrade_are_used_and_maybe_exposed(earlier: c.Any
 
 @pytest.mark.parametrize(("version", "exposed"), [(RELEASE_0_3, 1), (RELEASE_0_4, 0)])
 def test_a_restore_counts_the_roots_of_an_older_backup_as_exposed(version: int, exposed: int) -> None:
-    source, world = found(*NODES, version=version), protected()
+    source = found(*NODES, version=version)
+    world = protected()
     source.root(1)
     world.do(c.RestorePart("r", 0, tuple(snapshot(source.state)), {1: b"own"}))
     assert world.do(c.FinishRestore(request(), "r", 1, "node-1", NODES, True, world.time_ms)).changed

@@ -9,7 +9,8 @@ from qkms_node.ledger import commands as c
 from qkms_node.ledger.members.cluster_version import RELEASE_0_5
 from qkms_node.ledger.roots.protection_grade import find_protection_grade
 
-PQC, QKD = Grade.PQC, Grade.QKD_PQC
+PQC = Grade.PQC
+QKD = Grade.QKD_PQC
 
 
 def upgrade(world):

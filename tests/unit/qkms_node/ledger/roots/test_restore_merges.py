@@ -47,7 +47,9 @@ def test_revocations_of_both_stay_and_known_certificates_stay_known():
 
 @pytest.mark.parametrize("keeps_its_files", [False, True])
 def test_lost_node_cannot_pass_for_the_new_one_with_its_id(keeps_its_files):
-    source, target, principal = begin(8, "saved"), begin(8, "own"), "spiffe://example/node/node-1"
+    source = begin(8, "saved")
+    target = begin(8, "own")
+    principal = "spiffe://example/node/node-1"
     lost = CertificateId("f1", "0A", principal, 5, (ISSUER,))
     new = lost if keeps_its_files else CertificateId("f2", "0B", principal, 6, (ISSUER,))
     for world, own in ((source, lost), (target, new)):

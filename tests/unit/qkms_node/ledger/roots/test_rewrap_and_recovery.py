@@ -167,7 +167,8 @@ def test_a_backup_replaces_an_empty_ledger_in_one_entry(same_cluster: bool) -> N
     assert world.do(c.RestorePart("r", 1, tuple(rows[:5]))).note == "already there"
     assert world.do(c.RestorePart("r", 2, tuple(rows[5:]))).changed
     assert world.state.keys == {}
-    revision, chain = world.state.revision, world.state.audit_length
+    revision = world.state.revision
+    chain = world.state.audit_length
     done = world.do(finish(3, same_cluster))
     assert done.changed
     state = world.state

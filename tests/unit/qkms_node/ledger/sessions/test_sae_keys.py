@@ -10,7 +10,10 @@ from qkms_node.ledger import commands as c
 from qkms_node.ledger.sessions.sae_keys import TOMBSTONE_MS, waiting_keys
 from qkms_node.ledger.store.snapshot import digest, restore, snapshot
 
-A, B, C, D = "enc-a", "enc-b", "enc-c", "enc-d"
+A = "enc-a"
+B = "enc-b"
+C = "enc-c"
+D = "enc-d"
 
 
 def key_id(number: int) -> str:

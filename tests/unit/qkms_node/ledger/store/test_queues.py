@@ -66,7 +66,8 @@ def test_a_queue_behaves_like_an_ordered_dict(keep: Keep, steps: list[str]) -> N
 
 def test_only_the_oldest_item_can_be_removed() -> None:
     queue: Queue[str, int] = Queue(int)
-    queue["a"], queue["b"] = 1, 2
+    queue["a"] = 1
+    queue["b"] = 2
     with pytest.raises(KeyError, match="not the oldest"):
         del queue["b"]
     with pytest.raises(KeyError, match="absent"):
@@ -86,7 +87,8 @@ def test_files_are_deleted_with_their_last_block(tmp_path: Path, monkeypatch: py
     for number in range(100):
         queue[number] = bytes(50)
     assert list(tmp_path.iterdir()) == [], "the files are unlinked"
-    before, captured = opened(), queue.capture()
+    before = opened()
+    captured = queue.capture()
     assert before > 10
     for _ in range(90):
         queue.drop_oldest()

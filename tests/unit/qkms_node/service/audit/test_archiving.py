@@ -37,7 +37,8 @@ def section(folder: Path, after_days: float = 30) -> AuditSection:
 
 async def exported(node: LocalNode, kms: AsyncClient, folder: Path) -> Path:
     """Writes an export, as `qkms audit export` does."""
-    heads, (anchors, keys) = [await kms.audit_heads("node-1")], await kms.list_anchors()
+    heads = [await kms.audit_heads("node-1")]
+    (anchors, keys) = await kms.list_anchors()
     for chain, name in ((AuditChain.MUTATIONS, "mutations.jsonl"), (AuditChain.CALLS, "calls-node-1.jsonl")):
         lines = [record.line + b"\n" async for record in kms.query_audit(chain, node="node-1")]
         (folder / name).write_bytes(b"".join(lines))
@@ -46,7 +47,8 @@ async def exported(node: LocalNode, kms: AsyncClient, folder: Path) -> Path:
 
 
 async def test_what_is_left_of_an_archive_can_be_verified(tmp_path: Path) -> None:
-    archive, export = tmp_path / "archive", tmp_path / "export"
+    archive = tmp_path / "archive"
+    export = tmp_path / "export"
     for folder in (archive, export):
         folder.mkdir()
     async with local_node(tmp_path, audit=section(archive)) as node, AsyncClient(node.profile()) as kms:

@@ -59,7 +59,8 @@ def test_the_chain_verifies_and_names_each_deletion_after_a_crash_at_any_step(tm
     for path in segments(tmp_path / "full", "calls")[:-2]:
         compress(path)
     for crash_at in itertools.count():
-        folder, steps = shutil.copytree(tmp_path / "full", tmp_path / str(crash_at)), itertools.count(-crash_at)
+        folder = shutil.copytree(tmp_path / "full", tmp_path / str(crash_at))
+        steps = itertools.count(-crash_at)
         calls, retention = start(folder, max_bytes=MIB)
 
         def crash_before(real, steps=steps):
@@ -100,9 +101,11 @@ def test_a_damaged_file_is_reported_and_does_not_stop_the_budget(tmp_path):
     first = segments(tmp_path, "calls")[0]
     first.write_bytes(first.read_bytes()[:1_000])
     assert first.name in verify(tmp_path, calls).problem
-    found, after = [], 0
+    found = []
+    after = 0
     while (page := call_page(tmp_path, GENESIS, calls.files.head, after, Filter(), 1)).records:
-        found, after = found + page.records, page.after
+        found = found + page.records
+        after = page.after
     assert [record.fields.n if record.fields else 0 for record in found] == [0, *range(11, 31)]
     fill(calls, 8)
     retention.step()
@@ -112,7 +115,8 @@ def test_a_damaged_file_is_reported_and_does_not_stop_the_budget(tmp_path):
 def test_without_a_budget_nothing_changes_and_a_warning_has_the_days_left(tmp_path, monkeypatch):
     calls, retention = start(tmp_path)
     fill(calls, 5)
-    before, disk = sorted(tmp_path.iterdir()), shutil.disk_usage(tmp_path)
+    before = sorted(tmp_path.iterdir())
+    disk = shutil.disk_usage(tmp_path)
     retention.step()
     assert retention.list_warnings() == []
     monkeypatch.setattr(shutil, "disk_usage", lambda _: disk._replace(free=LOW_BYTES + 20 * MIB))
@@ -240,7 +244,8 @@ async def test_a_minimum_age_refuses_a_flood_but_not_its_investigation(tmp_path,
 @pytest.mark.slow
 async def test_an_archive_gets_young_files_before_the_budget_deletes_them(tmp_path):
     (archive := tmp_path / "archive").mkdir()
-    section, folder = AuditSection(max_bytes=MIB, archive_dir=archive), tmp_path / "data" / "audit"
+    section = AuditSection(max_bytes=MIB, archive_dir=archive)
+    folder = tmp_path / "data" / "audit"
 
     async def has_room():
         with suppress(FileNotFoundError):

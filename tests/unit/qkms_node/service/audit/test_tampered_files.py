@@ -62,7 +62,8 @@ def rewrite(path: Path, place: int, change: Callable[[bytes], bytes]) -> None:
 
 
 def all_pages(ask: Callable[[int], Page]) -> list[pb.AuditRecord]:
-    found, after = [], 0
+    found = []
+    after = 0
     while True:
         page = ask(after)
         found += [record(each) for each in page.records]
@@ -128,7 +129,8 @@ def test_a_last_line_with_too_high_a_number_is_not_treated_as_a_crash(tmp_path: 
 @pytest.fixture
 def spooled(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> tuple[LedgerWorld, Window]:
     monkeypatch.setattr(audit, "AUDIT_HISTORY", 20)
-    world, spool = seeded(), Spool(tmp_path, 4_096, batch=8)
+    world = seeded()
+    spool = Spool(tmp_path, 4_096, batch=8)
     spool.start()
     for _ in range(60):
         world.create(f"k{world.state.audit_length}")
@@ -167,7 +169,8 @@ def test_a_mutation_with_a_false_number_is_reported_and_the_others_returned(
 
 def test_a_query_does_not_report_a_gap_as_damage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(audit, "AUDIT_HISTORY", 20)
-    world, spool = seeded(), Spool(tmp_path, 4_096, batch=8)
+    world = seeded()
+    spool = Spool(tmp_path, 4_096, batch=8)
     spool.start()
     for count in (20, 60, 30):
         for _ in range(count):

@@ -25,7 +25,8 @@ async def test_a_job_saves_backups_that_it_cannot_open(tmp_path):
         AsyncClient(node.profile(BOB)) as job,
     ):
         await operator.create_key("payments")
-        shares, file = await operator.init_recovery(3, 2), io.BytesIO()
+        shares = await operator.init_recovery(3, 2)
+        file = io.BytesIO()
         assert (await operator.status()).backup.last_time is None
         await job.save_backup(file.write)
         assert read_info(file).recovery_set_id == shares.set_id

@@ -85,7 +85,8 @@ async def test_a_restart_makes_no_backup_and_a_new_recovery_key_does(site):
 async def test_neither_a_restored_nor_another_cluster_deletes_the_backups(site):
     async with site.run() as kms:
         await kms.create_key("payments")
-        lost, shares = [await site.start(), await site.wait_for_backup(site.pass_interval)], site.shares.texts
+        lost = [await site.start(), await site.wait_for_backup(site.pass_interval)]
+        shares = site.shares.texts
     audit = set((site.folder / "audit").iterdir())
     async with site.run("new", keep=1) as kms:
         await site.start()

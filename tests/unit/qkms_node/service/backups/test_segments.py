@@ -34,7 +34,8 @@ def read_epoch(path):
 
 async def test_changes_are_encrypted_and_no_file_is_extended(site):
     async with site.run() as kms:
-        first, written = await site.start(), {}
+        first = await site.start()
+        written = {}
         for name in ("payments", "letters"):
             await kms.create_key(name)
             await site.wait_until_written()
@@ -65,7 +66,8 @@ async def test_a_node_that_stops_writes_its_last_changes(site, monkeypatch, rota
 
 
 async def test_a_folder_that_hangs_does_not_keep_the_process_from_ending(site, monkeypatch):
-    ended, hanging = threading.Event(), []
+    ended = threading.Event()
+    hanging = []
 
     def hang(*_):
         hanging.append(threading.current_thread())
@@ -133,7 +135,8 @@ async def test_a_damaged_segment_is_made_up_for_with_a_full_backup(site, offset)
 @pytest.mark.parametrize("overflows", [False, True])
 @pytest.mark.parametrize("fault", ["full", "slow", "missing"])
 async def test_a_failing_folder_stops_no_call_and_gets_the_changes_later(site, monkeypatch, fault, overflows):
-    ended, away = threading.Event(), site.home / "away"
+    ended = threading.Event()
+    away = site.home / "away"
 
     def sync(descriptor, sync=os.fsync):
         if not ended.is_set() and site.folder in Path(f"/proc/self/fd/{descriptor}").readlink().parents:

@@ -68,7 +68,8 @@ async def test_the_configuration_decides_first_and_then_the_newest_ledger_that_t
 
 async def test_a_current_ledger_replaces_the_sites_of_an_earlier_cluster(config):
     await remember(config, restart(config), ledger(config, 20, "c"))
-    members, state = restart(config), ledger(config, 5, "b")
+    members = restart(config)
+    state = ledger(config, 5, "b")
     await remember(config, members, state)
     assert members.find_unlinked(state) == restart(config).find_unlinked(State()) == {"node-3"}
 
@@ -93,7 +94,8 @@ def test_a_root_policy_of_pqc_only_stops_only_preferred_keys(config, link_keys, 
 
 async def test_the_engine_does_not_get_the_topologies_that_a_node_passes_while_it_catches_up(config, monkeypatch):
     monkeypatch.setattr(exemptions, "PERIOD_S", 0)
-    node, told = SimpleNamespace(state=State(), staleness_s=None), []
+    node = SimpleNamespace(state=State(), staleness_s=None)
+    told = []
     replica = SimpleNamespace(status=lambda: node, exempt_from_link_keys=told.append)
     store = SimpleNamespace(view=lambda: nullcontext(node.state))
     task = asyncio.create_task(follow_exemptions(config, Members(config), store, replica))

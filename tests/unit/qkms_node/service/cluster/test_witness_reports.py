@@ -18,7 +18,8 @@ from qkms_node.ledger.state import State
 from qkms_node.service.audit.anchoring import make_own_request
 from qkms_node.service.cluster.witness_reports import is_own_report
 
-ME, OTHER = "spiffe://test/node/w", "spiffe://test/node/a"
+ME = "spiffe://test/node/w"
+OTHER = "spiffe://test/node/a"
 SETTINGS = c.ReportSettings("w", SettingsRecord('[log]\nlevel = "info"', (), "keyfile"))
 ATTACHMENT = AttachmentRecord("w", RootPolicy.PREFER_QKD)
 KEY = c.RegisterAuditKey("w", AuditPublicKey(bytes(32), bytes(1952)).key_id, bytes(32), bytes(1952))

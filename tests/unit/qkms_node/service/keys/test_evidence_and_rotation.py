@@ -59,7 +59,8 @@ class Site:
         self.validator = VersionValidator(
             node_id, cluster.store, self.roots, self.materials, cluster.proposer, now_s
         )
-        voters, clocks = Voters(node_id, cluster.replica, cluster.store), [lambda: cluster.now_ms] * 2
+        voters = Voters(node_id, cluster.replica, cluster.store)
+        clocks = [lambda: cluster.now_ms] * 2
         self.rotator = Rotator(cluster.replica, cluster.store, self.materials, cluster.proposer, voters, *clocks)
 
 
@@ -209,7 +210,8 @@ async def test_two_leaders_cause_one_rotation(cluster: Cluster) -> None:
     await cluster.create(rotation_period_ms=PERIOD_MS)
     cluster.now_ms += PERIOD_MS
     await cluster.do(c.AdvanceTime())
-    first, second = cluster.sites["node-1"].rotator, cluster.sites["node-2"].rotator
+    first = cluster.sites["node-1"].rotator
+    second = cluster.sites["node-2"].rotator
     await asyncio.gather(first.step(), second.step())
     await first.step()
     assert (cluster.key().primary, cluster.key().version_count) == (2, 2)
@@ -251,7 +253,8 @@ async def test_a_key_that_cannot_be_rotated_stays_due_and_is_retried_after_a_pau
 async def test_a_blocked_rotation_is_overdue_unless_the_key_is_disabled(cluster):
     await cluster.create(rotation_period_ms=PERIOD_MS)
     await cluster.stage()
-    rotator, counts = cluster.sites["node-1"].rotator, []
+    rotator = cluster.sites["node-1"].rotator
+    counts = []
     for later_ms, command in (
         (PERIOD_MS, c.AdvanceTime()),
         (OVERDUE_MS + 1, c.AdvanceTime()),
@@ -320,7 +323,8 @@ async def test_a_rotation_over_the_quota_is_attempted_rarely(cluster: Cluster) -
 async def test_keys_that_prefer_qkd_are_rotated_once_when_the_root_has_it_and_no_others(cluster: Cluster) -> None:
     await cluster.create(prefer_qkd=True)
     await cluster.create(key_id="indifferent")
-    first, second = cluster.sites["node-1"].rotator, cluster.sites["node-2"].rotator
+    first = cluster.sites["node-1"].rotator
+    second = cluster.sites["node-2"].rotator
     before = cluster.proposals
     await first.step()
     assert cluster.proposals == before, "nothing is attempted while the root lacks QKD"

@@ -42,7 +42,8 @@ def test_a_filter_with_few_matches_is_scanned_in_bounded_steps(monkeypatch: pyte
     world = with_keys("a", "b", "c", "d", "e")
     disabled = KeyFilter(disabled=True)
     world.do(c.DisableKey(request(), "e"))
-    after, steps = "", []
+    after = ""
+    steps = []
     while True:
         seen = scan(world.state, disabled, after, 10)
         steps.append(([key.key_id for key in seen.keys], seen.after))

@@ -62,7 +62,8 @@ async def upgrade(node):
 
 def is_confirmed(node, key_id, number, material):
     """Whether the ledger, with its audit, events and remembered requests, confirms this guess."""
-    guess, ledger = VersionSecret(material), b"".join(node.node.ledger())
+    guess = VersionSecret(material)
+    ledger = b"".join(node.node.ledger())
     check = check_value(guess, key_id, number)
     origin = read(node, lambda state: (key_id, number) in state.versions and state.versions[key_id, number].origin)
     try:
@@ -101,7 +102,8 @@ async def import_password(node, key_id):
 
 
 async def test_new_imports_confirm_no_guess(node):
-    password, kmip = await import_password(node, "password"), Session(node.kmip)
+    password = await import_password(node, "password")
+    kmip = Session(node.kmip)
     content = {"secret_data_type": Number(1), "key_block": key_block(b"hunter2")}
     uid = await kmip.register(ObjectType.SECRET_DATA, content)
     assert not is_confirmed(node, "password", 2, password)
@@ -170,7 +172,8 @@ async def test_lease_is_renewed_across_the_salting(old):
 
 async def test_versions_of_an_old_backup_are_recognized_and_come_back_salted(old):
     await post(old, "restore", backup=make_backup(2))
-    mac, file = await old.transit("hmac/orders", input=text(b"data"), key_version=1), io.BytesIO()
+    mac = await old.transit("hmac/orders", input=text(b"data"), key_version=1)
+    file = io.BytesIO()
     await old.admin.save_backup(file.write, passphrase=PASSPHRASE, argon2_memory_kib=8_192)
     await upgrade(old)
     await old.transit("keys/orders/config", deletion_allowed=True)

@@ -68,7 +68,8 @@ async def world(tmp_path: Path) -> AsyncIterator[World]:
     root = RootSecret(b"r" * 32)
     committed = commitment(root, "test", 1)
     await roots.store(1, committed, root)
-    proposer, freshness = Proposer(replica, 5.0), Freshness(replica, store, 5.0)
+    proposer = Proposer(replica, 5.0)
+    freshness = Freshness(replica, store, 5.0)
     for command in (
         c.StageRoot(1, 0, Grade.PQC, "node-1", committed, (), ("node-1",), {}),
         c.ConfirmRoot(1, "node-1", committed),
@@ -77,7 +78,8 @@ async def world(tmp_path: Path) -> AsyncIterator[World]:
         require_accepted(await proposer.submit(command))
     guard = Guard((Rule(principals=("*",), actions=("*",)),))
     work = WorkQueue()
-    factory, versions = VersionFactory(store, roots, work), Versions(store, roots, freshness)
+    factory = VersionFactory(store, roots, work)
+    versions = Versions(store, roots, freshness)
     materials = Materials(store, roots, factory, proposer, freshness)
     keys = Keys(guard, store, proposer, freshness, materials)
     yield World(store, versions, factory, keys)
@@ -89,7 +91,8 @@ async def world(tmp_path: Path) -> AsyncIterator[World]:
 async def test_material_of_every_kind_is_wiped_when_its_use_ends(world: World, algorithm: str) -> None:
     key_id = await world.create(algorithm)
     await world.keys.rotate(request(), key_id, 1)
-    old, new = await world.open(key_id, 1), await world.open(key_id, 2)
+    old = await world.open(key_id, 1)
+    new = await world.open(key_id, 2)
     windows = [material.reveal() for material in (old, new)]
     assert all(any(window) for window in windows)
     assert await world.open(key_id, 1) is old, "opened once"
@@ -130,7 +133,8 @@ async def test_the_cache_is_bounded_and_evicted_material_is_wiped(
 
 @pytest.mark.parametrize("algorithm", ["ED25519", "ML_KEM_768", "X25519MLKEM768"])
 async def test_a_replaced_public_key_is_not_returned(world: World, algorithm: str) -> None:
-    mine, other = await world.create(algorithm), await world.create(algorithm)
+    mine = await world.create(algorithm)
+    other = await world.create(algorithm)
     with world.store.view() as state:
         true = state.versions[mine, 1]
         state.versions[mine, 1] = replace(true, public_key=state.versions[other, 1].public_key)
@@ -171,8 +175,11 @@ async def test_the_algorithm_is_checked_before_the_version(world: World) -> None
 async def test_a_key_generated_for_a_cancelled_call_is_used_by_the_next(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    scheme, drawn = ALGORITHMS["RSA_3072_PSS_SHA256"], 0
-    draw, begun, cancelled = scheme.draw, threading.Event(), threading.Event()
+    scheme = ALGORITHMS["RSA_3072_PSS_SHA256"]
+    drawn = 0
+    draw = scheme.draw
+    begun = threading.Event()
+    cancelled = threading.Event()
 
     def counted(random: object) -> VersionSecret:
         nonlocal drawn
@@ -197,8 +204,11 @@ async def test_a_key_generated_for_a_cancelled_call_is_used_by_the_next(
 
 
 async def test_an_unused_generated_key_is_wiped_at_the_end(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    scheme, made = ALGORITHMS["RSA_3072_PSS_SHA256"], list[VersionSecret]()
-    draw, begun, cancelled = scheme.draw, threading.Event(), threading.Event()
+    scheme = ALGORITHMS["RSA_3072_PSS_SHA256"]
+    made = list[VersionSecret]()
+    draw = scheme.draw
+    begun = threading.Event()
+    cancelled = threading.Event()
 
     def kept(random: object) -> VersionSecret:
         begun.set()

@@ -59,7 +59,8 @@ async def test_a_full_ledger_refuses_more_and_stays_unchanged(
     await world.keys(0)
     with pytest.raises(QkmsError, match=f"nothing was written.*limits.{limit}") as refused:  # noqa: PT012
         for number in range(11):
-            warned, before = world.capacity.warnings, world.store.digest()
+            warned = world.capacity.warnings
+            before = world.store.digest()
             await world.proposer.execute(more(number))
     assert refused.value.code == "LEDGER_FULL"
     assert f"limits.{limit}" in " ".join(warned)

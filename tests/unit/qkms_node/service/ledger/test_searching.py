@@ -9,7 +9,8 @@ from qkms_node.service.ledger.store import LedgerStore
 
 
 async def test_a_large_table_is_searched_in_parts_and_then_left_alone() -> None:
-    store, now = LedgerStore(asyncio.get_running_loop()), [100.0]
+    store = LedgerStore(asyncio.get_running_loop())
+    now = [100.0]
     search = Search(store, lambda: now[0], lambda: now[0])
     parts: list[int] = []
 

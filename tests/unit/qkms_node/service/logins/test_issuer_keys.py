@@ -44,7 +44,8 @@ def until(condition):
 
 def pass_time(at, seconds):
     keys = keys_of(at)
-    keys._now_s, keys._now_ms = lambda: time.monotonic() + seconds, lambda: int((time.time() + seconds) * 1000)
+    keys._now_s = lambda: time.monotonic() + seconds
+    keys._now_ms = lambda: int((time.time() + seconds) * 1000)
 
 
 async def reason_of(call):
@@ -74,7 +75,8 @@ async def test_unknown_keys_cause_few_fetches_and_none_at_their_own_address(at, 
 
 @pytest.mark.parametrize("successors", [0, 1])
 async def test_withdrawn_key_stops_working(at, server, successors):
-    old, server.issuers = server.issuers[0], [Issuer(server.url) for _ in range(successors)]
+    old = server.issuers[0]
+    server.issuers = [Issuer(server.url) for _ in range(successors)]
     await at.log_in(old.token())
     pass_time(at, issuer_keys.REFRESH_S)
     await until(lambda: len(server.requests) == 4 and not keys_of(at)._tasks)
@@ -83,7 +85,8 @@ async def test_withdrawn_key_stops_working(at, server, successors):
 
 
 async def test_revoking_logins_or_changing_the_address_drops_the_keys(at, server):
-    old, server.issuers = server.issuers[0], [Issuer(server.url)]
+    old = server.issuers[0]
+    server.issuers = [Issuer(server.url)]
     await at.admin.update_issuer("ci", revoke_logins=True)
     assert await reason_of(at.log_in(old.token())) == "LOGIN_REFUSED"
 

@@ -34,7 +34,8 @@ HINTS = typing.get_type_hints(State) | {
 
 def absurd(kind: Any) -> Any:
     """Returns a value of the type that no rule would accept."""
-    origin, arguments = typing.get_origin(kind), typing.get_args(kind)
+    origin = typing.get_origin(kind)
+    arguments = typing.get_args(kind)
     if origin in (typing.Union, UnionType):
         return absurd(arguments[0])
     if origin is tuple:
@@ -95,7 +96,8 @@ async def test_a_node_survives_a_bad_record_of_every_kind(tmp_path: Path, monkey
 
 async def test_only_a_change_of_the_unconfirmed_versions_wakes_the_loop(tmp_path: Path) -> None:
     async with local_node(tmp_path) as node:
-        needs_pass, state = node.node._background.maintenance._needs_pass, State()
+        needs_pass = node.node._background.maintenance._needs_pass
+        state = State()
         before = _mark(state)
         state.unconfirmed["payments", 2] = 1
         assert needs_pass(-1, before, state)

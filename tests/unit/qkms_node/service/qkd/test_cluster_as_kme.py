@@ -61,11 +61,9 @@ async def test_keys_of_a_pqc_cluster_are_refused_for_a_root_at_both_ends(tmp_pat
     assert "reports grade PQC" in str(declared.check_quantum(await master.status()))
     [drawn] = await master.draw()
     [collected] = await slave.collect([drawn.key_id])
-    rows, wrapping_key, place = (
-        KeyRows(tmp_path / "rows", time.time),
-        WrappingKey(bytes(32)),
-        LinkId("k", "a", "b"),
-    )
+    rows = KeyRows(tmp_path / "rows", time.time)
+    wrapping_key = WrappingKey(bytes(32))
+    place = LinkId("k", "a", "b")
     stack.callback(rows.close)
     rows.put(place, [drawn], time.time(), wrapping_key)
     [prefetched] = rows.take(place, 1, 256, 3600, wrapping_key)

@@ -43,7 +43,10 @@ class Site:
     """A node with a scripted KME and a scripted exporter, which both require its certificate."""
 
     def __init__(self, folder, stack, kme, exporter):
-        self.folder, self.stack, self.kme, self.exporter = folder, stack, kme, exporter
+        self.folder = folder
+        self.stack = stack
+        self.kme = kme
+        self.exporter = exporter
         self.url = f'url = "https://127.0.0.1:{exporter.port}/metrics?secret"\n'
         self.source = SECTION + self.url + 'certificate = "node.pem"\nprivate_key = "node.key"\n' + METRICS
         kme.answers(STATUS | container(0))
@@ -75,7 +78,8 @@ class Site:
     async def poll(self, times=1):
         for _ in range(times):
             await self.links.poll()
-        seen, view = self.links.last_statuses["node-2"], self.links.view("node-2")
+        seen = self.links.last_statuses["node-2"]
+        view = self.links.view("node-2")
         return link_messages.link("node-2", "a", "b", seen, self.links.problem("node-2"), view, view.raised)
 
     @property
@@ -166,7 +170,8 @@ async def hang(_):
 async def test_a_silenced_source_raises_an_alarm_and_stops_keys(site, silence, reason):
     await site.start(site.source)
     silence(site)
-    link, silent_s = await site.poll(), time.time()
+    link = await site.poll()
+    silent_s = time.time()
     assert reason in link.telemetry_error
     assert "secret" not in str(link)
     assert (link.state, link.HasField("qber"), site.metrics.gauges["qber"]) == (qkd_pb2.LINK_DOWN, False, None)

@@ -29,7 +29,9 @@ from qkms_qkd.topology import parse_topology
 from qkms_qkd.topology.evaluation import evaluate_topology
 from topologies import edit_example
 
-RISE, MAJOR, CLEARED = AlarmKind.QBER_RISE, AlarmSeverity.MAJOR, AlarmSeverity.CLEARED
+RISE = AlarmKind.QBER_RISE
+MAJOR = AlarmSeverity.MAJOR
+CLEARED = AlarmSeverity.CLEARED
 
 
 async def test_keys_distilled_during_an_attack_are_discarded() -> None:
@@ -70,7 +72,8 @@ async def test_the_stock_of_a_cut_link_lasts_as_long_as_the_planner_says(stored_
     [cut] = evaluate_topology(parse_topology(edit_example("one-link", {"links.0.stored_keys": stored_keys}))).cuts
     assert cut.is_age_limited is (stored_keys == 5_000)
     site = MonitoredSite()
-    site.store.up, site.store.qber = False, 0.5
+    site.store.up = False
+    site.store.qber = 0.5
     # At the cut, a key may have been in store for a day.
     last_s = time.time() - cut.stores_last_s - 86_400 + LATER_S
     site.store.distilled = [time.time() - 31 * 86_400, last_s]
@@ -80,7 +83,8 @@ async def test_the_stock_of_a_cut_link_lasts_as_long_as_the_planner_says(stored_
 async def test_a_cut_link_supplies_no_key_from_an_attack_or_from_after_the_cut() -> None:
     site = MonitoredSite()
     came_s = await site.attacked()
-    site.store.up, site.store.qber = False, 0.5
+    site.store.up = False
+    site.store.qber = 0.5
     site.store.distilled = [came_s, OLD]
     assert await site.draw() == f"k-{OLD}"
     await asyncio.sleep(0.01)
@@ -142,7 +146,8 @@ async def test_a_key_of_unknown_age_is_suspect_only_while_the_alarm_is_raised() 
 async def test_relayed_keys_are_refused_unless_relays_are_allowed() -> None:
     for allowed in (False, True):
         site = MonitoredSite(allow_relays=allowed)
-        site.store.distilled, site.store.relays = [OLD], ("kme-7",)
+        site.store.distilled = [OLD]
+        site.store.relays = ("kme-7",)
         if allowed:
             assert await site.draw() == f"k-{OLD}"
         else:
@@ -153,7 +158,8 @@ async def test_relayed_keys_are_refused_unless_relays_are_allowed() -> None:
 
 async def test_both_ends_report_the_relays_of_a_key() -> None:
     site = MonitoredSite(allow_relays=True)
-    site.store.distilled, site.store.relays = [OLD] * 2, ("kme-7", "kme-8")
+    site.store.distilled = [OLD] * 2
+    site.store.relays = ("kme-7", "kme-8")
     drawn = await site.links.draw("peer", lambda _: False)
     collected = await site.links.collect("peer", "k")
     assert (drawn.relays, collected.relays) == (("kme-7", "kme-8"), ("kme-7", "kme-8"))
@@ -186,7 +192,8 @@ async def test_min_store_keys_are_left_for_others() -> None:
 
 async def test_a_scrape_shows_a_link_and_its_alarm() -> None:
     site = MonitoredSite()
-    site.store.distilled, site.store.qber = [OLD] * 50, 0.057
+    site.store.distilled = [OLD] * 50
+    site.store.qber = 0.057
     await site.links.poll()
     metrics = Metrics()
     metrics.collect_from(LinkState(lambda: collect_metrics(site.monitor)))
@@ -212,7 +219,8 @@ class Reported:
 
     async def see(self, qber: float) -> list[EventType]:
         """Records a sample; returns the events reported to the cluster."""
-        self.site.store.qber, self.site.store.distilled = qber, [OLD] * 50
+        self.site.store.qber = qber
+        self.site.store.distilled = [OLD] * 50
         with self.store.view() as state:
             before = state.revision
         await self.site.links.poll()

@@ -119,7 +119,8 @@ async def test_an_eavesdropper_on_one_fibre_makes_the_node_use_the_other(site: S
     assert site.monitor.view("node-2", "a").is_suspect(listened_s, listened_s)
     assert not site.monitor.view("node-2", "b").is_suspect(listened_s, listened_s)
     # A prefetched key may be older than reported.
-    policy, now_s = LinkPolicy("node-2", AdmissionRules(), site.monitor, "a"), time.time()
+    policy = LinkPolicy("node-2", AdmissionRules(), site.monitor, "a")
+    now_s = time.time()
     key = QkdKey("k", bytes(32), 0.0, kme="a", prefetched=True)
     policy.admitted(key, now_s, lambda _: False)
     with pytest.raises(LinkError, match="KEY_SUSPECT"):

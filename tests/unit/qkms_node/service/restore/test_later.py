@@ -37,11 +37,14 @@ def list_rules(state, principal):
 def test_every_later_record_is_listed_or_counted_and_only_compromises_stay(limit, monkeypatch):
     monkeypatch.setattr(plan, "MAX_LISTED", limit)
     for seed in range(25):
-        draw, world = random.Random(seed), begin(12)
+        draw = random.Random(seed)
+        world = begin(12)
         world.create()
         for _ in range(draw.randrange(10)):
             change_key(world, draw)
-        backup, before, until_ms = save(world), save(world), world.state.time_ms + 1
+        backup = save(world)
+        before = save(world)
+        until_ms = world.state.time_ms + 1
         for _ in range(30):
             change_key(world, draw)
         _, report = go_back(backup, world, until_ms)
@@ -62,7 +65,9 @@ def test_later_denies_are_added_and_nothing_else_changes_in_roles():
     world.do(c.CreatePolicy(request(), "old-ban", "", (DENY,)))
     world.do(c.CreateRole(request(), "users", "", ("app", "thief"), ("use",)))
     world.do(c.CreateRole(request(), "banned", "", ("former",), ("old-ban",)))
-    backup, again, until_ms = save(world), save(world), world.state.time_ms + 1
+    backup = save(world)
+    again = save(world)
+    until_ms = world.state.time_ms + 1
     world.do(c.DeleteRole(request(), "users", 0))
     world.do(c.DeleteRole(request(), "banned", 0))
     world.do(c.CreateRole(request(), "backdoor", "", ("friend",), ("use",)))
@@ -82,7 +87,8 @@ def test_later_denies_are_added_and_nothing_else_changes_in_roles():
 def test_key_whose_primary_is_compromised_later_is_rotated_or_named(rotates):
     world = begin(12)
     world.create()
-    backup, until_ms = save(world), world.state.time_ms + 1
+    backup = save(world)
+    until_ms = world.state.time_ms + 1
     world.do(c.CompromiseVersion(request(), "payments", 1, "stolen"))
     if rotates:
         world.rotate(1)

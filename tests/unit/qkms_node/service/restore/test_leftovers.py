@@ -41,7 +41,8 @@ def restore_into(world, backup):
 )
 def test_policy_and_site_are_kept_or_reported(version, configured, site, kept, by_hand):
     backup = save(build(version, PREFER, "north", root_policy=REQUIRE, preferred_site="north"))
-    new, findings = build(version, configured, site), Findings()
+    new = build(version, configured, site)
+    findings = Findings()
     note_preferences(backup, read_topology(new.state), [], 0, findings, adopts=version == 12)
     restore_into(new, backup)
     declared = get_declaration(new.state)
@@ -59,7 +60,8 @@ def test_an_automatic_rotation_waits_for_the_new_root():
 
 
 def test_a_lost_witness_is_revoked_although_no_new_member_has_its_id():
-    lost, findings = begin(12), Findings()
+    lost = begin(12)
+    findings = Findings()
     for node in NODES:
         lost.state.members[node] = MemberRecord(node, "raft", "rpc", node, MemberRole.VOTER)
     lost.state.declarations[DECLARATION] = DeclarationRecord({"north": NODES}, witnesses=NODES[2:])

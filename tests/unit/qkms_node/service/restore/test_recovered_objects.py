@@ -31,9 +31,12 @@ DATA = Item(Tag.DATA, Type.BYTES, bytes(16))
 )
 async def test_enable_returns_an_object_to_its_state(tmp_path, reason, state, is_deleted):
     async with frontend_node(tmp_path) as node:
-        kms, kmip, store = node.admin, node.kmip, node.node.node.base.store
+        kms = node.admin
+        kmip = node.kmip
+        store = node.node.node.base.store
         assert await store.wait_for(lambda ledger: cluster_version(ledger) >= RELEASE_0_5, patient(5))
-        uid, file = await kmip.create(ACTIVE), io.BytesIO()
+        uid = await kmip.create(ACTIVE)
+        file = io.BytesIO()
         encrypted = await kmip.call(Operation.ENCRYPT, uid, DATA)
         await kms.save_backup(file.write, passphrase=SECRET, argon2_memory_kib=8192)
         if reason is None:

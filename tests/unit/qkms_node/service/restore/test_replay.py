@@ -33,14 +33,16 @@ def serves(state, number, use):
 @pytest.mark.slow
 def test_versions_serve_as_they_did_at_the_end_of_the_log(version):
     for seed in range(150):
-        draw, world = random.Random(seed), begin(version)
+        draw = random.Random(seed)
+        world = begin(version)
         world.create()
         for _ in range(draw.randrange(15)):
             change_key(world, draw)
         backup = save(world)
         for _ in range(draw.randrange(40)):
             change_key(world, draw)
-        live, (restored, findings) = world.state, catch_up(backup, world)
+        live = world.state
+        (restored, findings) = catch_up(backup, world)
         assert set(restored.keys) == set(live.keys), seed
         by_hand = " ".join(each.text for each in findings.unapplied)
         assert " by alice" not in by_hand, (seed, "the ledger's rules refused a record")
@@ -82,7 +84,8 @@ def change_access(world, draw):
             return RuleRecord(actions, keys, "deny")
         return RuleRecord(actions, keys, "allow", draw.choice(((), ("t",))), draw.choice(((), (), (1,), (2,))))
 
-    name, state = draw.choice("pqr"), world.state
+    name = draw.choice("pqr")
+    state = world.state
     rules = tuple(draw_rule() for _ in range(draw.randint(1, 2)))
     role = some("*", "svc/*", "external:*", *PRINCIPALS), some(*"pqr")
     policy = c.UpdatePolicy(request(), name, 0, "", rules) if name in state.policies else None
@@ -109,7 +112,8 @@ def decide_all(state):
 @pytest.mark.slow
 def test_access_has_every_later_deny_and_no_later_allow():
     for seed in range(60):
-        draw, world = random.Random(seed), begin()
+        draw = random.Random(seed)
+        world = begin()
         for _ in range(15):
             change_access(world, draw)
         backup = save(world)
@@ -238,7 +242,8 @@ def test_lost_version_of_a_restored_cluster_has_its_own_number():
     world = begin()
     world.create()
     world.do(c.StartHistory(request(), "node-1", 2, world.time_ms))
-    backup, number = save(world), next_number(world.state, "payments")
+    backup = save(world)
+    number = next_number(world.state, "payments")
     world.rotate(1)
     _, findings = catch_up(backup, world)
     assert set(texts(findings.lost)) == {f"keys/payments/versions/{number}"}
@@ -278,7 +283,8 @@ def test_unknown_method_is_left_to_the_operator():
 
 
 def test_log_must_continue_the_backup():
-    world, other = begin(), LedgerWorld()
+    world = begin()
+    other = LedgerWorld()
     other.time_ms += 1
     other.root(1)
     other.do(c.RaiseVersion(8))

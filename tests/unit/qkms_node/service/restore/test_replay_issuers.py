@@ -39,7 +39,8 @@ def test_revoked_logins_stay_revoked():
 
 @pytest.mark.parametrize("between", [(0, 0), (1, 0), (1, 3), (2, 0, 0)])
 def test_no_generation_of_the_lost_cluster_is_used_again(between):
-    world, revoked = begin(10), set()
+    world = begin(10)
+    revoked = set()
     world.do(c.CreateIssuer(request(), "ci", settings()))
     backup = save(world)
     for count in between:

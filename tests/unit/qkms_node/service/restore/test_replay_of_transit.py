@@ -14,7 +14,8 @@ from qkms_node.ledger.keys.records import TransitRecord
 
 
 def change(world, draw):
-    name, least = draw.choice("ab"), draw.randint(1, 3)
+    name = draw.choice("ab")
+    least = draw.randint(1, 3)
     kept = [key for key in world.state.keys.values() if key.delete_ms and key.key_id[0] == name]
     delete_ms = draw.choice(kept).delete_ms if kept else 1
     changes = c.KeyChanges(min_decrypt=least, min_encrypt=least, deletion_protection=draw.random() < 0.3)
@@ -44,7 +45,8 @@ def summarize(state, now_ms):
 @pytest.mark.slow
 def test_keys_and_mounts_are_as_they_were_at_the_end_of_the_log():
     for seed in range(100):
-        draw, world = random.Random(seed), upgraded()
+        draw = random.Random(seed)
+        world = upgraded()
         for name in "ab":
             world.do(creation(name))
             for primary in (1, 2):
@@ -96,7 +98,8 @@ def test_wrapping_keys_are_neither_reported_nor_left_to_the_operator_to_rotate()
 
 
 def test_the_compromise_of_a_lost_import_reaches_the_key_that_it_replaced():
-    world, key = begin(12), {"key_id": "k", "transit": TransitRecord()}
+    world = begin(12)
+    key = {"key_id": "k", "transit": TransitRecord()}
     assert world.do(importing([1, 2], key=key)).changed
     backup = save(world)
     assert world.do(importing([1, 2], c.WhenPresent.REPLACE, key=key, grace_ms=60_000)).changed

@@ -100,7 +100,8 @@ async def test_dry_run_reports_and_restore_applies_an_export(tmp_path, monkeypat
         with node.node.base.store.view() as state:
             assert (set(state.roots), len(state.restores), len(state.keys)) == (roots, 0, 0)
 
-        proposed, propose = [], node.replica.propose
+        proposed = []
+        propose = node.replica.propose
         monkeypatch.setattr(
             node.replica, "propose", lambda data, *rest: proposed.append(data) or propose(data, *rest)
         )
@@ -142,7 +143,8 @@ async def test_restore_to_a_time_needs_an_earlier_backup(tmp_path):
 
 
 async def test_restore_to_a_time_keeps_the_thief_out(tmp_path):
-    source, export = tmp_path / "source", tmp_path / "export"
+    source = tmp_path / "source"
+    export = tmp_path / "export"
     async with open_cluster(source) as (node, kms), AsyncClient(node.profile(BOB)) as thief:
         for key in ("payments", "letters"):
             await kms.create_key(key)
@@ -169,7 +171,8 @@ async def test_restore_to_a_time_keeps_the_thief_out(tmp_path):
 
 
 async def test_rotations_wait_for_the_new_root_and_a_newer_backup_is_named(tmp_path, monkeypatch):
-    source, export = tmp_path / "source", tmp_path / "export"
+    source = tmp_path / "source"
+    export = tmp_path / "export"
     async with open_cluster(source) as (_, kms):
         await kms.create_key("payments")
         file = await save(kms)
@@ -178,7 +181,8 @@ async def test_rotations_wait_for_the_new_root_and_a_newer_backup_is_named(tmp_p
         await kms.create_key("later")
         await run(source, "audit", "export", export)
     async with open_cluster(tmp_path / "target") as (node, kms):
-        epochs, propose = [], node.node.base.proposer.submit
+        epochs = []
+        propose = node.node.base.proposer.submit
 
         async def submit(command):
             if isinstance(command, StageRoot):
@@ -223,7 +227,8 @@ async def test_a_search_includes_a_recovered_version_above_the_primary_one(tmp_p
     async with open_cluster(tmp_path / "source") as (_, kms):
         await kms.create_key("index", **settings)
         await kms.rotate_key("index")
-        indexed, file = await kms.mac("index", b"row"), await save(kms)
+        indexed = await kms.mac("index", b"row")
+        file = await save(kms)
     async with open_cluster(tmp_path / "target") as (_, kms):
         await kms.create_key("index", **settings)
         report = await kms.recover_versions(file, "node-1", ["index/versions/2"], passphrase=SECRET)
@@ -239,7 +244,8 @@ async def test_a_retried_recovery_has_one_effect_and_one_response(tmp_path, monk
         file = await save(kms)
         await kms.rotate_key("payments")
         await kms.destroy_version("payments", 1, grace=timedelta(0))
-        results, recover = [], VersionRecovery.recover
+        results = []
+        recover = VersionRecovery.recover
 
         async def recover_twice(*arguments, **options):
             results.append(await recover(*arguments, **options))
@@ -255,7 +261,8 @@ async def test_a_retried_recovery_has_one_effect_and_one_response(tmp_path, monk
 
 
 async def test_wrong_signature_warns_and_an_export_beside_the_backup_is_ignored(tmp_path):
-    file, other = tmp_path / "keys.backup", tmp_path / "other.backup"
+    file = tmp_path / "keys.backup"
+    other = tmp_path / "other.backup"
     async with open_cluster(tmp_path / "source") as (_, kms):
         await run(tmp_path / "source", "audit", "export", tmp_path / "audit")
         await kms.create_key("payments")
@@ -381,7 +388,8 @@ async def test_services_wait_for_the_restore(tmp_path, monkeypatch):
         file = await save(kms)
     monkeypatch.setattr("local_node.ClusterSection", partial(ClusterSection, await_restore=True))
     async with open_cluster(tmp_path / "target") as (node, kms):
-        logins, peer = node.node._listeners.api.logins, Caller("vault")
+        logins = node.node._listeners.api.logins
+        peer = Caller("vault")
         for call in (
             kms.create_key("payments", timeout=1),
             kms.create_token("other", ttl=timedelta(hours=1), timeout=1),

@@ -120,8 +120,11 @@ async def test_damage_is_named_and_all_before_it_is_restored(site, monkeypatch):
         path.write_bytes(site.read_segment())
         copy = site.home / "segments" / path.name
         copy.parent.mkdir()
-        whole, frame = path.read_bytes(), find_frame(path, 2)
-        head, start, end = frame.head, frame.offset, frame.offset + frame.head.size
+        whole = path.read_bytes()
+        frame = find_frame(path, 2)
+        head = frame.head
+        start = frame.offset
+        end = frame.offset + frame.head.size
         forger = segment.FrameCipher(bytes(32), bytes(32), b"")
         forged = forger.encrypt(bytes(head.body_bytes - 16), *head[2:])
         for content, keys, named in (
@@ -189,7 +192,8 @@ async def test_changes_under_a_new_root_need_its_backup(site):
 
 
 async def test_a_backup_of_an_older_node_is_continued_and_an_older_node_is_named(site, monkeypatch):
-    prepare, capture = Preparation.prepare, backup.Capture.__init__
+    prepare = Preparation.prepare
+    capture = backup.Capture.__init__
 
     def capture_as_before(self, header, *rest):
         header.ClearField("position")

@@ -31,7 +31,8 @@ async def test_an_epoch_names_the_relays_its_keys_passed(tmp_path: Path) -> None
 
 async def test_relays_reported_only_at_the_other_end_are_recorded(tmp_path: Path) -> None:
     cluster = SeedingCluster(tmp_path)
-    cluster.fibre.relays, cluster.fibre.untold = RELAYS, {"node-1"}
+    cluster.fibre.relays = RELAYS
+    cluster.fibre.untold = {"node-1"}
     await turns(cluster, 3)
     aborted = cluster.root(1)
     assert aborted.state is EpochState.ABORTED
@@ -109,7 +110,8 @@ def pass_relays(cluster: SeedingCluster, epoch: int) -> None:
     share = cluster.root(epoch).shares["node-3"]
     propose(cluster, c.RejectEnvelope(epoch, "node-3", share.sealed, "lost"))
     again = replace(share, qkd_key_id=f"late-{epoch}", relays=("kme-7",))
-    cluster.fibre.keys[again.qkd_key_id], cluster.fibre.passed[again.qkd_key_id] = bytes(32), again.relays
+    cluster.fibre.keys[again.qkd_key_id] = bytes(32)
+    cluster.fibre.passed[again.qkd_key_id] = again.relays
     propose(cluster, c.ReplaceEnvelope(epoch, again))
 
 

@@ -108,7 +108,8 @@ async def test_with_refuse_an_exhausted_store_refuses_each_request_once(
     for _ in range(4):
         await cluster.turn()
     assert cluster.active == 1
-    cluster.fibre.empty, cluster.fibre.tells_count = True, reported
+    cluster.fibre.empty = True
+    cluster.fibre.tells_count = reported
     for asked in (1, 2):
         await cluster.ask(1)
         for _ in range(10):
@@ -157,7 +158,8 @@ async def test_a_needed_root_is_refused_and_made_when_there_are_keys(tmp_path: P
     cluster.set_root(on_exhaustion="refuse", fallback_after_ms=0)
     for _ in range(4):
         await cluster.turn()
-    cluster.fibre.empty, cluster.fibre.tells_count = True, tells_count
+    cluster.fibre.empty = True
+    cluster.fibre.tells_count = tells_count
     with cluster.store.view() as state:
         state.root_needed = True
     for _ in range(10):
@@ -291,7 +293,8 @@ async def test_a_leader_gets_a_root_that_a_removed_member_had_sealed_for_it(tmp_
         await cluster.turn()
     assert cluster.root(1).confirmed == ("node-1", "node-2")
     await proposer.execute(RemoveMember(request(), "node-1"))
-    cluster.fibre.down, cluster.fibre.gone = set(), {"node-1"}
+    cluster.fibre.down = set()
+    cluster.fibre.gone = {"node-1"}
     for _ in range(10):
         await cluster.turn(leader="node-3", only=("node-2", "node-3"))
     assert cluster.active == 2, "the new leader replaces the root that the removed member knows"
@@ -358,10 +361,13 @@ async def test_a_node_is_not_unsealed_after_the_caller_gave_up_and_sealed_it(
 ) -> None:
     cluster = SeedingCluster(tmp_path)
     site = cluster.sites["node-1"]
-    config, guard = cluster.config("node-1"), Guard((ANYTHING,))
+    config = cluster.config("node-1")
+    guard = Guard((ANYTHING,))
     node_seal = NodeSeal(config, guard, cluster.replica, cluster.store, site.roots, site.voter, AsyncMock())
     assert await node_seal.seal("operator", even_if_last=False)
-    begun, go_on, open_store = threading.Event(), threading.Event(), site.roots._open
+    begun = threading.Event()
+    go_on = threading.Event()
+    open_store = site.roots._open
 
     def slowly(*arguments):
         opened = open_store(*arguments)

@@ -227,7 +227,8 @@ async def test_mistyped_pin_reaches_the_token_once(tmp_path, hsm, monkeypatch, c
 @pytest.mark.node
 async def test_pin_is_not_sent_again_to_a_slow_token(tmp_path, hsm, monkeypatch):
     async with local_node(tmp_path, seal=replace(hsm.section, secret_file=None)) as node:
-        pins, unseal = [], node.roots().unseal
+        pins = []
+        unseal = node.roots().unseal
         monkeypatch.setattr(node.roots(), "unseal", lambda pin, then: pins.append(pin) or unseal(pin, then))
         async with AsyncClient(dataclasses.replace(node.profile(), attempt_timeout_s=0.2)) as kms:
             await kms.status("node-1")

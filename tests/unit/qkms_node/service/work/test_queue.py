@@ -135,7 +135,9 @@ def test_total_budget_still_admits_a_first_job():
 
 @given(st.lists(st.tuples(st.sampled_from(["add", "add", "take", "finish", "drop"]), st.sampled_from("abc"))))
 def test_fair_queue_loses_no_job_and_keeps_the_share(steps):
-    queue, waiting, running = FairQueue(budget=1_000, share=2), [], []
+    queue = FairQueue(budget=1_000, share=2)
+    waiting = []
+    running = []
     for number, (step, principal) in enumerate(steps):
         if step == "add":
             assert queue.add(principal, (principal, number), 1 + number % 3)

@@ -61,7 +61,8 @@ def test_both_ends_take_the_same_keys_once() -> None:
     one, other = AuthenticationKeys(secret), AuthenticationKeys(secret)
     taken = []
     for slot in (0, 1):
-        keys, again = one.take(slot), other.take(slot)
+        keys = one.take(slot)
+        again = other.take(slot)
         assert (keys.alice, keys.bob) == (again.alice, again.bob)
         taken += [*keys.alice, *keys.bob]
     assert len(set(taken)) == 8

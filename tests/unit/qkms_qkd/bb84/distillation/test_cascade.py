@@ -27,7 +27,8 @@ SEED = bytes(range(16))
 
 def exchange(alice: Bits, bob: Bits, qber: float, seed: bytes = SEED) -> tuple[ParityResponder, Corrector, int]:
     """Both sides after error correction, and the number of parities exchanged."""
-    answers, corrections = ParityResponder(alice, seed), Corrector(bob, seed, qber)
+    answers = ParityResponder(alice, seed)
+    corrections = Corrector(bob, seed, qber)
     questions = corrections.requests()
     told = 0
     question = next(questions)
@@ -82,7 +83,8 @@ def test_keys_are_equal_or_verification_fails(bits: int, qber: float, estimate: 
 def test_correction_ends_whatever_the_responses(bits: int, lies: float, seed: int) -> None:
     rng = np.random.default_rng(seed)
     alice, bob = noisy(bits, 0.05, rng)
-    answers, corrections = ParityResponder(alice, SEED), Corrector(bob, SEED, 0.05)
+    answers = ParityResponder(alice, SEED)
+    corrections = Corrector(bob, SEED, 0.05)
     questions = corrections.requests()
     question = next(questions)
     with suppress(StopIteration, BlockDiscarded):
@@ -97,7 +99,8 @@ def test_one_error_is_found_by_halving() -> None:
     bits = np.array([1, 0, 0, 1, 1, 1, 0, 1, 0, 0, 1, 0, 1, 1, 0, 0], dtype=np.uint8)
     wrong = bits.copy()
     wrong[5] ^= 1
-    answers, corrections = ParityResponder(bits, SEED), Corrector(wrong, SEED, 0.2)
+    answers = ParityResponder(bits, SEED)
+    corrections = Corrector(wrong, SEED, 0.2)
     questions = corrections.requests()
     asked = []
     question = next(questions)

@@ -46,7 +46,10 @@ class Tampering:
     """A wire that alters frames of one type on their way to the other end."""
 
     def __init__(self, end: Transport, form: type[Message], which: int, change: "Change") -> None:
-        self._end, self._form, self._left, self._change = end, form, which, change
+        self._end = end
+        self._form = form
+        self._left = which
+        self._change = change
         self.done = False
 
     async def send(self, frame: bytes) -> None:

@@ -21,7 +21,8 @@ from qkms_qkd.bb84.physics.setup import Setup
 
 def expectation(setup: Setup, pulses: float) -> Tally:
     """The expected tally for this many pulses."""
-    rates, key = expected(setup, NoAttack()), setup.key_basis_share
+    rates = expected(setup, NoAttack())
+    key = setup.key_basis_share
 
     def clicks(both_in_basis: float) -> list[float]:
         return [
@@ -50,7 +51,8 @@ def test_a_worked_example() -> None:
 
     def single(signal: float, decoy: float, vacuum: float, off: float) -> float:
         low_decoy = math.exp(0.1) / 0.25 * (decoy - off)
-        high_signal, high_vacuum = math.exp(0.5) / 0.5 * (signal + off), (vacuum + off) / 0.25
+        high_signal = math.exp(0.5) / 0.5 * (signal + off)
+        high_vacuum = (vacuum + off) / 0.25
         return tau_one * 0.5 * (low_decoy - high_vacuum - 0.04 * high_signal) / (0.5 * 0.1 - 0.01)
 
     found = bounds(counts, setup)
@@ -61,7 +63,9 @@ def test_a_worked_example() -> None:
     low_wrong = max(0.0, 250 - wrong_off) / 0.25
     wrong = tau_one * (high_wrong - low_wrong) / 0.1
     assert found.test_single_errors == pytest.approx(wrong, rel=1e-12)
-    b, c, d = wrong / found.test_single, found.test_single, found.key_single
+    b = wrong / found.test_single
+    c = found.test_single
+    d = found.key_single
     gamma = math.sqrt(
         (c + d) * (1 - b) * b / (c * d * math.log(2)) * math.log2((c + d) / (c * d * (1 - b) * b) * 441 / 1e-20)
     )
@@ -75,7 +79,8 @@ def test_bounds_never_exceed_the_true_value(km: int) -> None:
     """Hundreds of random tallies: no bound is on the wrong side of the true value."""
     rng = np.random.default_rng(km)
     setup = Setup(km)
-    pulses, key = 2e9, setup.key_basis_share
+    pulses = 2e9
+    key = setup.key_basis_share
     mean = expectation(setup, pulses)
     truth = single_photon_clicks(setup, pulses, key**2)
     test_truth = single_photon_clicks(setup, pulses, (1 - key) ** 2)

@@ -56,7 +56,8 @@ def test_published_figures_within_four_standard_errors(
 @pytest.mark.parametrize("fraction", [0.0, 0.3, 1.0])
 def test_cells_add_up_to_the_closed_form(km: float, fraction: float) -> None:
     """The closed form counts two photons in different detectors as one correct click, not as a random bit."""
-    rates, closed = expected(Setup(km), InterceptResend(fraction)), figures(km, intercept_resend=fraction)
+    rates = expected(Setup(km), InterceptResend(fraction))
+    closed = figures(km, intercept_resend=fraction)
     assert rates.gain[SIGNAL] == pytest.approx(closed.gain, rel=1e-5)
     assert rates.error[SIGNAL] == pytest.approx(closed.qber, rel=5e-5)
 
@@ -98,7 +99,8 @@ def test_click_rates_match_those_of_a_plain_loop() -> None:
 
 def _tables(sent: Preparations, found: Detections) -> dict[str, Table]:
     gap = np.minimum(np.diff(found.position, prepend=found.position[0]), 40) // 8
-    same, wrong = sent.basis == found.basis, sent.bit != found.bit
+    same = sent.basis == found.basis
+    wrong = sent.bit != found.bit
     return {
         "errors": _joint((sent.intensity, 3), (same, 2), (wrong, 2)),
         "bases and bits": _joint((sent.basis, 2), (found.basis, 2), (sent.bit, 2), (found.bit, 2)),
@@ -116,7 +118,8 @@ def _joint(*columns: tuple[np.typing.NDArray[Any], int]) -> Table:
 def _chi_squared(one: Table, other: Table) -> tuple[float, int]:
     """The probability that two samples have the same distribution, over cells that are not nearly empty."""
     enough = one + other > 10
-    first, second = one[enough], other[enough]
+    first = one[enough]
+    second = other[enough]
     weight = np.sqrt(second.sum() / first.sum())
     return float(((first * weight - second / weight) ** 2 / (first + second)).sum()), first.size - 1
 
@@ -129,7 +132,8 @@ def _chi_squared(one: Table, other: Table) -> tuple[float, int]:
 )
 def test_dead_time_matches_a_sequential_calculation(gaps: list[int], dead_time: int, busy_until: int) -> None:
     position = np.cumsum(np.array(gaps, dtype=np.int64))
-    due, until = [], busy_until
+    due = []
+    until = busy_until
     for place in position:
         due.append(place >= until)
         until = int(place) + dead_time + 1 if due[-1] else until

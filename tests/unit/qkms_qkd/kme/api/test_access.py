@@ -13,7 +13,8 @@ from qkms_qkd.errors import LinkError
 from qkms_qkd.etsi014.client import Etsi014Link
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
-ENC, DEC = "/api/v1/keys/node-2/enc_keys", "/api/v1/keys/node-1/dec_keys"
+ENC = "/api/v1/keys/node-2/enc_keys"
+DEC = "/api/v1/keys/node-1/dec_keys"
 
 
 def link_with(network: KmeNetwork, leaf: Leaf, identity: str | None = None) -> Etsi014Link:

@@ -50,10 +50,8 @@ def test_a_cut_link_has_neither_keys_nor_figures() -> None:
 
 
 def test_eavesdropping_below_the_threshold_lowers_the_rate() -> None:
-    clean, disturbed = (
-        quality(25, PULSES, Faults(), 0.11),
-        quality(25, PULSES, Faults(intercept_resend=0.04), 0.11),
-    )
+    clean = quality(25, PULSES, Faults(), 0.11)
+    disturbed = quality(25, PULSES, Faults(intercept_resend=0.04), 0.11)
     assert clean.qber is not None
     assert disturbed.qber == pytest.approx(clean.qber + 0.01 * (1 - 2 * 0.033), rel=1e-3)
     assert 0 < disturbed.skr_bps < clean.skr_bps

@@ -28,7 +28,8 @@ def _known_physics(monkeypatch: pytest.MonkeyPatch) -> None:
 
     Error correction fails for about one block in two thousand, depending on both.
     """
-    seeded, seeds = np.random.default_rng, itertools.count()
+    seeded = np.random.default_rng
+    seeds = itertools.count()
     monkeypatch.setattr(pulse_production, "system_bits", seeded_bits(seeded(99)))
     monkeypatch.setattr(np.random, "default_rng", lambda *seed: seeded(*seed or (next(seeds),)))
 
@@ -145,7 +146,8 @@ async def test_keys_do_not_follow_from_the_generator_of_the_simulation(monkeypat
     seeded = np.random.default_rng
     monkeypatch.setattr(np.random, "default_rng", lambda: seeded(7))
     one, other = link(), link()
-    first, second = await block(one, 1.0), await block(other, 1.0)
+    first = await block(one, 1.0)
+    second = await block(other, 1.0)
     assert one.quality.qber == pytest.approx(other.quality.qber, abs=0.001)
     assert first
     assert not set(first) & set(second)

@@ -27,7 +27,8 @@ class DeadPeer:
 @pytest.mark.parametrize("iterations", range(4))
 async def test_a_cancellation_that_arrives_with_a_wake_up_ends_the_loop(tmp_path, iterations):
     database = Database(tmp_path, WrappingKey(os.urandom(KEY_BYTES)), ["kme-2"], 256)
-    worker, peer = Worker(database), DeadPeer()
+    worker = Worker(database)
+    peer = DeadPeer()
     section = LinkSection(peer="kme-2", peer_address="127.0.0.1:1", length_km=25, pulse_rate_hz=1e6)
     link = QuantumLink("kme-1", section, KeysSection(), LinkStore(database, "kme-2"), worker, Channel(peer))
     running = asyncio.create_task(link.run())

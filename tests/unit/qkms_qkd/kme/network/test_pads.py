@@ -85,7 +85,10 @@ async def chain(tmp_path, monkeypatch):
 
 
 async def test_both_ends_of_a_slow_link_want_the_same_pads(chain, monkeypatch):
-    ask, first, sent, collided = channel.Channel._request, set(), asyncio.Event(), asyncio.Event()
+    ask = channel.Channel._request
+    first = set()
+    sent = asyncio.Event()
+    collided = asyncio.Event()
 
     async def delay_first_until_collision(self, operation, message, *rest):
         if operation in ("claim", "carry"):

@@ -127,7 +127,8 @@ def test_an_assigned_key_is_not_assigned_to_anybody_else(running: End, other: En
 
 def test_the_running_end_wins_when_both_draw_the_same_key(running: End, other: End) -> None:
     distil(running, other, 1)
-    here, there = running.reserve(), other.reserve()
+    here = running.reserve()
+    there = other.reserve()
     assert running.pool.assign("kme-2", assign(there, "node-2", "node-1"), False, NOW).busy == there[0].key_ids
     assert other.pool.assign("kme-1", assign(here), True, NOW).busy == []
     other.pool.release(there, ())
@@ -141,7 +142,8 @@ def test_the_running_end_wins_when_both_draw_the_same_key(running: End, other: E
 
 def test_a_key_that_the_running_end_delivered_stays_for_its_slave(running: End, other: End) -> None:
     distil(running, other, 1)
-    here, there = running.reserve(), other.reserve()
+    here = running.reserve()
+    there = other.reserve()
     other.pool.assign("kme-1", assign(here), True, NOW)
     [delivered] = running.pool.deliver(here, NOW)
     late = running.pool.assign("kme-2", assign(there, "node-2", "node-1"), False, NOW)

@@ -21,10 +21,17 @@ from qkms_node.service.qkd.monitoring.sample import LinkSample
 
 BASELINE = 0.033
 Step = tuple[AlarmKind, AlarmSeverity]
-RISE, HIGH, DOWN = AlarmKind.QBER_RISE, AlarmKind.QBER_HIGH, AlarmKind.LINK_DOWN
-STORE, SILENT, LOAD = AlarmKind.STORE_LOW, AlarmKind.KME_UNREACHABLE, AlarmKind.LINK_OVERLOADED
-CLEARED, WARNING, MINOR = AlarmSeverity.CLEARED, AlarmSeverity.WARNING, AlarmSeverity.MINOR
-MAJOR, CRITICAL = AlarmSeverity.MAJOR, AlarmSeverity.CRITICAL
+RISE = AlarmKind.QBER_RISE
+HIGH = AlarmKind.QBER_HIGH
+DOWN = AlarmKind.LINK_DOWN
+STORE = AlarmKind.STORE_LOW
+SILENT = AlarmKind.KME_UNREACHABLE
+LOAD = AlarmKind.LINK_OVERLOADED
+CLEARED = AlarmSeverity.CLEARED
+WARNING = AlarmSeverity.WARNING
+MINOR = AlarmSeverity.MINOR
+MAJOR = AlarmSeverity.MAJOR
+CRITICAL = AlarmSeverity.CRITICAL
 
 
 @dataclass
