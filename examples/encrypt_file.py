@@ -22,13 +22,15 @@ CHUNK = 1 << 20
 
 def chunks(file: BinaryIO, size: int) -> Iterator[tuple[bytes, bytes]]:
     """Each chunk with its nonce, which counts and marks the last chunk: none can be reordered or dropped."""
-    number, chunk = 0, file.read(size)
+    number = 0
+    chunk = file.read(size)
     while True:
         following = file.read(size)
         yield number.to_bytes(11, "big") + (b"\0" if following else b"\1"), chunk
         if not following:
             return
-        number, chunk = number + 1, following
+        number = number + 1
+        chunk = following
 
 
 def encrypt(kms: Client, key: str, source: BinaryIO, target: BinaryIO) -> None:

@@ -32,7 +32,8 @@ def replace(path: Path, content: bytes) -> None:
 
 
 def main() -> None:
-    key, folder = sys.argv[1], Path(sys.argv[2])
+    key = sys.argv[1]
+    folder = Path(sys.argv[2])
     with (
         Client.from_profile() as kms,
         kms.watch_keys(key, give_up_after=None) as events,

@@ -27,7 +27,8 @@ def checksums(files: list[Path]) -> str:
 
 
 def main() -> None:
-    key, files = sys.argv[1], [Path(name) for name in sys.argv[2:]]
+    key = sys.argv[1]
+    files = [Path(name) for name in sys.argv[2:]]
     sums = checksums(files)
     with Client.from_profile() as kms:
         with suppress(KeyExists):

@@ -58,7 +58,8 @@ class Handler(BaseHTTPRequestHandler):
             status, body = (200, text) if text is not None else (404, b"there is no such note")
         except QkmsError as error:
             self.log_error("%s", error)  # It names keys and principals: for the log, not for the caller.
-            status, body = error.http_status, error.category.name.encode()
+            status = error.http_status
+            body = error.category.name.encode()
         self.send_response(status)
         self.end_headers()
         self.wfile.write(body + b"\n")

@@ -5,7 +5,8 @@ from itertools import pairwise
 from pathlib import Path
 
 TARGET = Path(__file__).parents[1] / "docs" / "pictures" / "architecture.svg"
-WIDTH, HEIGHT = 960, 430
+WIDTH = 960
+HEIGHT = 430
 STYLE = """
 text { font: 15px system-ui, sans-serif; fill: #1d2733; text-anchor: middle }
 .small { font-size: 13px; fill: #5d6b7a }
@@ -32,7 +33,8 @@ def text(x: float, y: float, told: str, kind: str = "plain") -> str:
 
 def box(x: float, y: float, width: float, height: float, kind: str) -> str:
     """A rectangle around a centre."""
-    left, top = x - width / 2, y - height / 2
+    left = x - width / 2
+    top = y - height / 2
     return f'<rect class="{kind}" x="{left:g}" y="{top:g}" width="{width:g}" height="{height:g}" rx="8"/>'
 
 

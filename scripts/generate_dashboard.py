@@ -16,7 +16,9 @@ TARGET = Path(__file__).resolve().parent.parent / "examples" / "monitoring" / "d
 SELECTED = 'job="$job", instance=~"$instance"'
 """Replaces @ in queries: the cluster and the nodes chosen at the top of the dashboard."""
 SOURCE = {"type": "prometheus", "uid": "${datasource}"}
-WIDTH, HEIGHT, COLUMNS = 8, 8, 3
+WIDTH = 8
+HEIGHT = 8
+COLUMNS = 3
 
 LINK = "{{instance}} to {{peer}}, {{kme}}"
 NODE = "{{instance}}"

@@ -54,7 +54,8 @@ def blocking(name: str) -> str:
 def main(check: bool) -> None:
     stale = []
     for name in GENERATED:
-        path, text = CLIENT / "sync" / f"{name}.py", blocking(name)
+        path = CLIENT / "sync" / f"{name}.py"
+        text = blocking(name)
         if not check:
             path.write_text(text)
         elif not path.exists() or path.read_text() != text:

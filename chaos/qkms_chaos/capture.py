@@ -21,8 +21,10 @@ from typing import BinaryIO, NamedTuple
 
 from qkms_dev.cluster.waits import patient
 
-_ETH_P_ALL, _ETH_P_IP = 0x0003, 0x0800
-_SOL_PACKET, _PACKET_STATISTICS = 263, 6
+_ETH_P_ALL = 0x0003
+_ETH_P_IP = 0x0800
+_SOL_PACKET = 263
+_PACKET_STATISTICS = 6
 _STATISTICS = struct.Struct("II")
 _SO_RCVBUFFORCE = 33
 _BUFFER_BYTES = 16 * 1024 * 1024

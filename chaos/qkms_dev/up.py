@@ -116,7 +116,8 @@ def _stop_requested() -> threading.Event:
 
 def print_access_commands(console: Console, cluster: Cluster) -> None:
     """Prints one command for the operator, one for each service, and the location of the logs."""
-    layout, qkms = cluster.layout, _beside_python("qkms")
+    layout = cluster.layout
+    qkms = _beside_python("qkms")
     console.print(f"operator:  {qkms} --profile {layout.profile} status", highlight=False, soft_wrap=True)
     for service in layout.services:
         profile = layout.service_profile(service)

@@ -64,7 +64,8 @@ class Lease:
 
     def extend(self, begun: float, lifetime: float) -> None:
         """Records that a call that began at `begun` has granted the lease for `lifetime`."""
-        self.until, self.renew_at = begun + lifetime, begun + lifetime * RENEW_SHARE
+        self.until = begun + lifetime
+        self.renew_at = begun + lifetime * RENEW_SHARE
 
 
 class LeaseBook:
@@ -120,7 +121,8 @@ class LeaseBook:
                 return
             known = self._get(lease.slot)
             if known is not None:
-                lease.encrypted, lease.decrypted = known.encrypted, known.decrypted
+                lease.encrypted = known.encrypted
+                lease.decrypted = known.decrypted
                 lease.is_proven |= known.is_proven
             if lease.primary == lease.version:
                 self._primary[lease.name, lease.context] = lease.version
@@ -202,7 +204,9 @@ class LeaseBook:
         with self._lock:
             self._is_closed = True
             held = self._list_leases()
-            self._held, self._unproven, self._primary = OrderedDict(), OrderedDict(), {}
+            self._held = OrderedDict()
+            self._unproven = OrderedDict()
+            self._primary = {}
             return _collect_uses(held)
 
     def _list_leases(self) -> list[Lease]:

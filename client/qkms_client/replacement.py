@@ -20,7 +20,9 @@ from qkms_client.types.replacement import ReplacementAction as Action
 from qkms_client.types.replacement import ReplacementStep
 
 MAX_VOTERS = 9
-SIGNING, ENROLMENT, KME = "signing", "enrolment", "kme"
+SIGNING = "signing"
+ENROLMENT = "enrolment"
+KME = "kme"
 _UNIQUE = ("id", "raft_address", "rpc_address", "sae_id")
 _NAME = re.compile(BASIC_NAME)
 _SAE_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:@/-]{0,127}")
@@ -64,7 +66,8 @@ class Membership:
 
 def plan_step(cluster: Membership, request: Request) -> ReplacementStep:
     """Returns the next step. Raises MemberNotFound, MemberExists and UpgradeRequired if there can be none."""
-    old, new = cluster.members.get(request.old), cluster.members.get(request.new)
+    old = cluster.members.get(request.old)
+    new = cluster.members.get(request.new)
     if request.old == request.new:
         old, new = (None, new) if new is not None and new.replaces == new.id else (old, None)
     predecessor = old if old is not None and old.role else cluster.former.get(request.old, old)
@@ -118,7 +121,8 @@ def _describe_successor(cluster: Membership, request: Request, old: Member) -> M
         return f"{host}:{address.rpartition(':')[2]}" if host else address
 
     is_member = old.id in cluster.members and bool(cluster.members[old.id].role)
-    raft, rpc = request.raft_address or move(old.raft_address), request.rpc_address or move(old.rpc_address)
+    raft = request.raft_address or move(old.raft_address)
+    rpc = request.rpc_address or move(old.rpc_address)
     goes_first = not is_member or old.id == request.new or raft == old.raft_address or rpc == old.rpc_address
     return Member(
         id=request.new,
@@ -277,7 +281,8 @@ def _list_losses(cluster: Membership, old: Member | None, predecessor: Member, n
         yield from _list_downgrades(cluster, old, new)
     rest = [member for member in cluster.members.values() if member.role and member.id not in (old.id, new.id)]
     promoted = replace(new, role=max(new.role, predecessor.role))
-    before, after = _count_failures([*rest, old]), _count_failures([*rest, promoted])
+    before = _count_failures([*rest, old])
+    after = _count_failures([*rest, promoted])
     is_in_the_way = new.role is MemberRole.LEARNER and _must_make_room(cluster, old)
     between = _count_failures([*rest, new] if is_in_the_way else [*rest, old, promoted])
     moment = f"until {new.id} is promoted" if is_in_the_way else f"while both {old.id} and {new.id} vote"

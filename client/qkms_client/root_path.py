@@ -39,7 +39,8 @@ def describe_path(root: RootEpoch) -> str:
 
 def describe_recovery_copy(status: NodeStatus) -> str:
     """Says that QKD does not protect a copy of the active root, for recovery or in a backup; empty if it does."""
-    root, exposure = status.active_root, status.exposure
+    root = status.active_root
+    exposure = status.exposure
     if root is None or (exposure is not None and exposure.epoch < root.epoch):
         return ""
     # Older nodes report only `recoverable`.
@@ -67,7 +68,8 @@ def describe_hop(hop: RootHop) -> tuple[str, ...]:
     if not hop.qkd_key_id:
         site = f"{hop.sender_site} ({'declared' if hop.declared else 'measured: same KME'})"
         return hop.sender, hop.receiver, "PQC", site, "", "", ""
-    source, target = hop.source_kme_id, hop.target_kme_id
+    source = hop.source_kme_id
+    target = hop.target_kme_id
     measured = bool(source and target)
     basis = "declared" if hop.declared else "measured" if measured and source != target else "unknown"
     if measured:

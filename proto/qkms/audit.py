@@ -102,7 +102,9 @@ def append(head: Head, fields: Mapping[str, Any] | bytes) -> tuple[bytes, Head]:
 
 def extend(head: Head, records: Iterable[bytes]) -> tuple[list[bytes], Head]:
     """Like `append`, for many encoded records."""
-    lines, number, digest = [], head.length, head.digest
+    lines = []
+    number = head.length
+    digest = head.digest
     for text in records:
         number += 1
         body = b'{"n":%d,%b' % (number, text)

@@ -21,7 +21,8 @@ class Severity(IntEnum):
     """Now: keys or writes are affected. It cannot be ignored."""
 
 
-ANY_ALERT, NO_ALERT = "", "none"
+ANY_ALERT = ""
+NO_ALERT = "none"
 
 
 @dataclass(frozen=True)
@@ -59,7 +60,8 @@ class Report(str):
     def __new__(cls, code: str, text: str, subject: str = "") -> Self:
         """Raises KeyError for a code that the catalogue lacks."""
         report = super().__new__(cls, text)
-        report.kind, report.subject = CATALOGUE[code], subject
+        report.kind = CATALOGUE[code]
+        report.subject = subject
         return report
 
 
@@ -80,9 +82,13 @@ def name_link_alarm(alarm: str, is_major: bool, *, is_standby: bool = False) -> 
 
 
 _HINT, _WARNING, _ALARM, _CRITICAL = Severity
-_ALARMS, _BACKUP, _CERTIFICATES = "qkd/alarms.md", "operate/backup.md", "operate/certificates.md"
-_TROUBLE, _POLICY = "operate/troubleshooting.md", "qkd/policy.md"
-_SEALS, _CONDITIONS = "operate/seals.md", "internals/guarantees.md"
+_ALARMS = "qkd/alarms.md"
+_BACKUP = "operate/backup.md"
+_CERTIFICATES = "operate/certificates.md"
+_TROUBLE = "operate/troubleshooting.md"
+_POLICY = "qkd/policy.md"
+_SEALS = "operate/seals.md"
+_CONDITIONS = "internals/guarantees.md"
 
 # fmt: off
 _KINDS = (

@@ -110,7 +110,8 @@ def count_tolerated(groups: Collection[Set[str]], voters: Set[str], voting: Set[
 
 def describe_grade(analysis: Analysis) -> str:
     """Says which grade the root gets, and why."""
-    reached, unreachable = ", ".join(analysis.reached), ", ".join(analysis.unreachable)
+    reached = ", ".join(analysis.reached)
+    unreachable = ", ".join(analysis.unreachable)
     gap = f"no route of QKD links leads from {reached} to {unreachable}"
     if not reached:
         return "There is no root: no node can hold one."
@@ -193,7 +194,8 @@ def _predict_grade(sites: Sequence[Site], links: Sequence[Link], policy: Policy,
 
 def _reach(start: str, passing: set[str], links: Sequence[Link], waiting: set[str] | None = None) -> set[str]:
     """The sites that a root reaches from `start`. Those in `waiting` need no running node to get it."""
-    reached, pending = {start}, [start]
+    reached = {start}
+    pending = [start]
     for here in pending:
         for there in (end for link in links if here in link.sites for end in link.sites if end not in reached):
             if there in passing:

@@ -62,7 +62,8 @@ _COUNTS = {
     "min_available_version": "min_available_version",
     "key_size": "key_size",
 }
-_HKDF, _CONVERGENT_VERSION = 1, 3
+_HKDF = 1
+_CONVERGENT_VERSION = 3
 _TEMPLATES = ("", "vault:v{{version}}:")
 _OWN = "qkms_key_bundle"
 _PRINTED = re.compile(r'^\s*"?backup"?:?[ \t]+"?([A-Za-z0-9+/=]+)', re.MULTILINE)
@@ -107,7 +108,8 @@ def encode_backup(bundle: pb.KeyBundle) -> str:
 
 def explain_incompatibility(bundle: pb.KeyBundle) -> str:
     """Why Vault cannot restore the key with the same meaning; empty if it can."""
-    first, last = bundle.versions[0].version, bundle.versions[-1].version
+    first = bundle.versions[0].version
+    last = bundle.versions[-1].version
     native = [each.version for each in bundle.versions if each.format != pb.VERSION_FORMAT_VAULT]
     if bundle.algorithm not in _NUMBERS:
         return f"Vault has no such backups of {pb.KeyAlgorithm.Name(bundle.algorithm)} keys"
@@ -204,7 +206,8 @@ def _decode_material(algorithm: Any, entry: Json) -> bytes:
 
 def _build_rsa(numbers: Json) -> rsa.RSAPrivateKey:
     """Skips the slow validation, which the node does when it imports the key."""
-    (p, q), d = _read(numbers, "Primes", list), _read(numbers, "D", int)
+    (p, q) = _read(numbers, "Primes", list)
+    d = _read(numbers, "D", int)
     if not all(type(each) is int and 0 < each.bit_length() <= _MAX_RSA_BITS for each in (p, q, d)):
         raise ValueError
     public = rsa.RSAPublicNumbers(_read(numbers, "E", int), _read(numbers, "N", int))
@@ -219,7 +222,8 @@ def _expand_seed(seed: bytes) -> bytes:
 
 def _encode_policy(bundle: pb.KeyBundle) -> dict[str, Any]:
     entries = {version.version: _encode_entry(bundle, version) for version in bundle.versions}
-    first, latest = min(entries), max(entries)
+    first = min(entries)
+    latest = max(entries)
     offset = first if first > 1 or bundle.min_available_version else 0
     min_decrypt = max(first, bundle.min_decrypt_version)
     policy = {theirs: getattr(bundle, ours) for ours, theirs in (_FLAGS | _COUNTS).items()} | {

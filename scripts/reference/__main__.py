@@ -30,7 +30,8 @@ def main(check: bool) -> None:
         else:
             path.unlink()
     for name, render in PAGES.items():
-        path, content = FOLDER / f"{name}.md", join_page(render()).encode()
+        path = FOLDER / f"{name}.md"
+        content = join_page(render()).encode()
         if not check:
             path.parent.mkdir(exist_ok=True)
             path.write_bytes(content)

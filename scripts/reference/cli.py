@@ -75,7 +75,8 @@ def _render_command(context: click.Context, level: int) -> Iterator[str]:
 
 def _describe(context: click.Context, level: int) -> Iterator[str]:
     """Yields the heading, usage, help and options of a command."""
-    command, root = context.command, context.find_root()
+    command = context.command
+    root = context.find_root()
     yield f"{'#' * level} {_path(context)}"
     yield fence(" ".join([_path(context), *command.collect_usage_pieces(context)]))
     yield prose((command.help or "").partition("\f")[0])

@@ -94,7 +94,8 @@ def _read_comments(file: pb.FileDescriptorProto) -> Comments:
 
 
 def _list_methods(file: pb.FileDescriptorProto) -> Iterator[Method]:
-    comments, [service] = _read_comments(file), file.service
+    comments = _read_comments(file)
+    [service] = file.service
     for number, method in enumerate(service.method):
         text, *parts = _PROPERTY.split(comments[file.SERVICE_FIELD_NUMBER, 0, service.METHOD_FIELD_NUMBER, number])
         yield Method(method, text, dict(zip(parts[::2], parts[1::2], strict=True)))

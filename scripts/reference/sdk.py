@@ -204,7 +204,8 @@ def _list_errors() -> list[type]:
 @cache
 def _find_classes() -> tuple[type, ...]:
     exported = [thing for module in MODULES for thing in _list_exports(module).values()]
-    pending, seen = [thing for thing in exported if inspect.isclass(thing)], set()
+    pending = [thing for thing in exported if inspect.isclass(thing)]
+    seen = set()
     while pending:
         kind = pending.pop()
         if kind in seen or kind.__name__.startswith("Async"):

@@ -90,7 +90,8 @@ def _replace_diagrams(markdown: str, folder: Path) -> str:
 def _reindent_lists(markdown: str) -> str:
     """Converts CommonMark's lists for Python-Markdown: indents by four, and sets blocks off by blank lines."""
     lines = markdown.split("\n")
-    items, set_off = set(), set()
+    items = set()
+    set_off = set()
     for token in MarkdownIt().enable("table").parse(markdown):
         first, end = token.map or (0, 0)
         if token.type == "list_item_open":

@@ -12,7 +12,8 @@ from qkms_chaos.checking.linearizability import BUDGET
 from qkms_client.cli.data import read_data
 from qkms_client.cli.options import FileName
 
-EXIT_BROKEN, EXIT_UNDECIDED = 1, 4
+EXIT_BROKEN = 1
+EXIT_UNDECIDED = 4
 
 
 @click.command("check")
@@ -50,5 +51,6 @@ def check_command(history: str, max_staleness: float, budget: int, as_json: bool
         for one in found:
             for breach in one.breaches:
                 click.echo(f"breach: {one.name}: {breach}")
-    broken, undecided = any(one.breaches for one in found), any(one.undecided for one in found)
+    broken = any(one.breaches for one in found)
+    undecided = any(one.undecided for one in found)
     sys.exit(EXIT_BROKEN if broken else EXIT_UNDECIDED if undecided else 0)

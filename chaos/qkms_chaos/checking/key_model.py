@@ -189,7 +189,8 @@ def _decrypts(state: State, version: int) -> bool:
 def _refuses(state: State, call: Call) -> bool:
     if _remembered(state, call):
         return False
-    exists, version = state.primary > 0, call.version if call.name != "encrypt" else state.primary
+    exists = state.primary > 0
+    version = call.version if call.name != "encrypt" else state.primary
     match call.refused:
         case "KEY_EXISTS":
             return exists

@@ -55,9 +55,11 @@ class _Placed(NamedTuple):
     unknown: int = 0
 
     def with_fixed(self, n: int) -> "_Placed":
-        low, above = self.low, self.above | 1 << (n - self.low)
+        low = self.low
+        above = self.above | 1 << (n - self.low)
         while above & 1:
-            low, above = low + 1, above >> 1
+            low = low + 1
+            above = above >> 1
         return _Placed(low, above, self.unknown)
 
     def has_fixed(self, n: int) -> bool:
@@ -122,14 +124,17 @@ class _Search:
             else:
                 called[n] = entry
         self._trail: list[int] = []
-        self._furthest, self._furthest_state = _Placed(), State()
+        self._furthest = _Placed()
+        self._furthest_state = State()
         self._latest: Op | None = None
 
     def run(self, budget: int) -> SearchResult:
         """Depth-first search with one level for each operation that changes the state."""
         known: set[tuple[_Placed, State]] = set()
         levels: list[_Level] = []
-        placed, state, entry = _Placed(), State(), _HEAD
+        placed = _Placed()
+        state = State()
+        entry = _HEAD
         latest: Op | None = None
         while True:
             mark = len(self._trail)
@@ -146,12 +151,17 @@ class _Search:
                     words = f"keys/{self._key}: no order found within {budget:,} configurations"
                     return SearchResult(Result.UNDECIDED, words, len(known))
                 if placed.size > self._furthest.size or self._latest is None:
-                    self._furthest, self._furthest_state, self._latest = placed, state, latest
+                    self._furthest = placed
+                    self._furthest_state = state
+                    self._latest = latest
                 levels.append(_Level(mark, self._choices(placed, state)))
             choice = self._next_choice(levels)
             if choice is None:
                 return SearchResult(Result.BROKEN, self._explanation(), len(known))
-            entry, placed, state, latest = choice.entry, choice.placed, choice.state, choice.op
+            entry = choice.entry
+            placed = choice.placed
+            state = choice.state
+            latest = choice.op
 
     def _next_choice(self, levels: list[_Level]) -> _Choice | None:
         """The next operation to try, at the deepest level that has one left."""
@@ -210,7 +220,8 @@ class _Search:
 
     def _explanation(self) -> str:
         """Describes where the longest order ended, and the operations that could not follow."""
-        placed, state = self._furthest, self._furthest_state
+        placed = self._furthest
+        state = self._furthest_state
         left = [op for n, (op, _) in enumerate(self._fixed) if not placed.has_fixed(n)]
         due = min(left, key=_end)
         waiting = [op for op in left if op.start <= _end(due) and op is not due]

@@ -53,7 +53,8 @@ def steps(ops: Sequence[Op]) -> list[str]:
         for op in own:
             if op.call != "event" or op.answer.get("type") != "MEMBER_CHANGED":
                 continue
-            member, part = op.key.removeprefix("members/"), number(op.answer.get("state"))
+            member = op.key.removeprefix("members/")
+            part = number(op.answer.get("state"))
             if part == LEARNER:
                 learned.add(member)
             elif part == VOTER and own[0].start < added.get(member, 0.0) and member not in learned:

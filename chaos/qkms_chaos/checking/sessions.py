@@ -17,13 +17,15 @@ def revisions(ops: Sequence[Op]) -> list[str]:
     """No answer comes from an earlier revision than one that the client has already seen."""
     found = []
     for process, own in by_process(list(ops)):
-        seen, where = 0, ""
+        seen = 0
+        where = ""
         for op in _answered(own):
             revision = number(op.answer.get("revision"))
             if revision and revision < seen and op.args.get("level") not in _FREE:
                 found.append(f"{process} got an answer from revision {revision} after it had seen {where}: {op}")
             if revision > seen:
-                seen, where = revision, f"{revision} at {op.node or 'a node'}"
+                seen = revision
+                where = f"{revision} at {op.node or 'a node'}"
     return found
 
 
@@ -53,7 +55,8 @@ def _answered(ops: Sequence[Op]) -> Iterator[Op]:
 def _unseen(op: Op, made: dict[str, Op], disabled: dict[tuple[str, int], Op], changes: Changes) -> Iterator[str]:
     own = made.get(op.key)
     if op.call != "decrypt" and own is not None and reported_version(op) < reported_version(own):
-        created, shown = reported_version(own), reported_version(op)
+        created = reported_version(own)
+        shown = reported_version(op)
         yield f"a client that had created version {created} was shown version {shown}: {op}"
     used = number(op.args.get("version") if op.call == "decrypt" else op.answer.get("version"))
     change = disabled.get((op.key, used))

@@ -56,7 +56,8 @@ def ages(ops: Sequence[Op]) -> list[str]:
 
 def _mislabelled(op: Op, max_staleness_s: float) -> Iterator[str]:
     asked = op.args.get("level") or "bounded"
-    level, age_ms = op.answer.get("level"), op.answer.get("staleness_ms")
+    level = op.answer.get("level")
+    age_ms = op.answer.get("staleness_ms")
     if level not in _ENOUGH.get(str(asked), {level}):
         yield f"requested {asked}, labelled {level}"
     if asked == "bounded" and level == "bounded":

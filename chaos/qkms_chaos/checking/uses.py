@@ -23,7 +23,8 @@ def revoked(ops: Sequence[Op], max_staleness_s: float) -> list[str]:
     for _, own in by_key(list(ops)).items():
         since = _ended(own, Changes(own))
         for op in own:
-            version, bound_s = _used(op), _bound_s(op, max_staleness_s)
+            version = _used(op)
+            bound_s = _bound_s(op, max_staleness_s)
             if op.outcome is Outcome.OK and version in since and bound_s is not None:
                 late = op.start - since[version]
                 if late > bound_s:

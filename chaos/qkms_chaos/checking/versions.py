@@ -14,7 +14,8 @@ def one_answer(ops: Sequence[Op]) -> list[str]:
         of_request: dict[str, Op] = {}
         of_version: dict[int, Op] = {}
         for op in own:
-            identifier, answer = op.args.get("request_id"), reported_version(op)
+            identifier = op.args.get("request_id")
+            answer = reported_version(op)
             if op.outcome is not Outcome.OK or identifier is None or not answer:
                 continue
             first = of_request.setdefault(str(identifier), op)
@@ -53,7 +54,8 @@ def used_once_made(ops: Sequence[Op]) -> list[str]:
     """No version encrypts before the start of the request that created it or, if staged, of its activation."""
     found = []
     for key, own in by_key(list(ops)).items():
-        begun, pending = _begun(own), _unanswered(own)
+        begun = _begun(own)
+        pending = _unanswered(own)
         for op in own:
             if op.call != "encrypt" or op.outcome is not Outcome.OK or op.end is None:
                 continue

@@ -34,7 +34,8 @@ def ordered(ops: Sequence[Op]) -> list[str]:
     """No watch goes back, repeats an event, or delivers one from before its start."""
     found = []
     for watch in _watches(ops):
-        last, delivered = watch.after, set[tuple[object, ...]]()
+        last = watch.after
+        delivered = set[tuple[object, ...]]()
         for op in watch.events:
             revision = _revision(op)
             if revision <= watch.after:

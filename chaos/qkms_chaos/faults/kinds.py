@@ -5,7 +5,8 @@ A node may be given by its role, LEADER or FOLLOWER, which is resolved when the 
 
 import msgspec
 
-LEADER, FOLLOWER = "leader", "follower"
+LEADER = "leader"
+FOLLOWER = "follower"
 
 
 class Fault(msgspec.Struct, frozen=True, tag_field="fault", forbid_unknown_fields=True):

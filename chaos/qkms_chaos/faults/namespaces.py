@@ -90,7 +90,8 @@ class NamespaceNetwork(Loopback):
     def _start_cleaner(self) -> subprocess.Popen[bytes]:
         """Starts a shell that removes the network when its stdin gets a line, or closes with the driver's
         death."""
-        ip, nft = _program("ip"), _program("nft")
+        ip = _program("ip")
+        nft = _program("nft")
         commands: list[tuple[str, ...]] = [("read", "_")]
         for number in range(1, len(self._sites) + 1):
             commands += [
@@ -114,7 +115,8 @@ class NamespaceNetwork(Loopback):
         _run("ip", "address", "add", f"{self._net}.{BRIDGE_HOST}/24", "dev", self._bridge)
         _run("ip", "link", "set", self._bridge, "up")
         for number in range(1, len(self._sites) + 1):
-            name, veth = self._namespace(number), self._veth(number)
+            name = self._namespace(number)
+            veth = self._veth(number)
             _run("ip", "netns", "add", name)
             _run("ip", "link", "add", veth, "type", "veth", "peer", "eth0", "netns", name)
             _run("ip", "link", "set", veth, "master", self._bridge, "up")
@@ -179,7 +181,8 @@ class NamespaceNetwork(Loopback):
 
     def _build_rules(self, sender: str, receiver: str) -> list[str]:
         """Drops all packets from one host to another. Between two KMEs only theirs: the nodes stay connected."""
-        hosts, kmes = f"ip saddr {self.host(sender)} ip daddr {self.host(receiver)}", self._layout.kme_ports
+        hosts = f"ip saddr {self.host(sender)} ip daddr {self.host(receiver)}"
+        kmes = self._layout.kme_ports
         if sender in kmes and receiver in kmes:
             return [f"{hosts} tcp dport {kmes[receiver].link} drop", f"{hosts} tcp sport {kmes[sender].link} drop"]
         return [f"{hosts} drop"]

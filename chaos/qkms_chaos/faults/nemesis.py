@@ -60,7 +60,8 @@ class MemberChanges:
         self._record("remove", node, lambda: self._world.cluster.remove_node(node))
 
     def _record(self, call: str, member: str, do: Callable[[], object]) -> None:
-        begin, outcome = time.monotonic(), Outcome.UNKNOWN
+        begin = time.monotonic()
+        outcome = Outcome.UNKNOWN
         try:
             do()
             outcome = Outcome.OK
@@ -121,7 +122,8 @@ class Nemesis:
             self.inject(step.fault)
             if isinstance(step.fault, kinds.AwaitRoot | kinds.AwaitRefusal | kinds.AwaitLeader):
                 on_reaction()
-            ended, before_s = time.monotonic(), step.at_s
+            ended = time.monotonic()
+            before_s = step.at_s
 
     def stop(self) -> None:
         """Makes `run` return soon."""
@@ -134,7 +136,8 @@ class Nemesis:
         try:
             text = self._do(fault)
         except (Unsupported, httpx.HTTPError) as error:
-            text, problem = str(fault), str(error)
+            text = str(fault)
+            problem = str(error)
         self.note(begin, text, problem)
 
     def note(self, begin: float, text: str, problem: str = "") -> None:
@@ -254,7 +257,8 @@ class Nemesis:
         return str(fault)
 
     def _do_to_sites(self, fault: kinds.AnyFault) -> None:
-        cluster, layout = self._world.cluster, self._world.cluster.layout
+        cluster = self._world.cluster
+        layout = self._world.cluster.layout
         match fault:
             case kinds.CutFibre(one, other):
                 if not any(set(fibre.kmes) == {one, other} for fibre in layout.topology.fibres):

@@ -68,5 +68,6 @@ def pairs_of(layout: Layout) -> tuple[Pair, ...]:
 
 def between(one: Iterable[str], other: Iterable[str]) -> list[Pair]:
     """The pairs between two groups, in both directions."""
-    first, second = list(one), list(other)
+    first = list(one)
+    second = list(other)
     return [pair for a in first for b in second if a != b for pair in ((a, b), (b, a))]

@@ -86,7 +86,8 @@ def _bridge(rng: random.Random, nodes: Sequence[str]) -> Made:
 
 
 def _flapping(rng: random.Random, nodes: Sequence[str]) -> Made:
-    node, turns = _one(rng, nodes), rng.randint(3, 8)
+    node = _one(rng, nodes)
+    turns = rng.randint(3, 8)
     faults: list[tuple[float, AnyFault]] = []
     for turn in range(turns):
         faults += [(turn / turns, Isolate(node)), ((turn + 0.5) / turns, HealNetwork())]

@@ -20,7 +20,8 @@ from qkms_dev.cluster.layout import Layout
 from qkms_dev.cluster.network import HOST, Loopback
 from qkms_dev.cluster.ports import free_ports
 
-UPSTREAM, DOWNSTREAM = "upstream", "downstream"
+UPSTREAM = "upstream"
+DOWNSTREAM = "downstream"
 
 
 class ToxiproxyNetwork(Loopback):

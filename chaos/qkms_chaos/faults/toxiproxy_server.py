@@ -82,7 +82,8 @@ class ToxiproxyServer:
         toxiproxy.proxy.APIConsumer = toxiproxy.server.APIConsumer = _Requests
         self._api = Toxiproxy()
         self._api.update_api_consumer(HOST, port)
-        APIConsumer.host, APIConsumer.port = HOST, port
+        APIConsumer.host = HOST
+        APIConsumer.port = port
         process.wait_ready(self._probe)
         return self
 

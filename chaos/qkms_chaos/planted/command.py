@@ -118,9 +118,11 @@ def planted_command(names: tuple[str, ...], cluster: bool) -> None:
     for name in names or (CLUSTER_FAULTS if cluster else BUGS):
         with tempfile.TemporaryDirectory(prefix="qkms-planted-") as folder:
             if bug := BUGS.get(name):
-                finder, (caught, breach) = f"{bug.scenario} --seed {bug.seed}", run_planted(bug, Path(folder))
+                finder = f"{bug.scenario} --seed {bug.seed}"
+                (caught, breach) = run_planted(bug, Path(folder))
             else:
-                finder, (caught, breach) = "simulation", simulate_planted(CLUSTER_FAULTS[name], Path(folder))
+                finder = "simulation"
+                (caught, breach) = simulate_planted(CLUSTER_FAULTS[name], Path(folder))
         missed += not caught
         console.print(
             f"{name}: {'found' if caught else 'NOT FOUND'} by {finder}: {breach}",

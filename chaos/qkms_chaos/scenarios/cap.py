@@ -13,7 +13,9 @@ from qkms_chaos.scenarios.phases import KINDS, Served, alone_in, first_write_s, 
 from qkms_chaos.workload.faulted import FaultedRun
 
 SETTLES_S = 1.0
-WHOLE, MAJORITY, ALONE = "no partition", "majority side", "minority side"
+WHOLE = "no partition"
+MAJORITY = "majority side"
+ALONE = "minority side"
 PROMISES = {
     "writes": (
         "writes (create, rotate, destroy…)",

@@ -10,7 +10,8 @@ from qkms_chaos.checking.history import HistoryInvalid
 from qkms_chaos.scenarios.cap import table
 from qkms_chaos.scenarios.saved import Record, RunInvalid, saved_runs
 
-BEGIN, END = "<!-- cap-table: written by `qkms-chaos cap-table` -->", "<!-- end of cap-table -->"
+BEGIN = "<!-- cap-table: written by `qkms-chaos cap-table` -->"
+END = "<!-- end of cap-table -->"
 
 
 class MarkersMissing(Exception):

@@ -38,7 +38,9 @@ SCENARIOS: Mapping[str, Scenario | Measured] = {
     **sites.SCENARIOS,
     **measured.SCENARIOS,
 }
-EXIT_BROKEN, EXIT_SKIPPED, EXIT_UNDECIDED = 1, 3, 4
+EXIT_BROKEN = 1
+EXIT_SKIPPED = 3
+EXIT_UNDECIDED = 4
 
 
 @click.command("run-all")
@@ -82,7 +84,8 @@ def run_all_command(
     when a promise was broken.
     """
     console = Console()
-    runs, broken = [], 0
+    runs = []
+    broken = 0
     for name in names or SCENARIOS:
         for kind in kinds:
             for seed in range(1, seeds + 1):

@@ -70,7 +70,8 @@ def run_measured(
     Raises Unsupported and the run's errors.
     """
     scenario = SCENARIOS[name]
-    layout, since_s = open_layout(folder / "cluster"), time.time()
+    layout = open_layout(folder / "cluster")
+    since_s = time.time()
     with NETWORKS[network](layout) as net, Cluster(layout, net) as cluster:
         cluster.start(on_progress)
         with world_of(cluster) as world:
@@ -97,7 +98,8 @@ def _rotation(on: RunContext) -> tuple[FaultedRun, Verdict]:
         "restarted": run.restarted,
         "ciphertexts": len(run.encrypted),
     }
-    happened, bound_s = on.nemesis.happened, LOAD.max_staleness.total_seconds()
+    happened = on.nemesis.happened
+    bound_s = LOAD.max_staleness.total_seconds()
     breaches = [*run.breaches(), *run.list_missing_events()]
     found = check_history_of_run(breaches, happened, run.disagreement, run.ops, bound_s, on.world)
     return _course(on, run.begun, run.agreed), Verdict(found, figures | outcomes(run.ops))
@@ -114,13 +116,15 @@ def _revocation(on: RunContext) -> tuple[FaultedRun, Verdict]:
         "refused with": run.refused_with,
         "after healing": run.after_healing,
     }
-    happened, bound_s = on.nemesis.happened, run.max_staleness_s
+    happened = on.nemesis.happened
+    bound_s = run.max_staleness_s
     found = check_history_of_run(run.breaches(), happened, run.disagreement, run.ops, bound_s, on.world)
     return _course(on, run.begun, run.agreed), Verdict(found, figures | outcomes(run.ops))
 
 
 def _northbound(on: RunContext) -> tuple[FaultedRun, Verdict]:
-    turns, min_keys = plan_kills(on.seed, on.world.nodes, on.seconds), round(on.seconds * KEYS_PER_S)
+    turns = plan_kills(on.seed, on.world.nodes, on.seconds)
+    min_keys = round(on.seconds * KEYS_PER_S)
     run = asyncio.run(
         northbound_once(on.world, on.nemesis, on.recorder, turns, on.seconds, min_keys, on.on_progress, on.seed)
     )

@@ -34,7 +34,9 @@ LEARNS_S = 1.0
 
 def turns(rng: random.Random, seconds: float, lasts: tuple[float, float], *faults: AnyFault) -> list[Step]:
     """Injects the faults in turn, each for a duration within `lasts`, until the time is over."""
-    steps, at, number = [], 2.0, 0
+    steps = []
+    at = 2.0
+    number = 0
     while at + lasts[1] < seconds - 1.0:
         length = rng.uniform(*lasts)
         steps.append(Step(round(at, 2), faults[number % len(faults)]))
@@ -59,7 +61,8 @@ def _minority_writes_nothing(run: FaultedRun) -> Finding:
         alone = ALONE.match(fault.text) if fault is not None and not fault.problem else None
         if fault is None or alone is None:
             continue
-        node, begin = alone["node"], fault.end
+        node = alone["node"]
+        begin = fault.end
         end = after.begin if after is not None else run.healed
         writes = [op for op in run.ops if op.call in WRITES and op.start >= begin and op.end and op.end <= end]
         bound = [op for op in writes if op.process.endswith(f"@{node}") and op.start > begin + LEARNS_S]

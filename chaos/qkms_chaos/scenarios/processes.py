@@ -31,7 +31,8 @@ YEARS_S = 10 * 365 * 86_400.0
 
 
 def _killed_leader(rng: random.Random, seconds: float) -> FaultPlan:
-    steps, at = [], 2.0
+    steps = []
+    at = 2.0
     while at < seconds - 6.0:
         steps += [Step(round(at, 2), Kill(LEADER)), Step(round(at + rng.uniform(0.5, 2.0), 2), Revive())]
         at += rng.uniform(5.0, 7.0)
@@ -88,9 +89,11 @@ def _stopped(run: FaultedRun) -> Finding:
 
 
 def _clock(rng: random.Random, seconds: float) -> FaultPlan:
-    steps, at = [], 2.0
+    steps = []
+    at = 2.0
     while at < seconds - 3.0:
-        node, offset = rng.choice(NODES), rng.choice((-YEARS_S, -3600.0, -30.0, 30.0, 3600.0, YEARS_S))
+        node = rng.choice(NODES)
+        offset = rng.choice((-YEARS_S, -3600.0, -30.0, 30.0, 3600.0, YEARS_S))
         steps += [Step(round(at, 2), Clock(node, offset)), Step(round(at + 2.0, 2), Clock(node, 0.0))]
         at += rng.uniform(3.0, 4.0)
     return FaultPlan(steps, clocks=NODES)

@@ -15,8 +15,12 @@ from qkms_chaos.scenarios.verdict import Verdict
 from qkms_chaos.workload.faulted import FaultedRun
 
 REPORT = "report.html"
-WIDTH, ROW, LEFT, TOP = 1200, 120, 130, 24
-FASTEST_S, SLOWEST_S = 0.001, 10.0
+WIDTH = 1200
+ROW = 120
+LEFT = 130
+TOP = 24
+FASTEST_S = 0.001
+SLOWEST_S = 10.0
 MAX_MARKS = 6_000
 COLOURS = {"served": "#2a7f62", "not served": "#c8553d", "unknown": "#8a4fbe"}
 BAND = "#f4d9a8"
@@ -108,7 +112,8 @@ def _y(row: int, took_s: float) -> float:
 
 
 def _band(run: FaultedRun, span: Phase, height: int) -> str:
-    left, right = _x(run, span.begin), _x(run, span.end)
+    left = _x(run, span.begin)
+    right = _x(run, span.end)
     title = escape(f"{span.begin - run.begun:.2f} s: {span.what}")
     return (
         f'<rect x="{left:.1f}" y="{TOP}" width="{max(right - left, 1):.1f}" height="{height - TOP - 40}" '
@@ -142,7 +147,8 @@ def _thinned(ops: Sequence[Op]) -> list[Op]:
 def _mark(run: FaultedRun, rows: Sequence[str], op: Op) -> str:
     what = "served" if is_served(op) else "unknown" if op.outcome is Outcome.UNKNOWN else "not served"
     took_s = (op.end or op.start) - op.start
-    x, y = _x(run, op.start), _y(rows.index(_row(op)), took_s)
+    x = _x(run, op.start)
+    y = _y(rows.index(_row(op)), took_s)
     radius = 1.3 if what == "served" else 3
     title = escape(str(op)) if what != "served" else ""
     return (

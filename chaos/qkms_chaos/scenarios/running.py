@@ -62,7 +62,8 @@ def run_scenario(folder: Path, request: RunRequest, on_progress: OnProgress) -> 
 
     Raises Unsupported, WaitExpired, QkmsError and the errors of a cluster's start.
     """
-    plan, since_s = plan_faults(request), time.time()
+    plan = plan_faults(request)
+    since_s = time.time()
     folder.mkdir(parents=True, exist_ok=True)
     (folder / SCHEDULE).write_bytes(encode(plan.steps))
     layout = open_layout(folder / "cluster", spares=plan.spares, topology=plan.topology)

@@ -14,7 +14,8 @@ from qkms_chaos.scenarios.verdict import Verdict
 from qkms_chaos.workload.faulted import FaultedRun
 from qkms_qkd.unreadable import UNREADABLE
 
-HISTORY, RECORD = "history.jsonl", "run.json"
+HISTORY = "history.jsonl"
+RECORD = "run.json"
 
 
 class RunInvalid(Exception):

@@ -46,7 +46,8 @@ def _cut_fibres(name: str, rng: random.Random, seconds: float, *, detour: bool) 
     """Cuts one fibre after another, and asks for a root during each cut."""
     topology = _example(name)
     fibres = rng.sample(topology.fibres, min(len(topology.fibres), max(1, int(seconds / TURN_S))))
-    steps, turn = _at(0, AwaitRoot()), seconds / len(fibres)
+    steps = _at(0, AwaitRoot())
+    turn = seconds / len(fibres)
     for number, fibre in enumerate(fibres):
         steps += _at((number + 0.1) * turn, CutFibre(*fibre.kmes), AskRoot())
         steps += _at((number + 0.1) * turn, AwaitRoot() if detour else AwaitRefusal())
@@ -58,9 +59,11 @@ def _lose_sites(rng: random.Random, seconds: float) -> FaultPlan:
     """Loses each site in turn: one with a KME at a random moment of a root rotation, the witness before one."""
     topology = _example("witness")
     sites = rng.sample([site.id for site in topology.sites], len(topology.sites))
-    steps, turn = _at(0, AwaitRoot()), seconds / len(sites)
+    steps = _at(0, AwaitRoot())
+    turn = seconds / len(sites)
     for number, site in enumerate(sites):
-        begin, end = (number + 0.1) * turn, (number + 0.9) * turn
+        begin = (number + 0.1) * turn
+        end = (number + 0.9) * turn
         loss = _at(begin + rng.uniform(0, 0.3), LoseSite(site), AwaitLeader())
         if topology.list_holders(site):
             steps += [*_at(begin, AskRoot()), *loss, *_at(end, HealNetwork(), Revive(), AwaitRoot())]

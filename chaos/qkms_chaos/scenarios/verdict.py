@@ -14,7 +14,8 @@ from qkms_chaos.workload.load import MAX_STALENESS
 from qkms_client.errors import QkmsError
 from qkms_dev.cluster.world import World
 
-PROMISE, ONE_STATE = "the scenario's promise", "all nodes reached the same state"
+PROMISE = "the scenario's promise"
+ONE_STATE = "all nodes reached the same state"
 
 
 @dataclass(frozen=True)

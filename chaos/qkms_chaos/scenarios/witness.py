@@ -20,7 +20,8 @@ NAME = "no witness holds a root or an envelope"
 
 def check_witnesses(layout: Layout) -> CheckResult:
     """Reads each witness's log and root store, and searches its folder for the roots that other nodes hold."""
-    breaches, blind = [], []
+    breaches = []
+    blind = []
     for witness in layout.witnesses:
         commands = _read_log(layout, witness)
         staged = [command for command in commands if isinstance(command, StageRoot)]

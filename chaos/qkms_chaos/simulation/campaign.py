@@ -64,7 +64,8 @@ def show_progress(console: Console, runs: int) -> Iterator[Callable[[], None]]:
     """Yields the function to call after each run. A log gets a line for each tenth, since it cannot show a bar."""
     columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
     with Progress(*columns, console=console) as progress:
-        task, done = progress.add_task("simulating", total=runs), count(1)
+        task = progress.add_task("simulating", total=runs)
+        done = count(1)
 
         def advance() -> None:
             progress.advance(task)
@@ -101,7 +102,9 @@ def shrink(failed: Outcome, run: Callable[[Task], Outcome]) -> Outcome:
 
 def leave_out(episodes: list[int], try_only: Callable[[tuple[int, ...]], R | None]) -> R | None:
     """Drops episodes, the last first, while `try_only` still fails without them. Returns its last failure."""
-    best, runs, shorter = None, 0, True
+    best = None
+    runs = 0
+    shorter = True
     while shorter:
         shorter = False
         for left_out in reversed(episodes):
@@ -109,5 +112,7 @@ def leave_out(episodes: list[int], try_only: Callable[[tuple[int, ...]], R | Non
                 return best
             kept = [episode for episode in episodes if episode != left_out]
             if (failure := try_only(tuple(kept))) is not None:
-                best, episodes, shorter = failure, kept, True
+                best = failure
+                episodes = kept
+                shorter = True
     return best

@@ -50,7 +50,8 @@ class Clients:
 
     def read(self, node: Node, timeout_s: float) -> None:
         """Requests a read barrier at `node`."""
-        world, acknowledged_before = self._world, self.newest_acknowledged
+        world = self._world
+        acknowledged_before = self.newest_acknowledged
 
         def ended(index: int | None) -> None:
             if index is None:
@@ -102,7 +103,8 @@ class Clients:
         return self._rng.uniform(0.2, 2.0)
 
     def _propose(self, node: Node, request: int, timeout_s: float, failed: Callable[[], None]) -> None:
-        world, attempt = self._world, next(self._attempts)
+        world = self._world
+        attempt = next(self._attempts)
         large = self._rng.random() < LARGE_SHARE
         command = Command(request, attempt, bytes(self._rng.randint(0, self._padding if large else 20)))
 

@@ -168,7 +168,8 @@ def lost_disk(plan: _Planner) -> list[Fault]:
 
 def old_image(plan: _Planner) -> list[Fault]:
     """Restarts a machine, and later reverts its disk to an image from before the restart."""
-    name, back = plan.node(), plan.span(0.6, 2.0)
+    name = plan.node()
+    back = plan.span(0.6, 2.0)
     return [
         plan.at(0, "keep_image", name),
         plan.at(0.01, "kill", name),
@@ -260,7 +261,8 @@ PROFILES = {
     )
 }
 
-FAULTS_FROM_S, FAULTS_UNTIL_S = 0.02, 4.0
+FAULTS_FROM_S = 0.02
+FAULTS_UNTIL_S = 4.0
 HEALED_AT_S = 4.7
 
 

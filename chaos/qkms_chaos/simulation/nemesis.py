@@ -152,7 +152,8 @@ class Nemesis:
 
     def grow_apart(self, fault: Fault) -> None:
         """Leaves the leader connected only to machines that are not members, and asks it to admit all of them."""
-        leader, world = self._world.leader(), self._world
+        leader = self._world.leader()
+        world = self._world
         if leader is None:
             return
         spares = sorted(self._operators.out)

@@ -15,7 +15,8 @@ from qkms_chaos.simulation.agenda import Agenda
 
 IDLE_S = 0.9
 RETRY_S = 0.06
-_OPEN, _CLOSE = object(), object()
+_OPEN = object()
+_CLOSE = object()
 
 
 class Endpoint(Protocol):

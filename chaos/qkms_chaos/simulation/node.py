@@ -90,7 +90,8 @@ class Node(ABC):
         if self.running:
             return
         self.run += 1
-        self.running, self.paused = True, False
+        self.running = True
+        self.paused = False
         self.disk.dead = False
         self._inbox.clear()
         self.machine = Effects(self._applied)
@@ -162,7 +163,8 @@ class Node(ABC):
             self._guarded(self._round)
 
     def _round(self) -> None:
-        inbox, self._inbox = self._inbox, []
+        inbox = self._inbox
+        self._inbox = []
         for action in inbox:
             action()
         wait = self.tick()

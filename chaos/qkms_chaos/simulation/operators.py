@@ -33,7 +33,8 @@ class Operators:
 
     def may_lose_disk(self, name: str) -> bool:
         """True if the others can still form a majority; qkms guarantees this for one lost disk at a time."""
-        world, leader = self._world, self._world.leader()
+        world = self._world
+        leader = self._world.leader()
         if leader is None or self._removals or self._newcomers() or name not in leader.voters:
             return False
         return len(leader.voters) > 2 and world.oracles.committed_top > 1

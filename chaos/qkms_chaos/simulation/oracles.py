@@ -139,7 +139,8 @@ class Oracles:
 
     def died(self, node: Observed) -> None:
         """Updates the stored log of a killed node: a tail that was being replaced may or may not be stored."""
-        stored, held = self._stored[node.name], _Log()
+        stored = self._stored[node.name]
+        held = _Log()
         held.news(node.entries)
         while stored.last > stored.base and not held.holds(stored.last, stored.terms[stored.last]):
             del stored.terms[stored.last]
@@ -161,7 +162,8 @@ class Oracles:
         elif node.leads and self._leaders[node.term] != node.name:
             self.breach("one leader per term", f"{self._leaders[node.term]} and {node.name} lead term {node.term}")
         self._take_commits(node)
-        index, digest = node.applied_index, node.digest
+        index = node.applied_index
+        digest = node.digest
         if self._digests.setdefault(index, digest) != digest:
             self.breach("equal state at equal index", f"{node.name} differs from another node at index {index}")
 
@@ -222,7 +224,8 @@ class Oracles:
                 return
 
     def _take_commits(self, node: Observed) -> None:
-        log, commit = self._logs[node.name], node.commit_index
+        log = self._logs[node.name]
+        commit = node.commit_index
         seen = self._commit_seen.get(node.name, 0)
         fresh = 0
         for index in range(max(seen, log.base) + 1, commit + 1):

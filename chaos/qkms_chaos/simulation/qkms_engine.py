@@ -107,7 +107,8 @@ class QkmsNode(Node):
         self.post(lambda: self._raft.leading.transfer(None, deadline))
 
     def _hand_back(self) -> None:
-        proposals, waiters = self._raft.proposals.ended[:], self._raft.reads.ended[:]
+        proposals = self._raft.proposals.ended[:]
+        waiters = self._raft.reads.ended[:]
         self._raft.proposals.ended.clear()
         self._raft.reads.ended.clear()
         for proposal in proposals:

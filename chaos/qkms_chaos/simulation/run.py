@@ -68,7 +68,8 @@ def run(
     faults = [f for f in plan_faults(profile, names, seed) if task.only is None or f.episode in task.only]
     world = World(seed, names, initial_members, limits_of(profile), engine.make_node, trace=trace, ignored=ignored)
     world.last_step = task.steps
-    clients, nemesis = Clients(world, profile.padding), Nemesis(world)
+    clients = Clients(world, profile.padding)
+    nemesis = Nemesis(world)
     with engine.surroundings(world):
         for node in world.nodes.values():
             node.start()

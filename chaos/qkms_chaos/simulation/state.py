@@ -76,7 +76,9 @@ class Effects:
         state = _state.decode(b"".join(chunks))
 
         def install() -> Iterable[object]:
-            self.digest, self.time_ms, self.effects = state.digest, state.time_ms, state.effects
+            self.digest = state.digest
+            self.time_ms = state.time_ms
+            self.effects = state.effects
             return ()
 
         return install

@@ -31,8 +31,12 @@ class _Opened:
 class SystemCalls:
     """Replaces the `os` module in the modules under test."""
 
-    O_RDONLY, O_RDWR, O_CREAT, O_TRUNC = os.O_RDONLY, os.O_RDWR, os.O_CREAT, os.O_TRUNC
-    O_CLOEXEC, O_DIRECTORY = os.O_CLOEXEC, os.O_DIRECTORY
+    O_RDONLY = os.O_RDONLY
+    O_RDWR = os.O_RDWR
+    O_CREAT = os.O_CREAT
+    O_TRUNC = os.O_TRUNC
+    O_CLOEXEC = os.O_CLOEXEC
+    O_DIRECTORY = os.O_DIRECTORY
 
     def __init__(self, disks: dict[str, Disk]) -> None:
         self._disks = disks

@@ -71,7 +71,8 @@ class World:
     @contextmanager
     def as_running(self, node: Node) -> Iterator[None]:
         """Marks `node` as the running process within the context."""
-        before, self._running = self._running, node
+        before = self._running
+        self._running = node
         self.oracles.step += 1
         self.oracles.time = self.agenda.now
         self.oracles.doing = ""

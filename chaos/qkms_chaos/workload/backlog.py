@@ -22,7 +22,8 @@ from qkms_dev.cluster.waits import OnProgress, WaitExpired
 from qkms_dev.cluster.world import World
 
 BACKLOG_BYTES = 10 * 1000 * 1000
-WRITABLE_S, CAUGHT_UP_S = 2.0, 5.0
+WRITABLE_S = 2.0
+CAUGHT_UP_S = 5.0
 WRITERS = 8
 TIMEOUT_S = 2.5
 GIVES_UP_S = 120.0
@@ -48,7 +49,8 @@ class Trial:
 
     def breaches(self) -> list[str]:
         """Violations of the promise."""
-        name, found = f"{self.cut_off}, {self.part}, was cut off", []
+        name = f"{self.cut_off}, {self.part}, was cut off"
+        found = []
         if self.first_write_s is None or self.first_write_s > WRITABLE_S:
             found.append(f"{name}: first write accepted after {_words(self.first_write_s)}")
         if self.backlog_bytes < BACKLOG_BYTES:

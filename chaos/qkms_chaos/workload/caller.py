@@ -44,10 +44,13 @@ class Caller:
     ) -> Outcome:
         """Records a call that began at `start` and has just ended; returns its outcome."""
         answer: dict[str, Value] = {}
-        outcome, reason, node = Outcome.OK, "", self._node
+        outcome = Outcome.OK
+        reason = ""
+        node = self._node
         if isinstance(answered, QkmsError):
             outcome = Outcome.UNKNOWN if isinstance(answered, OutcomeUnknown) else Outcome.REFUSED
-            reason, node = answered.reason, self._node or answered.endpoint or ""
+            reason = answered.reason
+            node = self._node or answered.endpoint or ""
         else:
             answer, header = answered
             if header is not None:

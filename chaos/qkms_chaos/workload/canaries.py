@@ -39,8 +39,10 @@ class Canaries:
 
 def make_canaries(world: World, key: str, rounds: int = 2) -> Canaries:
     """Creates the exportable `key` and uses it for `rounds` rounds, each with a new version. Raises QkmsError."""
-    payments, ledger = world.payments, world.ledger
-    context, found = {"tenant": secrets.token_hex(8)}, Canaries(secrets.token_hex(16))
+    payments = world.payments
+    ledger = world.ledger
+    context = {"tenant": secrets.token_hex(8)}
+    found = Canaries(secrets.token_hex(16))
     payments.create_key(key, labels={"note": found.label}, exportable=True)
     for round_ in range(rounds):
         plaintext = secrets.token_bytes(MATERIAL_BYTES)
@@ -86,7 +88,9 @@ def _imported(world: World, key: str) -> dict[str, bytes]:
 
 
 def _of_a_session(world: World) -> dict[str, bytes]:
-    payments, ledger, session_id = world.payments, world.ledger, uuid.uuid4()
+    payments = world.payments
+    ledger = world.ledger
+    session_id = uuid.uuid4()
     with ThreadPoolExecutor(max_workers=1) as pool:
         opening = pool.submit(payments.open_session, ledger.principal, session=session_id)
         session = ledger.join_session(session_id, initiator=payments.principal)

@@ -108,7 +108,8 @@ def run_faulted(
             _read_the_records(now, at, watchers, recorder)
         run.statuses = now.observer.statuses()
     run.ended = time.monotonic()
-    run.ops, run.happened = recorder.ops, nemesis.happened
+    run.ops = recorder.ops
+    run.happened = nemesis.happened
     run.root_samples = nemesis.awaiter.samples
     return run
 

@@ -128,7 +128,8 @@ class LoadClient:
 
     async def encrypt(self, key: str, named: Named) -> Outcome:
         """Encrypts at the requested level. The key's own bound applies in any case."""
-        plaintext, (level, consistency) = secrets.token_bytes(16), named
+        plaintext = secrets.token_bytes(16)
+        (level, consistency) = named
         its_fingerprint = fingerprint(plaintext)
 
         async def call() -> Answer:

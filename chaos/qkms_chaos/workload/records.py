@@ -61,8 +61,13 @@ def _members(operator: Client, node: str) -> dict[str, str]:
         return {node: f"UNKNOWN acts {error.reason}"}
 
 
-ACTIVATED, ABORTED, REJECTED, REPLACED = "activate_root", "abort_root", "reject_share", "replace_share"
-STAGED, FELL_BACK, RESUMED = "stage_root", "qkd_fell_back", "qkd_resumed"
+ACTIVATED = "activate_root"
+ABORTED = "abort_root"
+REJECTED = "reject_share"
+REPLACED = "replace_share"
+STAGED = "stage_root"
+FELL_BACK = "qkd_fell_back"
+RESUMED = "qkd_resumed"
 
 
 @dataclass(frozen=True)

@@ -29,12 +29,14 @@ from qkms_dev.cluster.world import World
 
 CLIENTS = 32
 KEYS = ("rotating-1", "rotating-2", "rotating-3", "rotating-4")
-STAGED, DESTROYED = "with-a-staged-version", "with-a-destroyed-version"
+STAGED = "with-a-staged-version"
+DESTROYED = "with-a-destroyed-version"
 ROTATE_EVERY_S = 1.0
 PAUSE_S = 0.05
 MAX_STALENESS = timedelta(seconds=1)
 LOAD = Load(keys=(*KEYS, STAGED, DESTROYED), max_staleness=MAX_STALENESS)
-LEVELS, SHARES = (OWN, LINEARIZABLE), (3, 1)
+LEVELS = (OWN, LINEARIZABLE)
+SHARES = (3, 1)
 DECRYPTS_DESTROYED = 0.02
 TIMEOUT_S = 20.0
 AGREE_S = 30.0

@@ -14,7 +14,8 @@ from qkms_chaos.workload.caller import Answer, Caller
 from qkms_client import AsyncClient, QkmsError
 from qkms_client.types import KeyVersion
 
-HASTY, ABORTS = 0.33, 0.2
+HASTY = 0.33
+ABORTS = 0.2
 MARGIN_S = 0.3
 """Margin after the earliest activation time: the ledger's clock lags behind that of the nodes."""
 PAUSE_S = 0.5
@@ -45,7 +46,8 @@ class Stager:
         await self._change("abort", key, staged.version)
 
     async def _stage(self, key: str) -> KeyVersion | None:
-        identifier, made = str(uuid.uuid4()), list[KeyVersion]()
+        identifier = str(uuid.uuid4())
+        made = list[KeyVersion]()
 
         async def call() -> Answer:
             staged = await self._client.stage_version(key, request_id=identifier)

@@ -52,7 +52,8 @@ class Watcher:
 
         The result is unknown if there was no watch to resume.
         """
-        start, reached = time.monotonic(), False
+        start = time.monotonic()
+        reached = False
         while not reached and self._token is not None and time.monotonic() < start + FINISH_S:
             reached = await self._watch(FINISH_S, asyncio.Event(), last)
         missed = Outcome.UNKNOWN if self._token is None else Outcome.REFUSED
@@ -66,7 +67,8 @@ class Watcher:
 
     async def _watch(self, lasts_s: float, stop: asyncio.Event, last: str = "") -> bool:
         """Runs one watch for `lasts_s` or until the event of the key `last`; returns True if it came."""
-        start, resumed = time.monotonic(), self._token is not None
+        start = time.monotonic()
+        resumed = self._token is not None
         profile = replace(
             self._profile, pin_endpoints=True, endpoints=_shuffled(self._profile.endpoints, self._rng)
         )
@@ -96,7 +98,8 @@ class Watcher:
 
     def _record_event(self, event: KeyEvent) -> None:
         answer: dict[str, Value] = {"revision": event.revision, "type": event.type.name, "version": event.version}
-        now, name = time.monotonic(), event.name.removeprefix("keys/")
+        now = time.monotonic()
+        name = event.name.removeprefix("keys/")
         answer["state"] = int(event.state)
         self._recorder.add(Op(self._name, "event", name, now, now, Outcome.OK, {}, answer))
 

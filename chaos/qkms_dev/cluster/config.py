@@ -41,7 +41,9 @@ ENCRYPTOR_ACTIONS = ["northbound.draw", "northbound.collect"]
 
 def node_table(layout: Layout, network: Network, node: str, tls: Material) -> Table:
     """The configuration for `qkms-node serve --config`."""
-    topology, ports, host = layout.topology, layout.node_ports[node], network.host(node)
+    topology = layout.topology
+    ports = layout.node_ports[node]
+    host = network.host(node)
     home = layout.home(node).absolute()
     table: Table = {
         "node": {"id": node, "data_dir": str(home / "data")},
@@ -151,7 +153,8 @@ def qkd_table(layout: Layout, network: Network, node: str) -> Table:
 
 def crypto_address(layout: Layout, network: Network, node: str) -> str:
     """The node's `rpc.crypto_listen`. Empty if clients reach it through a proxy: they would bypass its faults."""
-    ports, host = layout.node_ports[node], network.host(node)
+    ports = layout.node_ports[node]
+    host = network.host(node)
     direct = network.rpc(node) == f"{host}:{ports.rpc}"
     return f"{host}:{ports.crypto}" if direct and ports.crypto and node not in layout.witnesses else ""
 
@@ -165,7 +168,8 @@ def signing_nodes(layout: Layout) -> tuple[str, ...]:
 
 def kme_table(layout: Layout, network: Network, kme: str, tls: Material) -> Table:
     """The configuration for `qkms-kme serve --config`: the topology's simulated KME, at the layout's addresses."""
-    ports, host = layout.kme_ports[kme], network.host(kme)
+    ports = layout.kme_ports[kme]
+    host = network.host(kme)
     data_dir = str(layout.home(kme).absolute() / "data")
     settings = build_settings(
         layout.topology, kme, tls=TlsSection(**tls.table()), data_dir=data_dir, admins=[OPERATOR_IDENTITY.uri]

@@ -122,7 +122,8 @@ class Cluster:
 
     def join(self, node: str, invitation: Invitation, through: str | None = None) -> None:
         """Runs `qkms-node join` for a spare node at the enrolment listener of `through`. Raises JoinRefused."""
-        ports, host = self.layout.node_ports[node], self.network.host(node)
+        ports = self.layout.node_ports[node]
+        host = self.network.host(node)
         server = through or next(n for n, p in self.nodes.items() if p.running and n not in self.layout.witnesses)
         enrol = f"{self.network.host(server)}:{self.layout.node_ports[server].enrol}"
         command = [sys.executable, "-m", "qkms_node", "join", "--token", "-"]

@@ -29,7 +29,8 @@ _ACCESS_KEY_CHARACTERS = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567"
 
 def integrations_table(layout: Layout, network: Network, node: str) -> dict[str, Any]:
     """The section [integrations] of a node; empty in a folder of an older release."""
-    ports, host = layout.node_ports[node], network.host(node)
+    ports = layout.node_ports[node]
+    host = network.host(node)
     if not ports.vault:
         return {}
     return {

@@ -14,7 +14,10 @@ from qkms_client import Client
 from qkms_client.errors import IssuerExists
 from qkms_dev.cluster.driver import Cluster
 
-ISSUER, URL, AUDIENCE, SUBJECT = "dev", "https://dev.qkms.invalid", "qkms", "dev-pod"
+ISSUER = "dev"
+URL = "https://dev.qkms.invalid"
+AUDIENCE = "qkms"
+SUBJECT = "dev-pod"
 TOKEN_TTL = timedelta(days=30)
 
 
@@ -35,7 +38,8 @@ def write_login_variables(cluster: Cluster, operator: Client) -> Path:
         )
     except IssuerExists:
         operator.update_issuer(ISSUER, jwks=public)
-    now, folder = datetime.now(UTC), cluster.layout.folder.absolute()
+    now = datetime.now(UTC)
+    folder = cluster.layout.folder.absolute()
     claims = {"iss": URL, "aud": AUDIENCE, "sub": SUBJECT, "iat": now, "exp": now + TOKEN_TTL}
     replace_durably(folder / "login.jwt", jwt.encode(claims, key, "ES256").encode())
     variables = {

@@ -63,7 +63,8 @@ class Loopback:
 
     def etsi014(self, caller: str, kme: str) -> str:
         """See Network."""
-        ports, skip = self._layout.kme_ports[kme], self._layout.topology.get_kme(kme).protocol == "skip"
+        ports = self._layout.kme_ports[kme]
+        skip = self._layout.topology.get_kme(kme).protocol == "skip"
         return f"{self.host(kme)}:{ports.skip if skip else ports.etsi014}"
 
     def kme_link(self, caller: str, target: str) -> str:

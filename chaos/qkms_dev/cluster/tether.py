@@ -15,7 +15,8 @@ PR_SET_PDEATHSIG = 1
 
 
 def main() -> None:
-    driver, program = int(sys.argv[1]), sys.argv[2:]
+    driver = int(sys.argv[1])
+    program = sys.argv[2:]
     if sys.platform == "linux":
         libc = ctypes.CDLL(None, use_errno=True)
         if libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0) != 0:

@@ -8,9 +8,13 @@ from statistics import quantiles
 
 from qkms_dev.demo.watching import Record
 
-WIDTH, LEFT, ROW, GAP = 1200, 130, 26, 10
+WIDTH = 1200
+LEFT = 130
+ROW = 26
+GAP = 10
 LATENCY = 130
-FASTEST_S, SLOWEST_S = 0.001, 10.0
+FASTEST_S = 0.001
+SLOWEST_S = 10.0
 
 STYLE = """
 :root { --ink: #1d2733; --soft: #5d6b7a; --paper: #ffffff; --line: #d9e0e7; --lead: #1f5f99; --follow: #a9c4de;
@@ -123,7 +127,8 @@ def _map(record: Record) -> str:
     positions = {node: (600 + 230 * cos(angle), 130 + 95 * sin(angle)) for node, angle in angles.items()}
     cut = {sample.ends for sample in record.links if not sample.up}
     killed = {sample.node for sample in record.samples if sample.role == "down"}
-    parts, labels = [], []
+    parts = []
+    labels = []
     for ends in sorted({sample.ends for sample in record.links}):
         (x, y), (u, v) = (positions[node] for node in ends)
         style = 'stroke="var(--down)" stroke-dasharray="7 6"' if ends in cut else 'stroke="var(--good)"'
@@ -153,7 +158,8 @@ def _timeline(record: Record) -> str:
         return LEFT + (WIDTH - LEFT - 10) * (min(max(at_s, begin_s), end_s) - begin_s) / (end_s - begin_s)
 
     def bar(row: int, begun_s: float, ended_s: float, colour: str, title: str, label: str = "") -> str:
-        left, width = x(begun_s), max(1.5, x(ended_s) - x(begun_s))
+        left = x(begun_s)
+        width = max(1.5, x(ended_s) - x(begun_s))
         drawn = f'<rect x="{left:.1f}" y="{_top(row)}" width="{width:.1f}" height="{ROW}" fill="{colour}">'
         drawn += f"<title>{escape(title)}</title></rect>"
         fitting = [text for text in (label, label.partition(",")[0]) if width > 7 * len(text) + 6]
@@ -169,11 +175,13 @@ def _timeline(record: Record) -> str:
         """A row in which each state has its colour; states without a name are left out."""
         for (begun_s, ended_s), state in _spans(seen, end_s):
             if state:
-                colour, label = colours.get(state, OTHER_ROLE), state if named else ""
+                colour = colours.get(state, OTHER_ROLE)
+                label = state if named else ""
                 parts.append(bar(len(rows), begun_s, ended_s, colour, f"{name}: {state}", label))
         rows.append(name)
 
-    parts, rows = [], ["steps"]
+    parts = []
+    rows = ["steps"]
     for number, step in enumerate(record.steps, 1):
         colour = "var(--step)" if step.succeeded else "var(--down)"
         if step.ended_s > begin_s:

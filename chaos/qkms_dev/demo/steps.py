@@ -118,7 +118,8 @@ class Tour:
     def session(self) -> str:
         """Two services agree on keys that the cluster cannot read."""
         session_id = uuid4()
-        payments, ledger = self._payments, self._ledger
+        payments = self._payments
+        ledger = self._ledger
         with ThreadPoolExecutor(max_workers=1) as pool:
             opening = pool.submit(
                 payments.open_session,
@@ -149,7 +150,8 @@ class Tour:
 
     def _ask(self, sae: Identity, node: str, path: str) -> Any:
         """Returns the key in a response of ETSI GS QKD 014. Raises NotYet."""
-        cluster, issued = self._cluster, self._cluster.authority.issue(sae)
+        cluster = self._cluster
+        issued = self._cluster.authority.issue(sae)
         context = ssl.create_default_context(cafile=issued.ca)
         context.load_cert_chain(issued.certificate, issued.private_key)
         address = f"{cluster.network.host(node)}:{cluster.layout.node_ports[node].northbound}"

@@ -70,12 +70,14 @@ def _encode_lines(data: bytes) -> bytes:
 
 def _decode_blocks(source: BinaryIO) -> Iterator[bytes]:
     """Decodes many lines at a time. Whatever follows the full lines must be the ending."""
-    text, lines = b"", 0
+    text = b""
+    lines = 0
     while len(text) <= _MAX_ENDING and (part := source.read(_READ_BYTES)):
         text += part
         full = _FULL_LINES.match(text)
         assert full is not None
-        block, text = binascii.a2b_base64(full[0]), text[full.end() :]
+        block = binascii.a2b_base64(full[0])
+        text = text[full.end() :]
         lines += len(block) // _LINE_BYTES
         yield block
     ending = _ENDING.fullmatch(text)

@@ -44,9 +44,12 @@ def _expand_prefix(prefix: str) -> list[int]:
 
 def _convert_bits(values: Iterable[int], size: int, new_size: int, *, pad: bool) -> list[int]:
     """Splits numbers of `size` bits into numbers of `new_size` bits. Raises ValueError for surplus bits."""
-    accumulator, bits, groups = 0, 0, []
+    accumulator = 0
+    bits = 0
+    groups = []
     for value in values:
-        accumulator, bits = accumulator << size | value, bits + size
+        accumulator = accumulator << size | value
+        bits = bits + size
         while bits >= new_size:
             bits -= new_size
             groups.append(accumulator >> bits & (1 << new_size) - 1)

@@ -59,13 +59,15 @@ def has_enough_start(start: bytes) -> bool:
 
 def read_header(source: BinaryIO) -> tuple[Header, BinaryIO]:
     """Returns the header of a binary or armored file, and the stream of its payload. Raises FileRejected."""
-    first, skipped = source.readline(MAX_LINE), 0
+    first = source.readline(MAX_LINE)
+    skipped = 0
     while first.isspace() and (skipped := skipped + len(first)) <= armor.MAX_WHITE_SPACE:
         first = source.readline(MAX_LINE)
     armored = first in (armor.BEGIN + b"\n", armor.BEGIN + b"\r\n")
     if armored:
         source = io.BufferedReader(armor.ArmorReader(source))
-        first, skipped = source.readline(MAX_LINE), 0
+        first = source.readline(MAX_LINE)
+        skipped = 0
     if first != _INTRO or skipped:
         raise FileRejected(_explain_first_line(first))
     size = 0

@@ -80,13 +80,15 @@ def _decrypt_chunk(cipher: ChaCha20Poly1305, number: int, chunk: bytes, last: bo
 
 def _read_chunks(source: BinaryIO, size: int) -> Iterator[tuple[int, bytes, bool]]:
     """Numbered chunks, and whether each is the last; an empty file has one empty chunk."""
-    number, chunk = 0, _read_exactly(source, size)
+    number = 0
+    chunk = _read_exactly(source, size)
     while True:
         following = _read_exactly(source, size) if len(chunk) == size else b""
         yield number, chunk, not following
         if not following:
             return
-        number, chunk = number + 1, following
+        number = number + 1
+        chunk = following
 
 
 def _read_exactly(source: BinaryIO, size: int) -> bytes:

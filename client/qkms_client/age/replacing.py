@@ -32,7 +32,8 @@ class Original:
 
         Not the time of modification: the size often stays the same, so rsync would not see the change.
         """
-        owner, present = (self.status.st_uid, self.status.st_gid), os.fstat(copy)
+        owner = (self.status.st_uid, self.status.st_gid)
+        present = os.fstat(copy)
         if owner != (present.st_uid, present.st_gid):
             try:
                 os.fchown(copy, *owner)

@@ -108,7 +108,8 @@ class Agent:
         """Makes one attempt, or waits once."""
         rotation = rotation_at(self._now_s(), self._period_s)
         # A new history may have lost the sessions of this rotation, so both ends begin it again.
-        is_lost, self._revision = 0 < self._revision < self._client.history, self._client.revision
+        is_lost = 0 < self._revision < self._client.history
+        self._revision = self._client.revision
         if rotation != self._turn.rotation or is_lost:
             self._set_turn(Turn(rotation))
             self._agreement.forget()
@@ -139,7 +140,8 @@ class Agent:
 
     def _install(self, key: AgreedKey) -> None:
         """Installs a key that both ends hold. Safe to retry after a QkmsError."""
-        turn, offers = self._turn, self._tunnel.offers
+        turn = self._turn
+        offers = self._tunnel.offers
         begins = self._target.begins(offers=offers) if turn.attempt % 2 == 0 else offers
         if begins:
             self._wait_closed(turn)
@@ -149,7 +151,8 @@ class Agent:
             raise AttemptFailed(f"the key could not be installed: {error}") from error
         if not begins:
             self._client.close_session(self._session(turn), timeout=self._attempt_s)
-        self._done, self._finished = True, turn
+        self._done = True
+        self._finished = turn
         self._unfinished.clear()
         self._reporter.reset()
         self._installer.activate()

@@ -31,7 +31,8 @@ from qkms_client.profile import load_profile
 from qkms_client.sync.client import Client
 from qkms_client.transport.retry import lacks_token
 
-MIN_PERIOD_S, MAX_PERIOD_S = 5.0, 86_400.0
+MIN_PERIOD_S = 5.0
+MAX_PERIOD_S = 86_400.0
 LOGIN_RETRY_S = 1.0
 KMS_SOCKET = Path("/run/qkms/kms.sock")
 
@@ -267,7 +268,8 @@ def _run(
     once: bool,
     as_json: bool,
 ) -> None:
-    stop, installed = threading.Event(), False
+    stop = threading.Event()
+    installed = False
 
     def report(event: str, **fields: Any) -> None:
         nonlocal installed

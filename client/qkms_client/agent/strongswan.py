@@ -66,7 +66,8 @@ class StrongswanTarget(Target):
                 found = [sa for sa in found if sa["uniqueid"] in self._outdated or not _has_ppk(sa)]
             self._outdated = frozenset(sa["uniqueid"] for sa in found)
             self._loaded = key.key_id
-            self._asked_s, self._timeouts = None, 0
+            self._asked_s = None
+            self._timeouts = 0
 
         self._call(load)
 
@@ -130,7 +131,8 @@ class StrongswanTarget(Target):
 
 def _is_initiator(sa: dict[str, Any]) -> bool:
     """Whether this end has set up the SA. vici's `initiator` only names the end that last rekeyed it."""
-    has_address, gave_address = bool(sa.get("local-vips")), bool(sa.get("remote-vips"))
+    has_address = bool(sa.get("local-vips"))
+    gave_address = bool(sa.get("remote-vips"))
     return has_address if has_address != gave_address else bool(sa.get("initiator") == b"yes")
 
 

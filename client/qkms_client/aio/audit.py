@@ -150,7 +150,8 @@ class AsyncAuditCalls(AsyncRunner):
         resource = spell_resource(resource)
         code = spell_code(code)
         filter_ = flows.audit_filter(principal, method, resource, code, request_id, start_time, end_time, metadata)
-        where, token = self._check_node(node), str(after or "")
+        where = self._check_node(node)
+        token = str(after or "")
         if newest_first:
             heads = await self.audit_heads(node, timeout=timeout)
             length = heads.calls.length if chain is AuditChain.CALLS else heads.mutations_length
@@ -193,7 +194,8 @@ class AsyncAuditCalls(AsyncRunner):
         The node verifies one range per call, and `timeout` applies to each. `progress` gets the number of verified
         records and their total. With `start_time`, it may leave out earlier records.
         """
-        where, afters = self._check_node(node), [0, 0]
+        where = self._check_node(node)
+        afters = [0, 0]
         if start_time is not None:
             where = self._pin(where, (await self.audit_heads(node, timeout=timeout)).node_id)
             for index, chain in enumerate((AuditChain.MUTATIONS, AuditChain.CALLS)):
@@ -209,7 +211,8 @@ class AsyncAuditCalls(AsyncRunner):
                 return flows.read_verdicts(page)
             if progress is not None:
                 progress(page.verified_records, page.verified_records + page.remaining_records)
-            request.page_token, where = page.next_page_token, self._pin(where, page.header.node_id)
+            request.page_token = page.next_page_token
+            where = self._pin(where, page.header.node_id)
 
     async def audit_heads(self, node: str | None = None, *, timeout: float | None = None) -> AuditHeads:
         """Returns the length and head of both chains at a node; the node signs the head of its calls."""

@@ -38,7 +38,8 @@ class AsyncClusterCalls(AsyncRunner):
             nodes = await self._run(flows.list_known_nodes(self._rules))
             new = [node for node in nodes if node not in found]
             if not new and hurried:
-                new, hurried = flows.list_overdue(found, self.endpoints), False
+                new = flows.list_overdue(found, self.endpoints)
+                hurried = False
             if not new:
                 return {node: found[node] for node in nodes}
             results = [result async for result in self._in_order(fetch, new, len(new))]

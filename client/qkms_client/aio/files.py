@@ -50,7 +50,8 @@ class AsyncFileCalls(AsyncCryptoCalls):
         names = list(dict.fromkeys(map(key_name, [key] if isinstance(key, str | Key) else key)))
         if not 1 <= len(names) <= MAX_RECIPIENTS:
             raise ValueError(f"a file is sealed under 1 to {MAX_RECIPIENTS} keys, not {len(names)}")
-        file_key, stanzas = secrets.token_bytes(FILE_KEY_BYTES), []
+        file_key = secrets.token_bytes(FILE_KEY_BYTES)
+        stanzas = []
         deadline = Deadline(self._choose_timeout(timeout))
         for name in names:
             wrapped = await self.encrypt(name, file_key, context=context, aad=AAD, timeout=deadline.left)
@@ -99,7 +100,8 @@ class AsyncFileCalls(AsyncCryptoCalls):
         with `to`, `crypto.decrypt` on both keys and `crypto.encrypt` on the new one. Raises FileRejected, also
         for a file that is not under `key`, the same errors as `rewrap`, and OSError.
         """
-        old, new = key_name(key), key_name(key if to is None else to)
+        old = key_name(key)
+        new = key_name(key if to is None else to)
         in_place = target is None or await self._compute(files.is_same_path, source, target)
         with closing(await self._compute(files.EncryptedFile, source, in_place=in_place)) as file:
             named = {each.key for each in file.recipients}

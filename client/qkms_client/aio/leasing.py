@@ -71,7 +71,9 @@ class AsyncLeasedKey:
         self, plaintext: Octets, *, context: Mapping[str, str] | None = None, aad: Octets = b""
     ) -> Encrypted:
         """Encrypts up to 65,536 bytes like `Client.encrypt`, with the same ciphertext format and errors."""
-        plaintext, aad, begun = bytes(plaintext), bytes(aad), time.monotonic()
+        plaintext = bytes(plaintext)
+        aad = bytes(aad)
+        begun = time.monotonic()
         try:
             limits.check_data("plaintext", plaintext)
             limits.check_data(limits.AAD, aad)
@@ -136,7 +138,8 @@ class AsyncLeasedKey:
         return self._leases.use(*slot, time.monotonic())
 
     async def _fetch(self, slot: Slot, timeout: float) -> None:
-        (name, context, version), begun = slot, time.monotonic()
+        (name, context, version) = slot
+        begun = time.monotonic()
         if not self._leases.should_ask(slot, begun):  # another caller has just asked
             return
         try:

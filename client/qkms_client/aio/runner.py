@@ -85,7 +85,8 @@ class AsyncRunner(ClientState):
 
     def _schedule_round(self) -> None:
         """The timer does not keep the client alive."""
-        client, loop = ref(self), asyncio.get_running_loop()
+        client = ref(self)
+        loop = asyncio.get_running_loop()
 
         def start() -> None:
             if (self := client()) is not None and self._loop is loop:
@@ -255,7 +256,8 @@ class AsyncRunner(ClientState):
         return self._record(step.endpoint, event)
 
     async def _race(self, step: Race) -> str:
-        end, waiting = time.monotonic() + step.timeout, deque(step.endpoints)
+        end = time.monotonic() + step.timeout
+        waiting = deque(step.endpoints)
         running: dict[asyncio.Task[bool], str] = {}
 
         async def connect(endpoint: str) -> bool:
@@ -317,7 +319,8 @@ class AsyncRunner(ClientState):
         self._renew(begun)
         if endpoint in self._connections.main:
             return self._connections.main[endpoint]
-        (address, node), lock = self._find_address(endpoint), self._probe_locks[endpoint]
+        (address, node) = self._find_address(endpoint)
+        lock = self._probe_locks[endpoint]
         try:
             async with asyncio.timeout(timeout):
                 await lock.acquire()
@@ -341,7 +344,8 @@ class AsyncRunner(ClientState):
 
         The program's exit would wait for the thread of an executor, and so for every address that is silent.
         """
-        credentials, done = self._credentials, Future[None]()
+        credentials = self._credentials
+        done = Future[None]()
         done.set_running_or_notify_cancel()
 
         def probe() -> None:
@@ -382,7 +386,8 @@ class AsyncRunner(ClientState):
         """Connects with a new certificate before it retires each channel, so that no call waits."""
         with self._credentials.reconnecting(), suppress(ClientClosed):
             for endpoint, old in channels.items():
-                made, greeting = None, self._build_greeting(endpoint)
+                greeting = self._build_greeting(endpoint)
+                made = None
                 with suppress(NotSent):
                     address, node = self._find_address(endpoint)
                     await self._probe(address, greeting.timeout, node)

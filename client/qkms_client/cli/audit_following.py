@@ -52,7 +52,8 @@ class Cursor:
 
 def follow(client: Client, chain: AuditChain, node: str | None, file: Path | None) -> None:
     """Returns at SIGINT or SIGTERM. Raises click.UsageError, OSError, and QkmsError unless waiting may help."""
-    follower, stop = Follower(client, chain, node, file), threading.Event()
+    follower = Follower(client, chain, node, file)
+    stop = threading.Event()
     set_on_signals(stop)
     _end_torn_line()
     while not stop.wait(0 if follower.poll() else POLL_S):
@@ -100,7 +101,8 @@ class Follower:
 
     def _poll_chain(self, name: str, nodes: list[str]) -> bool:
         """A node may lag, or have skipped mutations with a snapshot, so the others are asked too."""
-        last, best = self._cursor.positions.get(name, Position()), None
+        last = self._cursor.positions.get(name, Position())
+        best = None
         for node in sorted(nodes, key=self._silent.__contains__):
             after, records = self._try_reading(node, last)
             if records:

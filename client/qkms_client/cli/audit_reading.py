@@ -33,7 +33,10 @@ def export_chain(
 def _write(
     client: Client, path: Path, node: str | None, length: int, start: datetime | None, damage: list[str]
 ) -> int:
-    chain, after, count, progress = AuditChain.CALLS if node else AuditChain.MUTATIONS, 0, 0, Progress()
+    chain = AuditChain.CALLS if node else AuditChain.MUTATIONS
+    after = 0
+    count = 0
+    progress = Progress()
     if start is not None:
         # Verification needs a first record that is no later than the signed head.
         earlier = client.query_audit(chain, node=node, end_time=start, newest_first=True, before=length + 1)

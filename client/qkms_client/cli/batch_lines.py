@@ -125,7 +125,8 @@ def parse_line(line: bytes | None, form: LineFormat, context: Mapping[str, str],
     known = form.others | {form.data}
     if set(members) - known:
         raise LineInvalid(f"the line has an unknown field; the known ones are: {', '.join(sorted(known))}")
-    data, own_aad = _read_field(members, form.data), _read_field(members, "aad")
+    data = _read_field(members, form.data)
+    own_aad = _read_field(members, "aad")
     if data is None:
         raise LineInvalid(f"the line has no {form.data}")
     if not isinstance(members.get("id", ""), str | int):

@@ -149,12 +149,14 @@ def run(settings: Settings, source: str, target: str, operation: BatchOperation,
 
 def chunks(lines: Sequence[bytes | None]) -> Iterator[Sequence[bytes | None]]:
     """Splits lines into batches that should fit into a message, judging by their lengths."""
-    begin, size = 0, 0
+    begin = 0
+    size = 0
     for number, line in enumerate(lines):
         length = len(line or b"")
         if number > begin and (number - begin == MAX_BATCH_CALLS or size + length > MAX_BATCH_BYTES):
             yield lines[begin:number]
-            begin, size = number, 0
+            begin = number
+            size = 0
         size += length
     yield lines[begin:]
 

@@ -20,7 +20,8 @@ def list_holders(client: CommandClient, timeout: float | None) -> list[str]:
         return [name for node, name in census.names.items() if node not in census.witnesses] or list(
             client.endpoints
         )
-    witnesses, nodes = {member.id for member in members if member.witness}, client.list_nodes(timeout=timeout)
+    witnesses = {member.id for member in members if member.witness}
+    nodes = client.list_nodes(timeout=timeout)
     return [node for node in nodes if node not in witnesses] or nodes
 
 

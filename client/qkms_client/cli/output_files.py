@@ -68,7 +68,8 @@ class FileOutput(Output):
         try:
             while view:
                 format_line = os.write(self._descriptor, view)
-                self._size, view = self._size + format_line, view[format_line:]
+                self._size = self._size + format_line
+                view = view[format_line:]
         except OSError as error:
             raise OSError(error.errno, error.strerror, str(self.target)) from None
 

@@ -75,7 +75,9 @@ def find_sealed_files(paths: Iterable[str]) -> Search:
             os.stat(path)  # noqa: PTH116 (Path takes an empty name for the current folder)
         except OSError as error:
             raise click.UsageError(f"cannot read {path}: {error.strerror}") from None
-    search, progress, seen = Search(), Progress(), set[str]()
+    search = Search()
+    progress = Progress()
+    seen = set[str]()
     for given in places:
         named = given == STREAM or not lookup.is_dir(Path(given))
         for path in [given] if named else _walk(given, list(places.values()), search):

@@ -14,7 +14,9 @@ from qkms_client.errors import QkmsError
 from qkms_client.types.access import AuditChain, AuditRecord
 
 _CHAINS = {AuditChain.CALLS: "calls to the nodes", AuditChain.MUTATIONS: "changes of the cluster"}
-_ALL, _ANY_TIME, _CUSTOM = "all nodes", "any time", "from … until …"
+_ALL = "all nodes"
+_ANY_TIME = "any time"
+_CUSTOM = "from … until …"
 _PERIODS = {
     "last 15 minutes": timedelta(minutes=15),
     "last hour": timedelta(hours=1),
@@ -82,16 +84,19 @@ class _AuditPage:
     def _begin(self) -> None:
         """Starts a new search."""
         self._stop()
-        chain, self._verified = self._chain.value, {}
+        chain = self._chain.value
+        self._verified = {}
         try:
             start, end = self._read_times()
         except (ValueError, OverflowError) as error:
-            self._search, self._notes = AuditSearch({}, hides_routine=False), [str(error)]
+            self._search = AuditSearch({}, hides_routine=False)
+            self._notes = [str(error)]
             return
         nodes, self._notes = self._choose_nodes()
         if chain is AuditChain.MUTATIONS and nodes:  # equal on all nodes
             revisions = {node: status.revision for node, status in self._monitor.responding.items()}
-            nodes, self._notes = [max(nodes, key=lambda node: revisions.get(node, 0))], []
+            nodes = [max(nodes, key=lambda node: revisions.get(node, 0))]
+            self._notes = []
         resource = self._resource.value.strip()
         logs = {
             node: self._monitor.client.query_audit(
@@ -112,7 +117,8 @@ class _AuditPage:
     def _stop(self) -> None:
         if self._task is not None:
             self._task.cancel()
-        self._task, self._page = None, 0
+        self._task = None
+        self._page = 0
 
     def _read_times(self) -> tuple[datetime | None, datetime | None]:
         """In UTC, like all times on the pages. Raises ValueError."""
@@ -141,7 +147,8 @@ class _AuditPage:
             self._node.set_options(options, value=self._node.value if self._node.value in options else _ALL)
         if self._search is None:
             self._begin()
-        search, first = self._search, self._page * PAGE
+        search = self._search
+        first = self._page * PAGE
         assert search is not None
         is_searching = len(search.found) <= first + PAGE and not search.is_complete
         if is_searching and (self._task is None or self._task.done()):

@@ -110,7 +110,8 @@ def buttons(monitor: Monitor, changes: Sequence[Change], what: str, done: Callab
 
 def confirm(monitor: Monitor, change: Change, what: str, done: Callable[[], object]) -> None:
     """Opens the dialog of a change. Its attempts share a request id until one is definitely refused."""
-    request_id, may_have_happened = uuid4(), False
+    request_id = uuid4()
+    may_have_happened = False
 
     async def run() -> None:
         nonlocal request_id, may_have_happened

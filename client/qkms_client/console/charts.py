@@ -12,8 +12,13 @@ from qkms_client.console.series import Point, Series
 
 RANGES = {5: "5 min", 30: "30 min", 180: "3 h", 1_440: "24 h"}
 """Time ranges, in minutes."""
-BLUE, GREEN, RED, AMBER, GREY = "#3b82c4", "#2e8b57", "#c0392b", "#b8730a", "#7b8896"
-_TOP, _ROW = 60, 105
+BLUE = "#3b82c4"
+GREEN = "#2e8b57"
+RED = "#c0392b"
+AMBER = "#b8730a"
+GREY = "#7b8896"
+_TOP = 60
+_ROW = 105
 
 
 @dataclass(frozen=True)
@@ -46,7 +51,8 @@ def add_chart(title: str, panels: Sequence[Panel], read: Callable[[], Series | N
     curves = [curve for panel in panels for curve in panel.curves]
 
     def update() -> None:
-        now, series = datetime.now(UTC), read()
+        now = datetime.now(UTC)
+        series = read()
         begin = now - timedelta(minutes=minutes.value)
         points = downsample(series.list_since(begin)) if series else []
         for axis in chart.options["xAxis"]:

@@ -2,14 +2,13 @@
 
 from qkms_client.types import AlarmSeverity, Link, LinkState
 
-GOOD, SOFT, WARN, BAD, OFF = (
-    "var(--qk-good)",
-    "var(--qk-soft)",
-    "var(--qk-warn)",
-    "var(--qk-bad)",
-    "var(--qk-off)",
-)
-QBER_WARN, QBER_BAD = 0.06, 0.09
+GOOD = "var(--qk-good)"
+SOFT = "var(--qk-soft)"
+WARN = "var(--qk-warn)"
+BAD = "var(--qk-bad)"
+OFF = "var(--qk-off)"
+QBER_WARN = 0.06
+QBER_BAD = 0.09
 BEST_FIRST = (GOOD, OFF, WARN, BAD)
 
 

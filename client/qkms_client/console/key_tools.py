@@ -40,7 +40,8 @@ def add_public_key_button(monitor: Monitor, key: Key, version: int) -> None:
 
 
 def _open_encryption(monitor: Monitor, key: Key) -> None:
-    client, is_rsa = monitor.client, key.algorithm in PUBLIC_KEY_ENCRYPTION
+    client = monitor.client
+    is_rsa = key.algorithm in PUBLIC_KEY_ENCRYPTION
     versions: dict[str, int] = {}  # a ciphertext of RSA-OAEP does not name its version
 
     async def encrypt() -> str:

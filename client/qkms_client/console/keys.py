@@ -64,10 +64,8 @@ def _show_versions(monitor: Monitor, key: Key, versions: list[KeyVersion], reloa
     legend(timeline.COLOURS, timeline.LEGEND)
     for version in reversed(versions):
         with ui.row().classes("items-center w-full"):
-            state, grade = (
-                timeline.describe_state(version),
-                f"grade {version.grade}, root epoch {version.root_epoch}",
-            )
+            state = timeline.describe_state(version)
+            grade = f"grade {version.grade}, root epoch {version.root_epoch}"
             if version.protection_grade and version.protection_grade is not version.grade:
                 grade += f", protected by {version.protection_grade}"
             ui.label(f"Version {version.version}: {state}, {grade}, created {shown(version.create_time)}")

@@ -73,7 +73,8 @@ def _explain_absence(view: View) -> str:
 
 
 def _describe(view: View, link: Link) -> tuple[str, ...]:
-    name, state = name_pair(to_pair(link)), link.state_name.lower().replace("_", " ")
+    name = name_pair(to_pair(link))
+    state = link.state_name.lower().replace("_", " ")
     alarms = ", ".join(
         alarm.severity.name.lower() for each, alarm in view.alarms if to_pair(each) == to_pair(link)
     )

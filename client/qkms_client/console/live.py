@@ -16,7 +16,8 @@ _T = TypeVar("_T")
 
 def follow(read: Callable[[], _T], draw: Callable[[_T], object]) -> ui.column:
     """Draws what `read` returns, and again whenever that changes. `read` must not wait."""
-    area, shown = ui.column().classes("w-full gap-2"), list[_T]()
+    area = ui.column().classes("w-full gap-2")
+    shown = list[_T]()
 
     def update() -> None:
         if shown != [value := read()]:
@@ -47,7 +48,10 @@ class Live(Generic[_T]):
         draw: Callable[[_T], object],
         inputs: Callable[[], object] = lambda: None,
     ) -> None:
-        self._monitor, self._fetch, self._draw, self._inputs = monitor, fetch, draw, inputs
+        self._monitor = monitor
+        self._fetch = fetch
+        self._draw = draw
+        self._inputs = inputs
         self._task: asyncio.Task[_T] | None = None
         self._asked: object = None
         self._revision = 0
@@ -70,12 +74,15 @@ class Live(Generic[_T]):
         if asked != self._asked or (self._task is None and (is_due or monitor.revision != self._revision)):
             if self._task is not None:
                 self._task.cancel()
-            self._asked, self._revision, self._retry_at = asked, monitor.revision, None
+            self._asked = asked
+            self._revision = monitor.revision
+            self._retry_at = None
             self._task = asyncio.create_task(self._fetch())
             # The page may be closed before anybody asks for the error.
             self._task.add_done_callback(lambda task: task.cancelled() or task.exception())
         elif self._task is not None and self._task.done():
-            task, self._task = self._task, None
+            task = self._task
+            self._task = None
             self._show(task)
 
     def _show(self, task: asyncio.Task[_T]) -> None:

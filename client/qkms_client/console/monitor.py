@@ -18,7 +18,8 @@ from qkms_client.verdict.credentials import read_caller
 from qkms_client.verdict.judge import Verdict, judge
 from qkms_client.verdict.members import Responses
 
-POLL_INTERVAL_S, TIMEOUT_S = 2.0, 3.0
+POLL_INTERVAL_S = 2.0
+TIMEOUT_S = 3.0
 DENIED_PAUSE = timedelta(minutes=1)
 """Each denied call is an audit record, so it is not repeated with every poll."""
 
@@ -106,7 +107,8 @@ class Monitor(View):
             self.verdict = verdict
 
     def _measure(self, node: str, status: NodeStatus) -> None:
-        before, now = self.nodes.get(node), datetime.now(UTC)
+        before = self.nodes.get(node)
+        now = datetime.now(UTC)
         self.rates.pop(node, None)
         if isinstance(before, NodeStatus) and before.start_time == status.start_time and status.call_counts:
             elapsed = max(now - self._read_at[node], timedelta(seconds=POLL_INTERVAL_S / 2))
@@ -169,7 +171,8 @@ class Monitor(View):
 
     def _record_points(self) -> None:
         """What nobody reports now leaves a gap."""
-        now, links = datetime.now(UTC), self.links
+        now = datetime.now(UTC)
+        links = self.links
         self.curves = {pair: series for pair, series in self.curves.items() if pair in links}
         for pair, series in self.curves.items():
             link = links[pair]
@@ -180,7 +183,8 @@ class Monitor(View):
 
 
 def _read_figures(sample: Link | LinkSample) -> dict[str, float | None]:
-    stored, limit = sample.stored_key_count, sample.max_key_count
+    stored = sample.stored_key_count
+    limit = sample.max_key_count
     return {
         "qber": sample.qber,
         "skr": sample.skr,

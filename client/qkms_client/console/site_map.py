@@ -17,7 +17,9 @@ WIDTH, BOX, ROW, GAP, RADIUS = 1100, 270, 46, 120, 11
 LETTER = 7
 """Approximate width of a letter."""
 MAX_LABELS = 10
-NODE, PAPER, ROOT = "var(--qk-node)", "var(--qk-paper)", "var(--qk-root)"
+NODE = "var(--qk-node)"
+PAPER = "var(--qk-paper)"
+ROOT = "var(--qk-root)"
 COLOURS = {"good link": GOOD, "warning": WARN, "down or alarm": BAD, "unknown": OFF, "path of the root": ROOT}
 LEGEND = "A ring marks the leader, a hollow node a witness. A dashed link is down, or nobody reports it."
 _ARROWHEAD = (
@@ -49,7 +51,8 @@ def draw_map(view: View) -> str:
     boxes, width, height = _place(_order(sites, list(links)))
     fastest = max((link.skr or 0.0 for link in view.links.values()), default=0.0) or 1.0
     order = list(boxes)
-    lines, labels = [], []
+    lines = []
+    labels = []
     # Links in trouble are drawn last, so that no other covers them.
     for pair, link in sorted(links.items(), key=lambda item: BEST_FIRST.index(_colour(view, item[1]))):
         one, other = boxes[pair[0]], boxes[pair[1]]
@@ -127,7 +130,8 @@ def _order(sites: Sequence[Site], pairs: Sequence[Pair]) -> list[Site]:
 
 def _place(sites: Sequence[Site]) -> tuple[dict[str, _Box], float, float]:
     """Returns the box of each site, and the width and height of the map."""
-    count, tallest = len(sites), max(map(_measure, sites), default=0)
+    count = len(sites)
+    tallest = max(map(_measure, sites), default=0)
     angles = [math.pi * ((2 * number - 1) / count - 0.5) for number in range(count)]
     width = max(WIDTH, count * (BOX + GAP) / 2)
     height = tallest + 4 + (max(1, count / 3.5) * (tallest + GAP) if count > 2 else 0)
@@ -137,7 +141,8 @@ def _place(sites: Sequence[Site]) -> tuple[dict[str, _Box], float, float]:
 
 
 def _spread(values: Sequence[float], length: float, margin: float) -> list[float]:
-    low, high = min(values, default=0), max(values, default=0)
+    low = min(values, default=0)
+    high = max(values, default=0)
     if high - low < 1e-6:
         return [length / 2] * len(values)
     return [margin + (length - 2 * margin) * (value - low) / (high - low) for value in values]
@@ -165,7 +170,8 @@ def _describe_link(view: View, link: Link | None) -> str:
 
 def _style_link(view: View, link: Link | None, fastest: float, crowd: int) -> str:
     """The width of a good link shows its key rate."""
-    width, colour = 4.0, _colour(view, link)
+    width = 4.0
+    colour = _colour(view, link)
     if link is not None and colour == GOOD:
         width = 1 + min(1.0, 15 / crowd) * (1 + 5 * math.sqrt((link.skr or 0.0) / fastest))
     is_up = link is not None and view.is_current(link) and link.state is LinkState.UP
@@ -180,16 +186,20 @@ def _draw_link(one: _Box, other: _Box, style: str, texts: Sequence[str]) -> str:
 
 def _draw_arrow(sender: _Box, receiver: _Box) -> str:
     """A short arrow beside the link, which ends at the edge of the receiving site."""
-    dx, dy = receiver.x - sender.x, receiver.y - sender.y
+    dx = receiver.x - sender.x
+    dy = receiver.y - sender.y
     length = math.hypot(dx, dy)
-    dx, dy = dx / length, dy / length
-    aside_x, aside_y = 13 * dy, -13 * dx
+    dx = dx / length
+    dy = dy / length
+    aside_x = 13 * dy
+    aside_y = -13 * dx
     inside = min(
         (half + 4 + aside * math.copysign(1, step)) / abs(step)
         for half, aside, step in ((BOX / 2, aside_x, dx), (receiver.height / 2, aside_y, dy))
         if abs(step) > 1e-6
     )
-    x, y = receiver.x + aside_x - inside * dx, receiver.y + aside_y - inside * dy
+    x = receiver.x + aside_x - inside * dx
+    y = receiver.y + aside_y - inside * dy
     title = escape(f"root: {sender.site.id} to {receiver.site.id}")
     return (
         f'<path d="M{x - 34 * dx:.0f} {y - 34 * dy:.0f}L{x:.0f} {y:.0f}" stroke="{ROOT}" stroke-width="2.5" '
@@ -198,7 +208,9 @@ def _draw_arrow(sender: _Box, receiver: _Box) -> str:
 
 
 def _draw_site(box: _Box, view: View, root: RootEpoch | None) -> str:
-    site, left, top = box.site, box.x - BOX / 2, box.y - box.height / 2
+    site = box.site
+    left = box.x - BOX / 2
+    top = box.y - box.height / 2
     preferred = view.topology is not None and view.topology.declared.preferred_site == site.id
     name = "" if site.node_ids == (site.id,) and view.topology is None else f"site {site.id}"
     kmes = f"KME: {', '.join(site.kme_ids)}" if site.kme_ids else "no KME" if view.topology else "KME unknown"
@@ -216,12 +228,18 @@ def _draw_node(x: float, y: float, name: str, view: View, root: RootEpoch | None
     status = view.nodes.get(name)
     witness = view.reference is not None and any(m.witness for m in view.reference.members if m.id == name)
     if status is None and name in view.asked:
-        colour, state, title = OFF, "waiting", f"{name} has not responded yet"
+        colour = OFF
+        state = "waiting"
+        title = f"{name} has not responded yet"
     elif status is None:
-        colour, state, title = OFF, "not in your profile", f"add {name} to [endpoints] of your profile"
+        colour = OFF
+        state = "not in your profile"
+        title = f"add {name} to [endpoints] of your profile"
     elif isinstance(status, QkmsError):
         denied = status.category is Category.DENIED
-        colour, state, title = OFF if denied else BAD, "status denied" if denied else "no response", str(status)
+        colour = OFF if denied else BAD
+        state = "status denied" if denied else "no response"
+        title = str(status)
     else:
         sealed = not witness and status.seal is not None and status.seal.sealed
         cut_off = status.header is not None and not has_quorum(status)
@@ -275,7 +293,8 @@ def _fit(text: str, room: int) -> str:
 
 def _label(x: float, y: float, texts: Sequence[str]) -> str:
     """Lines of text on a link, with room around them."""
-    width, height = min(BOX, LETTER * max(map(len, texts))) + 10, 16 * len(texts) + 5
+    width = min(BOX, LETTER * max(map(len, texts))) + 10
+    height = 16 * len(texts) + 5
     top = y - height / 2
     box = f'<rect x="{x - width / 2:.0f}" y="{top:.0f}" width="{width}" height="{height}" fill="{PAPER}"/>'
     styles = ("text-anchor: middle", "text-anchor: middle; opacity: .7")

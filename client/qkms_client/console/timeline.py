@@ -7,7 +7,9 @@ from qkms.cli.times import format_time
 from qkms_client.console.drawing import BAD, GOOD, OFF, SOFT, WARN
 from qkms_client.types import KeyVersion, VersionState
 
-WIDTH, LEFT, ROW = 1100, 110, 24
+WIDTH = 1100
+LEFT = 110
+ROW = 24
 COLOURS = {
     "staged": SOFT,
     "active": GOOD,

@@ -40,7 +40,8 @@ class View:
     @property
     def present(self) -> list[str]:
         """The nodes that are polled, without silent ones that the profile lists although they were removed."""
-        reference, responding = self.reference, self.responding
+        reference = self.reference
+        responding = self.responding
         members = {member.id for member in reference.members} if reference else set()
         polled = dict.fromkeys([*self.asked, *self.nodes])
         return [node for node in polled if not members or node in members or node in responding]

@@ -66,7 +66,8 @@ class BackwardScan:
 
     def _bisect(self, time: datetime, margin: timedelta) -> Flow[tuple[int, int]]:
         """Returns two positions between which the chain reaches `time` plus `margin`."""
-        low, high = self.low, self.high
+        low = self.low
+        high = self.high
         while high - low > MAX_PAGE:
             middle = (low + high) // 2
             record = yield from self._probe(middle)

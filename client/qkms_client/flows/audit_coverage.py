@@ -105,7 +105,8 @@ def _find_gap_at(rules: Rules, node: str, since: datetime, timeout: float | None
 
 def _find_first(rules: Rules, node: str, since: datetime, timeout: float | None) -> Flow[int]:
     """The number of the first intact record since then; 0 if there is none."""
-    wanted, token = audit_filter("", "", "", "", "", since, None), ""
+    wanted = audit_filter("", "", "", "", "", since, None)
+    token = ""
     while True:
         records, token, _ = yield from audit_page(rules, AuditChain.CALLS, wanted, node, token, 100, timeout)
         if (first := next((each.number for each in records if not each.damage), 0)) or not token:

@@ -33,7 +33,8 @@ def run(flows: Sequence[Flow[Any]]) -> Flow[list[Any]]:
             yield from _check(checking)
         elif sending:
             message = _select_batch(sending)
-            chosen, node = set(message), message[0].step.endpoint
+            chosen = set(message)
+            node = message[0].step.endpoint
             others = [call for call in sending if call not in chosen and call.step.endpoint == node]
             event = yield from _send(message)
             if isinstance(event.error, Unavailable | DeadlineExceeded):
@@ -62,9 +63,11 @@ class _Call:
         try:
             self.step = self._flow.send(event)
         except StopIteration as done:
-            self.step, self.result = None, done.value
+            self.step = None
+            self.result = done.value
         except QkmsError as error:
-            self.step, self.result = None, error
+            self.step = None
+            self.result = error
 
 
 def _check(calls: list[_Call]) -> Flow[None]:
@@ -78,7 +81,9 @@ def _check(calls: list[_Call]) -> Flow[None]:
 
 def _select_batch(sending: list[_Call]) -> list[_Call]:
     """A message has one node and one metadata, which marks calls whose secrets leave their site."""
-    first, room, chosen = sending[0].step, MAX_BATCH_BYTES, []
+    first = sending[0].step
+    room = MAX_BATCH_BYTES
+    chosen = []
     for call in sending:
         # 16 bytes: the tags and lengths around a request.
         size = call.step.request.ByteSize() + 16

@@ -124,7 +124,9 @@ def list_versions(
     """All pages of ListVersions, within one deadline."""
     start = (yield Pause(0)).time
     versions: list[KeyVersion] = []
-    budget, now, token = rules.timeout if timeout is None else timeout, start, ""
+    budget = rules.timeout if timeout is None else timeout
+    now = start
+    token = ""
     while True:
         request = pb.ListVersionsRequest(
             parent=key_name(key),
@@ -161,7 +163,8 @@ def rotate_key(
     replays a request that has taken effect before it checks for conflicts.
     """
     start = (yield Pause(0)).time
-    budget, now = rules.timeout if timeout is None else timeout, start
+    budget = rules.timeout if timeout is None else timeout
+    now = start
     own_field = _EXPECTED if expected_primary_version is None else None
     while True:
         expected = expected_primary_version
@@ -217,12 +220,11 @@ def activate_version(
 ) -> Flow[Activation]:
     """ActivateVersion. Without an expected version, reads it first."""
     name = version_name(key, version)
-    expected, own_field = expected_primary_version, None
+    expected = expected_primary_version
+    own_field = None
     if expected is None:
-        expected, own_field = (
-            (yield from _read_primary(rules, name.partition("/versions/")[0], timeout)),
-            _EXPECTED,
-        )
+        expected = yield from _read_primary(rules, name.partition("/versions/")[0], timeout)
+        own_field = _EXPECTED
     request = pb.ActivateVersionRequest(
         request_id=request_id, name=name, expected_primary_version=expected, immediately=immediately
     )

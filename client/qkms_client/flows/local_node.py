@@ -59,7 +59,8 @@ def choose_local_node(rules: Rules, nodes: Sequence[str], timeout: float | None)
 
 def describe_route(rules: Rules, node: str, timeout: float | None) -> Flow[Route]:
     """Asks any node for the sites. Raises nothing: the call with the secret reports a cluster that is down."""
-    home, uses_qkd = rules.home, None
+    home = rules.home
+    uses_qkd = None
     with suppress(QkmsError):
         response = yield from call(rules, pb.ListEndpointsRequest(), pb.ListEndpointsResponse, timeout=timeout)
         rules.record_endpoints(response)

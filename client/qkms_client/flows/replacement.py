@@ -24,7 +24,9 @@ def plan_replacement(rules: Rules, request: Request, timeout: float | None) -> F
         with suppress(QkmsError):  # Only the leader knows why a change is pending.
             found = yield from _fetch(rules, leader, timeout)
     members = {m.id: replace(decode.member(m), connected=m.connected and not m.silent) for m in found.members}
-    new, placed, policy = members.get(request.new), set[str](), RootPolicy.UNSPECIFIED
+    new = members.get(request.new)
+    placed = set[str]()
+    policy = RootPolicy.UNSPECIFIED
     if (new is None or request.old == request.new) and any(member.site for member in members.values()):
         topology = yield from get_topology(rules, linearizable(), timeout)
         placed = {node for site in topology.declared.sites for node in site.node_ids}

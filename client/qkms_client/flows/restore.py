@@ -93,7 +93,8 @@ class Restoring:
 
     def merge(self, chain: SegmentChain, key: RecoveryKey) -> Flow[Head | None]:
         """Sends the frames that continue the backup, and returns the audit log's head after them, if any."""
-        head, start = None, chain.position
+        head = None
+        start = chain.position
         while (run := chain.take_run()) is not None:
             file_key = run.unwrap_key(key)
             if file_key is None:
@@ -121,14 +122,16 @@ class Restoring:
 
     def send_audit(self, lines: Sequence[bytes]) -> Flow[None]:
         """Sends the audit records after the backup and its frames."""
-        request, size = pb.PrepareRestoreRequest(), 0
+        request = pb.PrepareRestoreRequest()
+        size = 0
         for count, line in enumerate(lines, 1):
             request.audit_records.append(line)
             size += len(line)
             if size > PART_BYTES or count == len(lines):
                 yield from self._prepare(request)
                 self._progress("sending the audit log", count, len(lines))
-                request, size = pb.PrepareRestoreRequest(), 0
+                request = pb.PrepareRestoreRequest()
+                size = 0
 
     def begin_comparison(self) -> None:
         """From now on, `upload` and `merge` send the last state of another history."""
@@ -151,7 +154,8 @@ class Restoring:
         """Makes the prepared restore take effect, and rotates the keys that have lost their primary version."""
         if report.refusal:
             raise BY_REASON.get(report.refusal_code, QkmsError)(report.refusal, reason=report.refusal_code)
-        request, total = pb.RestoreBackupRequest(restore_id=self._id, prepared=True), 0
+        request = pb.RestoreBackupRequest(restore_id=self._id, prepared=True)
+        total = 0
         while (response := (yield from self._commit(request))).parts_left:
             total = total or response.parts_left
             self._progress("committing", total - response.parts_left, total)
@@ -201,7 +205,8 @@ class Restoring:
 
     def _wait_for_root(self, restored_epoch: int) -> Flow[QkmsError | None]:
         """Returns why there is no new root, if so. The backup's may be known, or below the root policy."""
-        limit_s, start_s = self._timeout or ROOT_WAIT_S, (yield Pause(0)).time
+        limit_s = self._timeout or ROOT_WAIT_S
+        start_s = (yield Pause(0)).time
         while True:
             request = pb.GetStatusRequest()
             try:
@@ -241,7 +246,8 @@ class Restoring:
             )
 
     def _prepare(self, request: pb.PrepareRestoreRequest) -> Flow[pb.PrepareRestoreResponse]:
-        request.part.restore_id, request.dry_run = self._id, self._dry_run
+        request.part.restore_id = self._id
+        request.dry_run = self._dry_run
         if self._compared is not None and not request.HasField("options"):
             request.compared.MergeFrom(self._compared)
         return call(self._rules, request, pb.PrepareRestoreResponse, timeout=self._timeout, only=self._node)

@@ -145,12 +145,14 @@ class NewRecovery:
 
     def _make_shares(self) -> tuple[RecoveryKey, list[RecoveryShare]]:
         coefficients = secrets.token_bytes((self.threshold - 1) * SHARED_BYTES)
-        value, set_id = secrets.token_bytes(SECRET_BYTES), secrets.token_bytes(SET_ID_BYTES)
+        value = secrets.token_bytes(SECRET_BYTES)
+        set_id = secrets.token_bytes(SET_ID_BYTES)
         return make_shares(value, set_id, self.threshold, self.shares, coefficients)
 
     def _prepare(self, deadline: float) -> Flow[pb.PrepareRecoveryResponse]:
         """Gives up waiting at the deadline, because stolen shares must be replaceable while QKD fails."""
-        request, shown = pb.PrepareRecoveryRequest(expected_set_id=self.replace), ""
+        request = pb.PrepareRecoveryRequest(expected_set_id=self.replace)
+        shown = ""
         while True:
             try:
                 response = yield from self._watch(
@@ -192,7 +194,8 @@ class NewRecovery:
             ),
         )
         if secret_epoch:
-            request.secret, request.secret_epoch = key.secret, secret_epoch
+            request.secret = key.secret
+            request.secret_epoch = secret_epoch
             self.node = self.node or get_local_node(self.rules)
         yield from call(self.rules, request, pb.SetRecoveryResponse, timeout=self.timeout, only=self.node)
 
@@ -299,7 +302,8 @@ class BackupStream:
         else:
             yield from race(self.rules, 0.0, self.rules.attempt_timeout)
         left = 1 if self.node is not None else len(self.rules.router.list_candidates())
-        method, failed = method_of(request, pb.BackupResponse), set[str]()
+        method = method_of(request, pb.BackupResponse)
+        failed = set[str]()
         while True:
             now = (yield Pause(0)).time
             nodes = self.rules.list_candidates(method, now) if method.secret else ()
@@ -324,12 +328,14 @@ class BackupStream:
         """
         if self.ended:
             return None
-        event, self._first = self._first or (yield Receive(self._timeout)), None
+        event = self._first or (yield Receive(self._timeout))
+        self._first = None
         if event.error is not None:
             raise event.error
         if not isinstance(event.response, pb.BackupResponse):
             raise AnswerNotUnderstood("the response to Backup has the wrong message type")
-        self.ended, self.signature = event.response.last, event.response.signature
+        self.ended = event.response.last
+        self.signature = event.response.signature
         return event.response.data
 
 

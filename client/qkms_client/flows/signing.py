@@ -265,7 +265,8 @@ def _list_published(
     rules: Rules, key: str | Key, consistency: Consistency | None, timeout: float
 ) -> Flow[pb.PublishedVersions]:
     """An older node responds with its primary version, or with why it cannot; ListVersions serves there."""
-    start, request = (yield Pause(0)).time, pb.GetPublicKeyRequest(name=key_name(key), list_published=True)
+    start = (yield Pause(0)).time
+    request = pb.GetPublicKeyRequest(name=key_name(key), list_published=True)
     with suppress(*_NOT_USED):
         response = yield from call(
             rules, request, pb.GetPublicKeyResponse, consistency=consistency, timeout=timeout

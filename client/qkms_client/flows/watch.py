@@ -107,7 +107,8 @@ class WatchState:
             deadline = max(self._lost_at + patience, now + self._rules.attempt_timeout)
             now = yield from self._log_in(now, deadline)
         if (login := self._rules.login) is not None:
-            self._identity, self._changes = login.identity, login.changes
+            self._identity = login.identity
+            self._changes = login.changes
         rules = self._rules
         now = yield from race(rules, now, rules.attempt_timeout)
         choice = rules.router.choose(now, mutation=False)
@@ -116,7 +117,8 @@ class WatchState:
         request = pb.WatchKeysRequest(name=self._name, resume_token=self._next_token)
         step = OpenStream(choice.endpoint, method_of(request, pb.WatchKeysResponse), request)
         opened = yield from open_stream(rules, step)
-        self._endpoint, self._opened_at = choice.endpoint, now
+        self._endpoint = choice.endpoint
+        self._opened_at = now
         return opened
 
     def _log_in(self, now: float, deadline: float) -> Flow[float]:
@@ -173,7 +175,8 @@ class WatchState:
             self._lost_at = None
         silent = 0.0 if self._lost_at is None else event.time - self._lost_at
         if self._rules.login is not None and UNAUTHENTICATED in error.metadata:
-            is_first, self._refused = self._refused is None, self._identity
+            is_first = self._refused is None
+            self._refused = self._identity
             if is_first:
                 return
         elif verdict(error) is Verdict.REFUSED:

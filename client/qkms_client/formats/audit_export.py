@@ -280,7 +280,8 @@ def _decode_anchor(content: Mapping[str, Any]) -> SignedHead:
 
 
 def _decode_head(content: Mapping[str, Any]) -> Head:
-    length, digest = content["length"], bytes.fromhex(content["head"])
+    length = content["length"]
+    digest = bytes.fromhex(content["head"])
     if not isinstance(length, int) or not 0 <= length <= MAX_NUMBER or len(digest) != HEAD_BYTES:
         raise ValueError(f"a head needs a length of at most {MAX_NUMBER} and {HEAD_BYTES} bytes")
     return Head(length, digest)

@@ -226,7 +226,8 @@ def _follow_branches(start: Head, lines: list[bytes]) -> tuple[list[bytes], set[
         by_number.setdefault(number_of(line), []).append(line)
     linked = {line for line in by_number.get(start.length, ()) if _read_head(line) == start}
     parents: dict[bytes, bytes] = {}
-    frontier, leaves = [(start, b"")], []
+    frontier = [(start, b"")]
+    leaves = []
     while frontier:
         head, parent = frontier.pop()
         children = [(after, line) for line in by_number.get(head.length + 1, ()) if (after := _link(head, line))]
@@ -234,7 +235,8 @@ def _follow_branches(start: Head, lines: list[bytes]) -> tuple[list[bytes], set[
         frontier += children
         if not children:
             leaves.append(parent)
-    chain, line = [], max(leaves, key=_read_time)
+    chain = []
+    line = max(leaves, key=_read_time)
     while line:
         chain.append(line)
         line = parents[line]
@@ -243,7 +245,8 @@ def _follow_branches(start: Head, lines: list[bytes]) -> tuple[list[bytes], set[
 
 def _check_file(file: _File, start: Head, chain: list[bytes], linked: set[bytes]) -> None:
     """Raises ExportInvalid if the file shows that the chain goes on."""
-    length, end_ms = start.length + len(chain), _read_time(chain[-1]) if chain else 0
+    length = start.length + len(chain)
+    end_ms = _read_time(chain[-1]) if chain else 0
     is_ours = any(line in linked for line in file.lines)
     rest = takewhile(lambda line: line not in linked, reversed(file.lines))
     beyond = [line for line in rest if not 0 < number_of(line) <= length]

@@ -143,7 +143,8 @@ def open_backup(file: BinaryIO, passphrase: bytes | None, shares: Sequence[str])
 def verify(file: BinaryIO, opened: OpenedBackup) -> BackupCheck:
     """Decrypts a backup completely and checks every byte. Raises BackupInvalid."""
     file.seek(len(opened.before))
-    opener, frames = ChunkDecryptor(opened.file_key, opened.before), FrameReader()
+    opener = ChunkDecryptor(opened.file_key, opened.before)
+    frames = FrameReader()
     records = 0
     try:
         for data in _read_chunks(file, CHUNK_BYTES):

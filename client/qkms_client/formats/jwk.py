@@ -57,7 +57,8 @@ def load_public_key(spki: bytes) -> PublicKeyTypes:
 def _numbers(spki: bytes) -> dict[str, str]:
     match load_public_key(spki):
         case EllipticCurvePublicKey() as key:
-            point, size = key.public_numbers(), (key.key_size + 7) // 8
+            point = key.public_numbers()
+            size = (key.key_size + 7) // 8
             return {"x": _text(point.x.to_bytes(size, "big")), "y": _text(point.y.to_bytes(size, "big"))}
         case RSAPublicKey() as key:
             numbers = key.public_numbers()

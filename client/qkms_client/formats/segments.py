@@ -69,7 +69,8 @@ class SegmentChain:
         self._branch = branch
         self.position = position
         self.end_time = backup.create_time
-        self.revision, self.key_count = backup.revision, backup.key_count
+        self.revision = backup.revision
+        self.key_count = backup.key_count
         self._backup = backup
         self._limit_ms = None if until is None else round(until.timestamp() * 1000)
         self._problems: list[str] = []
@@ -104,7 +105,8 @@ class SegmentChain:
                 self._problems.append(f"{run.segment.path}: frame {frame.head.counter} is not used: {why}")
                 return
             self.end_time = convert_time(frame.head.time_ms)
-            self.revision, self.key_count = frame.head.revision, frame.head.key_count
+            self.revision = frame.head.revision
+            self.key_count = frame.head.key_count
 
     def is_cut(self) -> bool:
         """At the end: whether a gap or damage keeps the chain from changes that it should reach."""
@@ -148,7 +150,8 @@ class SegmentChain:
         return not self.position.reaches(frame.head.end)
 
     def _is_of_backup(self, segment: Segment) -> bool:
-        header, backup = segment.header, self._backup
+        header = segment.header
+        backup = self._backup
         return (header.recovery_set_id, header.active_epoch) == (backup.recovery_set_id, backup.active_epoch)
 
 

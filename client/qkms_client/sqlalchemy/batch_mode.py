@@ -44,7 +44,8 @@ def _extend_drop_index(batch_type: Any) -> None:
     drop_reflected = batch_type.drop_index
 
     def drop_index(batch: Any, index: sa.Index, **options: Any) -> None:
-        connection, info = batch.impl.connection, batch.table_kwargs.get("info") or {}
+        connection = batch.impl.connection
+        info = batch.table_kwargs.get("info") or {}
         is_unknown = index.name not in batch.indexes and _is_sqlite(connection)
         if is_unknown and index.name in _read_blind_indexes(batch.table, connection):
             batch.table_kwargs["info"] = info | {_DROPPED: {index.name, *info.get(_DROPPED, ())}}
@@ -94,7 +95,8 @@ def _drop_copy(connection: Any, cursor: Any, sql: str, parameters: Any, context:
     """Lets a migration create a copied index again, as it had to while batch mode lost it."""
     statement = getattr(getattr(context, "compiled", None), "statement", None)
     if isinstance(statement, sa.schema.CreateIndex) and (table := statement.element.table) is not None:
-        copied, name = connection.info.get(_COPIED, set()), statement.element.name
+        copied = connection.info.get(_COPIED, set())
+        name = statement.element.name
         if (table.schema, name) in copied:
             copied.remove((table.schema, name))
             quote = connection.dialect.identifier_preparer.quote_identifier

@@ -162,7 +162,8 @@ class EncryptedType(TypeDecorator[T]):
 
     def literal_processor(self, dialect: Dialect) -> Callable[[Any], str]:
         """Encrypts a value for `literal_binds`, as in Alembic's offline mode."""
-        render, cells = Stored().literal_processor(dialect), self._get_cells()
+        render = Stored().literal_processor(dialect)
+        cells = self._get_cells()
         return lambda value: render(cells.encrypt(self._encode(value)))
 
     def bind_expression(self, bindparam: BindParameter[T]) -> ColumnElement[T]:

@@ -49,7 +49,8 @@ def _follow(node: Node, seen: set[Node | Field]) -> Iterator[Content]:
     if node in seen or node.kind == "typeclause" or _is_null(node):
         return
     seen.add(node)
-    declared, operand = find_declared(node), find_operand(node)
+    declared = find_declared(node)
+    operand = find_operand(node)
     if node.kind in ("cast", "type_coerce") and operand:
         yield from _convert(node, operand, seen)
     elif operand:
@@ -71,7 +72,8 @@ def _follow(node: Node, seen: set[Node | Field]) -> Iterator[Content]:
 
 def _convert(node: Node, operand: Node, seen: set[Node | Field]) -> Iterator[Content]:
     """A conversion to a binary type asks for the cells, and one to an encrypted type states how to read them."""
-    contents, declared = list(_follow(operand, seen)), find_declared(node)
+    contents = list(_follow(operand, seen))
+    declared = find_declared(node)
     if _asks_for_cell(node):
         yield from contents and [None]
     elif declared and len(contents) == 1 and (contents[0] or _may_be_binary(operand)):

@@ -187,7 +187,8 @@ def _split(conditions: Iterable[Node]) -> Iterator[Node]:
 
 def _list_not_null(comparison: Node) -> list[Node]:
     """Returns the operands that are not NULL if a comparison is true."""
-    operator, (left, right) = comparison.element.operator, comparison.children
+    operator = comparison.element.operator
+    (left, right) = comparison.children
     if operator in (operators.in_op, *_RANGES) or (operator is operators.is_not and right.kind == "null"):
         return [left]
     # Beside anything else may stand ALL(), which is true if it has no rows.

@@ -91,7 +91,8 @@ def reencrypt(
     former = replace(
         cells, key=cells.key if from_key is None else key_name(from_key), name=from_name or cells.name
     )
-    rewritten, failed = 0, dict[RowKey, str]()
+    rewritten = 0
+    failed = dict[RowKey, str]()
     with engine.connect() as connection:
         for page, values in _scan(connection, target, cells):
             if former != cells:

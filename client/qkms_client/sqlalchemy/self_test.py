@@ -72,8 +72,10 @@ def _list_cases(upsert: Callable[[sa.Table], Any]) -> Iterator[tuple[str, bool, 
         sa.Column("secret", _build_type("secret")),
     )
     key, plain, secret = table.c
-    rows, computed = sa.select(key, secret), sa.func.lower(plain)
-    renamed, anonymous = rows.cte().alias(), sa.select(key, secret.label(None)).subquery()
+    rows = sa.select(key, secret)
+    computed = sa.func.lower(plain)
+    renamed = rows.cte().alias()
+    anonymous = sa.select(key, secret.label(None)).subquery()
     variant = sa.String().with_variant(_build_type("variant"), "sqlite", "postgresql")
     yield "a plain SELECT", True, rows.order_by(key)
     yield "an assigned value", True, table.update().values({secret: "value"})

@@ -269,7 +269,8 @@ class LifecycleCalls(Runner):
         this key. `may_wrap_locally`: with an older node, get the key in clear and wrap it here.
         Raises NotExportable, AlgorithmUnsuitable, WrappingRejected, InvalidField, UpgradeRequired.
         """
-        name, public = version_name(key, version), bytes(wrapping_key)
+        name = version_name(key, version)
+        public = bytes(wrapping_key)
         flow = cloud_export.export_for_cloud(
             self._rules, name, cloud, public, kid, method, may_wrap_locally, timeout
         )

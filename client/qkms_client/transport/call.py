@@ -113,7 +113,8 @@ class Rules:
         """Records what a response says about the cluster. Returns False if it is from an earlier history."""
         if self.is_witness(endpoint):
             return True
-        token, directory = self.token, self.directory
+        token = self.token
+        directory = self.directory
         if header.node_id and header.revision < token.history:
             if directory is not None:
                 directory.record_outdated(endpoint)
@@ -151,7 +152,8 @@ class Rules:
 
     def record_endpoints(self, response: cluster_pb2.ListEndpointsResponse) -> None:
         """Records the members that a node of this cluster has named, unless it is a witness."""
-        members, revision = read_endpoints(response), response.header.revision
+        members = read_endpoints(response)
+        revision = response.header.revision
         sender = response.header.node_id
         if self.is_witness(sender) or (sender in members and members[sender].witness):
             self.router.record_members({sender: True})
@@ -340,7 +342,8 @@ class _Call(Generic[Request, Response]):
         try:
             self.now = yield from log_in(self.rules, self.now, self.deadline, self.refused)
         except QkmsError as error:
-            self.reported, error.request_id = error, self.last.request_id if self.last else None
+            self.reported = error
+            error.request_id = self.last.request_id if self.last else None
             if self.refused is not None:  # the certificate may be revoked, which is more than an outage
                 error.metadata = {**error.metadata, UNAUTHENTICATED: "true"}
             return False
@@ -348,7 +351,9 @@ class _Call(Generic[Request, Response]):
 
     def _list_nodes(self) -> Flow[Sequence[str]]:
         """Returns the nodes that may get the next attempt. A secret may need the sites of the members first."""
-        rules, method, only = self.rules, self.method, self.only
+        rules = self.rules
+        method = self.method
+        only = self.only
         home = self.home = rules.home
         among = rules.list_candidates(method, self.now) if only is None else (only,)
         if not method.secret:
@@ -371,7 +376,8 @@ class _Call(Generic[Request, Response]):
 
     def _plan(self, endpoint: str, *, has_others: bool) -> _Attempt:
         """Sets the time limits of the next attempt."""
-        rules, left = self.rules, self.deadline - self.now
+        rules = self.rules
+        left = self.deadline - self.now
         share = left / 2 if self.attempts + 1 < self.nodes else left
         limit = min(share, rules.attempt_timeout * 2 ** (self.timeouts // self.nodes))
         is_hasty = self.fails_fast and has_others
@@ -382,7 +388,9 @@ class _Call(Generic[Request, Response]):
 
     def _send(self, attempt: _Attempt) -> Flow[Event | None]:
         """Returns None, and counts no attempt, if the node turns out to be the wrong one for a secret."""
-        rules, send, is_named = self.rules, attempt.send, self.only is not None
+        rules = self.rules
+        send = attempt.send
+        is_named = self.only is not None
         # Nodes of the old history may run on, and would apply a mutation.
         current = rules.token.current if self.method.mutation and not is_named else None
         history = current is not None and send.endpoint not in current
@@ -391,14 +399,18 @@ class _Call(Generic[Request, Response]):
             self.now = (yield Pause(0)).time
             return None
         self.attempts += 1
-        self.now, attempt.took = event.time, event.time - attempt.begun
+        self.now = event.time
+        attempt.took = event.time - attempt.begun
         self.slowest = max(self.slowest, attempt.took)
         attempt.ended_early = attempt.is_shortened and isinstance(event.error, DeadlineExceeded)
         return event
 
     def _judge(self, attempt: _Attempt, event: Event) -> Response | QkmsError:
         """Returns the response, or why the attempt has failed. A response that goes back in time is a failure."""
-        rules, method, seen, endpoint = self.rules, self.method, self.seen, attempt.send.endpoint
+        rules = self.rules
+        method = self.method
+        seen = self.seen
+        endpoint = attempt.send.endpoint
         if event.error is not None:
             error = unless_outdated(
                 event.error, seen.revision if self.consistency is None else rules.token.history
@@ -425,7 +437,8 @@ class _Call(Generic[Request, Response]):
         return result
 
     def _record_failure(self, attempt: _Attempt, error: QkmsError) -> None:
-        endpoint, early = attempt.send.endpoint, attempt.ended_early
+        endpoint = attempt.send.endpoint
+        early = attempt.ended_early
         self.last = error
         self.rules.failed(endpoint, self.now, error, begun=attempt.begun, early=early)
         if self.method.secret and not early:
@@ -445,7 +458,8 @@ class _Call(Generic[Request, Response]):
         if self.hurried and isinstance(error, NotSent) and (_is_timeout(attempt, error) or self.attempts > 1):
             return False
         if identity is not None and self.refused is None and UNAUTHENTICATED in error.metadata:
-            self.refused, self.reported = identity, None
+            self.refused = identity
+            self.reported = None
             return True
         if self.once and verdict(error) is Verdict.UNKNOWN:
             raise build_unanswered(name, error) from error
@@ -463,7 +477,8 @@ class _Call(Generic[Request, Response]):
         return True
 
     def _give_up(self) -> NoReturn:
-        method, home = self.method, self.rules.home
+        method = self.method
+        home = self.rules.home
         final = self.reported or self.last or DeadlineExceeded("the time limit is too short for any attempt")
         if self.is_unknown:
             raise build_outcome_unknown(final.request_id or "", method.name, final) from final
@@ -589,10 +604,12 @@ def _check_node(
 
     The client also learns who the node is, and the sites.
     """
-    name, home = step.endpoint, rules.home
+    name = step.endpoint
+    home = rules.home
     request = cluster_pb2.ListEndpointsRequest()
     event = yield Send(name, method_of(request, cluster_pb2.ListEndpointsResponse), request, timeout, connect)
-    error, response = event.error, event.response
+    error = event.error
+    response = event.response
     if isinstance(error, NotSent | Overloaded | RateLimited):
         return event
     if error is not None and step.method.secret and not home.may_leave:
@@ -646,7 +663,8 @@ def _check_and_send(rules: Rules, send: Send, now: float, *, history: bool, is_n
             return event
         if not is_named and send.method.secret and send.endpoint not in rules.list_candidates(send.method, now):
             return None
-        send, now = replace(send, timeout=max(MIN_ATTEMPT_S, send.timeout - (event.time - now))), event.time
+        send = replace(send, timeout=max(MIN_ATTEMPT_S, send.timeout - (event.time - now)))
+        now = event.time
     if send.method.secret and (home := rules.home).restricts:
         if not home.may_leave and (home.must_ask(send.endpoint) or not home.contains(send.endpoint)):
             if is_named and not home.must_ask(send.endpoint):

@@ -129,7 +129,8 @@ class ClientState:
         if now >= self._reread_at:
             self._reread_at = now + CHECK_INTERVAL_S
             self._reread_profile()
-        before, addresses = self._dialled, self._addresses
+        before = self._dialled
+        addresses = self._addresses
         self._dialled = addresses
         if self._credentials.renewed(now, self._select_signers) or self._credentials is not credentials:
             if self._follower is not None:
@@ -161,8 +162,10 @@ class ClientState:
                 log.warning("the client keeps its earlier profile: %s", error.message)
             self._profile_problem = error.message
             return
-        self.profile, self._profile_problem = new, ""
-        self._rules.timeout, self._rules.attempt_timeout = new.timeout_s, new.attempt_timeout_s
+        self.profile = new
+        self._profile_problem = ""
+        self._rules.timeout = new.timeout_s
+        self._rules.attempt_timeout = new.attempt_timeout_s
         if _describe_nodes(old) != _describe_nodes(new):
             log.info("the profile has changed; its nodes are %s", ", ".join(new.endpoints))
             self._use_endpoints()
@@ -177,8 +180,10 @@ class ClientState:
 
     def _use_endpoints(self) -> None:
         """Starts anew from the profile's endpoints, which may be those of a cluster that replaces the last."""
-        profile, rules = self.profile, self._rules
-        rules.router, rules.directory = _create_router(profile), None
+        profile = self.profile
+        rules = self._rules
+        rules.router = _create_router(profile)
+        rules.directory = None
         rules.home = Home(profile.endpoints, profile.site, may_leave=profile.leave_site)
         if rules.token.current is not None:
             rules.token.current.clear()
@@ -203,7 +208,8 @@ class ClientState:
     @property
     def _can_follow(self) -> bool:
         """Whether the cluster is known to name its members: nodes before 0.2.0 are asked only in an outage."""
-        directory, login = self._rules.directory, self._rules.login
+        directory = self._rules.directory
+        login = self._rules.login
         is_logged_in = login is not None and login.identity is not None
         if directory is None:
             return False
@@ -216,7 +222,9 @@ class ClientState:
         A program that ends before its first round only asks for members that have changed, and only if it can keep
         them for its next run.
         """
-        follower, directory, file = self._follower, self._rules.directory, self._member_file
+        follower = self._follower
+        directory = self._rules.directory
+        file = self._member_file
         if not closing and follower is not None and self._can_follow:
             yield from follower.follow()
         elif directory is not None and directory.is_stale and file is not None and file.is_writable:

@@ -80,5 +80,6 @@ class Connections(Generic[Channel]):
     def take_all(self) -> list[Channel]:
         """Removes all channels, to be closed."""
         channels = [*self.main.values(), *(channel for _, channel in self._retired)]
-        self.main, self._retired = {}, []
+        self.main = {}
+        self._retired = []
         return channels + self.crypto.remove(self.crypto.endpoints)

@@ -86,7 +86,8 @@ class BaseCredentials(ABC):
         """Whether the client must now replace its channels, within `reconnecting`."""
         if not self._wants_reconnect:
             return False
-        self._wants_reconnect, self._is_reconnecting = False, True
+        self._wants_reconnect = False
+        self._is_reconnecting = True
         return True
 
     def probe(self, address: str, timeout: float, node: str = "") -> None:
@@ -95,7 +96,8 @@ class BaseCredentials(ABC):
         `node`: the id that it must have; empty: any.
         """
         try:
-            profile, ca = self.profile, self._read_pem()[0]
+            profile = self.profile
+            ca = self._read_pem()[0]
         except ProfileInvalid:
             raise NotSent("the profile has changed, and the client has not logged in yet") from None
         try:
@@ -158,7 +160,8 @@ class Credentials(BaseCredentials):
         self._expiry.check(signers)
         stamp = self._profile.tls_stamp()
         if stamp == self._stamp:
-            expired, self._expired = self._expired, bool(self._expiry.problem)
+            expired = self._expired
+            self._expired = bool(self._expiry.problem)
             return self._expired and not expired
         try:
             self._files = self._read()

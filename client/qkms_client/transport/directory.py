@@ -95,7 +95,8 @@ class Directory:
         order = {name: place for place, name in enumerate(self._router.endpoints)}
 
         def rank(node: str) -> tuple[bool, int, int]:
-            name, member = self.find(node) or node, self.members[node]
+            name = self.find(node) or node
+            member = self.members[node]
             is_spare = member.witness or not member.joined
             return is_spare, self._router.count_failures(name), order.get(name, len(order))
 
@@ -154,7 +155,8 @@ class Directory:
     def record_header(self, name: str, header: common_pb2.ResponseHeader) -> None:
         """Records who responded under a name in the current history, and which members it announces."""
         if header.endpoints_hash and header.revision >= self._announced_at:
-            self.announced, self._announced_at = header.endpoints_hash, header.revision
+            self.announced = header.endpoints_hash
+            self._announced_at = header.revision
         if self._responders.get(name, "") != header.node_id or name in self._outdated:
             self._responders[name] = header.node_id
             self._outdated.discard(name)
@@ -173,7 +175,9 @@ class Directory:
             self.arrange()
             return
         usable = {n: _add_enrolment(one, known.get(n)) for n, one in members.items() if is_address(one.address)}
-        self.members, self._revision, self.cluster_id = usable, revision, cluster_id or self.cluster_id
+        self.members = usable
+        self._revision = revision
+        self.cluster_id = cluster_id or self.cluster_id
         self.hash = hash_endpoints({node: member.address for node, member in members.items()})
         self.names_are_ids |= not members.keys().isdisjoint(self.configured)
         self._update_addresses()
@@ -214,7 +218,8 @@ class Directory:
 
     def forget_history(self) -> None:
         """Records a new history. Nodes that were outside the last one, or outside the cluster, may be in it."""
-        self._outdated, self._foreign = set(), set()
+        self._outdated = set()
+        self._foreign = set()
         self.arrange()
 
     def forget(self, name: str) -> None:

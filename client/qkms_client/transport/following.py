@@ -57,7 +57,8 @@ class Follower:
         self._rules = rules
         self._directory = directory
         self._poll_at = self._denied_until = float("-inf")
-        self._state, self._hurried = (0, False), 0
+        self._state = (0, False)
+        self._hurried = 0
         self._measurements: dict[str, _Measurement] = {}
         self._history = self._failed_polls = 0
 
@@ -67,9 +68,11 @@ class Follower:
 
     def follow(self) -> Flow[None]:
         """Does what is due; usually nothing."""
-        rules, now = self._rules, (yield Pause(0)).time
+        rules = self._rules
+        now = (yield Pause(0)).time
         if self._history != rules.token.history:
-            self._history, self._measurements = rules.token.history, {}
+            self._history = rules.token.history
+            self._measurements = {}
             self._poll_at = min(self._poll_at, now + rules.spread.uniform(0, SOON_S))
             self.forget_denial()
         if now < self._denied_until:
@@ -89,14 +92,17 @@ class Follower:
 
     def _poll(self, now: float) -> Flow[bool]:
         """Asks for the members if it is time. Returns whether no node in use named them."""
-        directory, draw = self._directory, self._rules.spread.uniform
+        directory = self._directory
+        draw = self._rules.spread.uniform
         is_joining = not all(one.serves or one.witness for one in directory.members.values())
         state = directory.announced, self._rules.router.is_lost
         if state != self._state:
-            self._state, self._hurried = state, 0
+            self._state = state
+            self._hurried = 0
         wait = SOON_S * 2 ** min(self._hurried, 8)
         if (directory.is_stale or is_joining or self._rules.router.is_lost) and self._poll_at > now + wait:
-            self._poll_at, self._hurried = now + draw(0, wait), self._hurried + 1
+            self._poll_at = now + draw(0, wait)
+            self._hurried = self._hurried + 1
         if now < self._poll_at:
             return False
         self._poll_at = now + draw(0.75 * POLL_S, POLL_S)
@@ -112,7 +118,8 @@ class Follower:
 
     def _measure_all(self, now: float, *, everything: bool, unused: bool) -> Flow[None]:
         """Measures the nodes that are due; with `unused`, also those that get no calls."""
-        known, addresses = self._measurements, self._directory.addresses
+        known = self._measurements
+        addresses = self._directory.addresses
         self._measurements = {
             name: known[name]
             if name in known and known[name].address == addresses[name]
@@ -127,7 +134,8 @@ class Follower:
             or (unused and name not in self._rules.router.endpoints and now >= last.ended_at + SOON_S)
         ]
         for name in due:
-            last, seconds = self._measurements[name], (yield from self._measure(name))
+            last = self._measurements[name]
+            seconds = yield from self._measure(name)
             last.repeats = last.repeats + 1 if (seconds is None) == (last.round_trip is None) else 0
             first, longest = RETRY_S if seconds is None else MEASURE_AGAIN_S
             last.due_at = now + min(longest, first * 4 ** min(last.repeats, 8)) * self._rules.spread.uniform(
@@ -136,14 +144,18 @@ class Follower:
             if seconds is not None:
                 # A single measurement may have met a busy moment.
                 self._directory.record_round_trip(name, min(seconds, last.round_trip or seconds))
-            last.round_trip, last.ended_at = seconds, (yield Pause(0)).time
+            last.ended_at = (yield Pause(0)).time
+            last.round_trip = seconds
         if due:
             self._directory.arrange()
 
     def _measure(self, name: str) -> Flow[float | None]:
         """Returns the round trip; None unless the right node responds, in the current history."""
-        rules, directory, request = self._rules, self._directory, pb.ListEndpointsRequest()
-        method, times = method_of(request, pb.ListEndpointsResponse), []
+        rules = self._rules
+        directory = self._directory
+        request = pb.ListEndpointsRequest()
+        method = method_of(request, pb.ListEndpointsResponse)
+        times = []
         for _ in range(SAMPLES):
             begun = (yield Pause(0)).time
             event = yield Send(name, method, request, rules.attempt_timeout)

@@ -60,7 +60,8 @@ class ForkGuard:
             self._forks.pop()
 
     def _reset_after_fork(self) -> None:
-        self._in_flight, self._forks = [], []
+        self._in_flight = []
+        self._forks = []
         for (function, _), owner in list(self._owners.items()):
             function(owner)
 

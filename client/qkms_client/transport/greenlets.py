@@ -73,7 +73,8 @@ def call_unary(method: Any, request: object, timeout: float, metadata: Metadata 
         if not cooperate():
             ended: tuple[Any, grpc.Call] = method.with_call(request, timeout=timeout, metadata=metadata or None)
             return ended
-        future, done = method.future(request, timeout=timeout, metadata=metadata or None), threading.Event()
+        future = method.future(request, timeout=timeout, metadata=metadata or None)
+        done = threading.Event()
         _calls.add(future)
         try:
             future.add_done_callback(lambda _: done.set())
@@ -88,7 +89,8 @@ def call_unary(method: Any, request: object, timeout: float, metadata: Metadata 
 def call_stream(method: Any, request: object, metadata: Metadata = ()) -> Any:
     """Begins a call with a stream of responses. Under gevent, a fork cancels it."""
     with CALLS:
-        is_greenlet, call = cooperate(), method(request, metadata=metadata or None)
+        is_greenlet = cooperate()
+        call = method(request, metadata=metadata or None)
         if is_greenlet:
             _calls.add(call)
         return call
@@ -126,7 +128,8 @@ def cooperate() -> bool:
 
 def _check_grpc(channel: Any) -> None:
     """Raises RuntimeError unless gRPC has the private names that this module uses: calls would block the hub."""
-    state, core = getattr(_unwrap(channel), "_call_state", None), import_module("grpc._cython.cygrpc")
+    state = getattr(_unwrap(channel), "_call_state", None)
+    core = import_module("grpc._cython.cygrpc")
     if not (hasattr(state, "channel") and hasattr(state, "managed_calls") and hasattr(core, "g_gevent_activated")):
         raise RuntimeError(
             f"the SDK cannot use grpcio {grpc.__version__} under gevent; upgrade it, or install an earlier grpcio"

@@ -145,7 +145,8 @@ class Home:
     def record_members(self, members: Mapping[str, Endpoint], revision: int) -> None:
         """Takes the sites from a list of members, unless it names none or a later one is known."""
         if revision >= self._revision and any(member.site is not None for member in members.values()):
-            self._members, self._revision = dict(members), revision
+            self._members = dict(members)
+            self._revision = revision
             self._infer_site()
 
     def remember(self, site: str) -> None:

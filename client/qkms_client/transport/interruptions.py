@@ -50,7 +50,8 @@ def is_within_call() -> bool:
         frame = frame and frame.f_back
     is_running = False  # every thread has `threading` below its `run`
     while frame is not None:
-        module, is_running = str(frame.f_globals.get("__name__")), is_running or frame.f_code.co_name == "run"
+        module = str(frame.f_globals.get("__name__"))
+        is_running = is_running or frame.f_code.co_name == "run"
         if module.startswith(_LOCKING) or (module == "threading" and not is_running):
             return True
         frame = frame.f_back

@@ -82,7 +82,8 @@ class LoginCredentials(BaseCredentials):
 
     def attach(self, directory: Directory | None, token: RevisionToken) -> None:
         """Lets logins use what the client's calls know: the members, and the revision and history seen."""
-        self._directory, self._token = directory, token
+        self._directory = directory
+        self._token = token
 
     def is_valid(self, now: float) -> bool:
         """Whether the client has a certificate that has not expired."""
@@ -91,7 +92,8 @@ class LoginCredentials(BaseCredentials):
     def renewed(self, now: float, signers: Callable[[], Profile] | None = None) -> bool:
         """See BaseCredentials."""
         self._advance(now)
-        must_disconnect, self._must_disconnect = self._must_disconnect, False
+        must_disconnect = self._must_disconnect
+        self._must_disconnect = False
         return must_disconnect
 
     def log_in(self, now: float, deadline: float, refused: Identity | None = None) -> Flow[float]:
@@ -125,7 +127,8 @@ class LoginCredentials(BaseCredentials):
 
     def update_directory(self) -> None:
         """Passes on the members that the last login has named."""
-        identity, directory = self.identity, self._directory
+        identity = self.identity
+        directory = self._directory
         if identity and directory and self._announced != (identity, directory):
             self._announced = identity, directory
             if not self._profile.endpoints:
@@ -161,11 +164,15 @@ class LoginCredentials(BaseCredentials):
 
     def _start(self, now: float, *, early: bool) -> None:
         """`early`: because a node has refused the certificate."""
-        profile, directory, token = self._profile, self._directory, self._token
+        profile = self._profile
+        directory = self._directory
+        token = self._token
         assert profile.login is not None
         targets = list_targets(profile.login.addresses, directory, _RANDOM)
         plan = Plan(self._ca, targets, directory.cluster_id if directory else "", token.revision, token.history)
-        self._attempt, self._attempt_ends, self._is_early = Future(), now + 2 * MAX_ATTEMPT_S, early
+        self._attempt = Future()
+        self._attempt_ends = now + 2 * MAX_ATTEMPT_S
+        self._is_early = early
         self._launch(plan, limit_attempt(profile.attempt_timeout_s, self._failures), self._attempt)
 
     def _launch(self, plan: Plan, timeout_s: float, attempt: Future[tuple[float, Identity | QkmsError]]) -> None:
@@ -189,14 +196,18 @@ class LoginCredentials(BaseCredentials):
         if isinstance(outcome, QkmsError):
             self._record_failure(ended, outcome)
             return
-        old, result = self.identity, outcome.result
+        old = self.identity
+        result = outcome.result
         if old is not None and (self._is_early or now >= self._valid_until):
             self._must_disconnect = True
         elif old is not None:
             self._wants_reconnect = True
         self._early_logins = self._early_logins + 1 if self._is_early else 0
         self._retry_at = ended + _back_off(REFUSED_S, self._early_logins) if self._is_early else ended
-        self.identity, self._error, self._failures, self._was_rejected = outcome, None, 0, False
+        self.identity = outcome
+        self._error = None
+        self._failures = 0
+        self._was_rejected = False
         self.changes += 1
         self.update_directory()
         self._valid_until = outcome.begun + outcome.lifetime - min(MARGIN_S, outcome.lifetime / 10)
@@ -232,7 +243,8 @@ class LoginCredentials(BaseCredentials):
 
     def _reset_after_fork(self) -> None:
         """The child keeps the certificate. The thread of an attempt is gone."""
-        self._attempt, self._is_reconnecting = None, False
+        self._attempt = None
+        self._is_reconnecting = False
         self._draw_renewal()
 
 

@@ -92,13 +92,15 @@ def ask_in_turn(
 ) -> Generator[tuple[Target, str, pb.LoginRequest], pb.LoginResponse | e.QkmsError, Identity]:
     """The attempt without its connections: yields each call to make, and is sent its result. Raises QkmsError."""
     assert profile.login is not None
-    end, token = time.monotonic() + MAX_ATTEMPT_S, read_token(profile.login)
+    end = time.monotonic() + MAX_ATTEMPT_S
+    token = read_token(profile.login)
     # The node takes only the key from it.
     private_key, csr = create_request(x509.Name([]), [x509.DNSName("login.invalid")])
     request = pb.LoginRequest(token=token, csr=csr.public_bytes(Encoding.DER), issuer_id=profile.login.issuer)
     problems: dict[str, e.QkmsError] = {}
     for target, host in hosts:
-        address, begun = target.address, time.monotonic()
+        address = target.address
+        begun = time.monotonic()
         response = yield target, host, request
         try:
             if isinstance(response, e.QkmsError):

@@ -41,7 +41,9 @@ def call_login(
 ) -> pb.LoginResponse:
     """Sends the request if the right node serves at `target`. `host`: the one to dial. Raises QkmsError."""
     assert profile.login is not None
-    address, proxy, trust_domain = target.address, profile.proxy, profile.login.trust_domain
+    address = target.address
+    proxy = profile.proxy
+    trust_domain = profile.login.trust_domain
     name, port = split_address(address)
     end = time.monotonic() + timeout_s
     try:
@@ -105,10 +107,13 @@ def _exchange(
     }
     connection.send_headers(_STREAM, list(headers.items()))
     # The request fits into the initial window.
-    data, size = b"\0" + len(message).to_bytes(4) + message, connection.max_outbound_frame_size
+    data = b"\0" + len(message).to_bytes(4) + message
+    size = connection.max_outbound_frame_size
     for at in range(0, len(data), size):
         connection.send_data(_STREAM, data[at : at + size], end_stream=at + size >= len(data))
-    body, metadata, total = b"", dict[str, str](), 0
+    body = b""
+    metadata = dict[str, str]()
+    total = 0
     while True:
         for event in connection.receive_data(received):
             if isinstance(event, events.ResponseReceived | events.TrailersReceived):

@@ -31,7 +31,8 @@ def list_targets(listed: Sequence[str], directory: Directory | None, rng: random
     own = [Target(address) for address in rng.sample(listed, len(listed))]
     if directory is None:
         return own
-    members, former = directory.list_by_health(), directory.list_former_hosts()
+    members = directory.list_by_health()
+    former = directory.list_former_hosts()
     known = [Target(_locate(one), node) for node, one in members.items() if one.enrol_address]
     likely = [
         Target(address, node)

@@ -38,8 +38,10 @@ class MemberFile:
             pass
         except (OSError, ValueError, RecursionError) as error:
             log.info("%s is ignored: %s", path, error)
-        self._saved, self._saved_id = directory.hash, directory.cluster_id
-        self._saved_enrolment, self._saved_sites = _list_enrolment(directory), _dump_sites(directory.home)
+        self._saved = directory.hash
+        self._saved_id = directory.cluster_id
+        self._saved_enrolment = _list_enrolment(directory)
+        self._saved_sites = _dump_sites(directory.home)
 
     @property
     def is_writable(self) -> bool:
@@ -51,8 +53,10 @@ class MemberFile:
 
         An enrolment listener or a site may be learned later than its member, and is added then.
         """
-        directory, enrolment = self._directory, _list_enrolment(self._directory)
-        is_needed, sites = directory.hash != hash_endpoints(directory.configured), _dump_sites(directory.home)
+        directory = self._directory
+        enrolment = _list_enrolment(self._directory)
+        is_needed = directory.hash != hash_endpoints(directory.configured)
+        sites = _dump_sites(directory.home)
         if (
             self._saved == directory.hash
             and self._saved_id in ("", directory.cluster_id)
@@ -61,7 +65,9 @@ class MemberFile:
         ):
             return None
         self._saved_sites = sites
-        self._saved, self._saved_id, self._saved_enrolment = directory.hash, directory.cluster_id, enrolment
+        self._saved = directory.hash
+        self._saved_id = directory.cluster_id
+        self._saved_enrolment = enrolment
         return json.dumps(dump_members(directory), indent=2).encode() + b"\n"
 
     def write(self, content: bytes) -> None:
@@ -150,7 +156,8 @@ def load_members(directory: Directory, data: object) -> None:
             }
             directory.home.remember(site)
             directory.record_members(members, 0, cluster_id)
-            directory.names_are_ids, directory.hash = names_are_ids, known_hash
+            directory.names_are_ids = names_are_ids
+            directory.hash = known_hash
             directory.was_remembered = bool(members)
         case _:
             raise ValueError("not a list of members")

@@ -63,7 +63,9 @@ def method_of(request: Request, response: type[Response]) -> Method[Request, Res
     path = _paths()[kind.DESCRIPTOR.full_name]
     fields = kind.DESCRIPTOR.fields_by_name
     facts = RPCS[path.rpartition(".")[2]]
-    mutation, writes, secret = "request_id" in fields, facts.writes, facts.secret
+    mutation = "request_id" in fields
+    writes = facts.writes
+    secret = facts.secret
     if path.endswith("/JoinSession"):
         mutation = writes = bool(getattr(request, "request_id", ""))
     if mutation or "consistency" not in fields or path.endswith("/ListMembers"):

@@ -137,7 +137,8 @@ def _locked(files: _Files, *, wait: bool) -> Iterator[bool]:
 
 def _request_certificate(profile: Profile, csr: bytes) -> bytes:
     """Returns the new certificate and its chain (PEM) from the first node that can sign."""
-    request, problems = pb.RenewCertificateRequest(csr=csr, accepts_chain=True), []
+    request = pb.RenewCertificateRequest(csr=csr, accepts_chain=True)
+    problems = []
     for node, address in list_remembered(profile).items():
         try:
             with open_enrol_service(profile, address) as stub:

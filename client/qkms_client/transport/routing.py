@@ -62,7 +62,9 @@ class _Health:
     trial: bool = False
 
     def demote(self, now: float) -> None:
-        self.demoted_at, self.retry_at, self.trial = now, now + DEMOTED_S, False
+        self.demoted_at = now
+        self.retry_at = now + DEMOTED_S
+        self.trial = False
 
 
 class Router:
@@ -92,7 +94,8 @@ class Router:
 
     def arrange(self, endpoints: Iterable[str], near: int) -> None:
         """Sets the nodes, in order of preference; the first `near` of them are equally near."""
-        self._order, self._near = tuple(endpoints), near
+        self._order = tuple(endpoints)
+        self._near = near
 
     def count_failures(self, endpoint: str) -> int:
         """How many calls in a row have failed at a node."""
@@ -120,8 +123,10 @@ class Router:
         """
 
         def rank(endpoint: str) -> tuple[float, float, bool, bool]:
-            health, away = self._health[endpoint], not (mutation and endpoint == self._leader)
-            wait, witness = max(0.0, health.not_before - now), endpoint in self._witnesses
+            health = self._health[endpoint]
+            away = not (mutation and endpoint == self._leader)
+            wait = max(0.0, health.not_before - now)
+            witness = endpoint in self._witnesses
             if now >= health.retry_at:
                 return wait, 0.0, witness, away
             return wait + SILENT_S * health.silent, health.slowness, witness, away
@@ -129,21 +134,25 @@ class Router:
         if self._near > 1:
             self._count_call(now)
         best = min(among or self.list_candidates() if only is None else (only,), key=rank)
-        health, self._chosen_at[best] = self._health[best], now
+        health = self._health[best]
+        self._chosen_at[best] = now
         if health.retry_at != NEVER and now >= health.retry_at:
-            health.retry_at, health.trial = now + DEMOTED_S, True
+            health.retry_at = now + DEMOTED_S
+            health.trial = True
         return Choice(best, max(0.0, health.not_before - now))
 
     def _count_call(self, now: float) -> None:
         """The calls of a batch have the same time, and stay together."""
         if self._turn_calls >= TURN_CALLS and now != self._now:
             if now - self._turn_began <= TURN_S * self._turn_calls / TURN_CALLS:
-                order, near = self._order, self._near
+                order = self._order
+                near = self._near
                 self._order = (*order[1:near], order[0], *order[near:])
             self._turn_calls = 0
         if not self._turn_calls:
             self._turn_began = now
-        self._turn_calls, self._now = self._turn_calls + 1, now
+        self._turn_calls = self._turn_calls + 1
+        self._now = now
 
     def record_response(self, endpoint: str, begun: float, now: float, slowness: float = 1.0) -> None:
         """Records the response to a call that began at `begun`, and how many times the usual time it took."""
@@ -204,7 +213,9 @@ class Router:
 
         Health stays: it excludes no node, and spares calls the machines that were lost.
         """
-        self._leader, self._term, self._witnesses = None, 0, set()
+        self._leader = None
+        self._term = 0
+        self._witnesses = set()
 
     def record_leader(self, leader_id: str, term: int) -> None:
         """Records the leader that a response named, and its term (0: unknown). Older terms are ignored."""

@@ -27,16 +27,20 @@ def read_token(login: Login) -> str:
     """Returns a JSON Web Token; may block. Raises ProfileInvalid, or Unavailable if a retry may help."""
     token: object
     if login.token_file is not None:
-        source, token = f"the token file {login.token_file}", _read_file(Path(login.token_file))
+        source = f"the token file {login.token_file}"
+        token = _read_file(Path(login.token_file))
     elif login.token_variable:
-        source, token = f"${login.token_variable}", os.environ.get(login.token_variable, "")
+        source = f"${login.token_variable}"
+        token = os.environ.get(login.token_variable, "")
     elif login.token is not None:
         try:
-            source, token = "the result of login.token", login.token()
+            source = "the result of login.token"
+            token = login.token()
         except Exception as error:
             raise Unavailable(f"login.token raised {type(error).__name__}: {redact(str(error))}") from None
     else:
-        source, token = "the response of GitHub", _fetch_from_github(login.github_audience)
+        source = "the response of GitHub"
+        token = _fetch_from_github(login.github_audience)
     if not isinstance(token, str):
         raise ProfileInvalid(f"{source} is of type {type(token).__name__}, not a string")
     metadata = {} if login.token_variable else _MAY_PASS  # nobody else can set a variable of this process

@@ -45,7 +45,9 @@ def unless_too_old(error: QkmsError, method: str, request: Any = None) -> QkmsEr
 
 def _convert(error: QkmsError, kind: type[UpgradeRequired], message: str) -> QkmsError:
     converted = kind(message, metadata=error.metadata, fields=error.fields)
-    converted.request_id, converted.endpoint, converted.__cause__ = error.request_id, error.endpoint, error
+    converted.request_id = error.request_id
+    converted.endpoint = error.endpoint
+    converted.__cause__ = error
     return converted
 
 

@@ -34,7 +34,8 @@ def frozen(cls: type[T]) -> type[T]:
         _refuse_change(record, self, name, "delete")
         super(record, self).__delattr__(name)
 
-    record.__setattr__, record.__delattr__ = assign, delete
+    record.__setattr__ = assign
+    record.__delattr__ = delete
     return cls
 
 
@@ -42,10 +43,12 @@ class _Uncompiled:
     """Stands for a method of a record, and replaces itself with it on first use."""
 
     def __init__(self, record: type, name: str) -> None:
-        self._record, self._name = record, name
+        self._record = record
+        self._name = name
 
     def __get__(self, instance: object, owner: type | None = None) -> Any:
-        record, options = self._record, dict.fromkeys(_OPTIONS.values(), False) | {_OPTIONS[self._name]: True}
+        record = self._record
+        options = dict.fromkeys(_OPTIONS.values(), False) | {_OPTIONS[self._name]: True}
         # A subclass has the same fields, so the method that `dataclass` writes for it fits the record.
         names = {name: getattr(record, name) for name in ("__module__", "__qualname__", "__doc__")}
         twin: type = dataclass(frozen=True, **options)(type(record.__name__, (record,), names))

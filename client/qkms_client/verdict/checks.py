@@ -36,7 +36,9 @@ def check_members(found: Survey, responses: Responses, caller: Caller) -> Iterat
     """Yields a finding for each node that does not do its job."""
     troubles = {member.id: member.trouble for member in found.reference.members}
     for member in found.members:
-        node, own, error = member.id, found.statuses.get(member.id), responses.get(member.id)
+        node = member.id
+        own = found.statuses.get(member.id)
+        error = responses.get(member.id)
         if member.condition is Condition.DOWN:
             advice = f"Start it or restore its network. If it is lost, run qkms cluster replace {node} NEW"
             yield build_finding("node-down", f"{node} is down or cut off", advice, (node,))
@@ -101,7 +103,8 @@ def collect_node_warnings(found: Survey) -> Iterator[Finding]:
         for each in (*list_reported(status), *derived):
             reporters.setdefault((each.code, each.subject or each.message), []).append((node, each))
     for reports in reporters.values():
-        each, nodes = reports[0][1], list(dict.fromkeys(node for node, _ in reports))
+        each = reports[0][1]
+        nodes = list(dict.fromkeys(node for node, _ in reports))
         loss = _describe_unwritten(found, nodes) if each.code == "backup-failing" else ""
         yield adopt(replace(each, message=_join_messages(reports) + loss), tuple(nodes))
 

@@ -119,7 +119,8 @@ def judge(
     ignored = tuple(warning for warning in warnings if _is_ignored(warning, ignore))
     shown = [each for each in warnings if each not in ignored]
     shown.sort(key=lambda each: (-each.severity, each.name != "certificate-revoked"))  # it causes others
-    findings, warns = (*split, *verdict.findings, *shown), bool(shown) and shown[0].severity > Severity.HINT
+    findings = (*split, *verdict.findings, *shown)
+    warns = bool(shown) and shown[0].severity > Severity.HINT
     level = Level.CRITICAL if split or verdict.findings else Level.WARNING if warns else Level.OK
     verdict = replace(verdict, level=level, findings=findings, ignored=ignored, history=found.reference.history)
     if split:

@@ -195,7 +195,8 @@ def _assess(
         condition = Condition.LAGGING
     else:
         condition = Condition.UNREACHED
-        votes, serves = True, member.holds_root and _is_fresh(reference)
+        votes = True
+        serves = member.holds_root and _is_fresh(reference)
     return MemberState(member.id, member.site, voter, member.witness, condition, voter and votes, serves)
 
 

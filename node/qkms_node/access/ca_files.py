@@ -78,7 +78,8 @@ class CaFiles:
         self._cluster = _File(cluster, Path.read_bytes)
         self._listeners = [(names, _File(path, Path.read_bytes)) for names, path in listeners]
         self._domains = {name: _File(path, lambda each: read_bundle(each).pem) for name, path in domains.items()}
-        self._known, self._read_s = KnownCas(), -float("inf")
+        self._known = KnownCas()
+        self._read_s = -float("inf")
 
     def get_current(self, max_age_s: float = 0.0) -> KnownCas:
         """Returns the CAs that the files had at most `max_age_s` ago."""

@@ -111,7 +111,8 @@ class Guard:
         decision = self._decide(principal, action, key_id, context, grade, implied_by, key)
         if not decision.limits:
             return
-        call, charge = trail.get() or Trail(), (principal, action, key_id)
+        call = trail.get() or Trail()
+        charge = (principal, action, key_id)
         if charge not in call.charged:
             self._take(decision.payer, action, decision.limits)
             call.charged += (charge,)
@@ -236,7 +237,8 @@ class Guard:
 
     def _evaluate(self, state: State, question: _Question) -> tuple[Decision, NotedDecision]:
         principal, action, key_id, context, grade, implied_by, creator = question
-        rules, now_ms = self._of(state, principal), state.time_ms
+        rules = self._of(state, principal)
+        now_ms = state.time_ms
         decision = decide(rules, Call(principal, action, key_id, context, grade, creator), now_ms)
         if implied_by and decision.reason is Reason.NO_RULE:
             decision = decide(rules, Call(principal, implied_by, key_id, context, grade, creator), now_ms)
@@ -265,7 +267,8 @@ class Guard:
         """The rules for a call, the call with its key's grade and creator, and the ledger's time."""
         with self._view() as state:
             self._follow(state)
-            grade, now_ms = call.grade or _primary_grade(state, call.key_id), state.time_ms
+            grade = call.grade or _primary_grade(state, call.key_id)
+            now_ms = state.time_ms
             creator = _find_creator(state, call.key_id) if call.creator is None else call.creator
             rules = self._of(state, call.principal)
         return rules, Call(call.principal, call.action, call.key_id, call.context_keys, grade, creator), now_ms

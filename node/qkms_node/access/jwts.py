@@ -82,7 +82,8 @@ class KeySet:
 
     def select(self, token: Token) -> list[Any]:
         """The public keys to try for the token."""
-        keys, wanted = self._keys.get(token.algorithm, ()), token.key_id
+        keys = self._keys.get(token.algorithm, ())
+        wanted = token.key_id
         return [public for key_id, public in keys if wanted is None or key_id in (None, wanted)][:MAX_TRIED]
 
 
@@ -93,7 +94,8 @@ def find_signers(token: Token, key_sets: Iterable[KeySet]) -> set[KeySet]:
         raise LoginRefused(
             "ambiguous", f"more than {MAX_TRIED_IN_ALL} keys could have signed it; name its issuer by its id"
         )
-    algorithm, signers = jwt.get_algorithm_by_name(token.algorithm), set[KeySet]()
+    algorithm = jwt.get_algorithm_by_name(token.algorithm)
+    signers = set[KeySet]()
     for keys, public in tried:
         if keys not in signers and algorithm.verify(token.signed, public, token.signature):
             signers.add(keys)

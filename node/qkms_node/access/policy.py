@@ -261,7 +261,8 @@ def _by_rules(rules: Rules, call: Call) -> Decision:
     for rule in rules.near(call, allow=False):
         if not rule_mismatch(rule, call):
             return Decision(False, Reason.DENIED, rule.name)
-    limited, by_default = [], call.action in ALLOWED_BY_DEFAULT and not is_external
+    limited = []
+    by_default = call.action in ALLOWED_BY_DEFAULT and not is_external
     for rule in rules.near(call, allow=True):
         if rule_mismatch(rule, call):
             continue

@@ -74,7 +74,8 @@ class RevocationCheck:
             return None
         with self._view() as state:
             if state.access_revision != self._revision or len(self._valid) >= MAX_CACHED:
-                self._revision, self._valid = state.access_revision, set()
+                self._revision = state.access_revision
+                self._valid = set()
             if certificate in self._valid:
                 return None
             record = find_revocation(state, certificate)
@@ -126,7 +127,8 @@ def explain_peer_refusal(view: View, chain: Chain, principal: str) -> str:
     A removed member keeps its routes until the leader has taken it out of the Raft configuration: that change may
     need its vote, and it may be the leader itself.
     """
-    certificate, node_id = identify_chain(chain, principal), read_node_id(principal)
+    certificate = identify_chain(chain, principal)
+    node_id = read_node_id(principal)
     with view() as state:
         for record in find_revocations(state, certificate):
             if node_id in state.members or record.selector.principal != node_principal(node_id):

@@ -183,7 +183,8 @@ class RuleWarnings:
             if actions := reserved.list_held(self._compile(pattern), pattern):
                 holders[pattern] = actions
             yield
-        self.reserved_holders, self._reserved_for = holders, revision if is_checked else None
+        self.reserved_holders = holders
+        self._reserved_for = revision if is_checked else None
 
     def _compile_role(self, role_id: str) -> tuple[Rule, ...]:
         with self._view() as state:

@@ -59,7 +59,8 @@ class Compiler:
     def compile(self, state: State, principal: str) -> Rules:
         """Returns its rules and grants, and the rules of its grantors, which decide what a grant allows."""
         if state.access_revision != self._revision:
-            self._revision, self._roles = state.access_revision, {}
+            self._revision = state.access_revision
+            self._roles = {}
         grants = tuple(_grant(state.grants[name]) for name in sorted(state.grants.by_grantee.get(principal, ())))
         names = dict.fromkeys((principal, *(grant.grantor for grant in grants)))
         rules = list({rule.name: rule for name in names for rule in self.configured.find(name)}.values())

@@ -41,6 +41,9 @@ class TrustedCas:
             blocks = _CERTIFICATE.findall(self._read(self._path).decode("ascii", "replace"))
             found = frozenset(hashlib.sha256(ssl.PEM_cert_to_DER_cert(block)).hexdigest() for block in blocks)
         except (OSError, ValueError, TlsFilesError):
-            self._stamp, self._fingerprints = None, frozenset()  # try again: the error may be temporary
+            # try again: the error may be temporary
+            self._stamp = None
+            self._fingerprints = frozenset()
         else:
-            self._stamp, self._fingerprints = seen, found
+            self._stamp = seen
+            self._fingerprints = found

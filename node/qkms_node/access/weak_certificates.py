@@ -29,7 +29,8 @@ def explain_weakness(chain: Chain) -> str:
     """What is weak in a chain, such as "is signed with SHA-1"; empty if nothing is."""
     for number, der in enumerate(chain.certificates):
         certificate = crypto.load_certificate(crypto.FILETYPE_ASN1, der)
-        key, whose = certificate.get_pubkey(), "has a CA that " if number else ""
+        key = certificate.get_pubkey()
+        whose = "has a CA that " if number else ""
         if key.type() in (crypto.TYPE_RSA, crypto.TYPE_DSA) and key.bits() < MIN_RSA_BITS:
             return f"{whose}has {'an RSA' if key.type() == crypto.TYPE_RSA else 'a DSA'} key of {key.bits()} bits"
         if key.type() == crypto.TYPE_EC and key.bits() < MIN_EC_BITS:

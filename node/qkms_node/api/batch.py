@@ -61,5 +61,6 @@ def build_call(
         call.refuse(error)
     call.timeout_s = timeout_s
     if outer is not None:
-        call.traceparent, call.left_site = outer.traceparent, outer.left_site
+        call.traceparent = outer.traceparent
+        call.left_site = outer.left_site
     return call

@@ -96,7 +96,10 @@ class Call(Trail, Generic[Request, Response]):
         """A finished call for like items, with the trail of this one."""
         call = object.__new__(type(self))
         vars(call).update(vars(self))
-        call.position, call.request, call.response, call.followers = position, request, response, followers
+        call.position = position
+        call.request = request
+        call.response = response
+        call.followers = followers
         return call
 
     def cancel(self) -> None:
@@ -150,7 +153,8 @@ class Call(Trail, Generic[Request, Response]):
             first["revision"] = revision
         if not (self.followers and (field := _DESCRIBED[type(self.request)][1])):
             return [first] * (1 + len(self.followers))
-        own, ids = first["request_id"], map(attrgetter(field), self.followers)
+        own = first["request_id"]
+        ids = map(attrgetter(field), self.followers)
         return [first] + [first if each == own else first | {"request_id": _screen_id(each)} for each in ids]
 
 

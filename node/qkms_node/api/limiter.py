@@ -5,7 +5,8 @@ from qkms_node.api.turns import Turns
 from qkms_node.errors import QkmsError
 
 RETRY_AFTER_S = 1.0
-URGENT_CALLS, URGENT_CALLS_OF_ONE = 256, 8
+URGENT_CALLS = 256
+URGENT_CALLS_OF_ONE = 8
 MIB = 1 << 20
 
 

@@ -98,7 +98,8 @@ class Pipeline:
     def submit(self, call: AnyCall, done: Callable[[AnyCall], None]) -> None:
         """Starts a call. Calls `done` later, once the response or error may be sent."""
         call.done = done
-        revision, interruption = self._refusals.revision, None
+        revision = self._refusals.revision
+        interruption = None
         context = trail.set(call)
         try:
             call.begun_s = time.perf_counter()
@@ -109,7 +110,8 @@ class Pipeline:
                 self._require_authorized(call)
                 return self._end(call)
         except MustWait as wait:
-            interruption, call.is_work = detach(wait), wait.is_work
+            interruption = detach(wait)
+            call.is_work = wait.is_work
         except Exception as error:
             if error is call.error or not (isinstance(error, QkmsError) and is_revisable(error)):
                 return self._end(call, error)
@@ -142,7 +144,8 @@ class Pipeline:
             await self._finish(only := batch.build_call(0))
             return [only.error or only.take_response()]
         whole: AnyCall = Call(batch.caller, batch.items[0][0], None)
-        whole.bytes, whole.is_item = batch.estimate_bytes(), batch.outer is not None
+        whole.bytes = batch.estimate_bytes()
+        whole.is_item = batch.outer is not None
         try:
             self._limit(whole)
         except QkmsError as error:
@@ -150,7 +153,9 @@ class Pipeline:
                 raise
             (first := batch.build_call(0)).refuse(error)
             await self.run(first)  # audits the refusal, and raises it
-        delivered, left, waiting = self._loop.create_future(), len(batch.items), list[AnyCall]()
+        delivered = self._loop.create_future()
+        left = len(batch.items)
+        waiting = list[AnyCall]()
 
         def collect(call: AnyCall) -> None:
             nonlocal left
@@ -236,13 +241,19 @@ class Pipeline:
     async def _submit_items(self, batch: Batch, done: Callable[[AnyCall], None], waiting: list[AnyCall]) -> None:
         """Adds the calls that do not end at once to `waiting`."""
         queued: set[asyncio.Task[None]] = set()
-        barrier, has_waited, position, leaders = Barrier(), False, 0, None
-        begun_s, waited_s = self._loop.time(), 0.0
+        barrier = Barrier()
+        has_waited = False
+        position = 0
+        leaders = None
+        begun_s = self._loop.time()
+        waited_s = 0.0
         while position < len(batch.items):
             if leaders is None or not leaders.is_valid():
                 leaders = Leaders(self._refusals.watch())
             call = batch.build_call(position, waited_s)
-            call.is_item, call.bytes, call.barrier = True, 0, barrier
+            call.is_item = True
+            call.bytes = 0
+            call.barrier = barrier
             call.shared_steps = () if call.operation.forms_runs else None
             self.submit(call, done)
             leaders.offer(call)
@@ -257,10 +268,13 @@ class Pipeline:
                     queued.add(call.task)
                 if barrier.is_asked_for and not has_waited:
                     await asyncio.wait([call.task], timeout=BARRIER_WAIT_S)
-                    leaders, has_waited, waited_s = None, True, self._loop.time() - begun_s
+                    leaders = None
+                    has_waited = True
+                    waited_s = self._loop.time() - begun_s
             if len(queued) >= QUEUED_ITEMS:
                 _, queued = await asyncio.wait(queued, return_when=asyncio.FIRST_COMPLETED)
-                leaders, waited_s = None, self._loop.time() - begun_s
+                leaders = None
+                waited_s = self._loop.time() - begun_s
             elif self._turns.is_over():
                 leaders = None
                 await asyncio.sleep(0)
@@ -290,7 +304,8 @@ class Pipeline:
 
     def _confine_witness(self, call: AnyCall) -> None:
         """Also looks at the certificate itself: some listeners map it to another principal."""
-        caller, operation = call.caller, call.operation
+        caller = call.caller
+        operation = call.operation
         name = caller.principal
         if caller.certificate_id is not None and caller.certificate_id.principal != name:
             name = name if self._is_witness(name) else caller.certificate_id.principal
@@ -305,7 +320,8 @@ class Pipeline:
             call.caller.require_token()
 
     def _limit(self, call: AnyCall) -> None:
-        limiter, principal = self.limiter, call.caller.principal
+        limiter = self.limiter
+        principal = call.caller.principal
         try:
             if not call.is_item:
                 limiter.calls.take(principal)
@@ -321,7 +337,8 @@ class Pipeline:
 
     async def _continue(self, call: AnyCall, interruption: Exception | None, revision: int) -> None:
         """Runs a call that waits. `interruption`: what its first run has raised, if it had one."""
-        operation, interruptions = call.operation, [interruption] if interruption else []
+        operation = call.operation
+        interruptions = [interruption] if interruption else []
         principal = call.caller.principal
         account: Account = (principal, "large") if call.is_item else choose_account(principal, call.size)
 
@@ -354,7 +371,9 @@ class Pipeline:
 
     def _task_ended(self, call: AnyCall, task: asyncio.Task[None]) -> None:
         call.task = None
-        results, call.results = call.results or {}, None  # a task among them has the call in its context
+        # a task among them has the call in its context
+        results = call.results or {}
+        call.results = None
         for future in results.values():
             future.cancel()
             future.add_done_callback(discard_outcome)  # or asyncio would log an error that nobody came back for
@@ -392,11 +411,16 @@ class Pipeline:
         vars(call).pop("response", None)
 
     def _record(self) -> None:
-        ended, self._ended, now_ms = self._ended, [], _now_ms()
+        ended = self._ended
+        self._ended = []
+        now_ms = _now_ms()
         revision = self._refusals.revision
-        waiting, others, records = [], [], []
+        waiting = []
+        others = []
+        records = []
         for call in ended:
-            audited, code = call.operation.audited, "OK" if call.error is None else call.error.code
+            audited = call.operation.audited
+            code = "OK" if call.error is None else call.error.code
             if audited is Audited.BEFORE_RESPONSE:
                 waiting.append(call)
                 records += call.build_records(now_ms, code, revision)

@@ -49,7 +49,8 @@ class Reporter:
 
     def report(self, calls: Sequence[Call[Any, Any]]) -> None:
         """Counts each call and its followers, and writes their log lines."""
-        now_s, lines = time.perf_counter(), []
+        now_s = time.perf_counter()
+        lines = []
         durations: defaultdict[tuple[str, str, int], list[float]] = defaultdict(list)
         for call in calls:
             count = 1 + len(call.followers)
@@ -57,12 +58,14 @@ class Reporter:
             if call.left_site and call.operation.name not in _BATCHES:  # their items count
                 self._metrics.cross_site_calls.inc(count)
             if call.error is not None:
-                code, level = call.error.code, 0
+                code = call.error.code
+                level = 0
             elif call.operation.audited is Audited.REFUSALS:
                 continue
             else:
                 header = getattr(getattr(call, "response", None), "header", None)
-                code, level = "OK", 0 if header is None else header.consistency
+                code = "OK"
+                level = 0 if header is None else header.consistency
             seconds = now_s - call.begun_s
             durations[call.operation.name, code, level] += [seconds] * count
             if self._logs and (self._logs_served or call.error is not None):
@@ -78,7 +81,8 @@ class Reporter:
 
     def _format(self, call: Call[Any, Any], code: str, ms: float, count: int) -> list[_Line]:
         """Returns `count` lines. Without the node's own logger, logs them instead."""
-        method, principal = call.operation.name, call.caller.principal
+        method = call.operation.name
+        principal = call.caller.principal
         trace_id = call.trace_id or (call.traceparent and read_trace_id(call.traceparent))
         request_id = call.read_request_id() if call.operation.writes else ""
         if self._logger is not None:

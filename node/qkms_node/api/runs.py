@@ -36,7 +36,9 @@ class Leaders:
     def follow(self, batch: Batch, start: int, is_turn_over: Callable[[], bool]) -> list[Call[Any, Any]]:
         """Answers the items from `start` on, until one has no leader. Returns a finished call for each run."""
         runs: list[Call[Any, Any]] = []
-        follower, latest, followers = self._follower, None, []
+        follower = self._follower
+        latest = None
+        followers = []
         context = trail.set(follower)
         try:
             for position in range(start, len(batch.items)):
@@ -54,7 +56,8 @@ class Leaders:
                     followers.append(request)
                     batch.results[position] = response
                 else:
-                    latest, followers = leader, []
+                    latest = leader
+                    followers = []
                     runs.append(leader.repeat(position, request, response, followers))
         finally:
             trail.reset(context)

@@ -77,5 +77,6 @@ class Screen:
             self._weak.note_call(certificate)
             self.note_activity(caller)
             return caller
-        problem, name = describe_refusal(certificate, record), f"certificates/{certificate.serial}"
+        problem = describe_refusal(certificate, record)
+        name = f"certificates/{certificate.serial}"
         return replace(caller, principal="", problem=problem, credential=name)

@@ -41,7 +41,8 @@ class _Queue:
     def wake(self) -> None:
         """Wakes about as many as fit into a turn, judging by the last one. Latecomers sleep again."""
         left = self.served + 1 if self.was_full else 2 * self.served + 2
-        self.served, self.was_full = 0, False
+        self.served = 0
+        self.was_full = False
         while self.sleeping and left:
             if not (future := heappop(self.sleeping)[2]).cancelled():
                 future.set_result(None)
@@ -129,8 +130,10 @@ class Turns:
                 coroutine.close()
                 raise
             except BaseException as error:  # a cancellation, or the failure of what the coroutine awaits
-                thrown, awaited = error, None
-            has_begun, begun_s = True, time.perf_counter()
+                thrown = error
+                awaited = None
+            has_begun = True
+            begun_s = time.perf_counter()
             self._step_end_s = begun_s + TURN_S - self._used_s.get(account, 0.0)
             try:
                 awaited = coroutine.send(None) if thrown is None else coroutine.throw(thrown)
@@ -151,7 +154,8 @@ class Turns:
             asyncio.get_running_loop().call_soon(self._begin_turn, context=self._context)
 
     def _begin_turn(self) -> None:
-        self._is_scheduled, self._unsettled_s = False, 0.0
+        self._is_scheduled = False
+        self._unsettled_s = 0.0
         self._used_s = {account: used - TURN_S for account, used in self._used_s.items() if used > TURN_S}
         for account, queue in self._queues.items():
             if self._used_s.get(account, 0.0) < TURN_S:

@@ -101,10 +101,16 @@ from qkms_node.service.sites.use_cases import Sites
 
 def build_api(base: Foundation, background: Background, archiving: Archiver, watch: Watch, roster: Roster) -> Api:
     """Builds everything between the frontends and the ledger."""
-    config, guard, store, roots = base.config, base.guard, base.store, base.roots
-    replica, proposer, freshness = base.replica, base.proposer, base.freshness
+    config = base.config
+    guard = base.guard
+    store = base.store
+    roots = base.roots
+    replica = base.replica
+    proposer = base.proposer
+    freshness = base.freshness
     endpoints = Endpoints(guard, base.members, store)
-    headers, materials = Headers(config.node.id, replica, store, endpoints), background.materials
+    headers = Headers(config.node.id, replica, store, endpoints)
+    materials = background.materials
     limiter = Limiter(config.limits.max_concurrent_calls, config.limits.max_buffered_mib)
     pipeline = Pipeline(
         limiter,
@@ -120,7 +126,10 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
     )
 
     uses = guard, background.versions, base.work
-    encryption, macs, signing, exportable = Encryption(*uses), Macs(*uses), Signing(*uses), ExportableKeys(*uses)
+    encryption = Encryption(*uses)
+    macs = Macs(*uses)
+    signing = Signing(*uses)
+    exportable = ExportableKeys(*uses)
     crypto = CryptoHandlers(encryption, macs, signing, Encapsulation(*uses), Leasing(*uses, replica), headers)
 
     keys = Keys(guard, store, proposer, freshness, materials)
@@ -156,13 +165,15 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
         TRUST_DOMAINS + domain.name: TrustedCas(domain.ca, lambda path: read_bundle(path).pem)
         for domain in config.tls.trust_domains
     }
-    ca_files, weak = _follow_ca_files(config), WeakCertificates(refuses=config.tls.refuse_weak_certificates)
+    ca_files = _follow_ca_files(config)
+    weak = WeakCertificates(refuses=config.tls.refuse_weak_certificates)
     token_cas = TrustedCas(config.tls.ca), client_cas, domain_cas, partial(ca_files.get_current, RECHECK_S)
     vault_tls = list_own_listeners(config)["vault"].tls if vault else None
     tokens = Tokens(
         guard, store, proposer, freshness, now_ms, *token_cas, vault_tls.external if vault_tls else None
     )
-    nodes, expiring = (node_uri(config.tls.trust_domain, ""),), ExpiringClients()
+    nodes = (node_uri(config.tls.trust_domain, ""),)
+    expiring = ExpiringClients()
 
     revocations = Revocations(
         config.access.admin, guard, base.inventory, ca_files, store, proposer, base.versions, freshness, now_ms

@@ -73,8 +73,13 @@ class Background:
     """The parts that run by themselves. Some of them are also used to answer calls."""
 
     def __init__(self, base: Foundation) -> None:
-        config, store, roots, links = base.config, base.store, base.roots, base.links
-        replica, proposer, freshness = base.replica, base.proposer, base.freshness
+        config = base.config
+        store = base.store
+        roots = base.roots
+        links = base.links
+        replica = base.replica
+        proposer = base.proposer
+        freshness = base.freshness
         self._base = base
         self.successors = Successors(base.members, replica, store, base.reports.of)
         self.membership = Membership(config, base.members, self.successors, replica, store, proposer)
@@ -149,7 +154,8 @@ class Background:
         base.metrics.collect_from(BackupState(self.read_backups, now_ms))
         rewrapper = Rewrapper(store, roots, survey, proposer, monotonic_ms)
         self._root_steps = self.voter, seeder, redistribution, rewrapper
-        self.seeder, self._seed_keys = seeder, seed_keys
+        self.seeder = seeder
+        self._seed_keys = seed_keys
         validator = VersionValidator(config.node.id, store, roots, self.materials, proposer)
         keys = KeyMaintenance(roots, self.versions, validator)
         members = MemberMaintenance(self.membership, base.versions, now_ms)
@@ -223,7 +229,8 @@ class Background:
 
     def read_backups(self) -> BackupView:
         """Returns the time of the newest backup, and the state of this node's schedule."""
-        last_ms, schedule = self.backup.find_last_ms(), self._schedule
+        last_ms = self.backup.find_last_ms()
+        schedule = self._schedule
         if schedule is None:
             return BackupView(last_ms)
         changes = schedule.continuous

@@ -24,7 +24,10 @@ class Conditions:
     def __init__(
         self, config: Config, store: LedgerStore, rules: RuleWarnings, certificates: Certificates
     ) -> None:
-        self._config, self._store, self._rules, self._certificates = config, store, rules, certificates
+        self._config = config
+        self._store = store
+        self._rules = rules
+        self._certificates = certificates
         self._is_development = is_development_ca(config.tls.ca)
 
     def list_findings(self) -> Iterator[Report]:

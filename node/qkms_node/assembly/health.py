@@ -37,7 +37,8 @@ class Health:
     def _update(self) -> None:
         status = self._base.replica.status()
         audit = self._background.anchorer
-        ready, read = self._base.serving.is_ready(), self._base.serving.serves_keys()
+        ready = self._base.serving.is_ready()
+        read = self._base.serving.serves_keys()
         write = read and status.leader_id is not None
         certificate = not self._background.certificates.warnings
         self._base.metrics.health_checked(

@@ -57,7 +57,10 @@ class Listeners:
             base.config, self._ledger_s, Retention(base.config.audit, base.calls, base.spool, self._ledger_s)
         )
         self._archive_loop: asyncio.Task[None] | None = None
-        guard, store, proposer, freshness = base.guard, base.store, base.proposer, base.freshness
+        guard = base.guard
+        store = base.store
+        proposer = base.proposer
+        freshness = base.freshness
         self._watch = Watch(guard, store, freshness)
         roster = Roster(
             base.config.node.id,
@@ -121,7 +124,8 @@ class Listeners:
             await self.own["metrics_local"].stop(0)
 
     def _build_protocol(self, name: str) -> Callable[[], ListenerProtocol]:
-        budget, turns = self.api.pipeline.limiter.bytes, self.api.pipeline.limiter.turns
+        budget = self.api.pipeline.limiter.bytes
+        turns = self.api.pipeline.limiter.turns
         if name == "crypto":
             return partial(http2.Connection, CryptoCalls(self.api), turns)
         if name == "kmip":
@@ -129,7 +133,9 @@ class Listeners:
         return partial(HttpConnection, self._build_http_frontend(name), budget, turns)
 
     def _build_http_frontend(self, name: str) -> Frontend:
-        api, metrics, xks = self.api, self._base.metrics, self._base.config.integrations.xks
+        api = self.api
+        metrics = self._base.metrics
+        xks = self._base.config.integrations.xks
         if name == "vault":
             return VaultApi(api, self._read_vault_status)
         if name == "xks" and xks is not None:

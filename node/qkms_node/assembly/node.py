@@ -122,7 +122,8 @@ class Node:
         """Drains and stops everything, within rpc.drain_ms and a few seconds."""
         log.info("node.stopping", node=self._config.node.id)
         self._health.stop()
-        drain_s, clock_s = self._config.rpc.drain_ms / 1000, asyncio.get_running_loop().time
+        drain_s = self._config.rpc.drain_ms / 1000
+        clock_s = asyncio.get_running_loop().time
         end_s = clock_s() + drain_s
         await self._listeners.stop(drain_s)
         await self._background.flush_backups(max(end_s - clock_s(), MIN_FLUSH_S))

@@ -148,7 +148,8 @@ def _refusal(error: grpc.aio.AioRpcError) -> QkmsError | None:
                 status = status_pb2.Status.FromString(value)
             except DecodeError:
                 return None
-            info, retry = error_details_pb2.ErrorInfo(), error_details_pb2.RetryInfo()
+            info = error_details_pb2.ErrorInfo()
+            retry = error_details_pb2.RetryInfo()
             may_retry = any(detail.Unpack(retry) for detail in status.details)
             if any(detail.Unpack(info) for detail in status.details):
                 delay_s = retry.retry_delay.ToMilliseconds() / 1000 if may_retry else None

@@ -94,7 +94,8 @@ def archive(folder: Path, stem: str, target: Path, before_s: float, start: Head 
         if not data:  # the first file of a node that received a snapshot before any record
             remove(path, None)
             continue
-        head, copy = _end(data.splitlines(), start), target / name_compressed(path).name
+        head = _end(data.splitlines(), start)
+        copy = target / name_compressed(path).name
         _move_earlier_chain(target, stem, copy, data)
         if not lookup.exists(copy):
             _write_copy(temporary := copy.with_name(f"{copy.name}.new"), data, written)

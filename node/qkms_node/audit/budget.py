@@ -57,7 +57,8 @@ def select_deletions(usage: Usage, max_bytes: int, before_s: float, now_s: float
     """Like `select_surplus`, but followers get time to read the newest files while half the reserve is free."""
     older = select_surplus(usage, max_bytes, min(before_s, now_s - FOLLOWER_S))
     urgent = select_surplus(usage, max_bytes, before_s, reserve=0.5)
-    calls, mutations = max(older.calls, urgent.calls, key=len), max(older.mutations, urgent.mutations, key=len)
+    calls = max(older.calls, urgent.calls, key=len)
+    mutations = max(older.mutations, urgent.mutations, key=len)
     return Surplus(calls, mutations, select_surplus(usage, max_bytes, before_s).missing_bytes)
 
 

@@ -30,7 +30,8 @@ PROBE_S = 1.0
 MAX_WAITING = 20_000
 QUICK_S = 0.0005
 """Up to this time for its last sync, a disk is fast; for many records, up to MAX_QUICK times as long."""
-MAX_QUICK, RECORDS_PER_QUICK = 4, 8
+MAX_QUICK = 4
+RECORDS_PER_QUICK = 8
 
 Record = Mapping[str, Any]
 _DISTURBED = {"method": "audit/disturbed", "code": "OK"}
@@ -164,8 +165,10 @@ class CallLog:
             self._report_refusals(at_once=self._closing)
             # While nothing waits any more, `_at_once` must not write a later record before these.
             self._disk.acquire()
-            batch, self._waiting = self._waiting, []
-            waiters, self._waiters = self._waiters, []
+            batch = self._waiting
+            self._waiting = []
+            waiters = self._waiters
+            self._waiters = []
         try:
             if self.files.is_disturbed():  # an idle node must notice it too
                 batch.append({"time_ms": self._now_ms(), **_DISTURBED})
@@ -179,7 +182,8 @@ class CallLog:
         return not self.failure and self.lost > self._told_lost
 
     def _write(self, batch: list[Record], waiters: "list[asyncio.Future[None]]") -> None:
-        recovering, lost = bool(self.failure) or self._has_overflowed(), self.lost - self._told_lost
+        recovering = bool(self.failure) or self._has_overflowed()
+        lost = self.lost - self._told_lost
         if not recovering or self._try_open():
             records = list(batch)
             if recovering:
@@ -201,10 +205,13 @@ class CallLog:
             self._loop.call_soon_threadsafe(_resolve, waiters, self.failure)
 
     def _append(self, records: Sequence[Record]) -> None:
-        encoded, previous, text = [], None, b""
+        encoded = []
+        previous = None
+        text = b""
         for record in records:
             if record is not previous:  # the items of a run have one record, many times
-                previous, text = record, self._node + _encode(record)
+                previous = record
+                text = self._node + _encode(record)
             encoded.append(text)
         lines, head = extend(self.files.head, encoded)
         begun = time.perf_counter()

@@ -70,7 +70,8 @@ class ChainFiles:
             self.head = self._start
             self._begin(self._start.length + 1)
             return
-        path, known = files[-1], self.head
+        path = files[-1]
+        known = self.head
         data = path.read_bytes()
         hole = _find_hole(data)
         self.head, self._size = _end_of(path, data[:hole], self._start)
@@ -85,7 +86,8 @@ class ChainFiles:
         if self._size < len(data):
             os.ftruncate(descriptor, self._size)
             os.fsync(descriptor)
-        self._descriptor, self._path = descriptor, path
+        self._descriptor = descriptor
+        self._path = path
 
     def write(self, lines: Sequence[bytes], head: Head) -> None:
         """Appends records after which the chain's head is `head`. Raises OSError, and then closes the chain."""
@@ -95,7 +97,8 @@ class ChainFiles:
             status = os.fstat(self._descriptor)
             if is_truncated := status.st_size < self._size:
                 log.error("audit.file_truncated", file=str(self._path))
-                self.truncated, self._size = self._path.name, status.st_size
+                self.truncated = self._path.name
+                self._size = status.st_size
             if not self._is_in_place(status):
                 self._restore(self._descriptor)
             first = number_of(lines[0])
@@ -134,7 +137,9 @@ class ChainFiles:
     def _switch(self, path: Path, size: int) -> None:
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_APPEND, 0o600)
         self.close()
-        self._descriptor, self._path, self._size = descriptor, path, size
+        self._descriptor = descriptor
+        self._path = path
+        self._size = size
         sync_folder(self._folder)
 
     def _restore(self, descriptor: int) -> None:
@@ -161,7 +166,9 @@ def _find_hole(data: bytes) -> int:
 
 def _end_of(path: Path, data: bytes, start: Head) -> tuple[Head, int]:
     """Returns the head after the last complete record of a file, and the size up to it."""
-    head, size, end = start, 0, data.rfind(b"\n") + 1
+    head = start
+    size = 0
+    end = data.rfind(b"\n") + 1
     lines = data[:end].split(b"\n")[:-1]
     for position, line in enumerate(lines):
         try:

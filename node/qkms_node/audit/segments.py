@@ -99,7 +99,8 @@ def lines_after(folder: Path, stem: str, after: int) -> Iterator[Line]:
     for path, end in zip(files, ends, strict=False):
         if end <= after:
             continue
-        first, number = first_of(path), max(after, first_of(path) - 1)
+        first = first_of(path)
+        number = max(after, first_of(path) - 1)
         try:
             for line in _read_lines(path, first, after):
                 if path.suffix == SUFFIX and line.number > end:  # damage can decompress to further lines

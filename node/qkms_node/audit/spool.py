@@ -63,7 +63,8 @@ class Spool:
 
     def _must_repair(self, state: State) -> bool:
         """Looks at the file at most once a second, because the ledger waits meanwhile."""
-        second, self._checked_s = self._checked_s, state.time_ms // 1000
+        second = self._checked_s
+        self._checked_s = state.time_ms // 1000
         return second != self._checked_s and bool(state.audit) and self.files.is_disturbed()
 
     def _fail(self, why: str) -> None:

@@ -202,7 +202,8 @@ def _certificate_errors(config: Config) -> Iterator[str]:
 
 
 def _listener_errors(config: Config, listener: ListenerSettings) -> Iterator[str]:
-    tls, own = listener.tls, build_rpc_tls(config).paths
+    tls = listener.tls
+    own = build_rpc_tls(config).paths
     if tls is None or tls.paths in (own, own[:3]):
         return
     if problems := list(_pair_errors(listener.section, tls.certificate, tls.private_key)):

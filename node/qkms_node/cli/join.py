@@ -88,7 +88,8 @@ def command(
         ctx.with_resource(_change_installed(folder))
     options = JoinOptions(folder, **settings)
     joined = join(_read_token() if token == STREAM else token, server, ca_fingerprint, options)
-    config, inherited = joined.config, joined.inherited
+    config = joined.config
+    inherited = joined.inherited
     reviewed = review_config(config, options) if joined.is_complete else ()
     for warning in (*(inherited.warnings if inherited else ()), *reviewed):
         print(f"qkms-node: {config}: warning: {warning}", file=sys.stderr)

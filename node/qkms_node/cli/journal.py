@@ -119,9 +119,11 @@ def continue_alone(config: Config, *, confirmed: bool, takes_over: bool = False)
             f"{config.node.id} is a witness: it holds no root, so alone it could use no key. Continue with "
             "another node. If none is left, the shares recover everything from here: see docs/operate/recovery.md"
         )
-    me, raft = config.node.id, config.node.data_dir / "raft"
+    me = config.node.id
+    raft = config.node.data_dir / "raft"
     with keep_owner(raft), closing(losses.open_survivor(config)) as survivor:
-        log, doubtful = survivor.log, _describe_doubtful(losses.find_doubtful(survivor))
+        log = survivor.log
+        doubtful = _describe_doubtful(losses.find_doubtful(survivor))
         if not confirmed:
             if not takes_over:
                 asyncio.run(failover.require_lost_quorum(config, survivor))

@@ -30,7 +30,8 @@ def command(config_file: Path | None, yes: bool) -> None:
     only explains the steps.
     """
     config = load_config(config_file)
-    me, mark = config.node.id, load_mark(config.node.data_dir)
+    me = config.node.id
+    mark = load_mark(config.node.data_dir)
     if mark is None:
         raise NotChanged(f"{me} has not been told to stop; if it does not serve keys, see qkms status")
     if mark.effect != "stopped":

@@ -166,7 +166,8 @@ def _revoke(
     authority: Authority | None,
 ) -> Sequence[pb.Revocation]:
     cas = split_certificates(to_pem([authority.certificate, *authority.issuers])) if authority else []
-    secret, proof = secrets.token_bytes(32), proof_file(config)
+    secret = secrets.token_bytes(32)
+    proof = proof_file(config)
     request = pb.RecoverAdministratorRequest(
         secret=secret,
         principal=principal,

@@ -43,7 +43,8 @@ def command(config_file: Path | None, yes: bool, as_json: bool) -> None:
     """
     config = load_started_config(config_file)
     response = _call(config, confirmed=yes)
-    witness, leader = response.witness, response.header.leader_id
+    witness = response.witness
+    leader = response.header.leader_id
     if not yes:
         raise NotChanged(_WARNING.format(witness=witness, node=config.node.id))
     if as_json:

@@ -18,7 +18,8 @@ TPM = Path("/sys/class/tpm/tpm0")
 
 def check_secret_files(config: Config, *, is_new: bool = False) -> Iterator[Report]:
     """`is_new`: the node has no root store yet, so it will create a seal key that is missing."""
-    disks, data_dir = Disks(), config.node.data_dir
+    disks = Disks()
+    data_dir = config.node.data_dir
     exposed = []
     unknown = []
     for path, effect in _list_secrets(config):
@@ -49,7 +50,8 @@ def _find_origin(path: Path) -> Path:
 
 def _list_secrets(config: Config) -> Iterator[tuple[Path, str]]:
     """Yields each file that leads to the root, and how. A PIN does not: it is useless without its token."""
-    seal, section = config.seal, config.ca
+    seal = config.seal
+    section = config.ca
     if not config.me.witness:
         if seal.mode == "keyfile" and seal.key_file is not None:
             yield seal.key_file, "seal.key_file, which opens every key"

@@ -18,7 +18,8 @@ def list_expiring_files(config: Config, now: datetime) -> Iterator[Report]:
     for path, use in files.items():
         if path in (config.tls.certificate, config.tls.ca):
             continue
-        validities, is_ca = read_validities(path, stamp(path)), use.endswith("ca")
+        validities = read_validities(path, stamp(path))
+        is_ca = use.endswith("ca")
         # A bundle may keep CAs that expired long ago.
         current = [each for each in validities if each[1] > now] if is_ca else []
         for begin, end in sorted(current or validities, key=lambda each: each[1]):

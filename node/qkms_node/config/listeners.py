@@ -140,7 +140,8 @@ def list_listeners(config: Config) -> Iterator[tuple[str, str]]:
 
 
 def _build_tls(config: Config, name: str, section: ListenerTls) -> TlsSettings:
-    external, client_certificates = None, _CLIENT_CERTIFICATES.get(name, "required")
+    external = None
+    client_certificates = _CLIENT_CERTIFICATES.get(name, "required")
     northbound = config.northbound if name in ("etsi014", "skip") else None
     if section.client_ca is not None:
         field = section.client_identity or (northbound.sae_identity if northbound else "cn")

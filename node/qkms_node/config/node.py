@@ -97,7 +97,8 @@ class Config(Section, frozen=True):
     @property
     def listener_sections(self) -> list[tuple[str, ListenerSection]]:
         """The configured listeners of [northbound] and [integrations], by the names of their sections."""
-        northbound, integrations = self.northbound, self.integrations
+        northbound = self.northbound
+        integrations = self.integrations
         named = {
             "northbound.etsi014": northbound.etsi014 if northbound else None,
             "northbound.skip": northbound.skip if northbound else None,

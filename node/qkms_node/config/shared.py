@@ -51,7 +51,8 @@ def describe_shared(config: Config) -> dict[str, str]:
 def _flatten(prefix: str, section: Section) -> Iterator[tuple[str, tuple[object, ...], object]]:
     """Yields the name, the possible types and the value of each field."""
     for field in _list_fields(type(section)):
-        value, kinds = getattr(section, field.name), (field.type, *get_args(field.type))
+        value = getattr(section, field.name)
+        kinds = (field.type, *get_args(field.type))
         if isinstance(value, Section):
             yield from _flatten(f"{prefix}{field.name}.", value)
         elif value is not None or not any(isinstance(kind, type) and issubclass(kind, Section) for kind in kinds):

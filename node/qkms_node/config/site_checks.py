@@ -24,7 +24,8 @@ def find_site_warnings(config: Config) -> Iterator[str]:
     if config.root.policy == "pqc_only" or config.me.witness:
         return
     own = [kme.kme_id for kme in config.qkd.sources] if config.qkd is not None else []
-    me, sites = config.me, [member.site for member in config.cluster.members if not member.witness]
+    me = config.me
+    sites = [member.site for member in config.cluster.members if not member.witness]
     if not own and me.site is not None and sites.count(me.site) == 1 and len(sites) > 1:
         yield f"qkd: {me.id} is alone in site {me.site}, and needs a KME to receive a root of grade QKD_PQC"
     for i, link in enumerate(config.cluster.links or ()):

@@ -60,7 +60,8 @@ def find_bundle_warnings(tls: TlsSection, admins: tuple[str, ...]) -> Iterator[s
 
 def _is_trusted_by_cluster(domain: TrustDomain, cluster_ca: Path) -> bool:
     with suppress(OSError, TlsFilesError, *UNREADABLE):  # reported elsewhere
-        cas, trusted = read_bundle(domain.ca).cas, x509.load_pem_x509_certificates(read_pem(cluster_ca))
+        cas = read_bundle(domain.ca).cas
+        trusted = x509.load_pem_x509_certificates(read_pem(cluster_ca))
         keys = [each.public_key() for each in trusted]
         return any(ca.public_key() in keys or leads_to([ca, *cas], trusted) for ca in cas)
     return False

@@ -148,7 +148,8 @@ class SyncObjReplica:
 
     async def stop(self) -> None:
         """Hands over leadership, ends all calls and closes the files, within a few seconds."""
-        thread, loop = self._thread, self._loop
+        thread = self._thread
+        loop = self._loop
         if thread is None or loop is None:
             return
         if (
@@ -267,7 +268,8 @@ class SyncObjReplica:
     def status(self) -> ReplicaStatus:
         """The state of consensus on this node after its last tick; never blocks."""
         assert self._thread is not None, "start the replica first"
-        view, now = self._thread.ticker.view, Core.now()
+        view = self._thread.ticker.view
+        now = Core.now()
         known_view, known_until, status = self._status
         if view is known_view and now <= known_until and status is not None:
             return status

@@ -31,7 +31,8 @@ class LoopWatch:
         self._waited_s += min(now - self._stepped_at, MAX_STEP_S)
         self._stepped_at = now
         if self._has_run and self._waited_s >= PROBE_S:
-            self._has_run, self._waited_s = False, 0.0
+            self._has_run = False
+            self._waited_s = 0.0
             self._post(self._note_run)
         return self._waited_s >= self._limit_s
 

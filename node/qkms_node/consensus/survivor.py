@@ -106,7 +106,8 @@ class Survivor:
 
         Raises NotASurvivor, DiskFault.
         """
-        log, journal = self.log, self._journal
+        log = self.log
+        journal = self._journal
         others = self.require_others()
         term = max(journal.getCurrentTerm(), log.term) + 1
         alone = Configuration({self._id: log.members[self._id]}, {})

@@ -120,7 +120,8 @@ class TickThread(threading.Thread):
             self._worker.join(WORKER_STOP_S)
 
     def _release(self, lock: int | None) -> None:
-        mesh, self._mesh = self._mesh, None
+        mesh = self._mesh
+        self._mesh = None
         if mesh is not None:
             mesh.close()
         if lock is not None:

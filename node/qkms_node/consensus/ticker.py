@@ -151,7 +151,8 @@ class Ticker:
 
     def _follow_fence(self) -> None:
         """A halted engine is not ticked, which is as safe for Raft as a paused process."""
-        fence, raft = self._member.fence, self._raft
+        fence = self._member.fence
+        raft = self._raft
         claim = fence.claim
         if self._is_halted == (claim is not None):
             return
@@ -206,7 +207,8 @@ class Ticker:
         return self._member.fence.answer(visit)
 
     def on_claim(self, peer: str, claim: Claim) -> None:
-        core, fresh_since = self._raft.core, self._raft.reads.fresh_since
+        core = self._raft.core
+        fresh_since = self._raft.reads.fresh_since
         # A member that is catching up passes through the states of earlier histories.
         if not core.journal.newcomer.active and peer not in core.witnesses:
             has_quorum = fresh_since is not None and core.now() - fresh_since < QUORUM_S

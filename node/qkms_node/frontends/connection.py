@@ -25,7 +25,8 @@ WRITE_S = 30.0
 LINGER_S = 2.0
 """How long input is discarded after the last byte is sent. Closing with unread input resets the
 connection, which can take a response or a TLS alert away from the peer."""
-UNAUTHENTICATED_READ_BYTES, READ_BYTES = 4 << 10, 64 << 10
+UNAUTHENTICATED_READ_BYTES = 4 << 10
+READ_BYTES = 64 << 10
 
 
 class ListenerProtocol(asyncio.Protocol):
@@ -72,7 +73,8 @@ class Connection(asyncio.Transport):
         super().__init__(self._details)
         self._owner = owner
         self._loop = asyncio.get_running_loop()
-        self._socket, self._fd = sock, sock.fileno()
+        self._socket = sock
+        self._fd = sock.fileno()
         sock.setblocking(False)
         with suppress(OSError):  # the peer may be gone already
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -125,7 +127,8 @@ class Connection(asyncio.Transport):
     def serve(self, protocol: ListenerProtocol, caller: Caller, chain: Chain | None) -> None:
         """Hands the connection to its protocol."""
         self._details.update(caller=add_address(caller, self._details["peername"][0]), chain=chain)
-        self._protocol, self._on_readable = protocol, self._read
+        self._protocol = protocol
+        self._on_readable = self._read
         if not self._unsent:
             self.deadline = inf
         self._update_reader()
@@ -160,7 +163,8 @@ class Connection(asyncio.Transport):
     def authenticate(self, principal: str) -> bool:
         """Protects the connection from being dropped for new ones. False if `principal` has too many already."""
         if not self._authenticated and self._owner.authenticate(self, principal):
-            self._authenticated, self._read_bytes = True, READ_BYTES
+            self._authenticated = True
+            self._read_bytes = READ_BYTES
             self._account = principal, "input"
         return self._authenticated
 
@@ -224,7 +228,8 @@ class Connection(asyncio.Transport):
         if turns is None:
             self._read_now()
         elif turns.is_free(self._account):
-            begun_s, self._was_skipped = time.perf_counter(), False
+            begun_s = time.perf_counter()
+            self._was_skipped = False
             self._read_now()
             turns.charge(self._account, begun_s)
         elif not self._was_skipped:
@@ -236,14 +241,17 @@ class Connection(asyncio.Transport):
 
     async def _read_later(self, turns: Turns) -> None:
         await turns.wait(self._account)
-        begun_s, self._awaited_turn, self._was_skipped = time.perf_counter(), None, False
+        begun_s = time.perf_counter()
+        self._awaited_turn = None
+        self._was_skipped = False
         self._update_reader()
         if self.is_reading():
             self._read_now()
             turns.charge(self._account, begun_s)
 
     def _read_now(self) -> None:
-        data, session = self._receive(), self.session
+        data = self._receive()
+        session = self.session
         if data is None:
             return
         if session is None or not data:
@@ -343,7 +351,8 @@ class Connection(asyncio.Transport):
         with suppress(OSError):
             self._socket.shutdown(socket.SHUT_WR)
         self.deadline = time.monotonic() + LINGER_S
-        self._on_readable, self._read_bytes = self._discard, READ_BYTES
+        self._on_readable = self._discard
+        self._read_bytes = READ_BYTES
         self._update_reader()
 
     def _close_socket(self, error: Exception | None) -> None:

@@ -11,7 +11,8 @@ from contextlib import suppress
 METRICS_CONNECTIONS = 64
 ENROL_CONNECTIONS = 64
 """In a burst of logins these connections are a queue. If it takes longer than clients wait, none is served."""
-MIN_SHARED, MAX_SHARED = 16, 20_000
+MIN_SHARED = 16
+MAX_SHARED = 20_000
 
 
 def raise_limit() -> None:

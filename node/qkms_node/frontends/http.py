@@ -108,7 +108,9 @@ class HttpConnection(RequestResponseProtocol):
 
     async def exchange(self) -> bool:
         """Answers one request."""
-        frontend, caller, request = self._frontend, self.caller, None
+        frontend = self._frontend
+        caller = self.caller
+        request = None
         end = None  # of a request whose body can be skipped if the budget refuses it
         try:
             head = await self._read_head()
@@ -132,7 +134,8 @@ class HttpConnection(RequestResponseProtocol):
             response = await self.turns.run(_choose_account(caller, request), refusing)
         is_read = self._body is not None
         continues = self._keep_alive and (is_read or end is not None) and not (self.draining or response.is_last)
-        self._body, self._keep_alive = None, False
+        self._body = None
+        self._keep_alive = False
         self.transport.write(_encode(response, with_body=request.method != "HEAD", last=not continues))
         if continues and not is_read and end is not None:
             await self.skip_to(end)
@@ -152,7 +155,8 @@ class HttpConnection(RequestResponseProtocol):
             )
 
     async def _read_head(self) -> bytes:
-        buffer, searched = self.buffer, 0
+        buffer = self.buffer
+        searched = 0
         self.charge()
         while (end := _END_OF_HEAD.search(buffer, searched, MAX_HEAD_BYTES)) is None:
             if len(buffer) >= MAX_HEAD_BYTES:
@@ -177,7 +181,8 @@ class HttpConnection(RequestResponseProtocol):
             pass  # a server may ignore an offer to change protocols
         except HttpParserError as error:
             raise HttpError(400, f"the request is not valid HTTP: {error}") from None
-        version, headers = parser.get_http_version(), parsed.headers
+        version = parser.get_http_version()
+        headers = parsed.headers
         if version not in ("1.1", "1.0"):
             raise HttpError(505, "this listener speaks HTTP/1.1")
         if version == "1.1" and "host" not in headers:

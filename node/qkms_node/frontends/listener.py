@@ -40,7 +40,8 @@ EXPIRED_S = 2.0
 """How long a connection stays open after its certificate expired or was revoked, so that a client learns why."""
 DRAIN_S = 30.0
 """How long the requests in progress on an idle or expired connection may take to finish."""
-MAX_LOGGED, LOG_WINDOW_S = 10, 10.0
+MAX_LOGGED = 10
+LOG_WINDOW_S = 10.0
 _OUT_OF_RESOURCES = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 
 
@@ -81,7 +82,9 @@ class Listener:
         self.sweeper: asyncio.Task[None] | None = None
         self._accepting = self._has_deferred = False
         self._handshakes_s = 0.0
-        self._log_window_end, self._logged, self._suppressed = 0.0, 0, 0
+        self._log_window_end = 0.0
+        self._logged = 0
+        self._suppressed = 0
         metrics.observe_open(self._name, self._open.__len__)
 
     async def start(self) -> int:
@@ -131,7 +134,8 @@ class Listener:
             self._sockets.pop().close()
 
     def _accept(self, listening: socket.socket) -> None:
-        count, self._has_deferred = 1 if self._has_deferred else ACCEPTS_PER_TURN, False
+        count = 1 if self._has_deferred else ACCEPTS_PER_TURN
+        self._has_deferred = False
         for _ in range(count):
             try:
                 sock, peername = listening.accept()
@@ -171,7 +175,8 @@ class Listener:
 
     def established(self, connection: Connection) -> None:
         """Identifies the peer, and hands the connection to the protocol."""
-        session, tracked = connection.session, self._open[connection]
+        session = connection.session
+        tracked = self._open[connection]
         assert session is not None
         self._metrics.handshake_succeeded(self._name, session.group)
         caller, tracked.chain = self._identify(session)
@@ -183,7 +188,9 @@ class Listener:
             connection.serve(self._protocol(), caller, tracked.chain)
 
     def _identify(self, session: Session) -> tuple[Caller, Chain | None]:
-        chain, context, group = session.peer, session.context, session.group
+        chain = session.peer
+        context = session.context
+        group = session.group
         if identity := session.psk_identity:
             return Caller(self._name, psk_principal(identity), credential=PSK + identity, tls_group=group), chain
         if chain is None:
@@ -194,9 +201,11 @@ class Listener:
                 if (verified := context.verify(presented)) is None:
                     raise Unidentified(context.explain_refusal(presented))
                 chain = verified
-            principal, problem = self._read_principal(chain), ""
+            principal = self._read_principal(chain)
+            problem = ""
         except Unidentified as error:
-            principal, problem = "", error.message
+            principal = ""
+            problem = error.message
         issuer = hashlib.sha256(chain.anchor).hexdigest()
         caller = Caller(self._name, principal, problem, expires_s=chain.expires, issuer=issuer, tls_group=group)
         return self._screen.check(self._screen.identify(caller, chain)), chain
@@ -241,10 +250,12 @@ class Listener:
                 await self._enforce_trust(self._contexts.get_current())
 
     def _enforce_times(self) -> None:
-        now, expired = time.monotonic(), time.time() - EXPIRED_S
+        now = time.monotonic()
+        expired = time.time() - EXPIRED_S
         for connection, tracked in list(self._open.items()):
             if connection.active:
-                connection.active, tracked.active_at = False, now
+                connection.active = False
+                tracked.active_at = now
                 if connection.serving:
                     self._screen.note_activity(connection.get_extra_info("caller"))
             idle = now - tracked.active_at - self.settings.idle_s
@@ -266,7 +277,8 @@ class Listener:
         """Closes the connections whose certificates or pre-shared keys `context` does not trust."""
         verified: dict[Chain, Chain | None] = {}
         for connection, tracked in [each for each in self._open.items() if each[1].verified_by is not context]:
-            chain, session = tracked.chain, connection.session
+            chain = tracked.chain
+            session = connection.session
             if session is not None and (identity := session.psk_identity):
                 tracked.verified_by = context
                 if context.psks.get(identity) != session.context.psks[identity]:
@@ -276,7 +288,8 @@ class Listener:
             if chain not in verified:
                 verified[chain] = context.verify(chain.certificates)
                 await asyncio.sleep(0)
-            tracked.verified_by, now_trusted = context, verified[chain]
+            now_trusted = verified[chain]
+            tracked.verified_by = context
             if now_trusted is None or read_platform(now_trusted) != read_platform(chain):
                 self._distrust(connection)
             elif now_trusted.anchor != chain.anchor:  # the CA was renewed, and the caller names the old one
@@ -292,12 +305,14 @@ class Listener:
         """Logs what a peer can cause, at a limited rate. `suppressed`: lines left out since the last one."""
         now = time.monotonic()
         if now > self._log_window_end:
-            self._log_window_end, self._logged = now + LOG_WINDOW_S, 0
+            self._log_window_end = now + LOG_WINDOW_S
+            self._logged = 0
         if self._logged >= MAX_LOGGED:
             self._suppressed += 1
             return
         log.warning(event, listener=self._name, **fields, suppressed=self._suppressed)
-        self._logged, self._suppressed = self._logged + 1, 0
+        self._logged = self._logged + 1
+        self._suppressed = 0
 
     def _log_unusable(self, problem: str) -> None:
         event = "metrics.certificate_unusable" if self._name == "metrics" else "tls.certificate_unusable"

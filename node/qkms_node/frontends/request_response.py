@@ -48,7 +48,9 @@ class RequestResponseProtocol(ListenerProtocol, ABC):
         self.draining = False
         self._loop = asyncio.get_running_loop()
         self._waiter: asyncio.Future[None] | None = None
-        self._idle, self._ended, self._blocked = True, False, False
+        self._idle = True
+        self._ended = False
+        self._blocked = False
         self._arrival_end = 0.0
 
     @abstractmethod
@@ -94,7 +96,8 @@ class RequestResponseProtocol(ListenerProtocol, ABC):
 
     async def read(self, size: int) -> bytes:
         """Takes the next `size` bytes. Raises like `receive`."""
-        buffer, parts = self.buffer, []
+        buffer = self.buffer
+        parts = []
         await self.reserve(size)
         while len(buffer) < size:
             if len(buffer) > PART_BYTES:  # a buffer that grows on takes more than was charged
@@ -177,7 +180,8 @@ class RequestResponseProtocol(ListenerProtocol, ABC):
         buffer = self.buffer
         try:
             while not self.draining:
-                self._idle, self._arrival_end = True, 0.0
+                self._idle = True
+                self._arrival_end = 0.0
                 if buffer:
                     await asyncio.sleep(0)  # pipelined requests must not hold the event loop
                 while not buffer or buffer[0] in self.filler:
@@ -185,7 +189,8 @@ class RequestResponseProtocol(ListenerProtocol, ABC):
                         self._skip_filler()
                     else:
                         await self._expect_input()
-                self._idle, self._received = False, len(buffer)
+                self._idle = False
+                self._received = len(buffer)
                 continues = await self.exchange()
                 self.refund()
                 if self._blocked:
@@ -235,7 +240,8 @@ class RequestResponseProtocol(ListenerProtocol, ABC):
         return waiter
 
     def _wake(self) -> bool:
-        waiter, self._waiter = self._waiter, None
+        waiter = self._waiter
+        self._waiter = None
         if waiter is None or waiter.done():
             return False
         waiter.set_result(None)

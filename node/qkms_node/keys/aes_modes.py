@@ -24,8 +24,11 @@ from qkms.errors import CiphertextRejected
 from qkms_node.keys.errors import InputRefused
 from qkms_node.keys.scheme import RandomBytes
 
-BLOCK_BYTES, NONCE_BYTES, TAG_BYTES = 16, 12, 16
-TAG_SIZES, NONCE_SIZES = range(12, 17), range(8, 129)
+BLOCK_BYTES = 16
+NONCE_BYTES = 12
+TAG_BYTES = 16
+TAG_SIZES = range(12, 17)
+NONCE_SIZES = range(8, 129)
 MAX_WRAPPED_BYTES = 8_192
 """Key wrap is slow: it encrypts each 8 bytes six times."""
 _SEMIBLOCK_BYTES = 8
@@ -40,7 +43,8 @@ class Mode(Enum):
 class Padding(Enum):
     """Paddings of CBC and ECB."""
 
-    PKCS7, ANSI_X923 = PKCS7(8 * BLOCK_BYTES), ANSIX923(8 * BLOCK_BYTES)
+    PKCS7 = PKCS7(8 * BLOCK_BYTES)
+    ANSI_X923 = ANSIX923(8 * BLOCK_BYTES)
 
 
 @dataclass(frozen=True)

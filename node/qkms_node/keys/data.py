@@ -76,7 +76,9 @@ class ContextKeys:
 
     def forget(self) -> None:
         """Drops the keys."""
-        self._last, self._expander, self._hmac_key = None, None, b""
+        self._last = None
+        self._expander = None
+        self._hmac_key = b""
 
 
 def derive_key(

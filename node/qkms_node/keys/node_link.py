@@ -80,5 +80,6 @@ class LinkCipher:
     def _next(self) -> bytes:
         if self._number >= MAX_RECORDS:
             raise InvalidInput("this node link key can no longer be used; use a new one")
-        number, self._number = self._number, self._number + 1
+        number = self._number
+        self._number = self._number + 1
         return number.to_bytes(12, "big")

@@ -103,7 +103,9 @@ class RsaPss(_Rsa, SignatureScheme):
         """RFC 8017, 8.1.2 and 8.2.2."""
         if len(signature) != self._bits // 8:
             return False
-        public, padded, digest = _public(public_key), self._padding(manner, signs=False), self._hash(manner)
+        public = _public(public_key)
+        padded = self._padding(manner, signs=False)
+        digest = self._hash(manner)
         try:
             if isinstance(digest, NoDigestInfo):
                 return public.recover_data_from_signature(signature, padded, None) == message

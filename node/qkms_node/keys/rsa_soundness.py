@@ -32,7 +32,8 @@ _INFINEON_BOUND = 702
 
 def check_rsa(numbers: RSAPrivateNumbers, bits: int, random: RandomBytes, *, any_exponent: bool = False) -> None:
     """Raises MaterialRejected unless `numbers` are a valid key whose modulus has `bits` bits."""
-    n, e = numbers.public_numbers.n, numbers.public_numbers.e
+    n = numbers.public_numbers.n
+    e = numbers.public_numbers.e
     if n.bit_length() != bits:
         raise MaterialRejected(f"its RSA modulus has {n.bit_length()} bits; the key takes {bits}")
     if e not in ANY_EXPONENT and any_exponent:
@@ -50,9 +51,11 @@ def check_rsa(numbers: RSAPrivateNumbers, bits: int, random: RandomBytes, *, any
 
 def is_prime(number: int, random: RandomBytes) -> bool:
     """Returns True if an odd number above 3 passes the Miller-Rabin test."""
-    odd, twos = number - 1, 0
+    odd = number - 1
+    twos = 0
     while odd % 2 == 0:
-        odd, twos = odd // 2, twos + 1
+        odd = odd // 2
+        twos = twos + 1
     for _ in range(ROUNDS):
         # Use eight bytes more than the number has, so that the result is nearly uniform.
         base = 2 + int.from_bytes(random(number.bit_length() // 8 + 8), "big") % (number - 3)
@@ -76,7 +79,9 @@ def _check_factors(p: int, q: int, n: int, bits: int) -> None:
 
 
 def _check_exponents(numbers: RSAPrivateNumbers, bits: int) -> None:
-    p, q, d = numbers.p, numbers.q, numbers.d
+    p = numbers.p
+    q = numbers.q
+    d = numbers.d
     order = math.lcm(p - 1, q - 1)
     if d * numbers.public_numbers.e % order != 1:
         raise MaterialRejected("its private and public exponents do not match; it is damaged or mixes two keys")
@@ -91,7 +96,8 @@ def _of_infineon(n: int) -> bool:
 
 
 def _powers(prime: int) -> set[int]:
-    found, power = {1}, EXPONENT % prime
+    found = {1}
+    power = EXPONENT % prime
     while power not in found:
         found.add(power)
         power = power * EXPONENT % prime

@@ -24,7 +24,8 @@ F = TypeVar("F", bound=Callable[..., Any])
 CHEAP_MS = 0.1
 CACHED_PUBLIC_KEYS = 1_024
 
-PSS, PKCS1V15 = "pss", "pkcs1v15"
+PSS = "pss"
+PKCS1V15 = "pkcs1v15"
 AUTO_SALT = -1
 """Signs with the longest salt, and verifies with any."""
 

@@ -20,7 +20,9 @@ from qkms_node.keys.pkcs8 import PrivateKeyInfo
 
 _ELLIPTIC = bytes.fromhex("2a8648ce3d0201")
 _RSASSA_PSS = bytes.fromhex("2a864886f70d01010a")
-_HASH, _MASK, _SALT = 0xA0, 0xA1, 0xA2
+_HASH = 0xA0
+_MASK = 0xA1
+_SALT = 0xA2
 _SALT_BYTES = 32
 """The salt length of PSS signatures made by the cluster."""
 

@@ -47,7 +47,8 @@ def read_ticket(text: str, key_id: str, algorithm: str) -> Ticket:
     found = _TICKET.fullmatch(text)
     if found is None:
         raise InvalidInput("is neither a whole ticket nor a key_ID; ask the partner for it again")
-    version, qkd_key_id = int(found[1]), found[3]
+    version = int(found[1])
+    qkd_key_id = found[3]
     if _join(key_id, algorithm, version, qkd_key_id, bytes.fromhex(found[2])) != text:
         raise InvalidInput(
             f"was altered, or is not for a key named {key_id} with algorithm {algorithm}; both must be the same "

@@ -29,7 +29,8 @@ class VaultCipher:
     """Encrypts and decrypts under one version. `context`: of a derived key; empty for any other."""
 
     def __init__(self, algorithm: str, material: VersionSecret, context: bytes = b"") -> None:
-        key, self._nonce_key = bytes(SYMMETRIC[algorithm].key(material)), b""
+        key = bytes(SYMMETRIC[algorithm].key(material))
+        self._nonce_key = b""
         if context:
             derived = expand(extract(b"", key), context, len(key) + 32)
             key, self._nonce_key = derived[: len(key)], derived[len(key) :]

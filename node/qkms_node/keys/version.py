@@ -80,7 +80,8 @@ def unwrap_version(kek: KeyEncryptionKey, wrapped: bytes, bound: VersionBinding)
 
 
 def _decrypt(kek: KeyEncryptionKey, wrapped: bytes, bound: VersionBinding, wrapped_salt: bytes) -> VersionSecret:
-    cipher, aad = AESGCM(kek.reveal()), bound.aad() + wrapped_salt
+    cipher = AESGCM(kek.reveal())
+    aad = bound.aad() + wrapped_salt
     nonce, sealed = wrapped[:NONCE_BYTES], wrapped[NONCE_BYTES:]
     try:
         size = len(sealed) - TAG_BYTES

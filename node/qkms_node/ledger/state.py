@@ -73,7 +73,8 @@ EVENT_HISTORY = 10_000
 REQUEST_MEMORY_MS = 24 * 3600 * 1000
 SESSION_MEMORY_MS = 3600 * 1000
 DISMANTLED_AT_ONCE = 1000
-EVENTS, DUE = prefix_of("events"), prefix_of("due")
+EVENTS = prefix_of("events")
+DUE = prefix_of("due")
 OMITTED = "sae_keys"
 """The table that continuous backups omit, like the events."""
 _LOSS = "this cluster was recovered without its last changes, and `qkms status` says when"

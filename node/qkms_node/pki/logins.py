@@ -34,10 +34,8 @@ def sign_login(
     """Issues a certificate that is good only for clients."""
     owner = x509.Name(map(x509.NameAttribute, _FIELDS, (MARK, issuer_id, str(generation))))
     now = datetime.now(UTC)
-    begin, end = (
-        now - min(CLOCK_SLACK, lifetime / 10),
-        min(now + lifetime, authority.certificate.not_valid_after_utc),
-    )
+    begin = now - min(CLOCK_SLACK, lifetime / 10)
+    end = min(now + lifetime, authority.certificate.not_valid_after_utc)
     names = [x509.UniformResourceIdentifier(principal)]
     return Issued.encode(
         authority.sign_for_period(key, owner, names, begin, end, _CLIENT, serial), *authority.chain

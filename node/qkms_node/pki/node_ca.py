@@ -149,7 +149,8 @@ class NodeCa:
         return self._default if lookup.exists(self._default.chain) else self._configured
 
     def _choose_target(self) -> CaFiles:
-        files, current = self._find_files(), self.get_current()
+        files = self._find_files()
+        current = self.get_current()
         is_intermediate = current is not None and bool(current.chain)
         return files if files is not None and is_intermediate and lookup.exists(files.chain) else self._default
 

@@ -151,7 +151,8 @@ class PartnerStaging:
     ) -> StagePartnerVersion:
         key_id = draft.key_id
         with self._store.view() as state:
-            number, grade = ticket.version or next_number(state, key_id), choose_grade(state.active_root())
+            number = ticket.version or next_number(state, key_id)
+            grade = choose_grade(state.active_root())
         with VersionSecret(key.secret.reveal()) as material:
             text = write_ticket(material, key_id, algorithm, number, key.key_id)
             if differs := ticket.text and not is_same(text, ticket.text):

@@ -42,7 +42,8 @@ class Serving:
         self._require_running()
         self.gate.require_open()
         with self.store.view() as state:
-            root, is_witness = state.roots.get(state.active_epoch), self.members.is_witness(state)
+            root = state.roots.get(state.active_epoch)
+            is_witness = self.members.is_witness(state)
         if is_witness:
             raise QkmsError("ROOT_NOT_READY", f"node {self.node_id} is a witness; ask another node", RETRY_AFTER_S)
         if root is None:

@@ -17,7 +17,8 @@ class Stopwatch:
 
     def start(self, subject: Hashable) -> None:
         """Starts it for `subject`."""
-        self._subject, self._since_ms = subject, self._monotonic_ms()
+        self._subject = subject
+        self._since_ms = self._monotonic_ms()
 
     def measures(self, subject: Hashable) -> bool:
         """Whether it was last started for `subject`."""

@@ -52,7 +52,8 @@ from qkms_qkd.topology.file import KME_FOLDER
 
 SIGNERS = 2
 """Nodes that get an intermediate CA, to renew certificates and admit members: one may be down."""
-OPERATOR, PROMETHEUS = "operator", "prometheus"
+OPERATOR = "operator"
+PROMETHEUS = "prometheus"
 METRICS_OFFSET = 9465 - RAFT_PORT
 """Of `metrics.tls_listen`. The listener without TLS has the port below."""
 
@@ -126,7 +127,8 @@ class ClusterSpec:
     has_metrics: bool = False
 
     def __post_init__(self) -> None:
-        ids, addresses = [node.id for node in self.nodes], [node.address() for node in self.nodes]
+        ids = [node.id for node in self.nodes]
+        addresses = [node.address() for node in self.nodes]
         if not _ID.fullmatch(self.cluster):
             raise BootstrapFailed(f"--cluster: {self.cluster!r} must be 1 to 63 of a-z 0-9 . _ -")
         if not ids or len(set(ids)) < len(ids) or len(set(addresses)) < len(ids) or not len(ids) <= 9:
@@ -195,7 +197,8 @@ def bootstrap_cluster(
         shutil.rmtree(staging, ignore_errors=True)
         staging.mkdir(mode=0o700, parents=True)
         if ca is None and not company_ca:
-            name, uri = f"{spec.cluster[: MAX_COMMON_NAME - 3]} CA", f"spiffe://{spec.trust_domain}"
+            name = f"{spec.cluster[: MAX_COMMON_NAME - 3]} CA"
+            uri = f"spiffe://{spec.trust_domain}"
             created = Authority.create(staging / "ca", name, uris=[uri])
             ca = ExistingCa(staging / "ca", created, spec.cluster, spec.trust_domain)
         authority = ca.authority if ca is not None else None
@@ -215,7 +218,8 @@ def bootstrap_cluster(
                 load(home / "node.toml")
         for kme_id, url in spec.certified_kmes.items():
             (staging / KME_FOLDER).mkdir(mode=0o700, exist_ok=True)
-            uri, host = f"spiffe://{spec.trust_domain}/kme/{kme_id}", parse_kme_url(url)[0]
+            host = parse_kme_url(url)[0]
+            uri = f"spiffe://{spec.trust_domain}/kme/{kme_id}"
             subject = Subject(uri, f"kme {kme_id}"[:MAX_COMMON_NAME], (host,))
             _write_identity(staging / KME_FOLDER / kme_id, "kme", authority, trusted, subject)
         if spec.has_metrics:

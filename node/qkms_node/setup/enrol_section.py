@@ -17,7 +17,8 @@ from qkms_qkd.topology.addresses import ENROL_OFFSET, RPC_OFFSET, format_host
 
 def add_enrol_section(path: Path, config: Config) -> str:
     """Appends [enrol] to the file of a stopped node that has none; returns what happened, as a message."""
-    host, port = split_listen(config.rpc.listen)[0], split_address(config.me.rpc_address)[1]
+    host = split_listen(config.rpc.listen)[0]
+    port = split_address(config.me.rpc_address)[1]
     used = {split_listen(address)[1] for _, address in list_listeners(config)}
     used |= {
         split_address(address)[1] for m in config.cluster.members for address in (m.raft_address, m.rpc_address)

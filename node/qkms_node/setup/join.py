@@ -152,7 +152,8 @@ def check_folder(config: Path, node_id: str) -> TlsPaths:
         return _Files(*(folder / name for name in NAMES.values()))
     try:
         table = tomllib.loads(to_utf8(config.read_bytes()).decode())
-        configured_id, tls = table["node"]["id"], table["tls"]
+        configured_id = table["node"]["id"]
+        tls = table["tls"]
         files = _Files(*(configured_path(folder, tls[field]) for field in NAMES))
     except (OSError, ValueError, KeyError, TypeError, AttributeError, RecursionError):
         raise JoinFailed(f"{config} cannot be read; correct or remove it") from None
@@ -229,7 +230,8 @@ def _install(
     trusted = verify_bundle(server, normalize_pem(response.ca_certificate), ca)
     certificate = verify_issued(server, response.certificate, trusted, response.chain)
     config = options.folder.resolve() / "node.toml"
-    inherited, is_complete = None, True
+    inherited = None
+    is_complete = True
     try:
         recover_replacement(files)
         replace_durably(files.ca.resolve(), trusted, 0o644)

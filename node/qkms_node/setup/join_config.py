@@ -73,7 +73,8 @@ def render_config(
     options: JoinOptions, shared: SharedConfig, inheritance: Inheritance | None, trust_domain: str
 ) -> tuple[str, Inherited]:
     """Returns the text of node.toml, and what it inherits. Raises JoinFailed."""
-    me, kmes = shared.me, parse_kmes(options.kme_urls, options.kme_id)
+    me = shared.me
+    kmes = parse_kmes(options.kme_urls, options.kme_id)
     qkd = build_qkd_section(kmes, shared.cluster, me) if kmes else None
     choices = Choices(
         options.folder.resolve(),

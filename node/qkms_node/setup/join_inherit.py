@@ -86,7 +86,8 @@ def inherit(
     A replacement gets every duty of its predecessor, and needs their files to start. Any other node starts without
     the duties whose files it lacks, but never with another seal mode. Raises JoinFailed.
     """
-    me, result = shared.me, Inherited()
+    me = shared.me
+    result = Inherited()
     is_successor = inheritance is not None and inheritance.origin.id == inheritance.replaces
     if inheritance is not None:
         result.origin = inheritance.origin.id
@@ -180,7 +181,8 @@ def _move_listeners(
     choices: Choices,
     is_taken: Callable[[str, int], bool],
 ) -> Iterator[str]:
-    me, overrides = shared.me, choices.overrides
+    me = shared.me
+    overrides = choices.overrides
     own = {"raft.listen": me.raft_address, "rpc.listen": me.rpc_address}
     own |= {name: value for name, value in overrides.items() if name.endswith("listen")}
     try:
@@ -230,9 +232,12 @@ def _find_needs(settings: Table, folder: Path) -> Iterator[Need]:
             if isinstance(table[key], str) and HIDDEN in table[key]:
                 yield Need(name)
             continue
-        path, is_folder = _locate(folder, table[key]), _is_folder(key)
+        path = _locate(folder, table[key])
+        is_folder = _is_folder(key)
         if name == "seal.key_file":
-            path, is_folder = path.parent, True  # the node creates the key
+            # the node creates the key
+            path = path.parent
+            is_folder = True
         is_own = is_folder and path.is_relative_to(folder) and not name.startswith(("qkd.", "partners."))
         if not is_own and not _exists(path):
             yield Need(name, path)
@@ -272,7 +277,8 @@ def _exists(path: Path) -> bool:
 
 
 def _review(settings: Table, inheritance: Inheritance | None, me: Member, choices: Choices) -> Iterator[str]:
-    is_chosen, mode = "seal.mode" in choices.overrides, settings["seal"].get("mode")
+    is_chosen = "seal.mode" in choices.overrides
+    mode = settings["seal"].get("mode")
     if inheritance is None:
         if not (is_chosen or me.witness):
             yield (

@@ -93,7 +93,8 @@ def verify_issued(server: str, certificate: bytes, ca: bytes, chain: Sequence[by
 def verify_bundle(server: str, bundle: bytes, ca: bytes) -> bytes:
     """Returns the CAs (PEM) that a server sent, if the operator's `ca` is or is under one. Raises JoinFailed."""
     try:
-        named, trusted = x509.load_pem_x509_certificate(ca), x509.load_pem_x509_certificates(bundle)
+        named = x509.load_pem_x509_certificate(ca)
+        trusted = x509.load_pem_x509_certificates(bundle)
         known = named in trusted or leads_to([named], trusted)
     except UNREADABLE:
         known = False

@@ -51,7 +51,8 @@ class SecretsFolder:
     """`source`: the supplied folder. `config_file`: the place of node.toml on the volume. Raises ConfigError."""
 
     def __init__(self, source: Path, config_file: Path) -> None:
-        self._source, self._home = source.absolute(), config_file.parent.resolve()
+        self._source = source.absolute()
+        self._home = config_file.parent.resolve()
         self._config_file = self._home / config_file.name
         if self._home.is_relative_to(source.resolve()) or source.resolve().is_relative_to(self._home):
             raise ConfigError(f"--secrets: {source} must be outside the folder of --config, on another volume")
@@ -114,7 +115,8 @@ class SecretsFolder:
 
     def list_exposed(self) -> list[Path]:
         """Returns the secrets that are still files on the volume."""
-        tls, seal = self._config.tls, self._config.seal
+        tls = self._config.tls
+        seal = self._config.seal
         found = {tls.private_key, seal.key_file, seal.secret_file}
         found.update(files.passphrase for files in self._list_cas())
         for folder in self._source.iterdir():
@@ -124,12 +126,14 @@ class SecretsFolder:
 
     async def follow(self) -> None:
         """Applies each change of the supplied folder, and warns of what it lacks. Runs forever."""
-        seen, reported = None, ""
+        seen = None
+        reported = ""
         while True:
             try:
                 if (now := stamp(*map(self._supplied, self._list_supplied()))) != seen:
                     self.link()
-                    seen, reported = now, ""
+                    seen = now
+                    reported = ""
                     self._warn()
             except OSError as error:
                 if reported != (reported := str(error)):
@@ -145,7 +149,9 @@ class SecretsFolder:
             )
 
     def _check(self) -> None:
-        data_dir, seal, tls = self._config.node.data_dir, self._config.seal, self._config.tls
+        data_dir = self._config.node.data_dir
+        seal = self._config.seal
+        tls = self._config.tls
         if self._is_inside(data_dir) and lookup.exists(self._supplied(data_dir)):
             raise ConfigError(f"--secrets: {self._supplied(data_dir)} is a node's data; move it to {data_dir}")
         for path in (tls.ca, tls.certificate, tls.private_key):
@@ -186,7 +192,8 @@ class SecretsFolder:
 
     def _move_seal(self) -> None:
         """Keeps the old key while the data may be elsewhere, as on a disk that is not mounted."""
-        key, data_dir = self._config.seal.key_file, self._config.node.data_dir
+        key = self._config.seal.key_file
+        data_dir = self._config.node.data_dir
         if key is None or not self._has_other_seal_key() or is_new(data_dir / "raft" / "journal"):
             return
         try:
@@ -231,7 +238,8 @@ class SecretsFolder:
         return found | {path for files in self._list_cas() for path in (*files, files.chain)}
 
     def _list_cas(self) -> list[CaFiles]:
-        section, found = self._config.ca, [CaFiles.beside(self._config.tls.private_key)]
+        section = self._config.ca
+        found = [CaFiles.beside(self._config.tls.private_key)]
         if section is not None and section.key_file and section.passphrase_file:
             found.append(CaFiles(section.key_file, section.passphrase_file))
         return found

@@ -29,7 +29,8 @@ ROTATIONS = {name for name, rpc in RPCS.items() if rpc.kind is Kind.ROTATION}
 class _BulkHistogram(Histogram):
     def observe_all(self, values: Sequence[float]) -> None:
         """Like `observe` for each value, but takes the lock of a bucket only once."""
-        ordered, counted = sorted(values), 0
+        ordered = sorted(values)
+        counted = 0
         self._sum.inc(sum(ordered))
         for bucket, bound in zip(self._buckets, self._upper_bounds, strict=True):
             if (end := bisect_right(ordered, bound)) > counted:

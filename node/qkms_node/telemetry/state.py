@@ -179,10 +179,12 @@ class NodeState(Collector):
 
     def _ledger(self) -> Samples:
         with self._view() as state:
-            revision, root = state.revision, state.roots.get(state.active_epoch)
+            revision = state.revision
+            root = state.roots.get(state.active_epoch)
             by_algorithm = state.keys.counts["algorithm"].copy()
             by_state = state.versions.counts["state"].copy()
-            sessions, requests = len(state.sessions), len(state.requests)
+            sessions = len(state.sessions)
+            requests = len(state.requests)
             sae_keys = state.sae_keys.counts["epoch"].total()
         yield gauge("qkms_ledger_revision", "Revision of the ledger at this node.", revision)
         yield from _describe_root(root)

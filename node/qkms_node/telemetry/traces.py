@@ -96,7 +96,8 @@ class OtlpSpans:
         exporter = OTLPSpanExporter(endpoint, insecure=endpoint.startswith("http://"), timeout=2)
         self._provider.add_span_processor(BatchSpanProcessor(exporter))
         self._tracer = self._provider.get_tracer("qkms_node")
-        self._server_kind, self._failed = SpanKind.SERVER, StatusCode.ERROR
+        self._server_kind = SpanKind.SERVER
+        self._failed = StatusCode.ERROR
         self._propagator = TraceContextTextMapPropagator()
 
     @contextmanager

@@ -109,7 +109,8 @@ def discard_output() -> None:
 
 def _reopen_blocking(stream: io.TextIOWrapper) -> io.TextIOWrapper:
     """Opens a standard stream again, with the same settings. Another process may make it non-blocking any time."""
-    number, reads = stream.fileno(), stream.readable()
+    number = stream.fileno()
+    reads = stream.readable()
     if not reads:
         stream.flush()
     elif stream.isatty():

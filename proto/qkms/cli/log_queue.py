@@ -97,7 +97,8 @@ class LogQueue:
 
     def _write_waiting(self) -> None:
         with self._lock:
-            lines, self._waiting = self._waiting, bytearray()
+            lines = self._waiting
+            self._waiting = bytearray()
         if self._is_torn and self._send(b"\n"):  # ends the line that a full disk has cut off
             self._is_torn = False
         sent = 0 if self._is_torn else self._send(lines)

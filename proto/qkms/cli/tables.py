@@ -40,7 +40,8 @@ def wrap_value(value: str, label: str) -> list[str]:
     """Lines within WIDTH: the first begins with the label, and the others are indented as far."""
     above = []
     if len(label) + max(map(len, _BREAKS.split(value))) > WIDTH:  # a long identifier gets a line of its own
-        above, label = [label.rstrip()], " " * 6
+        above = [label.rstrip()]
+        label = " " * 6
     wrapper = textwrap.TextWrapper(WIDTH, label, " " * len(label), break_on_hyphens=False)
     wrapper.wordsep_simple_re = _BREAKS
     return above + (wrapper.wrap(value) or [label.rstrip()])

@@ -23,14 +23,19 @@ class FieldRefused(InvalidInput):
 
     def __init__(self, field: str, problem: str, code: str = "INVALID_FIELD", **metadata: str) -> None:
         super().__init__(f"{field}: {problem}")
-        self.field, self.problem, self.code, self.metadata = field, problem, code, metadata
+        self.field = field
+        self.problem = problem
+        self.code = code
+        self.metadata = metadata
 
 
 def refuse_size(field: str, size: int, limit: int) -> FieldRefused:
     """The error for a field of more than `limit` bytes."""
-    problem, code = f"is {size} bytes, the limit is {limit}", "INVALID_FIELD"
+    problem = f"is {size} bytes, the limit is {limit}"
+    code = "INVALID_FIELD"
     if field == "plaintext":
-        problem, code = f"{problem}; encrypt large data with a data key", "PLAINTEXT_TOO_LARGE"
+        problem = f"{problem}; encrypt large data with a data key"
+        code = "PLAINTEXT_TOO_LARGE"
     return FieldRefused(field, problem, code, limit=str(limit))
 
 

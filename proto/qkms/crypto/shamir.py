@@ -79,7 +79,8 @@ def _product(a: int, b: int) -> int:
 
 def _inverse(a: int) -> int:
     """a^254, which is 1 / a for a != 0."""
-    result, power = 1, a
+    result = 1
+    power = a
     for _ in range(7):
         power = _product(power, power)
         result = _product(result, power)

@@ -103,7 +103,8 @@ class BlockingFile(io.RawIOBase):
     def __init__(self, file: io.FileIO) -> None:
         self._file = file
         self._writer = _Writer(file)
-        self.name, self.mode = file.name, file.mode
+        self.name = file.name
+        self.mode = file.mode
 
     def readinto(self, buffer: Any) -> int:
         """See RawIOBase."""

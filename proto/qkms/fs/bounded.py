@@ -15,7 +15,8 @@ class InputTooLarge(OSError):
 
 def read_bounded(file: BinaryIO, limit: int = MAX_INPUT_BYTES) -> bytes:
     """Reads to the end, and at most one byte past `limit`. Raises InputTooLarge, or another OSError."""
-    chunks, left = [], limit + 1
+    chunks = []
+    left = limit + 1
     while chunk := file.read(asked := min(left, _CHUNK_BYTES)):
         chunks.append(chunk)
         if not (left := left - len(chunk)):

@@ -41,8 +41,10 @@ class Disks:
 
         Neither has to exist yet. An encrypted volume hides a secret, unless `stolen` is inside the same one.
         """
-        stolen, secret = _find_existing(stolen), _find_existing(secret)
-        one, other = self._find_mount(stolen), self._find_mount(secret)
+        stolen = _find_existing(stolen)
+        secret = _find_existing(secret)
+        one = self._find_mount(stolen)
+        other = self._find_mount(secret)
         if one is None or other is None:
             return True if stolen.stat().st_dev == secret.stat().st_dev else None
         if one.kind in _IN_MEMORY or other.kind in _IN_MEMORY:

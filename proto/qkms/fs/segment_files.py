@@ -116,7 +116,8 @@ def scan_segment(path: Path, after: Position | None = None) -> Scan:
     if not lookup.is_file(path):
         return Scan(None, runs, problems, None)
     with path.open("rb") as file:
-        end, part = _read_last(file, may_be_damaged=True), parse_part(path)
+        end = _read_last(file, may_be_damaged=True)
+        part = parse_part(path)
         if part is not None and end is not None and end.counter != part.last:
             end = None
         if end is not None and after is not None and after.reaches(end.end):

@@ -34,7 +34,8 @@ def _follow(link: Path, status: os.stat_result) -> Path:
     if status.st_uid not in (os.geteuid(), _ROOT):
         reason = "is a symbolic link of another user; remove it, or name the file that it leads to"
         raise PermissionError(errno.EACCES, reason, str(link))
-    destination, after = link.readlink(), link.lstat()
+    destination = link.readlink()
+    after = link.lstat()
     if (after.st_ino, after.st_ctime_ns) != (status.st_ino, status.st_ctime_ns):
         raise OSError(errno.EBUSY, "changed by another process meanwhile; try again", str(link))
     return link.parent / destination

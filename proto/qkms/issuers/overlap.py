@@ -24,9 +24,11 @@ def may_overlap(
     """Whether some tokens with the required claims get the same principal from both templates."""
     if not all(a == b for a, b in zip(first.partition("{")[0], second.partition("{")[0], strict=False)):
         return False
-    left, right = _split(first, first_claims or {}), _split(second, second_claims or {})
+    left = _split(first, first_claims or {})
+    right = _split(second, second_claims or {})
     start = (0, ""), (0, "")
-    seen, waiting = {start}, [start]
+    seen = {start}
+    waiting = [start]
     while waiting:
         one, other = waiting.pop()
         following = {(each, other) for each in _skip(left, one)} | {(one, each) for each in _skip(right, other)}

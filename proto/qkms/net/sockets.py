@@ -38,7 +38,8 @@ def open_listeners(host: str, port: int, backlog: int) -> list[socket.socket]:
     addresses = resolve(host, port)
     if any(family == socket.AF_INET6 and IPv6Address(where[0]).is_unspecified for family, where in addresses):
         addresses = list(dict.fromkeys([(socket.AF_INET, ("0.0.0.0", port)), *addresses]))  # noqa: S104
-    listeners, absent = [], []
+    listeners = []
+    absent = []
     with ExitStack() as opened:
         for family, (address, _, *scope) in addresses:
             try:
@@ -78,7 +79,8 @@ def open_connection(host: str, port: int, timeout_s: float) -> socket.socket:
     Unlike `socket.create_connection`, an address whose packets are dropped does not use up the caller's time.
     """
     waiting = resolve(host, port)
-    end_s, problem = time.monotonic() + timeout_s, OSError()
+    end_s = time.monotonic() + timeout_s
+    problem = OSError()
     with selectors.DefaultSelector() as pending:
         try:
             while waiting or pending.get_map():

@@ -53,7 +53,10 @@ from qkms.pki.leaf import (
     usages_of,
 )
 
-CERTIFICATE, KEY, PASSPHRASE, BUNDLE = "ca.pem", "ca.key", "ca.passphrase", "bundle.pem"
+CERTIFICATE = "ca.pem"
+KEY = "ca.key"
+PASSPHRASE = "ca.passphrase"  # noqa: S105
+BUNDLE = "bundle.pem"
 CA_LIFETIME = timedelta(days=3650)
 INTERMEDIATE_LIFETIME = timedelta(days=1825)
 LEAF_LIFETIME = timedelta(days=90)
@@ -103,7 +106,8 @@ class Authority:
             self.chain = [each for each in (self.certificate, *self.issuers) if not is_root(each)]
         except (StopIteration, *UNREADABLE):
             raise AuthorityUnusable("the key belongs to none of the CA's certificates") from None
-        self._key, self.trusted = key, trusted
+        self._key = key
+        self.trusted = trusted
 
     @classmethod
     def open(cls, folder: Path, passphrase: Path | None = None) -> Self:
@@ -121,7 +125,8 @@ class Authority:
 
         Only a development CA has no `passphrase`. `chain`: the certificate of an intermediate, and any above it.
         """
-        trusted, intermediates = read_certificates(certificates), read_certificates(chain) if chain else ()
+        trusted = read_certificates(certificates)
+        intermediates = read_certificates(chain) if chain else ()
         private_key = read_key(key, passphrase)
         try:
             return cls(private_key, trusted, intermediates)
@@ -236,7 +241,8 @@ class Authority:
                 raise ValueError
             key = new_key or old.public_key()
             names = list_names(old)
-            usages, serial = usages_of(old), generate_renewal_serial(old)
+            usages = usages_of(old)
+            serial = generate_renewal_serial(old)
         except UNREADABLE:
             raise AuthorityUnusable("this CA did not issue the certificate, or it cannot be read") from None
         if not isinstance(key, LeafKey):
@@ -274,7 +280,8 @@ def create_successor(folder: Path, present: bytes) -> Authority:
     # TLS libraries find a CA by its name, so each needs its own: "example CA", "example CA 2", ...
     base, _, number = name.rpartition(" ")
     if not (base and number.isdecimal() and len(number) < 5):
-        base, number = name, "1"
+        base = name
+        number = "1"
     try:
         uris = list_uris(old)
     except UNREADABLE:

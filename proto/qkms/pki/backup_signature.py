@@ -92,7 +92,8 @@ def parse_signature(data: bytes) -> Signature:
 def verify_content(backup: BinaryIO, signature: Signature) -> None:
     """Reads a whole backup. Raises BackupRejected unless the key of the first certificate has signed it."""
     backup.seek(0)
-    digest, size = hashlib.sha256(), 0
+    digest = hashlib.sha256()
+    size = 0
     while data := backup.read(_READ_BYTES):
         digest.update(data)
         size += len(data)

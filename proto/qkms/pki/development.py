@@ -121,7 +121,8 @@ class DevelopmentPki:
         With an explicit validity (aware datetimes), always issues a new certificate, so that tests can get expired
         ones. `addresses`: IPv4 addresses of a server, besides the name localhost.
         """
-        folder, name = self._folder / identity.kind, identity.name
+        folder = self._folder / identity.kind
+        name = identity.name
         material = Material(self.certificate_path, folder / f"{name}.pem", folder / f"{name}.key")
         if not_before is None and not_after is None and self._is_current(material, identity):
             return material

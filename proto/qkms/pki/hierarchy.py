@@ -31,7 +31,8 @@ class Certificate:
             raise ValueError("the certificate cannot be read") from None
         self.der = crypto.dump_certificate(crypto.FILETYPE_ASN1, self.openssl)
         identifiers = read_identifiers(self.der)
-        self.serial, self.key_hash = identifiers.serial, identifiers.key_hash
+        self.serial = identifiers.serial
+        self.key_hash = identifiers.key_hash
         self.fingerprint = identifiers.fingerprint
         self.name, self.is_ca, self.signs_only_leaves = _read_details(self.der)
 
@@ -72,7 +73,8 @@ def list_above(certificate: Certificate, cas: Iterable[Certificate]) -> list[Cer
 
     So a root stands by itself, even if `cas` also has its key in a certificate that another CA has signed.
     """
-    cas, path = list(cas), [certificate]
+    cas = list(cas)
+    path = [certificate]
     for below in path:
         if not is_root_key(below, [below, *cas]):
             path += [ca for ca in cas if ca not in path and is_signed_by(below, ca)]
@@ -81,7 +83,8 @@ def list_above(certificate: Certificate, cas: Iterable[Certificate]) -> list[Cer
 
 def list_below(tops: Iterable[Certificate], cas: Iterable[Certificate]) -> list[Certificate]:
     """The inverse of `list_above`: returns those of `cas` that are under one of `tops`."""
-    cas, found = list(cas), list(tops)
+    cas = list(cas)
+    found = list(tops)
     count = len(found)
     for above in found:
         found += [ca for ca in cas if ca not in found and is_signed_by(ca, above) and not is_root_key(ca, cas)]

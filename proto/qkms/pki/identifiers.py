@@ -50,7 +50,8 @@ def read_identifiers(der: bytes) -> Identifiers:
     serial = serials.format_serial(certificate.get_serial_number())
     not_before = datetime.strptime(begins.decode(), "%Y%m%d%H%M%S%z")
     first_issue_ms = serials.read_first_issue_ms(serial, int(not_before.timestamp() * 1000))
-    fingerprint, key_hash = hashlib.sha256(der).hexdigest(), hashlib.sha256(key).hexdigest()
+    fingerprint = hashlib.sha256(der).hexdigest()
+    key_hash = hashlib.sha256(key).hexdigest()
     return Identifiers(serial, fingerprint, key_hash, first_issue_ms, not_before.timestamp())
 
 

@@ -237,7 +237,9 @@ class Session:
         self.established = False
         self.peer_closed = False
         self._connection = connection = SSL.Connection(context.openssl)
-        self._ssl, self._incoming, self._outgoing = connection._ssl, connection._into_ssl, connection._from_ssl
+        self._ssl = connection._ssl
+        self._incoming = connection._into_ssl
+        self._outgoing = connection._from_ssl
         self._buffer = _allocate("char[]", _BUFFER_BYTES)
         self._view = _ffi.buffer(self._buffer)
         self._first_record = bytearray() if context.choose_variant else None
@@ -345,9 +347,11 @@ class Session:
 
     def _set_host(self, host: str, check: bool) -> None:
         try:
-            value, expect = ip_address(host).packed, _lib.X509_VERIFY_PARAM_set1_ip
+            value = ip_address(host).packed
+            expect = _lib.X509_VERIFY_PARAM_set1_ip
         except ValueError:
-            value, expect = _encode_host(host), _lib.X509_VERIFY_PARAM_set1_host
+            value = _encode_host(host)
+            expect = _lib.X509_VERIFY_PARAM_set1_host
             self._connection.set_tlsext_host_name(value)
         parameters = _lib.SSL_get0_param(self._ssl)
         _lib.X509_VERIFY_PARAM_set_hostflags(parameters, _lib.X509_CHECK_FLAG_NO_PARTIAL_WILDCARDS)
@@ -400,13 +404,17 @@ def _create_alpn_callback(names: tuple[str, ...]) -> Any:
     """Returns a callback that selects the first of `names` that the client offers."""
 
     def select(_ssl: Any, chosen: Any, chosen_size: Any, offer: Any, offer_size: int, _argument: Any) -> int:
-        listed, at, starts = _ffi.buffer(offer, offer_size)[:], 0, {}
+        listed = _ffi.buffer(offer, offer_size)[:]
+        at = 0
+        starts = {}
         while at < offer_size:  # each name follows its length
-            start, at = at + 1, at + 1 + listed[at]
+            start = at + 1
+            at = at + 1 + listed[at]
             starts[listed[start:at]] = start
         for name in map(str.encode, names):
             if name in starts:
-                chosen[0], chosen_size[0] = offer + starts[name], len(name)
+                chosen[0] = offer + starts[name]
+                chosen_size[0] = len(name)
                 return int(_lib.SSL_TLSEXT_ERR_OK)
         return int(_lib.SSL_TLSEXT_ERR_NOACK)
 

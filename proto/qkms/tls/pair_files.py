@@ -93,7 +93,8 @@ def replace_pair(paths: PairPaths, certificate: bytes, private_key: bytes) -> No
 
 def recover_replacement(paths: PairPaths) -> None:
     """Completes a replacement that a crash interrupted between the renames; discards an earlier one."""
-    key_file, certificate_file = paths.private_key.resolve(), paths.certificate.resolve()
+    key_file = paths.private_key.resolve()
+    certificate_file = paths.certificate.resolve()
     temporary = _temporary_path(certificate_file)
     try:
         pem_pair.check_pair(temporary.read_bytes(), key_file.read_bytes())
@@ -147,7 +148,8 @@ def _write_like(path: Path, content: bytes, mode: int) -> None:
     temporary = _temporary_path(path)
     write_temporary(temporary, content)
     with suppress(FileNotFoundError):
-        old, new = path.stat(), temporary.stat()
+        old = path.stat()
+        new = temporary.stat()
         mode = stat.S_IMODE(old.st_mode)
         if (old.st_uid, old.st_gid) != (new.st_uid, new.st_gid):
             os.chown(temporary, old.st_uid, old.st_gid)

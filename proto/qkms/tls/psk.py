@@ -38,7 +38,8 @@ _SUITES = (
     "DHE-PSK-AES256-CBC-SHA",
 )
 _NOT_EPHEMERAL = "!kPSK:!kRSAPSK"  # the legacy suites include these
-_SHA256, _SHA384 = 32, 48
+_SHA256 = 32
+_SHA384 = 48
 _SUITES_BY_HASH = {
     _SHA256: b"TLS_CHACHA20_POLY1305_SHA256:TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384",
     _SHA384: b"TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256:TLS_AES_128_GCM_SHA256",
@@ -53,7 +54,8 @@ _LINE = re.compile(r"(?P<identity>[!-~]{1,128}):(?P<key>(?:[0-9a-fA-F]{2}){16,25
 def read_psks(path: Path) -> dict[str, bytes]:
     """Reads lines of IDENTITY:HEX, as GnuTLS and stunnel do; a missing file has none. Raises TlsFilesError."""
     try:
-        exposed, content = describe_exposure(path), read_file(path)
+        exposed = describe_exposure(path)
+        content = read_file(path)
     except FileNotFoundError:
         return {}
     except OSError as error:
@@ -103,7 +105,8 @@ def read_hash_size(record: bytes) -> int:
         _, rest = _split_vector(rest, length_bytes)
     extensions, _ = _split_vector(rest, 2)
     while extensions:
-        kind, (content, extensions) = extensions[:2], _split_vector(extensions[2:], 2)
+        kind = extensions[:2]
+        (content, extensions) = _split_vector(extensions[2:], 2)
         if kind == _PRE_SHARED_KEY:
             _identities, binders = _split_vector(content, 2)
             return int.from_bytes(binders[2:3])
@@ -140,7 +143,8 @@ def _create_session_callback() -> Any:
 def _find_session(ssl: Any, identity: Any, size: int, found: Any) -> int:
     """Provides a key for SHA-384. Otherwise OpenSSL goes on to `_find_key`, whose keys are for SHA-256."""
     connection = SSL.Connection._reverse_mapping[ssl]
-    name, found[0] = _ffi.buffer(identity, size)[:].decode("latin-1"), _ffi.NULL
+    name = _ffi.buffer(identity, size)[:].decode("latin-1")
+    found[0] = _ffi.NULL
     key = connection.get_context().get_app_data().get(name)
     if key is None or connection.get_cipher_list()[0] != "TLS_AES_256_GCM_SHA384":
         return 1

@@ -95,7 +95,8 @@ def vacuum_weak_bound(
     signal_gain: float, decoy_gain: float, background: float, decoy_error: float, parameters: LinkParameters = GYS
 ) -> SinglePhotons:
     """Bounds on single photons from the gains and the decoy's error: minimum yield, maximum error."""
-    mu, nu = parameters.signal, parameters.decoy
+    mu = parameters.signal
+    nu = parameters.decoy
     bound_yield = (mu / (mu * nu - nu**2)) * (
         decoy_gain * math.exp(nu)
         - signal_gain * math.exp(mu) * nu**2 / mu**2
@@ -120,7 +121,8 @@ def rate(
 
 def cutoff_km(rate_of: Callable[[LinkFigures], float], parameters: LinkParameters = GYS) -> float:
     """The length (km) from which `rate_of` the link's figures is zero, accurate to a metre."""
-    near, far = 0.0, 1000.0
+    near = 0.0
+    far = 1000.0
     while far - near > 1e-3:
         middle = (near + far) / 2
         if rate_of(figures(middle, parameters)) > 0:

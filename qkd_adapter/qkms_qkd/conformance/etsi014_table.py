@@ -78,7 +78,8 @@ async def _number_and_size(harness: Harness) -> None:
 
 
 async def _fresh(harness: Harness) -> None:
-    (first_id, first), (second_id, second) = await _draw(harness), await _draw(harness)
+    (first_id, first) = await _draw(harness)
+    (second_id, second) = await _draw(harness)
     expect(first_id.lower() != second_id.lower(), "two requests got the same key_ID")
     expect(not hmac.compare_digest(first, second), "two requests got the same key under different ids")
 

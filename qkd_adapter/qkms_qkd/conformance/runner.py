@@ -142,10 +142,13 @@ async def _run_case(case: Case, harness: Harness) -> Verdict:
     try:
         await case.check(harness)
     except NotRunError as error:
-        outcome, reason = "not run", str(error)
+        outcome = "not run"
+        reason = str(error)
     except DeviationError as error:
         may = case.advisory or isinstance(error, RecommendationError)
-        outcome, reason = "differs" if may else "deviates", str(error)
+        outcome = "differs" if may else "deviates"
+        reason = str(error)
     except LinkError as error:
-        outcome, reason = "unknown" if error.code in _NO_RESPONSE else "deviates", error.message
+        outcome = "unknown" if error.code in _NO_RESPONSE else "deviates"
+        reason = error.message
     return Verdict(case.clause, case.requirement, outcome, reason)

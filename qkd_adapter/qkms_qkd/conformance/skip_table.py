@@ -77,7 +77,8 @@ async def _size(harness: Harness) -> None:
 
 
 async def _fresh(harness: Harness) -> None:
-    (first_id, first), (second_id, second) = await _draw(harness), await _draw(harness)
+    (first_id, first) = await _draw(harness)
+    (second_id, second) = await _draw(harness)
     expect(first_id.lower() != second_id.lower(), "two requests got the same keyId")
     expect(not hmac.compare_digest(first, second), "two requests got the same key under different ids")
 
@@ -151,7 +152,8 @@ def _entropy(min_bits: int, **query: str) -> Callable[[Harness], Awaitable[None]
 
 
 async def _fresh_entropy(harness: Harness) -> None:
-    (first, _), (second, _) = await _random(harness), await _random(harness)
+    (first, _) = await _random(harness)
+    (second, _) = await _random(harness)
     expect(not hmac.compare_digest(first, second), "two requests got the same random string")
 
 

@@ -53,7 +53,8 @@ async def diagnose(error: Exception, url: str, context: AdaptedContext, files: T
         return ConnectionFault(
             "KME_BAD_ANSWER", f"the response is incomplete or not HTTP ({first_message(error)})"
         )
-    address, reason = httpx.URL(url), first_message(error) + _describe_attempts(error)
+    address = httpx.URL(url)
+    reason = first_message(error) + _describe_attempts(error)
     return ConnectionFault(
         "KME_UNREACHABLE",
         f"{reason}; check the address {address.host}:{address.port or 443} and that the KME runs",
@@ -73,7 +74,8 @@ def _describe_attempts(error: Exception) -> str:
 
 async def _tls_refusal(error: ssl.SSLError, url: str, context: AdaptedContext, files: TlsFiles) -> str:
     """The reason for having no TLS connection with the KME, and what to do about it."""
-    reason, verify_code = str(error), getattr(error, "verify_code", 0)
+    reason = str(error)
+    verify_code = getattr(error, "verify_code", 0)
     if reason in _NO_TLS:
         return f"the KME does not use it on this port ({reason}); put a TLS proxy in front of a plain HTTP server"
     if verify_code in tls.OTHER_HOST:

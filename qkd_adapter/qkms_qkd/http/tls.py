@@ -73,7 +73,8 @@ def require_identity(identity: str, session: tls.Session) -> None:
     them could respond in place of the peer.
     """
     assert session.peer is not None
-    der, expected = session.peer.certificates[0], normal_identity(identity)
+    der = session.peer.certificates[0]
+    expected = normal_identity(identity)
     found = list(identities(describe_certificate(der), der))
     if expected not in found:
         shown = ", ".join(found[:_SHOWN])

@@ -68,7 +68,8 @@ class DrawWatchLink:
                 self._clear()
             else:
                 self._probe_s = self._monotonic_s() + PROBE_S[min(self._failures, len(PROBE_S) - 1)]
-                self._failure, self._failures = error, self._failures + 1
+                self._failure = error
+                self._failures = self._failures + 1
             raise
         self._clear()
         return keys
@@ -89,4 +90,6 @@ class DrawWatchLink:
             await self.draw()
 
     def _clear(self) -> None:
-        self._failure, self._failures, self._probe_s = None, 0, None
+        self._failure = None
+        self._failures = 0
+        self._probe_s = None

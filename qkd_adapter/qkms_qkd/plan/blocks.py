@@ -64,14 +64,16 @@ def expect_tally(setup: Setup, pulses: float) -> Tally:
         )
         return signal, decoy, vacuum
 
-    key, test = setup.key_basis_share**2, (1 - setup.key_basis_share) ** 2
+    key = setup.key_basis_share**2
+    test = (1 - setup.key_basis_share) ** 2
     return Tally(count(key, 1, 1), count(test, 1, 1), count(test, link.misalignment, BACKGROUND_ERROR))
 
 
 def bound_mdi_singles(device: Mdi, loss_db: float, pulses: float) -> SinglePhotons:
     """The minimum yield and maximum error of two single photons, from the test basis of this many pulses."""
     arm = device.detector_efficiency * transmittance(loss_db / 2)
-    signal, decoy = device.intensity, device.intensity * _DECOY_PER_SIGNAL
+    signal = device.intensity
+    decoy = device.intensity * _DECOY_PER_SIGNAL
     shares = dict(zip((signal, decoy, 0.0), _SETUP.shares, strict=True))
 
     def bound(mean: float, errors: bool, side: int) -> float:
@@ -124,7 +126,8 @@ def _count_mdi_bits(device: Mdi, loss_db: float, pulses: float) -> float:
 
 
 def _count_pair_bits(pairs: float, error: float, reconciliation: float) -> float:
-    key, test = pairs * _KEY_SHARE, pairs * _TEST_SHARE
+    key = pairs * _KEY_SHARE
+    test = pairs * _TEST_SHARE
     if test < 1:
         return 0.0
     deviation = math.sqrt((key + test) / (key * test) * (test + 1) / test * math.log(2 / EPS_SECRET))

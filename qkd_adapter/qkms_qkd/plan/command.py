@@ -80,9 +80,11 @@ def plan_command(file: str, json_output: bool, plot: str | None) -> None:
     except SettingsError as error:
         fail(f"{describe_input(file)}: {error}")
     if isinstance(read, NetworkPlan):
-        warnings, result = find_warnings(read), evaluate_plan(read)
+        warnings = find_warnings(read)
+        result = evaluate_plan(read)
     else:
-        warnings, result = find_topology_warnings(read), evaluate_topology(read)
+        warnings = find_topology_warnings(read)
+        result = evaluate_topology(read)
     for warning in warnings:
         report(f"{describe_input(file)}: warning: {warning}")
     print(as_json(result) if json_output else as_text(result), file=sys.stderr if plot == STREAM else None)

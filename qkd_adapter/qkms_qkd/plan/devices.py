@@ -180,7 +180,8 @@ class Mdi(_Model, frozen=True, kw_only=True, tag="mdi"):
 
     def performance(self, km: float, loss_db: float, repeaters: int) -> Performance:
         """Key rate over a link of this length and loss."""
-        arm, dark = self.detector_efficiency * transmittance(loss_db / 2), self.dark_counts
+        arm = self.detector_efficiency * transmittance(loss_db / 2)
+        dark = self.dark_counts
         singles = (1 - dark) ** 2 * (arm**2 / 2 + (4 * arm - 3 * arm**2) * dark + 4 * (1 - arm) ** 2 * dark**2)
         wrong = 0.5 * singles - (0.5 - self.misalignment) * (1 - dark**2) * arm**2 / 2
         gain, errors = self.gain(arm)
@@ -192,7 +193,8 @@ class Mdi(_Model, frozen=True, kw_only=True, tag="mdi"):
 
     def gain(self, arm: float) -> tuple[float, float]:
         """Probability of a successful measurement per pulse, and of a successful one with a wrong bit."""
-        dark, light = self.dark_counts, arm * self.intensity
+        dark = self.dark_counts
+        light = arm * self.intensity
         bessel = 1 + _bessel_excess(light)
         right = 2 * (1 - dark) ** 2 * math.exp(-light) * (1 - (1 - dark) * math.exp(-light / 2)) ** 2
         left = 2 * dark * (1 - dark) ** 2 * math.exp(-light) * (bessel - (1 - dark) * math.exp(-light))
@@ -203,7 +205,8 @@ class Mdi(_Model, frozen=True, kw_only=True, tag="mdi"):
         silent = (1 - self.dark_counts) * math.exp(-(one + other) / 4)
         click = 1 - silent
         overlap = math.sqrt(one * other)
-        both, half = _bessel_excess(overlap), _bessel_excess(overlap / 2)
+        both = _bessel_excess(overlap)
+        half = _bessel_excess(overlap / 2)
         gain = 2 * silent**2 * (2 * click**2 - 4 * silent * half + both)
         return gain, gain / 2 - (1 - 2 * self.misalignment) * silent**2 * both
 
@@ -301,7 +304,8 @@ def error_entropy(error: float) -> float:
 
 def _bessel_excess(x: float) -> float:
     """The modified Bessel function of order 0, minus 1, for the small arguments of weak pulses."""
-    term, total = 1.0, 0.0
+    term = 1.0
+    total = 0.0
     for number in range(1, 30):
         term *= (x / 2 / number) ** 2
         total += term

@@ -14,7 +14,9 @@ from qkms_qkd.plan.report import Result, format_range
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
-_BLUE, _RED, _GREY = "#1f5f99", "#c0392b", "#777777"
+_BLUE = "#1f5f99"
+_RED = "#c0392b"
+_GREY = "#777777"
 _COLOURS = (_BLUE, "#c77d0a", "#2e8b57", "#7d4e9e", "#a0522d", "#3a8f9e")
 BOUND_HZ = 1.0e9
 """Pulse rate for which the bound is drawn."""

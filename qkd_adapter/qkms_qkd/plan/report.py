@@ -22,7 +22,8 @@ from qkms_qkd.plan.devices import DataSheet
 from qkms_qkd.plan.field_trials import Comparison, compare_with_trials, scale_to_trials
 from qkms_qkd.plan.file import NetworkPlan
 
-HOUR_S, DAY_S = 3600.0, 86_400.0
+HOUR_S = 3600.0
+DAY_S = 86_400.0
 
 
 class Result(msgspec.Struct, frozen=True):
@@ -46,7 +47,9 @@ class Result(msgspec.Struct, frozen=True):
 
 def evaluate_plan(plan: NetworkPlan, layout: ClusterLayout | None = None) -> Result:
     """Computes the key rates, routes and failure effects of a plan."""
-    modelled, wanted, comparisons = capacities(plan), demands(plan, layout), compare_with_trials(plan)
+    modelled = capacities(plan)
+    wanted = demands(plan, layout)
+    comparisons = compare_with_trials(plan)
     links = scale_to_trials(plan, modelled, comparisons)
     whole = distribute(links, wanted)
     at_best = all(supply.enough for supply in distribute(modelled, wanted).supplies)

@@ -106,7 +106,8 @@ def _check_query(route: Route, request: Request) -> None:
     """Raises RefusedError unless the query has only the route's parameters, each at most once."""
     if route.query is None:
         return
-    defined, seen = route.query if request.method == "GET" else (), set()
+    defined = route.query if request.method == "GET" else ()
+    seen = set()
     for name, _ in request.query:
         if name not in defined:
             hint = "; use POST" if route.body and request.method == "GET" else ""

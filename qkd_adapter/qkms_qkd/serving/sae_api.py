@@ -41,7 +41,8 @@ _OPTIONAL = "may be ignored by the standard, and has no effect"
 
 
 async def _status(supply: Supply, caller: Caller, request: Request) -> Response:
-    status, terms = await supply.status(caller, request.name), supply.terms
+    status = await supply.status(caller, request.name)
+    terms = supply.terms
     return encode_response(
         Status(
             source_KME_ID=status.source_kme,

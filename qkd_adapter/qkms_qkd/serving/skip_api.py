@@ -41,7 +41,8 @@ async def _capabilities(supply: Supply, caller: Caller, _: Request) -> Response:
 
 async def _new_key(supply: Supply, caller: Caller, request: Request) -> Response:
     query = dict(request.query)
-    remote, requested = _remote(query), read_integer(query, "size")
+    remote = _remote(query)
+    requested = read_integer(query, "size")
     size_bits = DEFAULT_BITS if requested is None else requested
     supply.terms.check(1, size_bits)
     [supplied] = (await supply.draw(caller, Demand((remote,), 1, size_bits, names_relays=False))).keys

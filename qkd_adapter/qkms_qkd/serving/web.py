@@ -58,7 +58,8 @@ def add_routes(
         if caller is None:
             reason = "the certificate names no SAE of this KME"
             return as_aiohttp(api.refuse_unknown_sae(principal(certificate), request.path, reason))
-        name, query = request.match_info.get("name", ""), list(request.query.items())
+        name = request.match_info.get("name", "")
+        query = list(request.query.items())
         parsed = Request(request.method, request.path, name, query, await read_body(request))
         return as_aiohttp(await api.handle(route, supply, caller, parsed))
 

@@ -19,7 +19,8 @@ from qkms_qkd.link import LinkStatus, QkdKey
 _STANDARD = "SKIP (draft-cisco-skip-02)"
 _NEW: dict[int, LinkErrorCode] = {400: "KME_REFUSED"}
 _BY_ID: dict[int, LinkErrorCode] = {400: "KEY_NOT_FOUND"}
-_QUOTED_SYSTEMS, _QUOTED_CHARACTERS = 8, 64
+_QUOTED_SYSTEMS = 8
+_QUOTED_CHARACTERS = 64
 _MAX_ID = 128
 _HEX = frozenset("0123456789abcdefABCDEF")
 

@@ -70,7 +70,8 @@ class EndpointClient:
 
     async def fetch(self) -> bytes:
         """Returns the document. Raises TelemetryError."""
-        url, token_file = self._endpoint.url, self._endpoint.token_file
+        url = self._endpoint.url
+        token_file = self._endpoint.token_file
         headers = {} if token_file is None else {"Authorization": f"Bearer {read_token(token_file)}"}
         if self._http.is_closed:
             raise TelemetryError("the link is closed")

@@ -7,7 +7,10 @@ from urllib.parse import urlsplit
 
 from qkms.fs.redaction import redact
 
-RAFT_PORT, RPC_OFFSET, ENROL_OFFSET, CRYPTO_OFFSET = 9101, 100, 102, 103
+RAFT_PORT = 9101
+RPC_OFFSET = 100
+ENROL_OFFSET = 102
+CRYPTO_OFFSET = 103
 ETSI014_OFFSET, SKIP_OFFSET = 104, 105
 """Of the listeners for encryptors, if the topology has some."""
 NODE_OFFSETS = (0, RPC_OFFSET, ENROL_OFFSET, CRYPTO_OFFSET)
@@ -29,10 +32,12 @@ def parse_node_address(address: str) -> tuple[str, int]:
 
 def parse_kme_url(url: str) -> tuple[str, int]:
     """Returns the host and port of https://HOST[:PORT][/PATH]. Raises ValueError."""
-    host, port = "", None
+    host = ""
+    port = None
     with suppress(ValueError):
         parts = urlsplit(url)
-        host, port = parts.hostname or "", parts.port
+        host = parts.hostname or ""
+        port = parts.port
     if not (re.fullmatch(r"https://[^\s@?#]+", url) and host and port != 0):
         raise ValueError(f"must be https://HOST[:PORT], not {redact(url)!r}")
     _check_host(host)

@@ -36,7 +36,10 @@ class Calls:
     """Calls of one service to running nodes. `pids`: of all nodes."""
 
     def __init__(self, plain: Target, direct: Target, pids: Sequence[int], keys: Sequence[str]) -> None:
-        self._plain, self._direct, self._pids, self._keys = plain, direct, pids, keys
+        self._plain = plain
+        self._direct = direct
+        self._pids = pids
+        self._keys = keys
         self.runner = asyncio.Runner()
         """One event loop for all loads: grpcio reports an error if a late event finds its loop closed."""
 
@@ -92,9 +95,11 @@ class Calls:
         async def run() -> Cost:
             async with client:
                 await asyncio.gather(*(work(client, caller) for caller in range(outstanding)))
-                begun, used = time.monotonic(), sum(map(cpu_s, pids))
+                begun = time.monotonic()
+                used = sum(map(cpu_s, pids))
                 counts = await asyncio.gather(*(repeated(caller, begun) for caller in range(outstanding)))
-                elapsed, answered = time.monotonic() - begun, sum(counts)
+                elapsed = time.monotonic() - begun
+                answered = sum(counts)
                 cpu_us = (sum(map(cpu_s, pids)) - used) / answered * 1e6
                 peak = sum(memory(pid).peak_bytes for pid in pids)
                 return Cost(answered / elapsed, cpu_us, "", latencies_of(latencies_s).p99_ms, peak)

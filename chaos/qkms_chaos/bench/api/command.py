@@ -231,7 +231,8 @@ def _profile(
     for part, work in WORK.items():
         for name, target in targets.items():
             if part in settings.parts and name != PEER:
-                file, load = folder / f"{part}-{name}.txt", partial(target.measure, work, settings.connections)
+                file = folder / f"{part}-{name}.txt"
+                load = partial(target.measure, work, settings.connections)
                 profiling.record(target.endpoint.pids[0], file, math.ceil(settings.seconds), load)
                 progress(profiling.summarize(file))
 
@@ -250,7 +251,8 @@ def _table(rows: Rows, peer: str) -> Table:
         table.add_column(column, justify="right")
     for title, row in rows.items():
         for place, (name, cell) in enumerate(row.items()):
-            cost, ratio = cell.cost, f"{cell.ratio:.2f}" if cell.ratio and name != PEER else ""
+            cost = cell.cost
+            ratio = f"{cell.ratio:.2f}" if cell.ratio and name != PEER else ""
             figures = f"{cost.per_s:,.0f}", f"{cost.p99_ms:,.0f}", f"{cost.peak_bytes / MIB:,.0f}"
             table.add_row("" if place else title, titles[name], f"{cost.cpu_us:,.0f}", ratio, *figures)
         table.add_section()

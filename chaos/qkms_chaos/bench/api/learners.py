@@ -64,7 +64,9 @@ def bench_learners_command(voters: int, learners: int, seconds: float, repetitio
     \b
     example:  qkms-chaos bench-learners --voters 3 --learners 2
     """
-    progress, machine, meter = Console(stderr=True), describe(), CpuMeter()
+    progress = Console(stderr=True)
+    machine = describe()
+    meter = CpuMeter()
     try:
         with tempfile.TemporaryDirectory(prefix="qkms-bench-", dir=Path.cwd()) as folder:
             rows = bench_learners(Path(folder) / "cluster", voters, learners, seconds, repetitions, progress.print)

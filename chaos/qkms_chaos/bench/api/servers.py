@@ -67,7 +67,8 @@ def single_node(folder: Path) -> Iterator[dict[str, Target]]:
             for name, key in KEYS.items():
                 world.payments.create_key(name, algorithm=key.algorithm, timeout=60)
             token = world.operator.create_token(SERVICE.uri, ttl=timedelta(days=1)).token
-        files, pids = cluster.authority.issue(SERVICE), [cluster.member(node).pid]
+        files = cluster.authority.issue(SERVICE)
+        pids = [cluster.member(node).pid]
         mutual = client_context([files.ca], files.certificate, files.private_key, alpn=["h2"])
         transit = Endpoint(f"{HOST}:{ports.vault}", client_context([files.ca]), pids)
         yield {

@@ -46,7 +46,9 @@ class Vault:
     def __init__(self, program: Path, folder: Path, keys: Mapping[str, Mapping[str, object]]) -> None:
         data = folder / "data"
         data.mkdir(parents=True)
-        self._folder, self._keys, self.token = folder, keys, ""
+        self._folder = folder
+        self._keys = keys
+        self.token = ""
         port, cluster_port = free_ports(2)
         self._address = f"{HOST}:{port}"
         material = DevelopmentPki(folder / "pki").issue(Identity("node", "vault"))

@@ -25,17 +25,20 @@ class Probe:
 @contextmanager
 def keep_calling(calls: Mapping[str, Callable[[], object]]) -> Iterator[dict[str, Probe]]:
     """Repeats each call, with pauses, while the block runs. What it yields is filled afterwards."""
-    stop, probes = Event(), dict[str, Probe]()
+    stop = Event()
+    probes = dict[str, Probe]()
 
     def repeat(call: Callable[[], object]) -> Probe:
         times: list[float] = []
-        failed, last_error = 0, ""
+        failed = 0
+        last_error = ""
         while not times or not stop.wait(PAUSE_S):
             begun = time.perf_counter()
             try:
                 call()
             except QkmsError as error:
-                failed, last_error = failed + 1, str(error)
+                failed = failed + 1
+                last_error = str(error)
             times.append(time.perf_counter() - begun)
         return Probe(latencies_of(times), failed, last_error)
 

@@ -69,7 +69,9 @@ def simulate(plan: HolderSettings, pipe: Pipe) -> None:
 
 
 async def _simulate(plan: HolderSettings, pipe: Pipe) -> None:
-    loop, tally, free = asyncio.get_running_loop(), Tally(), asyncio.Semaphore(AT_ONCE)
+    loop = asyncio.get_running_loop()
+    tally = Tally()
+    free = asyncio.Semaphore(AT_ONCE)
     tls = tls_of(plan.profile)
 
     async def connected(address: str) -> Link:
@@ -86,10 +88,8 @@ async def _simulate(plan: HolderSettings, pipe: Pipe) -> None:
     links = await asyncio.gather(*map(service, range(plan.count)))
     pipe.send(tally)
     seconds: float = await asyncio.to_thread(pipe.recv)
-    head, body = (
-        headers("CryptoService/LeaseKey"),
-        pb.LeaseKeyRequest(name=f"keys/{plan.key}", version=1, held=True).SerializeToString(),
-    )
+    head = headers("CryptoService/LeaseKey")
+    body = pb.LeaseKeyRequest(name=f"keys/{plan.key}", version=1, held=True).SerializeToString()
     end = time.monotonic() + seconds
 
     async def renewing(link: Link) -> None:

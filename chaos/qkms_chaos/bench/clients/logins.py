@@ -37,7 +37,8 @@ from qkms_dev.cluster.waits import OnProgress
 from qkms_dev.cluster.world import World, world_of
 
 PROCESSES = 2
-KEY, CHANGED_KEY = "bench", "changed"
+KEY = "bench"
+CHANGED_KEY = "changed"
 CALM_S = 5.0
 """How long the established clients are measured before the pods start."""
 REPORT_S = 10.0
@@ -104,21 +105,22 @@ def bench_logins_command(pods: int, vault: bool, seconds: float, as_json: bool) 
 
 def bench_logins(folder: Path, pods: int, vault: bool, limit_s: float, on_progress: OnProgress) -> LoginsResult:
     """Runs the benchmark on a new cluster in `folder`."""
-    machine, layout, metrics = describe(), open_layout(folder, spares=1), f"{HOST}:{free_ports(1)[0]}"
+    machine = describe()
+    layout = open_layout(folder, spares=1)
+    metrics = f"{HOST}:{free_ports(1)[0]}"
     with ExitStack() as stack:
         cluster = stack.enter_context(Cluster(layout, None, {layout.nodes[0]: {"metrics": {"listen": metrics}}}))
         cluster.start(on_progress)
-        world, issuer = stack.enter_context(world_of(cluster)), PodIssuer(cluster.authority)
+        world = stack.enter_context(world_of(cluster))
+        issuer = PodIssuer(cluster.authority)
         stack.enter_context(issuer.serve())
         world.observer.wait_root(1)
         calls = _list_calls(world, stack)
         issuer.register(world.operator)
 
         on_progress(f"preparing {pods:,} pods")
-        tokens, profile = (
-            list(map(issuer.sign_token, range(pods))),
-            load_profile(layout.service_profile("payments")),
-        )
+        tokens = list(map(issuer.sign_token, range(pods)))
+        profile = load_profile(layout.service_profile("payments"))
         vaults = [f"{HOST}:{layout.node_ports[node].vault}" for node in layout.nodes]
         plan = PodSettings(
             tokens, vault, vaults if vault else list_login_addresses(cluster), profile, KEY, limit_s
@@ -135,12 +137,16 @@ def bench_logins(folder: Path, pods: int, vault: bool, limit_s: float, on_progre
         for pid in pids:
             reset_peak(pid)
         resident = sum(memory(pid).resident_bytes for pid in pids)
-        term, sizes = _read_term(world), _read_sizes(world, metrics)
-        nodes_s, generators_s, begun = sum(map(cpu_s, pids)), sum(map(cpu_s, generators)), time.monotonic()
+        term = _read_term(world)
+        sizes = _read_sizes(world, metrics)
+        nodes_s = sum(map(cpu_s, pids))
+        generators_s = sum(map(cpu_s, generators))
+        begun = time.monotonic()
         with keep_calling(calls) as during:
             for pipe in pipes:
                 pipe.send(None)
-            problem, join_s = join(), time.monotonic() - begun
+            problem = join()
+            join_s = time.monotonic() - begun
             tallies = [_await_tally(pipe, begun, on_progress) for pipe in pipes]
         nodes_s = sum(map(cpu_s, pids)) - nodes_s - calm_cores * (time.monotonic() - begun)
         generators_s = sum(map(cpu_s, generators)) - generators_s
@@ -174,7 +180,8 @@ def _list_calls(world: World, stack: ExitStack) -> dict[str, Callable[[], object
     """Each node has a client of its own, so that no failover hides a stall."""
     for key in (KEY, CHANGED_KEY):
         world.payments.create_key(key)
-    numbers, profile = count(), load_profile(world.cluster.layout.service_profile("payments"))
+    numbers = count()
+    profile = load_profile(world.cluster.layout.service_profile("payments"))
     calls: dict[str, Callable[[], object]] = {}
     for node, address in profile.endpoints.items():
         client = stack.enter_context(Client(replace(profile, endpoints={node: address}, pin_endpoints=True)))
@@ -189,7 +196,8 @@ def _list_calls(world: World, stack: ExitStack) -> dict[str, Callable[[], object
 def _start_generators(plan: PodSettings) -> Iterator[tuple[list[Pipe], list[int]]]:
     """Yields their pipes and process ids, once they are ready."""
     spawn = get_context("spawn")
-    pipes, pids = [], []
+    pipes = []
+    pids = []
     with ExitStack() as stack:
         for number in range(PROCESSES):
             ours, theirs = spawn.Pipe()
@@ -215,7 +223,8 @@ def _await_tally(pipe: Pipe, begun: float, on_progress: OnProgress) -> Tally:
 
 def _invite(world: World) -> Callable[[], str]:
     """Returns a function that runs `qkms-node join` for a new member, and returns its error."""
-    cluster, layout = world.cluster, world.cluster.layout
+    cluster = world.cluster
+    layout = world.cluster.layout
     [node] = layout.spare_nodes
     raft = f"{HOST}:{layout.node_ports[node].raft}"
     invitation = world.operator.add_member(node, raft, cluster.network.rpc(node), **placement(layout, node))

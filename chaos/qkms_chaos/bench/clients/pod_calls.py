@@ -52,7 +52,8 @@ class Channel(asyncio.Protocol):
             return
         output = self._session.drain()
         if self._unsent and self._session.established:
-            output, self._unsent = output + self._session.send(self._unsent), b""
+            output = output + self._session.send(self._unsent)
+            self._unsent = b""
         self._transport.write(output)
 
     def close(self) -> None:
@@ -62,7 +63,8 @@ class Channel(asyncio.Protocol):
 
 async def connect(address: str, context: tls.Context, timeout_s: float) -> Channel:
     """Begins the handshake, and does not wait for it. Raises NotSent."""
-    (host, port), loop = split_address(address), asyncio.get_running_loop()
+    (host, port) = split_address(address)
+    loop = asyncio.get_running_loop()
     try:
         async with asyncio.timeout(timeout_s):
             return (await loop.create_connection(lambda: Channel(tls.Session(context, host)), host, port))[1]
@@ -79,7 +81,9 @@ def encode_call(method: str, request: bytes) -> bytes:
 async def call_grpc(channel: Channel, call: bytes) -> bytes:
     """Sends what `encode_call` has returned, and returns the response. Raises QkmsError, OSError, EOFError."""
     channel.write(call)
-    decoder, body, metadata = hpack.Decoder(), b"", dict[str, str]()
+    decoder = hpack.Decoder()
+    body = b""
+    metadata = dict[str, str]()
     while "grpc-status" not in metadata:
         kind, payload = await _read_frame(channel)
         if kind == h2.Type.DATA:
@@ -105,7 +109,8 @@ async def stay_connected(channel: Channel) -> None:
 
 async def call_vault(channel: Channel, path: str, token: str, **fields: str) -> Any:
     """Returns the JSON of a response with status 200. Raises QkmsError, OSError, EOFError."""
-    reader, body = channel.reader, json.dumps(fields)
+    reader = channel.reader
+    body = json.dumps(fields)
     head = f"POST /v1/{path} HTTP/1.1\r\nHost: qkms\r\nX-Vault-Token: {token}\r\nContent-Length: {len(body)}"
     channel.write(f"{head}\r\n\r\n{body}".encode())
     words = (await reader.readuntil(b"\r\n\r\n")).split()

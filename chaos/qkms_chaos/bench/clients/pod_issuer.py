@@ -17,7 +17,8 @@ from qkms.pki.development import DevelopmentPki, Identity
 from qkms_client import Client
 from qkms_dev.cluster.network import HOST
 
-AUDIENCE, SUBJECT = "qkms", "system:serviceaccount:shop:billing"
+AUDIENCE = "qkms"
+SUBJECT = "system:serviceaccount:shop:billing"
 
 
 class PodIssuer(HTTPServer):
@@ -29,9 +30,11 @@ class PodIssuer(HTTPServer):
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         tls.load_cert_chain(material.certificate, material.private_key)
         self.socket = tls.wrap_socket(self.socket, server_side=True)
-        self._url, self._key = f"https://{HOST}:{self.server_port}", rsa.generate_private_key(65537, 2048)
+        self._url = f"https://{HOST}:{self.server_port}"
+        self._key = rsa.generate_private_key(65537, 2048)
         public = RSAAlgorithm.to_jwk(self._key.public_key(), as_dict=True) | {"kid": "1"}
-        self.jwks, self.fetches = json.dumps({"keys": [public]}).encode(), 0
+        self.jwks = json.dumps({"keys": [public]}).encode()
+        self.fetches = 0
 
     @contextmanager
     def serve(self) -> Iterator[None]:

@@ -75,7 +75,9 @@ def simulate(plan: PodSettings, pipe: Pipe) -> None:
 
 class _Pods:
     def __init__(self, plan: PodSettings) -> None:
-        self._plan, self._tally, self._begun = plan, Tally(), 0.0
+        self._plan = plan
+        self._tally = Tally()
+        self._begun = 0.0
         self._tls = tls.client_context([plan.profile.ca], alpn=["http/1.1" if plan.vault else "h2"])
         request = crypto_pb2.EncryptRequest(name=f"keys/{plan.key}", plaintext=b"pod")
         self._encrypt = encode_call("CryptoService/Encrypt", request.SerializeToString())
@@ -130,7 +132,8 @@ class _Pods:
             await asyncio.sleep(draw_delay(last, failures))
 
     async def _start_vault_pod(self, jwt: str) -> None:
-        token, (wait_s, longest_s) = "", AGENT_BACK_OFF_S
+        token = ""
+        (wait_s, longest_s) = AGENT_BACK_OFF_S
 
         async def use(channel: Channel) -> None:
             nonlocal token
@@ -167,7 +170,8 @@ class _Pods:
                     channel.close()
                     raise
         except QkmsError as error:
-            failure, problem = error, error.reason if error.metadata or error.retry_after else error.message
+            failure = error
+            problem = error.reason if error.metadata or error.retry_after else error.message
         except (OSError, EOFError) as error:
             problem = "timeout" if isinstance(error, TimeoutError) else "connection closed"
             failure = Unavailable(problem)

@@ -103,7 +103,8 @@ def _measured(
     def cores(before: tuple[float, float, int], after: tuple[float, float, int]) -> float:
         return (after[1] - before[1]) / (after[0] - before[0])
 
-    services, spawn = plan.count * PROCESSES, get_context("spawn")
+    services = plan.count * PROCESSES
+    spawn = get_context("spawn")
     pipes = [spawn.Pipe() for _ in range(PROCESSES)]
     processes = [spawn.Process(target=simulate, args=(plan, theirs), daemon=True) for _, theirs in pipes]
     begun = used()

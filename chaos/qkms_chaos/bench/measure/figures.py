@@ -96,6 +96,8 @@ def median_load(repetitions: Sequence[Load]) -> Load:
 
 def median_cost(repetitions: Sequence[Cost]) -> Cost:
     """The median of each figure on its own, and the highest peak."""
-    per_s, cpu_us = median(cost.per_s for cost in repetitions), median(cost.cpu_us for cost in repetitions)
-    p99_ms, peak = median(cost.p99_ms for cost in repetitions), max(cost.peak_bytes for cost in repetitions)
+    per_s = median(cost.per_s for cost in repetitions)
+    cpu_us = median(cost.cpu_us for cost in repetitions)
+    p99_ms = median(cost.p99_ms for cost in repetitions)
+    peak = max(cost.peak_bytes for cost in repetitions)
     return Cost(per_s, cpu_us, repetitions[0].group, p99_ms, peak)

@@ -20,7 +20,8 @@ class Link(asyncio.Protocol):
     """A connection. Calls `ended` with the success of each call, and `lost` when it is closed."""
 
     def __init__(self, ended: Callable[["Link", bool], None], lost: Callable[[], None]) -> None:
-        self._ended, self._lost = ended, lost
+        self._ended = ended
+        self._lost = lost
         self.body_bytes = 0
         """Received since the last `call`."""
         self._buffer = b""
@@ -38,7 +39,8 @@ class Link(asyncio.Protocol):
 
     def call(self, head: bytes, body: bytes) -> None:
         """Makes a call with headers from `headers`."""
-        frames, data = h2.frame(h2.Type.HEADERS, h2.Flag.END_HEADERS, self._next, head), message(body)
+        frames = h2.frame(h2.Type.HEADERS, h2.Flag.END_HEADERS, self._next, head)
+        data = message(body)
         while len(data) > h2.MAX_FRAME:
             frames += h2.frame(h2.Type.DATA, 0, self._next, data[: h2.MAX_FRAME])
             data = data[h2.MAX_FRAME :]
@@ -51,14 +53,16 @@ class Link(asyncio.Protocol):
         if self._received > WIDEN_AFTER:
             self._transport.write(h2.window_update(0, self._received))
             self._received = 0
-        data, at = self._buffer + data, 0
+        data = self._buffer + data
+        at = 0
         ended: list[bool] = []
         while len(data) - at >= h2.HEADER_BYTES:
             size, kind, flags, _ = h2.header(data, at)
             end = at + h2.HEADER_BYTES + size
             if end > len(data):
                 break
-            payload, at = data[at + h2.HEADER_BYTES : end], end
+            payload = data[at + h2.HEADER_BYTES : end]
+            at = end
             if kind in (h2.Type.PING, h2.Type.SETTINGS) and not flags & h2.Flag.ACK:
                 self._transport.write(h2.frame(kind, h2.Flag.ACK, 0, payload if kind == h2.Type.PING else b""))
             elif kind == h2.Type.DATA:

@@ -40,7 +40,8 @@ def grpc_frame(message: bytes) -> bytes:
 
 def parse_summary(output: str) -> Summary:
     """Parses the summary that h2load prints. Raises Unreadable."""
-    requests, finished = _REQUESTS.search(output), _FINISHED.search(output)
+    requests = _REQUESTS.search(output)
+    finished = _FINISHED.search(output)
     if requests is None or finished is None:
         raise Unreadable(f"h2load printed no summary; the end of its output: {output[-300:]!r}")
     elapsed = float(finished[1]) * _UNIT_S[finished[2]]

@@ -92,7 +92,8 @@ class _Caller(asyncio.Protocol):
     """A TLS connection that sends its next request when a response has arrived. Also the transport of its link."""
 
     def __init__(self, run: "_Run", requests: Iterator[Request]) -> None:
-        self._run, self._requests = run, requests
+        self._run = run
+        self._requests = requests
         endpoint = run.endpoint
         self._tls = Session(endpoint.tls, split_address(endpoint.address)[0])
         self._link = Link(self._ended, lambda: None) if endpoint.grpc else Http1Link(self._ended)
@@ -145,7 +146,8 @@ class _Caller(asyncio.Protocol):
 
 class _Run:
     def __init__(self, endpoint: Endpoint, minimum_bytes: int) -> None:
-        self.endpoint, self.minimum_bytes = endpoint, minimum_bytes
+        self.endpoint = endpoint
+        self.minimum_bytes = minimum_bytes
         self.latencies_s: list[float] = []
         self.idle = 0
         self.stopping = False
@@ -157,7 +159,8 @@ class _Run:
     async def measure(
         self, requests: Iterable[Iterator[Request]], seconds: float, connected: asyncio.Barrier | None = None
     ) -> Cost:
-        loop, callers = asyncio.get_running_loop(), []
+        loop = asyncio.get_running_loop()
+        callers = []
         with ExitStack() as stack:
             for each in requests:
                 address = split_address(self.endpoint.address)
@@ -168,12 +171,16 @@ class _Run:
             if connected is not None:
                 await connected.wait()
             await asyncio.sleep(WARM_UP_S)
-            endpoint, self.latencies_s = self.endpoint, []
-            begun, used_s = time.monotonic(), endpoint.read_cpu_s()
+            endpoint = self.endpoint
+            self.latencies_s = []
+            begun = time.monotonic()
+            used_s = endpoint.read_cpu_s()
             await asyncio.sleep(seconds)
             await self._wait(lambda: bool(self.latencies_s))
-            elapsed_s, used_s = time.monotonic() - begun, endpoint.read_cpu_s() - used_s
-            count, p99_ms = len(self.latencies_s), latencies_of(self.latencies_s).p99_ms
+            elapsed_s = time.monotonic() - begun
+            used_s = endpoint.read_cpu_s() - used_s
+            count = len(self.latencies_s)
+            p99_ms = latencies_of(self.latencies_s).p99_ms
             cost = Cost(count / elapsed_s, used_s / count * 1e6, self.group, p99_ms, endpoint.read_peak_bytes())
             self.stopping = True  # so that no work of this load falls into the next
             await self._wait(lambda: self.idle == len(callers))

@@ -74,7 +74,9 @@ class CpuMeter:
     """Measures, from its creation on, the CPU time that other programs use on this machine."""
 
     def __init__(self) -> None:
-        self._begun, self._busy, self._own = time.monotonic(), _busy_s(), _own_s()
+        self._begun = time.monotonic()
+        self._busy = _busy_s()
+        self._own = _own_s()
 
     def used_by_others(self) -> float:
         """Average number of cores used by others; exact once every process of the benchmark has ended."""

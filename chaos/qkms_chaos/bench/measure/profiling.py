@@ -39,7 +39,8 @@ def record(pid: int, file: Path, seconds: int, load: Callable[[float], object]) 
 
 def summarize(file: Path) -> Table:
     """The functions with the most samples of their own, which include the native code that they call."""
-    own, inclusive = Counter[str](), Counter[str]()
+    own = Counter[str]()
+    inclusive = Counter[str]()
     for line in file.read_text().splitlines():
         stack, _, samples = line.rpartition(" ")
         functions = stack.split(";")

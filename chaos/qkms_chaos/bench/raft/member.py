@@ -47,7 +47,8 @@ class Counter:
         commands, size = (int.from_bytes(chunk, "big") for chunk in chunks)
 
         def install() -> Iterable[object]:
-            self.commands, self.bytes = commands, size
+            self.commands = commands
+            self.bytes = size
             return ()
 
         return install

@@ -101,7 +101,8 @@ class Member:
 
     def kill(self) -> None:
         """Kills the process with SIGKILL."""
-        child, self._child = self._child, None
+        child = self._child
+        self._child = None
         if child is not None:
             child.kill()
             child.wait()

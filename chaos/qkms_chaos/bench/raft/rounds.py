@@ -137,12 +137,14 @@ class _DiskTime:
     def __init__(self) -> None:
         self._spent = 0.0
         self._thread: int | None = None
-        os.fsync, os.fdatasync = self._timed(os.fsync), self._timed(os.fdatasync)
+        os.fsync = self._timed(os.fsync)
+        os.fdatasync = self._timed(os.fdatasync)
 
     def take(self) -> float:
         """Seconds since the last call. Call it on the measured thread."""
         self._thread = threading.get_ident()
-        spent, self._spent = self._spent, 0.0
+        spent = self._spent
+        self._spent = 0.0
         return spent
 
     def _timed(self, sync: Callable[[Any], None]) -> Any:

@@ -108,7 +108,8 @@ class _Run:
             member.call("idle", PATIENCE_S)
             self._phase(member, "alone: takes and writes one", taken["begun"], time.monotonic())
             self._held(member, "takes and writes one", before)
-            result.write_s, result.size_bytes = taken["ended"] - taken["begun"], taken["size"]
+            result.write_s = taken["ended"] - taken["begun"]
+            result.size_bytes = taken["size"]
             say(f"{result.size_bytes / MIB:.0f} MiB in {result.write_s:.1f} s")
 
     def three(self, running: ExitStack) -> None:
@@ -191,6 +192,7 @@ class _Run:
 
 
 def _level(leader: Member, third: Member) -> None:
-    applied, wanted = third.call("status")["applied"], leader.call("status")["commit"]
+    applied = third.call("status")["applied"]
+    wanted = leader.call("status")["commit"]
     if wanted - applied > 10:
         raise NotYet(f"{applied} of {wanted}")

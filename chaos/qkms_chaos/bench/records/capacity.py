@@ -81,9 +81,11 @@ def measure(kind: str, records: int, folder: str) -> list[Row]:
     state = State(requests=Queue(RequestRecord, Scratch(Path(folder)).keep))
     for command in (*fill.root(), *islice(_requests(), EVENT_HISTORY)):
         apply(state, command, BEGIN_MS)  # fills the event history, whose size is constant
-    rows, step = [], max(1, records // ROWS)
+    rows = []
+    step = max(1, records // ROWS)
     gc.collect()
-    empty, since = _resident(), time.process_time()
+    empty = _resident()
+    since = time.process_time()
     for number, command in zip(range(1, records + 1), KINDS[kind](), strict=False):
         outcome = apply(state, command, BEGIN_MS + number // 10)
         assert not outcome.code, outcome
@@ -118,7 +120,8 @@ def bench_capacity_command(as_json: bool, records: int, only: str | None) -> Non
     \b
     example:  qkms-chaos bench-capacity --records 10000000 --only "remembered request"
     """
-    progress, rows = Console(stderr=True), []
+    progress = Console(stderr=True)
+    rows = []
     with tempfile.TemporaryDirectory(prefix="bench-capacity-", dir=".") as folder:
         for kind in [only] if only else KINDS:
             progress.print(f"{records:,} times: {kind}")
@@ -130,6 +133,7 @@ def bench_capacity_command(as_json: bool, records: int, only: str | None) -> Non
     table = Table("", "count", "bytes of memory each", "microseconds each")
     shown = ""
     for row in rows:
-        kind, shown = row.kind if row.kind != shown else "", row.kind
+        kind = row.kind if row.kind != shown else ""
+        shown = row.kind
         table.add_row(kind, f"{row.count:,}", f"{row.memory_bytes:,.0f}", f"{row.apply_us:,.0f}")
     Console().print(table)

@@ -47,7 +47,9 @@ def measure_frames(keys: int, progress: Progress) -> FrameCost:
     for name in progress.track(names, description="filling a ledger"):
         _apply(state, c.CreateKey(_make_request(), name, "AES_256_GCM", 0, 30_000, {}, _make_version(1)))
     begin_frame(state, CHANGES_BYTES)
-    cipher, sizes, times = FrameCipher(secrets.token_bytes(32), secrets.token_bytes(32), b""), [], []
+    cipher = FrameCipher(secrets.token_bytes(32), secrets.token_bytes(32), b"")
+    sizes = []
+    times = []
     for name in names[:SAMPLES]:
         _rotate(state, name)
         begun = time.perf_counter()

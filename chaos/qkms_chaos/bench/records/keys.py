@@ -201,7 +201,8 @@ class _Phases:
                 encrypts.append(time.perf_counter() - begun)
                 await asyncio.sleep(PROBE_PERIOD_S)
 
-        probing, begun = asyncio.create_task(probe()), time.monotonic()
+        probing = asyncio.create_task(probe())
+        begun = time.monotonic()
         await asyncio.sleep(0)
         try:
             yield timed
@@ -275,7 +276,8 @@ def _resident(cluster: Cluster) -> int:
 
 def _show(console: Console, result: KeysResult) -> None:
     if result.frame is not None:
-        size, ms = result.frame.size, result.frame.ms
+        size = result.frame.size
+        ms = result.frame.ms
         console.print(f"with {result.keys:,} keys, a rotation's frame has {size:,.0f} bytes and takes {ms:.3f} ms")
     if not result.phases:
         return

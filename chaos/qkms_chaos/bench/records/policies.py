@@ -83,7 +83,8 @@ def bench_policies(services: int) -> PolicyCosts:
         name = f"service-{number}"
         _commit(state, c.CreatePolicy(_request(), name, "", _build_rules(name, "first")))
         _commit(state, c.CreateRole(_request(), name, "", (_principal(name),), (name,)))
-    guard, warnings = Guard((), (), lambda: nullcontext(state)), RuleWarnings((), (), lambda: nullcontext(state))
+    guard = Guard((), (), lambda: nullcontext(state))
+    warnings = RuleWarnings((), (), lambda: nullcontext(state))
     while warnings.advance():
         pass
 

@@ -114,7 +114,8 @@ def _print_run(console: Console, outcome: Outcome, events: Iterable[Event]) -> N
 
 
 def _print_summary(console: Console, outcomes: list[Outcome], failed: int) -> None:
-    seconds, slowest_s = sum(one.seconds for one in outcomes), max(one.recovered_in_s for one in outcomes)
+    seconds = sum(one.seconds for one in outcomes)
+    slowest_s = max(one.recovered_in_s for one in outcomes)
     figures = f"{seconds:,.0f} virtual seconds; the slowest recovery took {slowest_s:.0f} s"
     _say(console, f"{failed} of {len(outcomes):,} runs failed in {figures}", "bold red" if failed else "green")
 

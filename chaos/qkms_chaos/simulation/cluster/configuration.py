@@ -42,7 +42,9 @@ def name_settings_disk(name: str) -> str:
 
 def write_config(plan: Plan, name: str, members: Iterable[str], qkd: QkdSection | None, joining: bool) -> Config:
     """Returns the configuration, and writes the files that it names."""
-    etc, me, issued = Path(ROOT, name_settings_disk(name)), get_member(name), issue_new(Identity("node", name))
+    etc = Path(ROOT, name_settings_disk(name))
+    me = get_member(name)
+    issued = issue_new(Identity("node", name))
     tls = sections.TlsSection(ca=etc / "ca.pem", certificate=etc / "node.pem", private_key=etc / "node.key")
     for field in ("ca", "certificate", "private_key"):
         getattr(tls, field).write_bytes(getattr(issued, field).read_bytes())

@@ -56,7 +56,9 @@ class Engine:
         self._process = runtime.current
         self._network = network
         self._member = member
-        self._on_started, self._on_ended, self._on_stopped = started, ended, stopped
+        self._on_started = started
+        self._on_ended = ended
+        self._on_stopped = stopped
         self._rng = random.Random()  # noqa: S311
         self._events: deque[Callable[[], None]] = deque()
         self._readers: dict[str, FrameReader] = {}
@@ -102,7 +104,8 @@ class Engine:
             if self._due_s <= due_s:
                 return
             self._timer.cancel()
-        self._due_s, self._timer = due_s, self._process.post(self._step, delay_s)
+        self._due_s = due_s
+        self._timer = self._process.post(self._step, delay_s)
 
     def _step(self) -> None:
         self._timer = None
@@ -138,7 +141,8 @@ class Engine:
                 result = error
             self._process.post(partial(self.submit, lambda _: done(result)), delay_s)
 
-        now, delay_s = self._runtime.now, self._runtime.threads.draw_delay()
+        now = self._runtime.now
+        delay_s = self._runtime.threads.draw_delay()
         begin_s = max(now, self._worker_free_s) + self._rng.uniform(0, 0.02)
         self._worker_free_s = begin_s + delay_s
         self._process.post(run, begin_s - now)
@@ -150,7 +154,8 @@ class Engine:
             self._network.send(self._process.name, peer, b"".join(map(frame, messages)))
 
     def admit(self, members: Mapping[str, str]) -> None:
-        gone, self._admitted = self._admitted - members.keys(), frozenset(members)
+        gone = self._admitted - members.keys()
+        self._admitted = frozenset(members)
         for peer in sorted(gone):
             self._network.drop(self._process.name, peer, silently=False)
 
@@ -175,7 +180,8 @@ class Engine:
         self._post(self._answer, peer)
 
     def _answer(self, peer: str) -> None:
-        me, is_admitted = self._process.name, peer in self._admitted
+        me = self._process.name
+        is_admitted = peer in self._admitted
         if not is_admitted:
             self.ticker.on_unknown(peer)
         claim = self.ticker.on_visit(Visit(peer, is_admitted, False, SUPPORTED))

@@ -52,7 +52,8 @@ class Forger:
 
     def send_any(self) -> None:
         """Sends one kind to one node, if that knows the witness as one and does not trust it."""
-        victim, kind = self._rng.choice(self._cluster.members).name, self._rng.choice(list(self.kinds))
+        victim = self._rng.choice(self._cluster.members).name
+        kind = self._rng.choice(list(self.kinds))
         cores = (self._find_core(host.name) for host in self._cluster.members)
         if all(core is None or core.only_votes(self._witness) for core in cores):
             self.send(victim, kind)
@@ -72,7 +73,8 @@ class Forger:
         return c.Request(str(UUID(int=self._rng.getrandbits(128))), bytes(32), FORGED)
 
     def _forge_entries(self, core: Core) -> list[m.Message]:
-        term, index = core.term + self._rng.randint(0, 1), core.last_index + 1
+        term = core.term + self._rng.randint(0, 1)
+        index = core.last_index + 1
         removal = c.encode_command(c.RemoveMember(self._make_request(), core.id))
         alone = encode_configuration(Configuration({self._witness: f"{FORGED}:1"}))
         entries = [(encode_batch(HUGE, [removal]), index, term), (alone, index + 1, term)]

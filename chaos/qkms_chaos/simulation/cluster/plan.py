@@ -93,10 +93,13 @@ def draw_plan(rng: random.Random) -> Plan:
     [nodes] = rng.choices(range(1, 8), (10, 9, 58, 7, 11, 2, 3))
     policies: tuple[Policy, ...] = ("require_qkd", "require_qkd", "prefer_qkd", "prefer_qkd", "pqc_only")
     seals: tuple[SealMode, ...] = ("keyfile", "keyfile", "passphrase", "typed passphrase", "peers")
-    seal, qkd = rng.choice(seals), draw_qkd_plan(rng)
+    seal = rng.choice(seals)
+    qkd = draw_qkd_plan(rng)
     while seal == "peers" and qkd.prefetch:  # the configuration refuses both together
         qkd = draw_qkd_plan(rng)
-    policy, sites, differing = rng.choice(policies), None, dict[str, Policy]()
+    policy = rng.choice(policies)
+    sites = None
+    differing = dict[str, Policy]()
     if rng.random() < 0.7:
         qkd = replace(qkd, topology="mesh", disjoint_routes=1)
         sites = draw_sites(rng, may_discover=qkd.protocol == "etsi014")

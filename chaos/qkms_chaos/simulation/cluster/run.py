@@ -90,11 +90,13 @@ class Checks:
         watch_logs(cluster)
         envelopes = Envelopes(cluster.runtime)
         self._eavesdropper = Eavesdropper(cluster, envelopes)
-        self._grades, self._sites = Grades(cluster, envelopes), SiteChecks(cluster, envelopes)
+        self._grades = Grades(cluster, envelopes)
+        self._sites = SiteChecks(cluster, envelopes)
         for check in (Sealing, Audit, LeadTimes, Crossings, Frames):
             check(cluster)  # it registers itself with the cluster
         self._secrecy = Secrecy(cluster)
-        self.effects, self.recovery = Effects(cluster), Recovery(cluster)
+        self.effects = Effects(cluster)
+        self.recovery = Recovery(cluster)
 
     def finish(self) -> None:
         """Runs the checks that look back at the whole run."""
@@ -152,14 +154,17 @@ def run(task: Task, *, trace: bool = False) -> Outcome:
     with ExitStack() as stack:
         runtime.run(main)
     digest = hashlib.sha256(_HASHES.sub("", repr(runtime.timeline)).encode()).hexdigest()[:12]
-    seconds, timeline = runtime.timeline[-1][0], runtime.timeline if trace else []
+    seconds = runtime.timeline[-1][0]
+    timeline = runtime.timeline if trace else []
     return Outcome(
         task, plan, episodes, runtime.first_breach, seconds, recovered_in_s, runtime.reached, digest, timeline
     )
 
 
 async def _simulate(cluster: Cluster, episodes: list[Episode], stack: ExitStack) -> float:
-    runtime, checks, workload = cluster.runtime, Checks(cluster), Workload(cluster, stack)
+    runtime = cluster.runtime
+    checks = Checks(cluster)
+    workload = Workload(cluster, stack)
     shared = RunContext(cluster, workload, FaultBudget(cluster), encryptors := Encryptors(cluster))
     await cluster.start()
     operators = [
@@ -191,7 +196,8 @@ async def _play_phases(shared: RunContext, episodes: list[Episode]) -> None:
 
 
 async def _play(shared: RunContext, episode: Episode) -> None:
-    cluster, runtime = shared.cluster, shared.cluster.runtime
+    cluster = shared.cluster
+    runtime = shared.cluster.runtime
     await asyncio.sleep(episode.start)
     members = cluster.members
     host = (episode.member == LEADER and cluster.leader) or members[episode.member % len(members)]

@@ -38,7 +38,9 @@ class Sites:
     @classmethod
     def parse(cls, sites: str, links: str = "", **fields: Any) -> "Sites":
         """Reads `"a:1,2 b:3,+5 w:4!"`, where 4 is a witness and 5 a spare, and links such as `"a-b b-c"`."""
-        site_of, witnesses, spares = {}, [], []
+        site_of = {}
+        witnesses = []
+        spares = []
         for site, _, machines in (part.partition(":") for part in sites.split()):
             for machine in machines.split(","):
                 if not (match := _MACHINE.fullmatch(machine)):

@@ -56,7 +56,8 @@ class Truth:
         self._outcomes: dict[tuple[int, int], bytes] = {}
         self._positions: dict[LedgerStore, tuple[int, int]] = {}
         self.history = [Facts(0, -inf, {}, {}, False, frozenset())]
-        self._newest, self._is_losing = (0, 0), False
+        self._newest = (0, 0)
+        self._is_losing = False
         self._materials: dict[tuple[str, int, int], bytes] = {}
         self._is_survivors_first = False
         self.contested: set[tuple[str, int]] = set()
@@ -106,7 +107,9 @@ class Truth:
     def lose_cluster(self) -> None:
         """Call it when every node is gone: a new log begins."""
         self._forget_log()
-        self.members, self.roots, self.active_epoch = {}, {}, 0
+        self.members = {}
+        self.roots = {}
+        self.active_epoch = 0
 
     def lose_entries(self) -> None:
         """Call it when a survivor is left: its log, whatever it holds, counts from its new history on."""
@@ -136,7 +139,9 @@ class Truth:
             )
 
     def _record(self, command: AnyCommand, outcome: Outcome, state: State) -> None:
-        runtime, before, self.time_ms = self._runtime, self.latest, state.time_ms
+        runtime = self._runtime
+        before = self.latest
+        self.time_ms = state.time_ms
         runtime.trace("ledger", type(command).__name__, _describe(outcome))
         if isinstance(command, Mutation) and outcome.replayed:
             runtime.reach("a retried request is replayed")
@@ -151,7 +156,8 @@ class Truth:
             before.until = runtime.now
             rules = (rule for policy in state.policies.values() for rule in policy.rules if rule.effect == "deny")
             denied = frozenset(key for rule in rules for key in rule.keys)
-            keys, versions = dict(sorted(state.keys.items())), dict(sorted(state.versions.items()))
+            keys = dict(sorted(state.keys.items()))
+            versions = dict(sorted(state.versions.items()))
             history = max(state.histories, default=before.history)
             facts = Facts(
                 state.revision,
@@ -166,7 +172,8 @@ class Truth:
             self._check_numbers(facts, command)
             self.history.append(facts)
             self.events += [event for event in state.events if event.revision > before.revision]
-            self.members, self.roots = dict(sorted(state.members.items())), dict(sorted(state.roots.items()))
+            self.members = dict(sorted(state.members.items()))
+            self.roots = dict(sorted(state.roots.items()))
             self.active_epoch = state.active_epoch
         for listener in self.listeners:
             listener(command, outcome, state)

@@ -117,7 +117,8 @@ class KeyCache:
         Asks for the keys that were used or whose records changed, and for at least one, to check the permission.
         In a new history, it asks for all.
         """
-        permitted, history = False, self._client.history
+        permitted = False
+        history = self._client.history
         if history != self._history:
             self._history = history
             for _, entry in self._list():
@@ -128,7 +129,8 @@ class KeyCache:
                 entry.key = entry.checked = None  # without a call, which would count as a use
             elif entry.checked != (key, version) or (entry.key is not None and not permitted):
                 try:
-                    entry.key, permitted = self.unwrap(wrapped, linearizable()), True
+                    entry.key = self.unwrap(wrapped, linearizable())
+                    permitted = True
                 except (e.PermissionDenied, e.InternalError):
                     continue  # may end without a change of the records
                 except e.QkmsError as error:

@@ -139,7 +139,8 @@ class WrappingKeys:
 
     def encrypt(self, plaintext: bytes, uid: str = "") -> tuple[bytes, WrappingKey]:
         """Encrypts under the current wrapping key. `uid` names the call in the audit. Raises NotReady."""
-        current, announced = self._current, self._announced
+        current = self._current
+        announced = self._announced
         if current and announced and self._now_s() < announced[1] and self._cache.holds(announced[0].wrapped):
             current = announced[0]
         if current is not None and not self._unavailable:
@@ -207,7 +208,8 @@ class WrappingKeys:
     def _renew(self) -> None:
         key, versions = self._read_records()
         self._cache.renew(key, versions)
-        self._contact_s, self._unavailable = self._now_s(), False
+        self._contact_s = self._now_s()
+        self._unavailable = False
         self._follow(key, versions)
 
     def _read_records(self) -> tuple[Key, dict[int, KeyVersion]]:
@@ -224,12 +226,14 @@ class WrappingKeys:
         current = self._current
         if current is not None:
             if not self._cache.holds(current.wrapped) or not _may_encrypt(key, versions.get(current.version)):
-                self._problem, self._announced = f"{current.key_id} may no longer encrypt", None
+                self._problem = f"{current.key_id} may no longer encrypt"
+                self._announced = None
                 self._current = None
             elif current.key_id == self._name_version(key.primary_version, versions):
                 self._wrap(b"", linearizable())  # checks the permission
                 return
-        self._current, self._starting = self._make_key(key, versions), False
+        self._current = self._make_key(key, versions)
+        self._starting = False
 
     def _make_key(self, key: Key, versions: Mapping[int, KeyVersion]) -> WrappingKey:
         try:
@@ -265,13 +269,15 @@ class WrappingKeys:
         self._cache.save()
 
     def _record_failure(self, error: QkmsError) -> None:
-        self._problem, self._unavailable = str(error), verdict(error) is not Verdict.REFUSED
+        self._problem = str(error)
+        self._unavailable = verdict(error) is not Verdict.REFUSED
         if not self._unavailable:
             self._current = self._announced = None
 
     def _report_change(self) -> None:
         with self._reporting:
-            (problem, current), offline = self._read_state(), self._unavailable
+            (problem, current) = self._read_state()
+            offline = self._unavailable
             if offline and self._outage_s is None:
                 self._outage_s = self._now_s()
             elif not offline and self._outage_s is not None:

@@ -46,7 +46,8 @@ def _compare_keys(old: Issuer, jwks: str | None, url: str | None, ca: str | None
     if old.jwks or url != old.jwks_url:
         yield f"trusts the keys from {url or 'discovery'}, in place of {source}"
     if not old.jwks and ca is not None and ca.split() != old.ca.split():
-        now, was = "the given CA" if ca else "all CAs of the system", "its own" if old.ca else "the system's"
+        now = "the given CA" if ca else "all CAs of the system"
+        was = "its own" if old.ca else "the system's"
         yield f"trusts {now} when it fetches keys, in place of {was}"
 
 

@@ -18,7 +18,8 @@ KEY_RESTRICTIONS = (
 def compare_tenant(old: Tenant, given: Mapping[str, Any]) -> Iterator[str]:
     """`given`: the arguments of `update_tenant`."""
     for what in ("keys", "versions", "sessions"):
-        was, now = getattr(old, f"max_{what}"), given[f"max_{what}"]
+        was = getattr(old, f"max_{what}")
+        now = given[f"max_{what}"]
         if was and not 0 < now <= was:
             yield f"may have {now or 'any number of'} {what}, in place of {was}"
     if old.max_sessions and (freed := [each for each in old.principals if not covers(given["principals"], each)]):

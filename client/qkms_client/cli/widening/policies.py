@@ -36,7 +36,8 @@ def compare_role(
     leaving = [each for each in old.principals if not covers(principals, each)]
     for name in old.policies:
         if losing := leaving if name in policies else old.principals:
-            rules, who = read(name), ", ".join(losing)
+            rules = read(name)
+            who = ", ".join(losing)
             if rules is None:
                 yield f"no longer applies {name} to {who}; its rules cannot be read, and may deny something"
             for rule in rules or ():
@@ -96,7 +97,8 @@ def _allows(other: Rule, rule: Rule, key: str) -> bool:
 
 
 def _keeps_conditions(old: Rule, new: Rule) -> bool:
-    was, now = old.rate_limit, new.rate_limit
+    was = old.rate_limit
+    now = new.rate_limit
     return (
         set(old.context_keys) <= set(new.context_keys)
         and (not old.grades or (bool(new.grades) and set(new.grades) <= set(old.grades)))

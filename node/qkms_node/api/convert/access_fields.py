@@ -162,7 +162,8 @@ def quota(field: str, value: int) -> int:
 def _rule(field: str, rule: pb.Rule) -> RuleRecord:
     if rule.effect not in (pb.ALLOW, pb.ALLOW_OWN_KEYS, pb.DENY):
         raise InvalidField(f"{field}.effect", "is missing or unknown; use ALLOW, ALLOW_OWN_KEYS or DENY")
-    allow, own_keys = rule.effect != pb.DENY, rule.effect == pb.ALLOW_OWN_KEYS
+    allow = rule.effect != pb.DENY
+    own_keys = rule.effect == pb.ALLOW_OWN_KEYS
     if rule.creators and not own_keys:
         raise InvalidField(f"{field}.creators", "needs the effect ALLOW_OWN_KEYS")
     actions = patterns(f"{field}.actions", rule.actions)

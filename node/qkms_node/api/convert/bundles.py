@@ -39,7 +39,8 @@ def read_versions(bundle: pb.KeyBundle) -> list[ForeignVersion]:
 
 def build_bundle(backup: KeyBackup, name: str) -> pb.KeyBundle:
     """The bundle of a key that has Vault's settings. Secret."""
-    key, settings = backup.key, backup.key.transit or TransitRecord()
+    key = backup.key
+    settings = backup.key.transit or TransitRecord()
     bundle = pb.KeyBundle(
         key_id=name,
         algorithm=pb.KeyAlgorithm.Value(key.algorithm),
@@ -75,7 +76,8 @@ def _limit_min_available(min_available: int, min_decrypt: int) -> int:
 
 
 def _read_version(bundle: pb.KeyBundle, version: pb.BundledVersion) -> ForeignVersion:
-    name, is_native = f"version {version.version}", version.format == pb.VERSION_FORMAT_NATIVE
+    name = f"version {version.version}"
+    is_native = version.format == pb.VERSION_FORMAT_NATIVE
     if not version.version:
         raise InvalidField(name, "does not exist: versions are numbered from 1")
     if not is_native and (

@@ -179,7 +179,8 @@ def duration_text(milliseconds: int) -> str:
     """A duration for people, exact: "30 days", "1 hour 30 minutes", "0.25 seconds"."""
     if milliseconds < 0:
         return f"-{duration_text(-milliseconds)}"
-    parts, rest = [], milliseconds
+    parts = []
+    rest = milliseconds
     for unit, size in (("day", 86_400_000), ("hour", 3_600_000), ("minute", 60_000)):
         count, rest = divmod(rest, size)
         if count:

@@ -40,7 +40,8 @@ class Headers:
         status = self._replica.status()
         content = self._store.revision, effective.level
         if status is not self._status or content != self._content:
-            self._status, self._content = status, content
+            self._status = status
+            self._content = content
             revision, history = self._store.position
             self._header = common_pb2.ResponseHeader(
                 revision=revision,

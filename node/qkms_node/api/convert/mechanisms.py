@@ -22,7 +22,8 @@ __all__ = [
     "SignatureOptions",
 ]
 
-HMAC_KEY_SIZES, RSA_BITS = HmacSecret.SIZES, rsa_formats.BITS
+HMAC_KEY_SIZES = HmacSecret.SIZES
+RSA_BITS = rsa_formats.BITS
 
 
 def parse_rsa_key(field: str, data: bytes, *, is_private: bool, is_pkcs1: bool) -> tuple[bytes, int]:

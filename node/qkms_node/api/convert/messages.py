@@ -201,7 +201,8 @@ def member(view: MemberView) -> cluster_pb2.Member:
 def former_member(record: FormerMemberRecord) -> cluster_pb2.Member:
     """Converts a member as it was when it was removed."""
     message = member_record(record.member)
-    message.site, message.witness = record.site, record.witness
+    message.site = record.site
+    message.witness = record.witness
     _add_settings(message, record.settings)
     return message
 

@@ -69,7 +69,8 @@ def _limit(field: str, entries: Sequence[object], maximum: int) -> None:
 
 def topology_message(topology: Topology) -> pb.Topology:
     """Converts the topology in effect."""
-    declaration, attachments = topology.declaration, topology.attachments
+    declaration = topology.declaration
+    attachments = topology.attachments
     return pb.Topology(
         sites=[
             pb.Site(

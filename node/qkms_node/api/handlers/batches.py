@@ -75,7 +75,8 @@ class BatchHandlers(Handlers):
         self, caller: Caller, requests: AsyncGenerator[pb.StreamRequest]
     ) -> AsyncGenerator[pb.StreamResponse | None]:
         yield None  # the stream is open
-        free, unsent = asyncio.Semaphore(MAX_STREAM_CALLS), _Unsent(self._pipeline, caller)
+        free = asyncio.Semaphore(MAX_STREAM_CALLS)
+        unsent = _Unsent(self._pipeline, caller)
         running: set[AnyCall] = set()
 
         def answer(number: int, field: str, call: AnyCall) -> None:
@@ -90,7 +91,8 @@ class BatchHandlers(Handlers):
                 async for request in requests:
                     field, item = self._read_item(request.call, self.Stream)
                     call = build_call(caller, item, _get_outer_call(), _read_timeout(request))
-                    call.is_item, call.bytes = True, call.bytes + 2 * request.ByteSize()
+                    call.is_item = True
+                    call.bytes = call.bytes + 2 * request.ByteSize()
                     running.add(call)
                     self._pipeline.submit(call, partial(answer, request.id, field))
                     del request, item, call  # an idle stream holds no plaintext
@@ -168,7 +170,8 @@ def _read_timeout(request: pb.BatchRequest | pb.StreamRequest) -> float:
 
 def _refuse_excess(items: Iterable[Item]) -> list[Item]:
     """An item whose response is known not to fit does not run."""
-    checked, room = list(items), MAX_ANSWER_BYTES
+    checked = list(items)
+    room = MAX_ANSWER_BYTES
     for position, (operation, request, _) in enumerate(checked):
         if operation.cost is None:
             continue

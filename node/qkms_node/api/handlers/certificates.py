@@ -73,7 +73,8 @@ class CertificateHandlers(Handlers):
         self, caller: Caller, request: pb.ListRevocationsRequest
     ) -> pb.ListRevocationsResponse:
         wanted = fields.parse_consistency(request.consistency, request.HasField("consistency")) or LINEARIZABLE
-        size, after = fields.page_size(request.page_size), paging.after(request, request.page_token)
+        size = fields.page_size(request.page_size)
+        after = paging.after(request, request.page_token)
         page = await self._revocations.page_revocations(caller.principal, after, size, wanted)
         return pb.ListRevocationsResponse(
             header=self._headers.make(wanted),
@@ -86,7 +87,8 @@ class CertificateHandlers(Handlers):
         self, caller: Caller, request: pb.ListCertificatesRequest
     ) -> pb.ListCertificatesResponse:
         wanted = fields.parse_consistency(request.consistency, request.HasField("consistency")) or LINEARIZABLE
-        size, after = fields.page_size(request.page_size), paging.after(request, request.page_token)
+        size = fields.page_size(request.page_size)
+        after = paging.after(request, request.page_token)
         owner = access_fields.principal("principal", request.principal) if request.principal else ""
         page = await self._revocations.page_certificates(caller.principal, owner, after, size, wanted)
         return pb.ListCertificatesResponse(
@@ -136,7 +138,8 @@ def _identify_revocation(caller: Caller, request: pb.RevokeCertificatesRequest, 
     """Whether a client sends `force` depends on the risks that it found, which a repeat finds changed."""
     real = pb.RevokeCertificatesRequest()
     real.CopyFrom(request)
-    real.force, real.dry_run = force, False
+    real.force = force
+    real.dry_run = False
     return mutation_request(caller.principal, real)
 
 

@@ -173,7 +173,8 @@ class CryptoHandlers(Handlers):
     def _mac_all(self, caller: Caller, request: pb.MacRequest) -> pb.MacResponse:
         if request.version:
             raise InvalidField("version", "cannot be combined with all_versions; leave one out")
-        key_id, data = fields.key_name("name", request.name), fields.message("data", request.data)
+        key_id = fields.key_name("name", request.name)
+        data = fields.message("data", request.data)
         found, effective = self._macs.mac_all(caller.principal, key_id, data, _wanted(request))
         macs = [pb.VersionMac(mac=mac, version=version.version, grade=_grade(version)) for mac, version in found]
         return pb.MacResponse(

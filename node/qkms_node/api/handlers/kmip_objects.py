@@ -99,8 +99,10 @@ class ObjectHandlers(Handlers):
         import_handlers: ImportExportHandlers,
         limits: LimitsSection,
     ) -> None:
-        self.keeps_records, self.choose_uid = objects.keeps_records, objects.choose_uid
-        self.is_object, self.peek = objects.is_object, objects.peek
+        self.keeps_records = objects.keeps_records
+        self.choose_uid = objects.choose_uid
+        self.is_object = objects.is_object
+        self.peek = objects.peek
         self._objects = objects
         self._reads = reads
         self._material = material
@@ -139,7 +141,8 @@ class ObjectHandlers(Handlers):
     @write("keys.create", name="KeyService/CreateKey")
     async def create(self, caller: Caller, request: Creation) -> None:
         identity = make_request(request.request_id, caller.principal, "kmip/create", request.name.encode())
-        uid, staleness_ms = fields.key_name("name", request.name), self._limits.default_max_staleness_ms
+        uid = fields.key_name("name", request.name)
+        staleness_ms = self._limits.default_max_staleness_ms
         command = CreateKey(identity, uid, request.algorithm, 0, staleness_ms, {}, None, exportable=True)
         if request.public is not None:
             await self._objects.names.check_pair(caller.principal, uid, request.record, *request.public)

@@ -138,7 +138,9 @@ class LoginHandlers(Handlers):
             raise InvalidField("role", "is not the id of an issuer; see `qkms issuer list`")
         with self._logins.admit():
             login = await self._logins.verify(wanted.jwt, wanted.role)
-            secret, principal, ttl_ms = generate_token(), login.principal, login.issuer.settings.ttl_ms
+            secret = generate_token()
+            principal = login.principal
+            ttl_ms = login.issuer.settings.ttl_ms
             command = c.CreateToken(
                 _new_request(principal), token_id(hash_token(secret)), principal, ttl_ms, max_ttl_ms=ttl_ms
             )

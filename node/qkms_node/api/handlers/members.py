@@ -88,7 +88,8 @@ class MemberHandlers(Handlers):
         with self._repeats.recognise(caller.principal, request, "token_hash", list_join_tokens):
             outcome = await self._roster.add(command)
         member = messages.member_record(outcome.member)
-        member.site, member.witness = request.site, request.witness
+        member.site = request.site
+        member.witness = request.witness
         return pb.AddMemberResponse(header=self._headers.make(), member=member, replayed=outcome.replayed)
 
     @write("cluster.promote")

@@ -72,7 +72,8 @@ class MountHandlers(Handlers):
 
     @write("keys.update", name="mounts/tune")
     async def tune(self, caller: Caller, request: MountRequest) -> None:
-        identity, path = single_request(caller.principal), _read_path(request.name)
+        identity = single_request(caller.principal)
+        path = _read_path(request.name)
         await self._mounts.tune(TuneMount(identity, path, request.shown, request.disable_upsert))
 
     @write("keys.delete", name="mounts/disable")

@@ -58,7 +58,8 @@ class RestoreHandlers(Handlers):
     async def RecoverVersions(
         self, caller: Caller, request: pb.RecoverVersionsRequest
     ) -> pb.RecoverVersionsResponse:
-        request_id, restore_id = fields.request_id(request.request_id), fields.restore_id(request.restore_id)
+        request_id = fields.request_id(request.request_id)
+        restore_id = fields.restore_id(request.restore_id)
         identity = make_request(request_id, caller.principal, "RecoverVersions", request.SerializeToString())
         versions = await self._recovery.recover(
             identity,

@@ -109,9 +109,11 @@ class SaeHandlers(Handlers):
         _note_pair(request.master, request.slave)
         room, grade = self._keys.room(caller.principal, request.master, request.slave)
         extension: dict[str, object] = {"grade": GRADE_NAMES.get(grade) if grade else None}
-        fresh, limit = self._keys.fresh, None
+        fresh = self._keys.fresh
+        limit = None
         if far_site := fresh.find_far_site(request.master, [request.slave]):
-            extension[FRESH], limit = fresh.expects_keys(far_site), MAX_PER_REQUEST
+            extension[FRESH] = fresh.expects_keys(far_site)
+            limit = MAX_PER_REQUEST
             room = room if extension[FRESH] or not fresh.is_required else 0
         return PairStatus(self._config.node.id, self._config.cluster.id, room, extension, limit)
 
@@ -153,7 +155,8 @@ class SaeHandlers(Handlers):
         return self._keys.entropy(caller.principal, size_bytes)
 
     async def _draw(self, caller: Caller, request: Draw) -> DeliveredKeys:
-        master, demand = request.master, request.demand
+        master = request.master
+        demand = request.demand
         self._require_others(master, *demand.slaves)
         if len(set(demand.slaves)) != len(demand.slaves):
             raise _refused("a slave SAE is named twice")

@@ -53,7 +53,8 @@ class StatusHandlers(Handlers):
     @read("cluster.status", urgent=True, audited=Audited.IF_POSSIBLE)
     async def GetStatus(self, caller: Caller, request: pb.GetStatusRequest) -> pb.GetStatusResponse:
         view = self._status.report(caller.principal)
-        config, partners = self._config, self._read_partners()
+        config = self._config
+        partners = self._read_partners()
         if view.cluster_version < RELEASE_0_5:
             partners = {
                 name: problem or "shared keys need release 0.5.0 on every node"

@@ -102,10 +102,8 @@ class TransitKeyHandlers(Handlers):
     async def configure(self, caller: Caller, request: Configuration) -> KeyView:
         general = request.general
         changes = key_settings.changes(general, self._limits) if general.update_mask.paths else KeyChanges()
-        identity, flags = (
-            mutation_request(caller.principal, general),
-            (request.exportable, request.allow_plaintext_backup),
-        )
+        identity = mutation_request(caller.principal, general)
+        flags = (request.exportable, request.allow_plaintext_backup)
         return await self._keys.configure(ConfigureKey(identity, _read_id(request), changes, *flags))
 
     @write("keys.disable", name="KeyService/DisableKey", urgent=True)
@@ -169,7 +167,8 @@ def _read_id(request: Any) -> str:
 def build_creation(caller: Caller, request: NewKey, limits: LimitsSection) -> CreateKey:
     """The command for a new key, still without a version. Raises InvalidField."""
     command = key_settings.new_key(mutation_request(caller.principal, request.general), request.general, limits)
-    settings, is_symmetric = request.transit, command.algorithm in SYMMETRIC
+    settings = request.transit
+    is_symmetric = command.algorithm in SYMMETRIC
     if settings.convergent and not settings.derived:
         raise InvalidField("convergent_encryption", "requires derivation to be enabled; set derived=true")
     if settings.derived and not is_symmetric and command.algorithm != "ED25519":

@@ -97,7 +97,8 @@ class TransitTransferHandlers(Handlers):
         """Returns the backup, and warnings."""
         key_id = fields.key_name("name", request.name)
         backup = await self._exports.back_up(caller.principal, key_id)
-        bundle, warnings = bundles.build_bundle(backup, split_key_id(key_id)[1]), []
+        bundle = bundles.build_bundle(backup, split_key_id(key_id)[1])
+        warnings = []
         if backup.omitted:
             listed = ", ".join(map(str, backup.omitted[:20]))
             warnings.append(f"the backup lacks the disabled and compromised versions: {listed}")

@@ -43,7 +43,8 @@ class WholeKeyHandlers(Handlers):
 
     @write("keys.import")
     async def ImportKey(self, caller: Caller, request: pb.ImportKeyRequest) -> pb.ImportKeyResponse:
-        key_id, identity = fields.key_id("key_id", request.key_id), mutation_request(caller.principal, request)
+        key_id = fields.key_id("key_id", request.key_id)
+        identity = mutation_request(caller.principal, request)
         outcome = await self._imports.recall(identity, key_id) or await self._import(caller, request, identity)
         return pb.ImportKeyResponse(
             header=self._headers.make(),

@@ -74,7 +74,8 @@ class XksHandlers(Handlers):
     def encrypt(self, caller: Caller, request: EncryptRequest) -> Encrypted:
         """Encrypts under a key that is derived for this message."""
         self._require_callers(request, "crypto.encrypt")
-        salt, nonce = secrets.token_bytes(cipher.SALT_BYTES), secrets.token_bytes(cipher.NONCE_BYTES)
+        salt = secrets.token_bytes(cipher.SALT_BYTES)
+        nonce = secrets.token_bytes(cipher.NONCE_BYTES)
         key, version = self._message_keys.to_encrypt(caller.principal, request.key_id, CONTEXT, salt)
         parts = cipher.encrypt(key, request.plaintext, request.aad, cipher.metadata(version.version, salt), nonce)
         if not request.with_integrity:

@@ -66,7 +66,8 @@ class DurableJournal(Journal):  # type: ignore[misc]  # the library is untyped
             )
         state = replay(loaded)
         self._entries = state.entries
-        self._term, self._voted_for = state.term, state.voted_for
+        self._term = state.term
+        self._voted_for = state.voted_for
         self._commit_index = self._hint_written = min(state.commit_index, self._entries[-1][1])
         self.log_bytes = sum(len(entry[0]) for entry in self._entries)
         last = loaded[-1]
@@ -130,7 +131,8 @@ class DurableJournal(Journal):  # type: ignore[misc]  # the library is untyped
 
     def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:  # noqa: N802, N803
         """Sets term and vote; the next flush makes them durable, before the vote is sent."""
-        self._term, self._voted_for = term, votedForNodeId
+        self._term = term
+        self._voted_for = votedForNodeId
         self._put(records.VOTE, _encoder.encode(Ballot(term, votedForNodeId)))
 
     def getCurrentTerm(self) -> int:  # noqa: N802

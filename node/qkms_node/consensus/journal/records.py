@@ -23,7 +23,12 @@ HEADER_BYTES = _PREFIX + _BODY.size
 PAIR = struct.Struct("<QQ")
 SINGLE = struct.Struct("<Q")
 
-HEAD, ENTRY, TRUNCATE, VOTE, COMMIT, BASE = 1, 2, 3, 4, 5, 6
+HEAD = 1
+ENTRY = 2
+TRUNCATE = 3
+VOTE = 4
+COMMIT = 5
+BASE = 6
 NAMES = {HEAD: "head", ENTRY: "entry", TRUNCATE: "truncate", VOTE: "vote", COMMIT: "commit", BASE: "base"}
 
 FORMAT = 1

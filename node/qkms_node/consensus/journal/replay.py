@@ -82,7 +82,8 @@ def _apply(state: Replayed, segment: LoadedSegment, record: Record) -> int:
         return index + 1
     if record.kind == records.VOTE:
         ballot = msgspec.msgpack.decode(payload, type=Ballot)
-        state.term, state.voted_for = ballot.term, ballot.voted_for
+        state.term = ballot.term
+        state.voted_for = ballot.voted_for
     elif record.kind == records.COMMIT:
         (state.commit_index,) = SINGLE.unpack(payload)
     else:

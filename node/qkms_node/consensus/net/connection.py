@@ -49,7 +49,8 @@ class Connection:
         self.tls_failed = False
         self.tls = Session(context)
         self._trusted_by = context
-        self.encryptor, self.decryptor = FrameEncryptor(), FrameDecryptor()
+        self.encryptor = FrameEncryptor()
+        self.decryptor = FrameDecryptor()
         self._reader = FrameReader(max_frame, self.decryptor.decrypt, encrypted_only=encrypted_only)
         self._max_queue = max_queue
         self._frames: deque[bytes] = deque()

@@ -99,7 +99,9 @@ class Round:
 
     def succeeded(self) -> None:
         """Ends the round, because the member has responded at `current`."""
-        self._reached, self.remaining, self._origin = self.current, [], None
+        self._reached = self.current
+        self.remaining = []
+        self._origin = None
 
     def describe_current(self) -> str:
         """Returns `current` as host:port."""

@@ -57,7 +57,9 @@ class FrameDecryptor:
         """Returns the frames in the body of an encrypted frame. Raises FrameRejected."""
         number = int.from_bytes(body[:_NUMBER_BYTES], "big")
         if number == self._number + 1 and self._next is not None:
-            self._number, self._cipher, self._next = number, self._next, None
+            self._number = number
+            self._cipher = self._next
+            self._next = None
         if self._cipher is None or number != self._number:
             raise FrameRejected(
                 f"an encrypted frame uses key {number} of this connection, which was not agreed on"

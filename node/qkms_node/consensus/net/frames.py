@@ -78,7 +78,8 @@ class FrameReader:
         messages: list[Received] = []
         start = 0
         while (end := self._end(self._buffer, start)) is not None:
-            kind, body = self._buffer[start + 4], bytes(self._buffer[start + _PREFIX : end])
+            kind = self._buffer[start + 4]
+            body = bytes(self._buffer[start + _PREFIX : end])
             start = end
             if kind == ENCRYPTED:
                 messages += self._decrypt_frames(body)
@@ -91,7 +92,8 @@ class FrameReader:
         """Returns the end of the frame at `start`, or None while it is incomplete."""
         if len(buffer) - start < _PREFIX:
             return None
-        length, kind = int.from_bytes(buffer[start : start + 4], "big"), buffer[start + 4]
+        length = int.from_bytes(buffer[start : start + 4], "big")
+        kind = buffer[start + 4]
         limit = self._max_bytes + (RECORD_BYTES + _RECORD_OVERHEAD if kind == ENCRYPTED else 0)
         if not 1 <= length <= limit:
             raise FrameRejected(f"frame of {length} bytes; the limits are 1 and {limit}")

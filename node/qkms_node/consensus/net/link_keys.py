@@ -108,7 +108,9 @@ class LinkKeys:
     def greeted(self, connection: Connection, peer: str) -> None:
         """Starts the key agreement with a dialed peer that has answered the Hello."""
         state = self._of(peer)
-        state.dialed, state.offer, state.active = connection, None, None
+        state.dialed = connection
+        state.offer = None
+        state.active = None
         self._advance(peer, state, time.monotonic())
 
     def lost(self, connection: Connection) -> None:
@@ -152,14 +154,17 @@ class LinkKeys:
 
     def _advance(self, peer: str, state: _Peer, now: float) -> float:
         """Takes the next step for traffic to the peer; returns when to call again."""
-        connection, offer, held = state.dialed, state.offer, state.held
+        connection = state.dialed
+        offer = state.offer
+        held = state.held
         if connection is None or not self._owner.needs_keys(peer):
             return float("inf")
         if offer is not None:
             if now < offer.deadline:
                 return offer.deadline
             self._failed(peer, state, "the peer did not answer the offer of a key")
-            state.offer, state.held = None, state.active
+            state.offer = None
+            state.held = state.active
             held = state.held
         if held is not None and state.active is not held:
             if now < held.offer_at:
@@ -199,10 +204,12 @@ class LinkKeys:
 
     def _answered(self, connection: Connection, peer: str, answer: KeyResponse) -> None:
         state = self._of(peer)
-        offer, state.offer = state.offer, None
+        offer = state.offer
+        state.offer = None
         if offer is None or offer.held.drawn.key_id != answer.key_id:
             raise PeerRefused("an answer for a key that was not offered")
-        now, is_late = time.monotonic(), answer.problem.startswith(NOT_YET) and not offer.held.taken_up
+        now = time.monotonic()
+        is_late = answer.problem.startswith(NOT_YET) and not offer.held.taken_up
         if is_late and now < offer.held.since + self.settings.late_s:
             offer.held.offer_at = now + self.settings.retry_min_s
             return
@@ -216,7 +223,8 @@ class LinkKeys:
         connection.encryptor.change(
             self._cipher(offer.held.drawn, self._id, peer, offer.nonce, _whole(answer.nonce))
         )
-        before, state.active = state.active, offer.held
+        before = state.active
+        state.active = offer.held
         offer.held.taken_up = True
         if before is not None and before is not offer.held:
             before.drawn.secret.wipe()
@@ -262,7 +270,8 @@ class LinkKeys:
 
     def _collected(self, peer: str, state: _Peer, found: QkdSecret | str) -> None:
         assert state.collecting is not None
-        (connection, offer), state.collecting = state.collecting, None
+        (connection, offer) = state.collecting
+        state.collecting = None
         if not isinstance(found, str):
             state.known[offer.key_id] = found
             while len(state.known) > _KEPT:

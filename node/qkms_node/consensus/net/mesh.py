@@ -178,7 +178,8 @@ class Mesh:
             if self._keys is not None and peer not in wanted:
                 self._keys.forget(peer)
         self._addresses = wanted
-        shortest, longest = self._timing.reconnect_min_s, self._timing.reconnect_max_s
+        shortest = self._timing.reconnect_min_s
+        longest = self._timing.reconnect_max_s
         for peer in wanted:
             if peer not in self._routes:
                 self._routes[peer] = _Route(Backoff(shortest, longest, self._rng))
@@ -187,7 +188,8 @@ class Mesh:
         """Sets the peers with which this node neither requires nor asks for QKD keys."""
         if peers == self._exempt:
             return
-        changed, self._exempt = peers ^ self._exempt, peers
+        changed = peers ^ self._exempt
+        self._exempt = peers
         for peer in sorted(changed & self._routes.keys()) if self._encrypted_only else ():
             # The Hellos no longer hold. An encrypted route stays, so that the peer learns of its exemption.
             if peer not in peers & self.encrypted_peers:
@@ -453,7 +455,8 @@ class Mesh:
         self._report("consensus.connected", peer=peer, tls_group=group)
         if self._events is not None:
             self._events.on_connected(peer)
-            early, route.early = route.early, []
+            early = route.early
+            route.early = []
             for message in early:
                 self._events.on_message(peer, message)
 

@@ -123,7 +123,8 @@ class Sockets:
     def flush(self) -> None:
         """Writes queued data to the sockets."""
         if self._unsent:
-            unsent, self._unsent = self._unsent, set()
+            unsent = self._unsent
+            self._unsent = set()
             for connection in unsent:
                 self._write(connection)
 

@@ -33,7 +33,8 @@ class Batcher:
 
     def step(self) -> None:
         """Appends entries while proposals wait and the number of uncommitted entries allows it."""
-        core, limits = self._core, self._core.limits
+        core = self._core
+        limits = self._core.limits
         while core.last_index - core.commit_index < limits.entries_in_flight:
             groups = self._proposals.take_groups(limits.entry_bytes)
             if not groups:

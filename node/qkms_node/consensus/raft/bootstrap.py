@@ -55,7 +55,8 @@ class Bootstrap:
 
     def step(self) -> None:
         """Raises ClusterExists if this member can neither bootstrap nor reach those who dialed it."""
-        core, peers = self._core, self._newcomer.dialed_by
+        core = self._core
+        peers = self._newcomer.dialed_by
         if not peers or core.last_term:
             return
         if peers & core.connected or (core.connected and not core.members.is_voter):

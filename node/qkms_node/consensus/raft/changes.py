@@ -67,7 +67,8 @@ class Changes:
 
     def step(self) -> None:
         """Updates admitted peers and followers to match the log; called once per tick."""
-        core, log = self._core, self._core.members.log
+        core = self._core
+        log = self._core.members.log
         is_newcomer = core.journal.newcomer.active
         is_lost = core.leader is None and self._introduced.is_newer_than(log.newest)
         seen = (log.version, log.at(core.commit_index).index, self._announced_version, is_newcomer, is_lost)
@@ -206,7 +207,8 @@ class Changes:
         return self._append(after)
 
     def _check_prudent(self, change: Change, after: Configuration) -> None:
-        core, member = self._core, change.member
+        core = self._core
+        member = change.member
         if change.kind in ("remove", "mark_witness") and member == core.id:
             raise ChangeRefused(f"{member} is the leader; transfer leadership first")
         if change.kind == "promote" and not self._leading.is_caught_up(member):

@@ -60,7 +60,8 @@ class Clocks:
 
     def begin(self, time_ms: int) -> None:
         """Called when this node becomes leader: timestamps start at `time_ms`, the latest in the log."""
-        self._anchor, self._behind_since = (time_ms, self._core.now()), None
+        self._anchor = (time_ms, self._core.now())
+        self._behind_since = None
 
     def stamp(self) -> int:
         """Returns the timestamp of a new entry."""
@@ -73,7 +74,8 @@ class Clocks:
         return self._anchor[0]
 
     def _follow_back(self) -> None:
-        agreed, now = self._agreed_ms(self._wall_ms()), self._core.now()
+        agreed = self._agreed_ms(self._wall_ms())
+        now = self._core.now()
         if agreed is None or agreed >= self._anchor[0] - AGREE_MS:
             self._behind_since = None
         elif self._behind_since is None:
@@ -99,7 +101,8 @@ class Clocks:
         return own if closest[-1] - AGREE_MS <= own <= closest[0] + AGREE_MS else closest[majority // 2]
 
     def _compare(self) -> None:
-        own, now = self._wall_ms(), self._engine_ms()
+        own = self._wall_ms()
+        now = self._engine_ms()
         agreed = self._agreed_ms(own)
         right = own if agreed is None else agreed
         self.error_ms = own - right

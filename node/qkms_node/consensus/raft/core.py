@@ -131,7 +131,8 @@ class Core:
 
     def set_timers(self, timing: Timing, near_timing: Timing) -> None:
         """Replaces the timers, also those of the library. A running election timeout keeps its deadline."""
-        self.timing, self.near_timing = timing, near_timing
+        self.timing = timing
+        self.near_timing = near_timing
         configuration = self._engine.conf
         configuration.raftMinTimeout = timing.election_timeout_min_s
         configuration.raftMaxTimeout = timing.election_timeout_max_s

@@ -61,7 +61,8 @@ class Dispatch:
         The member may belong to a configuration that is not known here yet. The parts count votes and
         acknowledgements by the configuration they know.
         """
-        core, engine = self._core, self._engine
+        core = self._core
+        engine = self._engine
         if core.only_votes(peer) and not engine.witnesses.admit(peer, message):
             return
         if getattr(message, "term", 0) > core.term + MAX_TERM_STEP:
@@ -119,7 +120,8 @@ class Dispatch:
         | Probe
         | ProbeResponse,
     ) -> None:
-        core, engine = self._core, self._engine
+        core = self._core
+        engine = self._engine
         if message.term > core.term:
             core.set_term(message.term, None)
             core.follow(None)

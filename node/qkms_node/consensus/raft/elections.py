@@ -46,7 +46,8 @@ class Elections:
     def heard_leader(self) -> None:
         """Called when the leader of the current term sent a message, before the response."""
         self._announce()
-        self._heard_leader_at, self._last_leader = self._core.now(), self._core.leader
+        self._heard_leader_at = self._core.now()
+        self._last_leader = self._core.leader
         if self._transfer and self.approved:
             return
         self._approved_until = NEVER

@@ -196,7 +196,8 @@ class Leading:
             self._stream(peer, progress, heartbeat=heartbeat)
 
     def _stream(self, peer: str, progress: Progress, *, heartbeat: bool) -> None:
-        core, limits = self._core, self._core.limits
+        core = self._core
+        limits = self._core.limits
         silent = True
         last = self._witness_lag.find_limit(self._progress) if peer in core.witnesses else core.last_index
         while progress.next <= last and progress.has_room(limits.window_bytes, limits.window_messages):

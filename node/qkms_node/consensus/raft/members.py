@@ -64,7 +64,8 @@ class Members:
             self._changed()
 
     def _changed(self) -> None:
-        engine, voters = self._engine, self.configuration.voters
+        engine = self._engine
+        voters = self.configuration.voters
         self.is_voter = self._id in voters
         self.other_voters = sorted(voter for voter in voters if voter != self._id)
         nodes = [node_of(voter) for voter in self.other_voters]

@@ -54,7 +54,8 @@ class Outbox(Transport):  # type: ignore[misc]  # the library is untyped
     def release(self) -> None:
         """Passes all queued messages to the network and sends them."""
         if self._waiting:
-            waiting, self._waiting = self._waiting, {}
+            waiting = self._waiting
+            self._waiting = {}
             for peer in sorted(waiting):
                 self._network.send(peer, waiting[peer])
             self._network.flush()

@@ -79,7 +79,8 @@ class Proposals:
 
     def add(self, proposal: Proposal) -> None:
         """Takes a proposal from a caller of this node."""
-        limits, book = self._core.limits, self._book
+        limits = self._core.limits
+        book = self._book
         size = len(proposal.command)
         if size > limits.command_bytes:
             self.end(
@@ -110,7 +111,8 @@ class Proposals:
 
     def forward(self) -> None:
         """As a follower, forwards waiting proposals to the leader."""
-        core, book = self._core, self._book
+        core = self._core
+        book = self._book
         leader = core.leader
         if not book.queue or leader is None or leader not in core.connected:
             return
@@ -160,7 +162,8 @@ class Proposals:
             position += len(group.commands)
 
     def on_forward(self, peer: str, message: Forward) -> None:
-        core, book = self._core, self._book
+        core = self._core
+        book = self._book
         if core.role is not Role.LEADER:
             core.send(peer, ForwardResponse(message.seq, NOT_LEADER, 0, 0, 0))
         elif self.disk_full:
@@ -241,7 +244,8 @@ class Proposals:
         If the old leader is reachable, it answers soon. Otherwise its log may or may not contain them. Callers
         can retry now, long before the silent connection counts as lost.
         """
-        core, forwarded = self._core, self._book.forwarded
+        core = self._core
+        forwarded = self._book.forwarded
         if core.leader != self._leader[0]:
             self._leader = core.leader, core.now()
         leader, since = self._leader

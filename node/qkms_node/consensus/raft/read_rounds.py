@@ -41,7 +41,8 @@ class Rounds:
         wanted = self._waiting or (self._patient and (core.speaks_to_any() or core.members.is_alone))
         if wanted and (not self._rounds or overdue):
             requests = self._waiting + self._patient
-            self._waiting, self._patient = [], []
+            self._waiting = []
+            self._patient = []
             self._rounds.append((self._seq + 1, core.commit_index, requests))
             self._probe()
         elif self._rounds and overdue:
@@ -55,7 +56,9 @@ class Rounds:
         """Called when this node stops leading; returns the unanswered requests."""
         under_way = [request for _, _, requests in self._rounds for request in requests]
         left = self._waiting + self._patient + under_way
-        self._waiting, self._patient, self._answered = [], [], {}
+        self._waiting = []
+        self._patient = []
+        self._answered = {}
         self._rounds.clear()
         return left
 

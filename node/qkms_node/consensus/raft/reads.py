@@ -140,7 +140,8 @@ class Reads:
         return self._asked_at + timing.background_barrier_s + 2 * timing.heartbeat_s
 
     def _is_due(self, leader: str) -> bool:
-        core, now = self._core, self._core.now()
+        core = self._core
+        now = self._core.now()
         if self._local.arrived:
             hurried = any(not asked.patient for asked in self._local.asked.values())
             return not hurried or now - self._asked_at >= core.timing.heartbeat_s
@@ -153,11 +154,13 @@ class Reads:
         return core.leader is not None and (core.leader == core.id or core.leader in core.connected)
 
     def _ask(self) -> bool:
-        core, local = self._core, self._local
+        core = self._core
+        local = self._local
         leader = core.leader
         if leader is None or not self._reaches_leader() or not self._is_due(leader):
             return False
-        number, patient = next(self._numbers), not local.arrived
+        number = next(self._numbers)
+        patient = not local.arrived
         self._asked_at = core.now()
         local.asked[number] = _PendingRead(leader, self._asked_at, local.arrived, patient)
         local.arrived = []

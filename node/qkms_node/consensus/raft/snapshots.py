@@ -75,7 +75,8 @@ class Snapshots:
 
     def load(self) -> None:
         """Restores the newest snapshot and connects it to the log. Raises SnapshotDamaged, JournalDamaged."""
-        core, journal = self._core, self._core.journal
+        core = self._core
+        journal = self._core.journal
         reader = self._store.open_newest()
         if reader is None:
             if core.base_index > 1:
@@ -86,7 +87,8 @@ class Snapshots:
         file, install = self._restore(reader, lambda: None)
         self._put_in_place(file, install)
         self._store.remove_older()
-        index, term = file.meta.index, file.meta.term
+        index = file.meta.index
+        term = file.meta.term
         if core.base_index > index:
             raise JournalDamaged(
                 journal.folder, 0, f"it begins after entry {core.base_index}, the newest snapshot ends at {index}"
@@ -99,8 +101,11 @@ class Snapshots:
         """Takes a snapshot when enough entries were applied. Re-raises the error of a failed job."""
         if self._failed is not None:
             raise self._failed
-        core, limits, application = self._core, self._core.limits, self._application
-        entries, size = application.entries_since_snapshot, application.bytes_since_snapshot
+        core = self._core
+        limits = self._core.limits
+        application = self._application
+        entries = application.entries_since_snapshot
+        size = application.bytes_since_snapshot
         enough = max(entries / limits.snapshot_after_entries, size / limits.snapshot_after_bytes)
         if self._store.newest is not None and size < self._store.newest.size * SHARE:
             return  # otherwise small changes would cause a large state to be rewritten
@@ -179,7 +184,8 @@ class Snapshots:
         self._answer(peer, offer.index, offer.size, installed=True)
 
     def _install(self, file: SnapshotFile, install: Install) -> Iterable[object]:
-        core, meta = self._core, file.meta
+        core = self._core
+        meta = file.meta
         replaced = self._put_in_place(file, install)
         if core.term_at(meta.index) != meta.term:
             core.reset(meta.index, meta.term)

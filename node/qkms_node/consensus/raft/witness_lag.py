@@ -33,7 +33,8 @@ class WitnessLag:
 
     def find_limit(self, followers: Mapping[str, Progress]) -> int:
         """Returns the last entry that a witness may get now."""
-        core, since = self._core, self._find_timeout_start()
+        core = self._core
+        since = self._find_timeout_start()
         voters = (followers.get(voter) for voter in core.members.other_voters if voter not in core.witnesses)
         held = (
             each.match for each in voters if each and each.answered_at >= since and each.match >= self._overdue

@@ -74,7 +74,8 @@ class Witnesses:
     @property
     def ahead(self) -> str:
         """The witness whose longer log has kept a connected majority from electing a leader; empty if none."""
-        core, (witness, reported_at) = self._core, self._longer_log
+        core = self._core
+        (witness, reported_at) = self._longer_log
         if core.leader is not None or not core.only_votes(witness) or witness not in core.connected:
             return ""
         since = core.now() - _STUCK_TIMEOUTS * core.timing.election_timeout_max_s
@@ -92,12 +93,14 @@ class Witnesses:
     def on_trust(self, peer: str, message: m.TrustWitness) -> None:
         core = self._core
         if core.leader is None and peer not in core.witnesses:
-            core.trusted_witness, self._trusted_until = message.witness, core.now() + TRUST_S
+            core.trusted_witness = message.witness
+            self._trusted_until = core.now() + TRUST_S
             core.report("consensus.witness_trusted", witness=message.witness, by=peer)
 
     def step(self) -> None:
         """Ends the trust as soon as another member leads, or when the time is over and the witness does not."""
-        core, leader = self._core, self._core.leader
+        core = self._core
+        leader = self._core.leader
         if leader is not None:
             self._had_leader_at = core.now()
         if core.trusted_witness in (None, leader):

@@ -25,7 +25,9 @@ DIGEST_BYTES = 16
 BLOCK_BYTES = 64 * 1024
 SYNC_BYTES = 4 * 1024 * 1024  # syncing a large file only at the end would delay every other sync on its disk
 _BLOCK = struct.Struct("<BII")
-_META, _CHUNKS, _END = 1, 2, 3
+_META = 1
+_CHUNKS = 2
+_END = 3
 _MAX_BLOCK_BYTES = 64 * 1024 * 1024
 _encoder = msgspec.msgpack.Encoder()
 _chunks: msgspec.msgpack.Decoder[list[bytes]] = msgspec.msgpack.Decoder(list[bytes])
@@ -110,7 +112,8 @@ def write_snapshot(path: Path, meta: Meta, chunks: Iterable[bytes]) -> SnapshotF
             size += len(chunk)
             if size >= BLOCK_BYTES:
                 output.block(_CHUNKS, _encoder.encode(gathered))
-                gathered, size = [], 0
+                gathered = []
+                size = 0
         if gathered:
             output.block(_CHUNKS, _encoder.encode(gathered))
         digest = output.hash.digest()
@@ -144,7 +147,8 @@ class SnapshotReader:
             expected = self._hash.digest()
             kind, payload = self._block()
             if kind == _END:
-                count, digest = int.from_bytes(payload[:8], "little"), payload[8:]
+                count = int.from_bytes(payload[:8], "little")
+                digest = payload[8:]
                 if count != self._count or digest != expected:
                     raise self._damaged("the end block does not match the blocks before it")
                 self._result = SnapshotFile(self._path, self.meta, self._file.tell(), digest)

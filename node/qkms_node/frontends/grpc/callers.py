@@ -140,7 +140,8 @@ class CertificateCallers(Callers):
         return caller
 
     def _verify(self, read_name: Callable[[], str], pem: bytes) -> Caller:
-        context, presented = self._context, _split(pem)
+        context = self._context
+        presented = _split(pem)
         if (chain := context.verify(presented)) is not None:
             name = chain.principal if isinstance(chain, ForeignChain) else read_name()
             issuer = hashlib.sha256(chain.anchor).hexdigest()

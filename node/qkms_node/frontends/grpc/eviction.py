@@ -17,7 +17,8 @@ from urllib.parse import unquote
 
 from qkms_node.api.caller import Caller
 
-PERIOD_S, MAX_PERIOD_S = 0.25, 5.0
+PERIOD_S = 0.25
+MAX_PERIOD_S = 5.0
 MAX_CPU_SHARE = 0.05
 DESCRIPTORS_PER_TURN = 256
 """Descriptors to inspect before calls get their turn."""
@@ -35,7 +36,8 @@ class Eviction:
         self._grace_s = grace_s
         self._since_s: dict[Peer, float] = {}
         host, _, port = address.rpartition(":")
-        self._host, self._port = host.strip("[]"), int(port)
+        self._host = host.strip("[]")
+        self._port = int(port)
         self._limit = limit
         self._dropped = dropped
         self._callers: dict[str, Caller] = {}
@@ -77,7 +79,8 @@ class Eviction:
                 self._callers.pop(name, None)
         principals = {_parse(name): caller.principal for name, caller in self._callers.items()}
         old = [peer for peer in self._seen if peer in found]
-        self._seen, now_s = {peer: found[peer] for peer in old} | found, time.monotonic()
+        self._seen = {peer: found[peer] for peer in old} | found
+        now_s = time.monotonic()
         self._since_s = dict.fromkeys(found, now_s) | {peer: self._since_s[peer] for peer in old}
         overdue = sum(now_s - self._since_s[peer] >= self._grace_s for peer in old)
         for peer, reason in choose(list(self._seen), overdue, principals, self._limit):
@@ -109,7 +112,8 @@ def _find_connections(
             borrowed = socket.socket(fileno=descriptor)
             try:
                 if borrowed.family in (socket.AF_INET, socket.AF_INET6):
-                    local, remote = borrowed.getsockname(), borrowed.getpeername()
+                    local = borrowed.getsockname()
+                    remote = borrowed.getpeername()
                     if local[1] == port and (is_wildcard or _normalize(local[0]) in hosts):
                         yield (_normalize(remote[0]), remote[1]), descriptor
             finally:

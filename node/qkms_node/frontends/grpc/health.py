@@ -48,7 +48,8 @@ class HealthService:
     async def Watch(self, request: HealthCheckRequest, context: Context) -> AsyncIterator[HealthCheckResponse]:
         sent = None
         while True:
-            changed, response = self._changed, _RESPONSES[self._serving.get(request.service)]
+            changed = self._changed
+            response = _RESPONSES[self._serving.get(request.service)]
             if response is not sent:
                 yield (sent := response)
             await changed.wait()

@@ -65,7 +65,8 @@ class Methods:
         """Serves a service through the pipeline. `trailers`: metadata for its unary responses."""
         handlers: dict[str, grpc.RpcMethodHandler[Any, Any]] = {}
         for method in service.methods:
-            operation, kind = operations[f"{service.name}/{method.name}"], GetMessageClass(method.input_type)
+            operation = operations[f"{service.name}/{method.name}"]
+            kind = GetMessageClass(method.input_type)
             if method.server_streaming:
                 stream = self._bidirectional if method.client_streaming else self._stream
                 handlers[method.name] = grpc.stream_stream_rpc_method_handler(_bind(stream, operation, kind))
@@ -117,7 +118,8 @@ class Methods:
         await self._pipeline.stream(call, partial(_write, context))
 
     async def _standard(self, method: Any, handler: Callable[[Any, Any], Any], context: Context) -> None:
-        caller, kind = self._callers.identify(context), GetMessageClass(method.input_type)
+        caller = self._callers.identify(context)
+        kind = GetMessageClass(method.input_type)
         self._standard_calls.take(caller.principal)
         try:
             request: Any = self._receive_all(caller, kind, context)
@@ -158,14 +160,18 @@ class Methods:
         A large one waits for room in the intake, and keeps it until `running` ends.
         """
         begun_s = time.monotonic()
-        principal, budget, amount = caller.principal, self._bytes, STREAM_WINDOW
+        principal = caller.principal
+        budget = self._bytes
+        amount = STREAM_WINDOW
         reads = self._reads.setdefault(principal, asyncio.Semaphore(self._max_reads))
         try:
             budget.take(principal, amount)
         except QkmsError:
             if not urgent:
                 raise
-            budget, amount, reads = self._pipeline.limiter.urgent_calls, 1, asyncio.Semaphore()
+            budget = self._pipeline.limiter.urgent_calls
+            amount = 1
+            reads = asyncio.Semaphore()
             budget.take(principal)
         try:
             async with asyncio.timeout(ARRIVAL_S) as arrival, reads:

@@ -109,7 +109,8 @@ class GrpcListeners:
                 "http2.lookahead_bytes": STREAM_WINDOW,
             },
         )
-        methods, operations = Methods(server, api.pipeline, self._callers), api.list_rpcs()
+        methods = Methods(server, api.pipeline, self._callers)
+        operations = api.list_rpcs()
         address = config.rpc.crypto_listen
         offer = ((CRYPTO_PORT, str(split_address(address)[1])), CRYPTO_GROUP) if address else ()
         for service in SERVICES:

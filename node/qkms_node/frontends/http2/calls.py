@@ -63,9 +63,11 @@ class CryptoCalls:
 
     def begin(self, connection: Connection, stream: Stream, body: bytes) -> None:
         """Starts a call. A large one counts by its time, even against later turns; small ones are not timed."""
-        head, begun_s = stream.head, time.perf_counter() if len(body) > SMALL_BYTES else None
+        head = stream.head
+        begun_s = time.perf_counter() if len(body) > SMALL_BYTES else None
         call = decode_call(connection.caller, *self._methods[head.path], body)
-        call.traceparent, call.timeout_s = head.traceparent, head.timeout_s
+        call.traceparent = head.traceparent
+        call.timeout_s = head.timeout_s
         if head.left_site:
             call.left_site = read_left_site(call.caller, head.left_site)
         self._pipeline.submit(call, partial(self._respond, connection, stream))
@@ -86,6 +88,7 @@ class CryptoCalls:
         self._unsent[connection] = None
 
     def _flush(self) -> None:
-        unsent, self._unsent = self._unsent, {}
+        unsent = self._unsent
+        self._unsent = {}
         for connection in unsent:
             connection.flush()

@@ -112,7 +112,9 @@ class Connection(ListenerProtocol):
         self._depends_on_itself = False
         self._received = 0
         self._held: dict[int, Stream] = {}  # complete requests that wait for a turn, or until the peer reads
-        self._idle_frames, self._idle_since, self._sent_before = 0, 0.0, 0
+        self._idle_frames = 0
+        self._idle_since = 0.0
+        self._sent_before = 0
         self._buffering: dict[int, Stream] = {}  # requests that are unfinished or held
         self._counted = 0  # in `calls.budget`
         self._draining = self._blocked = self.gone = False
@@ -175,7 +177,8 @@ class Connection(ListenerProtocol):
                 end = at + HEADER_BYTES + size
                 if end > len(data):
                     break
-                payload, at = data[at + HEADER_BYTES : end], end
+                payload = data[at + HEADER_BYTES : end]
+                at = end
                 try:
                     self._frame(kind, flags, stream, payload)
                 except StreamFault as fault:
@@ -263,7 +266,8 @@ class Connection(ListenerProtocol):
             return 0
         if data[len(PREFACE) + 3] != Type.SETTINGS:
             raise ConnectionFault(Code.PROTOCOL_ERROR, "the preface lacks SETTINGS")
-        self._has_preface, self._buffer = True, b""
+        self._has_preface = True
+        self._buffer = b""
         return len(PREFACE)
 
     def _frame(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
@@ -327,7 +331,8 @@ class Connection(ListenerProtocol):
             self._reset_idle_count()
 
     def _reset_idle_count(self) -> None:
-        self._idle_frames, self._sent_before = 0, self._sender.data_frames
+        self._idle_frames = 0
+        self._sent_before = self._sender.data_frames
 
     def _data(self, flags: int, number_: int, payload: bytes) -> None:
         self._received += len(payload)
@@ -462,7 +467,8 @@ class Connection(ListenerProtocol):
 
     def _start(self, stream: Stream) -> None:
         self._buffering.pop(stream.number, None)
-        body, stream.body = bytes(memoryview(stream.body)[5:]), bytearray()
+        body = bytes(memoryview(stream.body)[5:])
+        stream.body = bytearray()
         self._calls.begin(self, stream, body)
 
     def resume_calls(self) -> None:

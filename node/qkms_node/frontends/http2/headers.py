@@ -16,8 +16,11 @@ from qkms_node.frontends.http2.frames import Code, ConnectionFault
 
 MAX_BLOCK = 16_384
 MAX_LIST = 32_768
-MAX_TRACEPARENT, MAX_SITE, MAX_PATH = 64, 64, 256
-CACHED, CACHED_BYTES = 256, 512
+MAX_TRACEPARENT = 64
+MAX_SITE = 64
+MAX_PATH = 256
+CACHED = 256
+CACHED_BYTES = 512
 
 _PSEUDO = frozenset({b":method", b":scheme", b":path", b":authority"})
 _OF_CONNECTIONS = frozenset({b"connection", b"proxy-connection", b"keep-alive", b"transfer-encoding", b"upgrade"})

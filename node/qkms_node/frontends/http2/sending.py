@@ -29,7 +29,8 @@ def _length(size: int) -> bytes:
     """A string's length in HPACK: 7 bits, then groups of 7."""
     if size < 127:
         return bytes((size,))
-    rest, coded = size - 127, bytearray((127,))
+    rest = size - 127
+    coded = bytearray((127,))
     while rest >= 128:
         coded.append(rest & 127 | 128)
         rest >>= 7
@@ -125,7 +126,8 @@ class Sender:
 
     def released(self) -> bytes:
         """What may be sent now of the responses that wait."""
-        ready, kept = [], []
+        ready = []
+        kept = []
         for rest in self._waiting:
             while rest.sent < len(rest.data):
                 size = min(len(rest.data) - rest.sent, self._frame, self._window, self._windows[rest.stream])

@@ -81,7 +81,8 @@ class KmipApi:
 
     async def respond(self, caller: Caller, message: bytes) -> bytes:
         """The response to a message."""
-        version, items = (1, 0), []
+        version = (1, 0)
+        items = []
         try:
             request = decode(message)
             header = request.get(Tag.REQUEST_HEADER)
@@ -90,7 +91,8 @@ class KmipApi:
                 raise Malformed("the message is not a KMIP request")
             if (asked := read_version(numbers)) not in VERSIONS:
                 raise Malformed(f"KMIP {asked[0]}.{asked[1]} is not supported")
-            version, items = asked, list(request.all(Tag.BATCH_ITEM))
+            items = list(request.all(Tag.BATCH_ITEM))
+            version = asked
             _check_message(header, items)
             if header.get(Tag.AUTHENTICATION) and caller.principal and not self._has_warned:
                 self._has_warned = True
@@ -108,7 +110,8 @@ class KmipApi:
     async def _run_batch(self, request: Request, header: Item, items: list[Item]) -> bytes:
         """Responds with the results up to the first failure, or with all if the batch continues after one."""
         option = header.read(Tag.BATCH_ERROR_CONTINUATION_OPTION, Type.ENUMERATION)
-        limit, version = header.read(Tag.MAXIMUM_RESPONSE_SIZE, Type.INTEGER), request.version
+        limit = header.read(Tag.MAXIMUM_RESPONSE_SIZE, Type.INTEGER)
+        version = request.version
         correlation = header.get(Tag.CLIENT_CORRELATION_VALUE)
         results: list[Item] = []
         specified = ""

@@ -20,7 +20,9 @@ from qkms_node.frontends.kmip.operations import Payload, Request, build_uid, ser
 from qkms_node.frontends.kmip.templates import DATES, define, set_instances
 from qkms_node.frontends.kmip.ttlv import Item, Malformed, Type, structure
 
-INCREMENT, DECREMENT, NEGATE = 1, 2, 3
+INCREMENT = 1
+DECREMENT = 2
+NEGATE = 3
 _RANGES = {
     Type.INTEGER: range(-(2**31), 2**31),
     Type.INTERVAL: range(2**32),
@@ -47,7 +49,8 @@ _POSITIONS = {Tag.ATTRIBUTE: "counts instances by position, so deleting one renu
 )
 async def get_attributes(request: Request) -> Payload:
     """Returns the attributes that the request names, or all."""
-    asked, version = attributes.parse_references(request.payload), request.version
+    asked = attributes.parse_references(request.payload)
+    version = request.version
     one = await request.objects.read(request.caller, request.uid)
     found = await _describe(request, one, with_digest=not asked or Tag.DIGEST in asked)
     keys = [key for each in asked for key in found if _is_named(key, each)]
@@ -87,8 +90,10 @@ async def add_attribute(request: Request) -> Payload:
 )
 async def modify_attribute(request: Request) -> Payload:
     """Replaces an instance of an attribute."""
-    new, current = _read_new(request), _read_wrapped(request, Tag.CURRENT_ATTRIBUTE)
-    key, given = attributes.identify(new), request.payload.get(Tag.ATTRIBUTE)
+    new = _read_new(request)
+    current = _read_wrapped(request, Tag.CURRENT_ATTRIBUTE)
+    key = attributes.identify(new)
+    given = request.payload.get(Tag.ATTRIBUTE)
 
     def modify(items: list[Item]) -> int:
         if given is not None and not items:
@@ -122,7 +127,8 @@ async def set_attribute(request: Request) -> Payload:
 )
 async def delete_attribute(request: Request) -> Payload:
     """Deletes an instance of an attribute; all of them for an Attribute Reference."""
-    payload, current = request.payload, _read_wrapped(request, Tag.CURRENT_ATTRIBUTE)
+    payload = request.payload
+    current = _read_wrapped(request, Tag.CURRENT_ATTRIBUTE)
     key = attributes.identify(current) if current else _read_reference(payload)
 
     def delete(items: list[Item]) -> int:
@@ -139,7 +145,8 @@ async def delete_attribute(request: Request) -> Payload:
 )
 async def adjust_attribute(request: Request) -> Payload:
     """Adds to, subtracts from or negates the only instance of an attribute. A custom one begins at 0."""
-    key, amount = _read_reference(request.payload), request.payload.get(Tag.ADJUSTMENT_VALUE)
+    key = _read_reference(request.payload)
+    amount = request.payload.get(Tag.ADJUSTMENT_VALUE)
     how = request.payload.read(Tag.ADJUSTMENT_TYPE, Type.ENUMERATION)
 
     def adjust(items: list[Item]) -> int:
@@ -210,7 +217,8 @@ async def _edit(request: Request, key: Id, edit: Callable[[list[Item]], int], *,
 
 def _require_changeable(one: ManagedObject, key: Id, old: list[Item], new: list[Item]) -> None:
     """A restriction is never lifted, and a date that has taken effect stays."""
-    now_s, state = time.time(), compute_own_state(one, time.time())
+    now_s = time.time()
+    state = compute_own_state(one, time.time())
     if not new:
         problem = "cannot be deleted"
     elif key not in DATES:

@@ -165,7 +165,8 @@ def _is_inert(item: Item) -> bool:
 def validate(item: Item) -> Item:
     """Returns an attribute of any version in the form of KMIP 2. Raises InvalidField, Malformed."""
     if item.tag == Tag.ATTRIBUTE:
-        key, value = _read_name(item), item.get(Tag.ATTRIBUTE_VALUE)
+        key = _read_name(item)
+        value = item.get(Tag.ATTRIBUTE_VALUE)
         if value is None:
             raise Malformed("an Attribute needs an Attribute Value")
         item = build_custom(*key, value) if isinstance(key, tuple) else replace(value, tag=key)

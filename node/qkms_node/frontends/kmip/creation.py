@@ -50,7 +50,8 @@ async def create(request: Request) -> Payload:
 @serve(Operation.REKEY, Tag.UNIQUE_IDENTIFIER, Tag.OFFSET, *_ATTRIBUTES, notes=_STORAGE)
 async def rekey(request: Request) -> Payload:
     """Creates the successor of a symmetric key, which takes its names, and copies its attributes and its owner."""
-    items, offset_s = _read_attributes(request.payload), request.payload.read(Tag.OFFSET, Type.INTERVAL)
+    items = _read_attributes(request.payload)
+    offset_s = request.payload.read(Tag.OFFSET, Type.INTERVAL)
     if offset_s is not None and any(item.tag in DATES for item in items):
         raise Failure(Reason.INVALID_MESSAGE, "an Offset and dates cannot be given together")
     old = await request.objects.find(request.caller, request.uid)
@@ -97,7 +98,9 @@ def _inherit(old: Restrictions) -> Restrictions:
 
 def _move_dates(record: KmipRecord, offset_s: int) -> KmipRecord:
     """Moves all dates so that the successor becomes active `offset_s` from now."""
-    old, now_s, distances_s = record.restrictions, int(time.time()), {"activate_s": offset_s}
+    old = record.restrictions
+    now_s = int(time.time())
+    distances_s = {"activate_s": offset_s}
     for name in DATES.values():
         if old.activate_s is not None and (date_s := getattr(old, name)) is not None:
             distances_s[name] = date_s - old.activate_s + offset_s

@@ -39,7 +39,8 @@ _FIELDS = (
 )
 async def encrypt(request: Request) -> Payload:
     """Encrypts with AES or RSA-OAEP."""
-    objects, message = request.objects, _read_message(request, decrypts=False)
+    objects = request.objects
+    message = _read_message(request, decrypts=False)
     made = await objects.call(request.caller, objects.api.kmip_crypto.encrypt, message)
     await objects.count_usage(request.caller, request.uid, "crypto.encrypt", len(message.data))
     # Clients and nodes of earlier releases rely on the IV of GCM in each response, and on the field for the tag.
@@ -62,7 +63,8 @@ async def encrypt(request: Request) -> Payload:
 )
 async def decrypt(request: Request) -> Payload:
     """The inverse of `encrypt`."""
-    objects, message = request.objects, _read_message(request, decrypts=True)
+    objects = request.objects
+    message = _read_message(request, decrypts=True)
     plaintext = await objects.call(request.caller, objects.api.kmip_crypto.decrypt, message)
     return [build_uid(request.uid), Item(Tag.DATA, Type.BYTES, plaintext)]
 

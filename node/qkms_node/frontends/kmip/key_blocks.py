@@ -39,7 +39,8 @@ _KEY_BLOCK = declare(
 )
 _KEY_VALUE = declare("Key Value", Tag.KEY_MATERIAL, Tag.ATTRIBUTE, Tag.ATTRIBUTES)
 _UNSUPPORTED = (Tag.CERTIFICATE, Tag.CERTIFICATE_REQUEST, Tag.PGP_KEY, Tag.SPLIT_KEY, Tag.TEMPLATE)
-_NOT_WRAPPED, _AS_REGISTERED = 1, 2
+_NOT_WRAPPED = 1
+_AS_REGISTERED = 2
 _PLACEHOLDER = b"no Key Value"
 
 
@@ -52,7 +53,8 @@ _PLACEHOLDER = b"no Key Value"
 )
 async def register(request: Request) -> Payload:
     """Imports an object."""
-    payload, items = request.payload, list(attributes.parse(request.payload, is_new=True))
+    payload = request.payload
+    items = list(attributes.parse(request.payload, is_new=True))
     check_storage(payload, Tag.PROTECTION_STORAGE_MASKS)
     object_type = payload.read(Tag.OBJECT_TYPE, Type.ENUMERATION)
     if object_type not in _TAGS:
@@ -64,7 +66,8 @@ async def register(request: Request) -> Payload:
     wrapped = None
     if object_type == ObjectType.OPAQUE_OBJECT:
         data_type = _require(given[0], Tag.OPAQUE_DATA_TYPE, Type.ENUMERATION).value
-        shape, algorithm = Shape(object_type, data_type=data_type), key_formats.STORED
+        shape = Shape(object_type, data_type=data_type)
+        algorithm = key_formats.STORED
         material = _require(given[0], Tag.OPAQUE_DATA_VALUE, Type.BYTES).value
     else:
         block = _require(given[0], Tag.KEY_BLOCK, Type.STRUCTURE)
@@ -95,7 +98,9 @@ async def register(request: Request) -> Payload:
 )
 async def get(request: Request) -> Payload:
     """Returns an object with its material."""
-    objects, payload, uid = request.objects, request.payload, request.uid
+    objects = request.objects
+    payload = request.payload
+    uid = request.uid
     asked = payload.read(Tag.KEY_FORMAT_TYPE, Type.ENUMERATION, 0)
     specification = payload.get(Tag.KEY_WRAPPING_SPECIFICATION)
     how = specification and wrapping.parse_wrapping(wrapping.SPECIFICATION, specification)

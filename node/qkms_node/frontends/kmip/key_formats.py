@@ -105,7 +105,8 @@ def _read_bytes(key_format: int, item: Item) -> bytes:
 def _parse_rsa(claimed: Shape, data: bytes) -> tuple[Shape, str, bytes]:
     if claimed.algorithm not in (0, Algorithm.RSA):
         raise InvalidField("Cryptographic Algorithm", "must be RSA for a private or public key")
-    is_private, is_pkcs1 = claimed.object_type == ObjectType.PRIVATE_KEY, claimed.key_format == KeyFormat.PKCS_1
+    is_private = claimed.object_type == ObjectType.PRIVATE_KEY
+    is_pkcs1 = claimed.key_format == KeyFormat.PKCS_1
     material, bits = parse_rsa_key("Key Material", data, is_private=is_private, is_pkcs1=is_pkcs1)
     algorithm = f"RSA_{bits}" if is_private else STORED
     if claimed.bits not in (0, bits):

@@ -33,8 +33,10 @@ _MASKS = (
 async def create_key_pair(request: Request) -> Payload:
     """Creates the private key, and registers its public key. If that fails, destroys the private key."""
     check_storage(request.payload, *_MASKS)
-    objects, caller = request.objects, request.caller
-    private_uid, public_uid = objects.choose_uid(caller), objects.choose_uid(caller)
+    objects = request.objects
+    caller = request.caller
+    private_uid = objects.choose_uid(caller)
+    public_uid = objects.choose_uid(caller)
     private_link = attributes.build_link(LinkType.PRIVATE_KEY, private_uid)
     public_link = attributes.build_link(LinkType.PUBLIC_KEY, public_uid)
     private = _build_half(request.payload, ObjectType.PRIVATE_KEY, _PRIVATE, public_link)

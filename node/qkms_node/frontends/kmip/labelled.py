@@ -51,7 +51,8 @@ class LabelledObjects:
             max_staleness=MIN_STALENESS,  # lets the first version become active at once
         )
         await self._call(caller, api.objects.create_in_labels, creation)
-        name, version = f"keys/{uid}", api.objects.name_version(uid)
+        name = f"keys/{uid}"
+        version = api.objects.name_version(uid)
         opening = pb.GetImportParametersRequest(request_id=new_id(), name=name, method=pb.MLKEM768_AES_KWP)
         opened = (await self._call(caller, api.import_export.GetImportParameters, opening)).parameters
         await self._call(caller, api.objects.import_material, Material(opened.name, opened.public_key, material))

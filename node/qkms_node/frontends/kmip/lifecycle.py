@@ -57,8 +57,10 @@ async def destroy(request: Request) -> Payload:
 )
 async def check(request: Request) -> Payload:
     """Fails unless the attributes of an object allow the use that the request describes."""
-    payload, one = request.payload, await request.objects.read(request.caller, request.uid)
-    given, mask = one.record.restrictions, payload.read(Tag.CRYPTOGRAPHIC_USAGE_MASK, Type.INTEGER, 0)
+    payload = request.payload
+    one = await request.objects.read(request.caller, request.uid)
+    given = one.record.restrictions
+    mask = payload.read(Tag.CRYPTOGRAPHIC_USAGE_MASK, Type.INTEGER, 0)
     require_undestroyed(one)
     if not given.allows(mask):
         message = f"the Cryptographic Usage Mask of {one.uid} is {given.usage:#x}"

@@ -18,7 +18,8 @@ from qkms_node.frontends.kmip.ttlv import Item, Type, encode
 
 ONLINE, DESTROYED = 1, 4
 """Bits of the Storage Status Mask. Nothing is ever archived."""
-FRESH_MEMBER, DEFAULT_MEMBER = 1, 2
+FRESH_MEMBER = 1
+DEFAULT_MEMBER = 2
 UNDEFINED_DATE = 2**63 - 1
 
 _OPTIONS = (Tag.MAXIMUM_ITEMS, Tag.OFFSET_ITEMS, Tag.STORAGE_STATUS_MASK, Tag.OBJECT_GROUP_MEMBER)
@@ -39,7 +40,8 @@ class Criteria:
 
     def narrow(self) -> Candidates:
         """Returns what the index can find the matches by."""
-        uids, names = self.sought.get(Tag.UNIQUE_IDENTIFIER), self.sought.get(Tag.NAME)
+        uids = self.sought.get(Tag.UNIQUE_IDENTIFIER)
+        names = self.sought.get(Tag.NAME)
         indexed = (items for key, items in self.sought.items() if is_metadata(key) and key not in _UNINDEXED)
         return Candidates(
             uids[0].value if uids else None,
@@ -66,13 +68,16 @@ class Criteria:
 @serve(Operation.LOCATE, *_OPTIONS, *_CONTAINERS, *_LOOSE)
 async def locate(request: Request) -> Payload:
     """Finds the objects that match every attribute of the request."""
-    payload, objects = request.payload, request.objects
-    offset, limit = payload.read(Tag.OFFSET_ITEMS, Type.INTEGER, 0), payload.read(Tag.MAXIMUM_ITEMS, Type.INTEGER)
+    payload = request.payload
+    objects = request.objects
+    offset = payload.read(Tag.OFFSET_ITEMS, Type.INTEGER, 0)
+    limit = payload.read(Tag.MAXIMUM_ITEMS, Type.INTEGER)
     if min(offset, limit or 0) < 0:
         raise InvalidField("Offset Items, Maximum Items", "must not be negative")
     member = payload.read(Tag.OBJECT_GROUP_MEMBER, Type.ENUMERATION) or None
     criteria = _parse_criteria(payload, member)
-    end, counts = None if limit is None else offset + limit, request.version >= (1, 3)
+    end = None if limit is None else offset + limit
+    counts = request.version >= (1, 3)
     search = Search(criteria.narrow(), criteria.match, 1 if member == DEFAULT_MEMBER else None if counts else end)
     uids = await objects.call(request.caller, objects.api.objects.locate, search)
     total = Item(Tag.LOCATED_ITEMS, Type.INTEGER, len(uids)) if counts else None

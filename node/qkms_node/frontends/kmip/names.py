@@ -7,7 +7,12 @@ from qkms_node.frontends.kmip.tags import Tag as Tag
 
 Version = tuple[int, int]
 
-AES, RAW, GCM, SHA_256, SYMMETRIC_KEY_OBJECT, KEY_COMPROMISE = 3, 1, 9, 6, 2, 2
+AES = 3
+RAW = 1
+GCM = 9
+SHA_256 = 6
+SYMMETRIC_KEY_OBJECT = 2
+KEY_COMPROMISE = 2
 TEXT_NAME, URI_NAME = NAME_TYPES = (1, 2)
 BYTES, MESSAGES = 1, 2
 """The units of Usage Limits."""

@@ -203,7 +203,8 @@ def require_undestroyed(one: ManagedObject) -> None:
 
 def require_protecting(one: ManagedObject) -> None:
     """Raises Failure unless the state and dates of an object let it protect new data."""
-    now_s, stop_s = time.time(), one.record.restrictions.protect_stop_s
+    now_s = time.time()
+    stop_s = one.record.restrictions.protect_stop_s
     if compute_state(one, now_s) is not State.ACTIVE or (stop_s is not None and stop_s <= now_s):
         raise Failure(Reason.WRONG_KEY_LIFECYCLE_STATE, f"{one.uid} is not Active, or past its Protect Stop Date")
 

@@ -56,7 +56,8 @@ class Request:
         if given.kind is Type.TEXT:
             return str(given.value)
         if given.kind is Type.INTEGER:
-            results, tags = self.earlier[given.value : given.value + 1] if given.value >= 0 else (), _RESULTS
+            results = self.earlier[given.value : given.value + 1] if given.value >= 0 else ()
+            tags = _RESULTS
         elif given.kind is Type.ENUMERATION and given.value in _SOURCES:
             number, tag = _SOURCES[given.value]
             results = tuple(each for each in self.earlier if each.read(Tag.OPERATION, Type.ENUMERATION) == number)

@@ -155,7 +155,9 @@ def choose_cipher(message: Item, decrypts: bool, record: KmipRecord) -> Aes | Oa
         return _read_oaep(fields)
     fields.expect(Tag.CRYPTOGRAPHIC_ALGORITHM, Algorithm.AES)
     mode = fields.pick(Tag.BLOCK_CIPHER_MODE, _MODES, AesMode.GCM)
-    padding, tag_bytes, iv_bytes = None, TAG_BYTES, 0
+    padding = None
+    tag_bytes = TAG_BYTES
+    iv_bytes = 0
     if mode is AesMode.GCM:
         length = fields.take(Tag.TAG_LENGTH, Type.INTEGER, tag_bytes)
         tag_bytes = length // 8 if length >= 96 and not length % 8 else length
@@ -209,7 +211,8 @@ def choose_signature(given: Item | None, digested: bool, record: KmipRecord) -> 
 
 def choose_mac(given: Item | None, record: KmipRecord) -> str:
     """Returns the hash of an HMAC. An HMAC key has its own; for other keys, the parameters must name one."""
-    fields, algorithm = _Fields(given, record), record.shape.algorithm
+    fields = _Fields(given, record)
+    algorithm = record.shape.algorithm
     own = {number: name for number, name in _HMACS.items() if number == algorithm}
     hash_name = fields.pick(Tag.CRYPTOGRAPHIC_ALGORITHM, own or _HMACS, next(iter(own.values()), ""))
     if not hash_name:

@@ -56,7 +56,8 @@ def explain(error: QkmsError, version: Version) -> tuple[Reason, str]:
         reason = _BY_ATTRIBUTE.get(error.metadata.get("attribute", ""), reason)
         message = f"{error.message} ({error.code})"
     else:
-        reason, message = error.reason if isinstance(error, Failure) else Reason.INVALID_MESSAGE, str(error)
+        reason = error.reason if isinstance(error, Failure) else Reason.INVALID_MESSAGE
+        message = str(error)
     if version < (2, 0) and Reason.OBJECT_ALREADY_EXISTS < reason < Reason.GENERAL_FAILURE:
         reason = _BEFORE_VERSION_2.get(reason, Reason.INVALID_FIELD)
     if version < (1, 2) and reason is Reason.KEY_VALUE_NOT_PRESENT:

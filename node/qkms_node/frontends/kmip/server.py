@@ -12,7 +12,8 @@ from qkms_node.frontends.request_response import UNAUTHENTICATED_BYTES, RequestR
 
 log = structlog.get_logger(__name__)
 
-HEAD_BYTES, MAX_BYTES = 8, 1 << 20
+HEAD_BYTES = 8
+MAX_BYTES = 1 << 20
 
 
 class KmipConnection(RequestResponseProtocol):

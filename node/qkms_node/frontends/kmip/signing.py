@@ -15,13 +15,15 @@ from qkms_node.frontends.kmip.tags import Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type
 
 _FIELDS = (Tag.UNIQUE_IDENTIFIER, Tag.CRYPTOGRAPHIC_PARAMETERS, Tag.DATA, *INDICATORS)
-_VALID, _INVALID = 1, 2
+_VALID = 1
+_INVALID = 2
 
 
 @serve(Operation.SIGN, *_FIELDS, Tag.DIGESTED_DATA, refused=STREAMING)
 async def sign(request: Request) -> Payload:
     """Signs with an RSA key."""
-    objects, message = request.objects, _read_signed(request)
+    objects = request.objects
+    message = _read_signed(request)
     signature = await objects.call(request.caller, objects.api.kmip_crypto.sign, message)
     await objects.count_usage(request.caller, request.uid, "crypto.sign", len(message.data))
     return [build_uid(request.uid), Item(Tag.SIGNATURE_DATA, Type.BYTES, signature)]
@@ -30,14 +32,16 @@ async def sign(request: Request) -> Payload:
 @serve(Operation.SIGNATURE_VERIFY, *_FIELDS, Tag.DIGESTED_DATA, Tag.SIGNATURE_DATA, refused=STREAMING)
 async def verify(request: Request) -> Payload:
     """Verifies a signature."""
-    objects, message = request.objects, _read_signed(request, _require(request, Tag.SIGNATURE_DATA))
+    objects = request.objects
+    message = _read_signed(request, _require(request, Tag.SIGNATURE_DATA))
     return _build_validity(request, await objects.call(request.caller, objects.api.kmip_crypto.verify, message))
 
 
 @serve(Operation.MAC, *_FIELDS, refused=STREAMING)
 async def mac(request: Request) -> Payload:
     """Computes an HMAC."""
-    objects, message = request.objects, _read_authenticated(request)
+    objects = request.objects
+    message = _read_authenticated(request)
     made = await objects.call(request.caller, objects.api.kmip_crypto.mac, message)
     await objects.count_usage(request.caller, request.uid, "crypto.mac", len(message.data))
     return [build_uid(request.uid), Item(Tag.MAC_DATA, Type.BYTES, made)]
@@ -46,7 +50,8 @@ async def mac(request: Request) -> Payload:
 @serve(Operation.MAC_VERIFY, *_FIELDS, Tag.MAC_DATA, refused=STREAMING)
 async def verify_mac(request: Request) -> Payload:
     """Verifies an HMAC."""
-    objects, message = request.objects, _read_authenticated(request, _require(request, Tag.MAC_DATA))
+    objects = request.objects
+    message = _read_authenticated(request, _require(request, Tag.MAC_DATA))
     return _build_validity(
         request, await objects.call(request.caller, objects.api.kmip_crypto.verify_mac, message)
     )
@@ -63,7 +68,8 @@ async def compute_hash(request: Request) -> Payload:
 @serve(Operation.RNG_RETRIEVE, Tag.DATA_LENGTH)
 async def retrieve_random(request: Request) -> Payload:
     """Returns random bytes."""
-    objects, length = request.objects, request.payload.read(Tag.DATA_LENGTH, Type.INTEGER, 0)
+    objects = request.objects
+    length = request.payload.read(Tag.DATA_LENGTH, Type.INTEGER, 0)
     if length <= 0:
         raise InvalidField("Data Length", "must be positive")
     asked = crypto_pb2.RandomBytesRequest(length=length)

@@ -8,7 +8,8 @@ from typing import Any
 
 from qkms_node.errors import QkmsError
 
-MAX_DEPTH, MAX_ITEMS = 16, 10_000
+MAX_DEPTH = 16
+MAX_ITEMS = 10_000
 HEADER_BYTES = 8
 
 
@@ -121,7 +122,8 @@ class _Reader:
         if end - at < HEADER_BYTES:
             raise Malformed("truncated TTLV item")
         tag_and_type, size = _HEADER.unpack_from(self._data, at)
-        tag, kind = tag_and_type >> 8, _TYPES.get(tag_and_type & 0xFF)
+        tag = tag_and_type >> 8
+        kind = _TYPES.get(tag_and_type & 0xFF)
         if kind is None:
             raise Malformed(f"{tag:#08x} has the unknown type {tag_and_type & 0xFF}")
         begin = at + HEADER_BYTES

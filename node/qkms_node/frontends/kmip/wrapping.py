@@ -15,7 +15,8 @@ from qkms_node.frontends.kmip.tags import Tag
 from qkms_node.frontends.kmip.ttlv import Item, Malformed, Type, decode, encode, structure
 
 _ENCRYPT = 1
-_NO_ENCODING, _TTLV_ENCODING = 1, 2
+_NO_ENCODING = 1
+_TTLV_ENCODING = 2
 _FIELDS = (Tag.WRAPPING_METHOD, Tag.ENCRYPTION_KEY_INFORMATION, Tag.ENCODING_OPTION)
 _NO_MAC = "is not supported: use the Wrapping Method Encrypt"
 
@@ -77,7 +78,8 @@ def parse_wrapping(declared: Declaration, item: Item) -> Wrapping:
 
 async def wrap(request: Request, wrapping: Wrapping, value: Item) -> Item:
     """Returns the wrapped form of a Key Value."""
-    objects, material = request.objects, value.members()[0]
+    objects = request.objects
+    material = value.members()[0]
     if wrapping.is_bare and material.kind is not Type.BYTES:
         raise Failure(Reason.ENCODING_OPTION_ERROR, "Encoding Option: a transparent key needs TTLV Encoding")
     message = _build_message(wrapping, material.value if wrapping.is_bare else encode(value))

@@ -50,7 +50,8 @@ class Endpoint:
             return _json(405, {"error": "only GET and HEAD are supported"})
         if self._api is not None:
             await self._api.pipeline.call(caller, self._api.metrics.admit, None)
-        path, health = request.path, self._metrics.health
+        path = request.path
+        health = self._metrics.health
         if path == "/metrics":
             return await asyncio.get_running_loop().run_in_executor(_renderer, self._render, request)
         if path == "/health/live":

@@ -46,7 +46,8 @@ class SaeFrontend:
 
     async def serve(self, caller: Caller, request: Request) -> Response:
         """Answers a request. One that the protocol refuses by itself is audited too."""
-        begun, (route, name) = time.perf_counter(), self._find_route(request)
+        begun = time.perf_counter()
+        (route, name) = self._find_route(request)
         supply = PipelineSupply(self._pipeline, self._handlers, caller, request.headers.get("traceparent", ""))
         with structlog.contextvars.bound_contextvars(trace_id=""):  # the supply sets it
             if route is None or request.method not in route.methods:
@@ -67,7 +68,8 @@ class SaeFrontend:
 
     async def refuse(self, caller: Caller, request: Request, error: QkmsError) -> Response:
         """Answers with the statuses of the standard: 400 for a wrong request, otherwise 503."""
-        begun, (route, _) = time.perf_counter(), self._find_route(request)
+        begun = time.perf_counter()
+        (route, _) = self._find_route(request)
         if isinstance(error, HttpError) and error.status != 500:
             answer = messages.refusal(400, error.message)
             error = QkmsError(answer.code, error.message)
@@ -95,7 +97,8 @@ class SaeFrontend:
         return f"northbound/{self._protocol}.{route.operation if route else 'none'}"
 
     def _finish(self, caller: Caller, route: Route | None, answer: messages.Response, begun: float) -> Response:
-        seconds, code = time.perf_counter() - begun, answer.code
+        seconds = time.perf_counter() - begun
+        code = answer.code
         self._metrics.northbound_ended(self._protocol, route.operation if route else "none", code, seconds)
         principal = caller.principal or "unnamed"
         log.info(

@@ -77,7 +77,8 @@ class PipelineSupply:
 
     async def _call(self, operation: Operation[Any, T], request: object) -> T:
         call = Call(self._caller, operation, request)
-        call.traceparent, self.called = self._traceparent, True
+        call.traceparent = self._traceparent
+        self.called = True
         try:
             return await self._pipeline.run(call)
         except QkmsError as error:

@@ -15,7 +15,8 @@ LOGIN = "auth/cert/login"
 
 async def authenticate(api: Api, request: Request, path: str) -> Caller:
     """Returns the caller; without a principal if it has no valid credential. Raises QkmsError TOO_STALE."""
-    peer, secret = request.caller, read_token(request)
+    peer = request.caller
+    secret = read_token(request)
     if path == LOGIN:
         problem = "a login needs a client certificate of a CA that this listener trusts"
     elif not secret:

@@ -25,7 +25,8 @@ _OPTIONS = frozenset({*_PADDINGS, "associated_data", "key_version"})
 
 async def encrypt(call: VaultRequest) -> Envelope:
     """Encrypts; creates the key if there is none and the caller may create it."""
-    name, convergent = call.key_name, fields.flag(call.body, "convergent_encryption")
+    name = call.key_name
+    convergent = fields.flag(call.body, "convergent_encryption")
     kind = fields.text(call.body, "type") or UPSERT_TYPES[0]
 
     def decode(item: Body) -> ItemRequest:
@@ -70,13 +71,15 @@ async def decrypt(call: VaultRequest) -> Envelope:
 async def rewrap(call: VaultRequest) -> Envelope:
     """Encrypts again, with the latest version unless the request names another."""
     _check_contexts(call, _REWRAPPED)
-    operation, encode = call.api.transit_encryption.rewrap, partial(_encode_ciphertext, call)
+    operation = call.api.transit_encryption.rewrap
+    encode = partial(_encode_ciphertext, call)
     return await _REWRAPPED.serve(call, operation, _decode_ciphertexts(call), encode)
 
 
 async def generate_data_key(call: VaultRequest) -> Envelope:
     """Generates a key and encrypts it."""
-    kind, bits = fields.text(call.body, "plaintext"), fields.number(call.body, "bits", 256)
+    kind = fields.text(call.body, "plaintext")
+    bits = fields.number(call.body, "bits", 256)
     if kind not in ("plaintext", "wrapped"):
         raise InvalidField("path", "must be datakey/plaintext/NAME or datakey/wrapped/NAME")
     if bits not in DATA_KEY_BITS:
@@ -99,7 +102,8 @@ async def _upsert(call: VaultRequest, kind: str, *, convergent: bool) -> None:
     if convergent and not all(item.get("context") for item in items):
         raise InvalidField("convergent_encryption", "needs a context")
     if len(items) == 1:  # a request that is sure to fail creates nothing
-        item, is_rsa = _read_item(items[0]), kind.startswith("rsa-")
+        item = _read_item(items[0])
+        is_rsa = kind.startswith("rsa-")
         if item.target > 1:
             raise InvalidField("key_version", f"does not exist: there is no key {call.key_id} yet")
         if item.context and is_rsa:

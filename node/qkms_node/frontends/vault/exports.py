@@ -22,7 +22,8 @@ _TRADITIONAL = {"RSA": "RSA PRIVATE KEY", "ECDSA": "EC PRIVATE KEY", "ED25519": 
 
 async def export(call: VaultRequest) -> Envelope:
     """Exports one version, or all that are usable."""
-    kind, version = fields.text(call.body, "type"), fields.text(call.body, "version")
+    kind = fields.text(call.body, "type")
+    version = fields.text(call.body, "version")
     if kind not in _KINDS:
         raise InvalidField("type", f"must be one of {', '.join(_KINDS)}")
     view = await fetch_view(call)
@@ -65,22 +66,24 @@ async def _export_chains(call: VaultRequest, view: KeyView, numbers: list[int]) 
 
 
 async def _export_version(call: VaultRequest, view: KeyView, kind: str, number: int) -> str:
-    algorithm, form = view.key.algorithm, fields.text(call.body, "format")
+    algorithm = view.key.algorithm
+    form = fields.text(call.body, "format")
     name = f"{call.key_name}/versions/{number}"
     family = algorithm.partition("_")[0]
     if kind == "public-key":
-        label, der = "PUBLIC KEY", await fetch_public_key(call, number)
+        label = "PUBLIC KEY"
+        der = await fetch_public_key(call, number)
         if algorithm == "ED25519" and form in ("", "raw"):
             return encode_public_key(algorithm, der)
     elif kind == "hmac-key" or algorithm not in IN_PKCS8:
-        label, der = "", await call.call(call.api.transit.export, ExportRequest(name, hmac_key=kind == "hmac-key"))
+        label = ""
+        der = await call.call(call.api.transit.export, ExportRequest(name, hmac_key=kind == "hmac-key"))
     elif family in _TRADITIONAL and (form == "raw" or (not form and view.key.transit)):
-        label, der = (
-            _TRADITIONAL[family],
-            await call.call(call.api.transit_keys.export_traditional, ExportRequest(name)),
-        )
+        label = _TRADITIONAL[family]
+        der = await call.call(call.api.transit_keys.export_traditional, ExportRequest(name))
     else:
-        label, der = "PRIVATE KEY", await call.call(call.api.transit.export, ExportRequest(name))
+        label = "PRIVATE KEY"
+        der = await call.call(call.api.transit.export, ExportRequest(name))
     if not label or form == "der":
         return fields.encode_base64(der)
     pem = encode_pem(label, der)

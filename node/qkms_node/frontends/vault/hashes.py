@@ -37,7 +37,8 @@ def read_input(body: Body) -> bytes:
 
 async def hash_input(call: VaultRequest) -> Envelope:
     """The hash of `input`."""
-    body, encode = call.body, _read_format(call.body, "hex")
+    body = call.body
+    encode = _read_format(call.body, "hex")
     name = check_name("algorithm", read_first(body, "urlalgorithm", "algorithm"), _DIGESTS)
     digest = await call.call(call.api.transit.hash, Message("", 0, read_input(body), name or "sha2-256"))
     return Envelope({"sum": encode(digest)})
@@ -45,8 +46,10 @@ async def hash_input(call: VaultRequest) -> Envelope:
 
 async def draw_random(call: VaultRequest) -> Envelope:
     """Random bytes."""
-    body, encode = call.body, _read_format(call.body, "base64")
-    source, count = fields.text(body, "source"), fields.text(body, "urlbytes")
+    body = call.body
+    encode = _read_format(call.body, "base64")
+    source = fields.text(body, "source")
+    count = fields.text(body, "urlbytes")
     if source.isdecimal() and not count:
         source, count = "", source
     check_name("source", source, ("platform", "seal", "all"))

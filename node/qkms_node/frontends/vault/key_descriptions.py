@@ -78,7 +78,8 @@ def encode_time(time_ms: int) -> str:
 
 
 def _describe_settings(view: KeyView) -> dict[str, Any]:
-    key, settings = view.key, view.settings
+    key = view.key
+    settings = view.settings
     data: dict[str, Any] = {
         "name": key.key_id.rpartition(":")[2],
         "type": name_type(key.algorithm),
@@ -115,7 +116,8 @@ def _describe_settings(view: KeyView) -> dict[str, Any]:
 async def _describe_pair(
     call: VaultRequest, view: KeyView, version: VersionView, context: bytes
 ) -> dict[str, str]:
-    key, kind = view.key, name_type(view.key.algorithm)
+    key = view.key
+    kind = name_type(view.key.algorithm)
     public_key = ""
     if view.may_read_public_keys and not key.disabled:
         if not view.settings.derived:

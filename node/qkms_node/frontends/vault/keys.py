@@ -69,7 +69,8 @@ async def read(call: VaultRequest) -> Envelope:
 
 async def list_names(call: VaultRequest) -> Envelope:
     """Lists the mount's keys that the caller may see; the status is 404 if there are none."""
-    names, limit = [], fields.integer(call.body, "limit")
+    names = []
+    limit = fields.integer(call.body, "limit")
     async for name, _ in iterate_keys(call, fields.text(call.body, "after")):
         names.append(name)
         if len(names) == limit:
@@ -99,7 +100,8 @@ async def rotate(call: VaultRequest) -> Envelope:
 async def configure(call: VaultRequest) -> Envelope:
     """Changes the settings that a request names."""
     body = {field: value for field, value in call.body.items() if value is not None}
-    key, paths = pb.Key(name=call.key_name), []
+    key = pb.Key(name=call.key_name)
+    paths = []
     for theirs, ours in (
         ("min_decryption_version", "min_decrypt_version"),
         ("min_encryption_version", "min_encrypt_version"),

@@ -81,7 +81,8 @@ async def read(call: VaultRequest) -> Envelope:
 
 async def enable(call: VaultRequest) -> Envelope:
     """Enables a transit engine."""
-    body, kind = call.body, fields.text(call.body, "type")
+    body = call.body
+    kind = fields.text(call.body, "type")
     if kind != "transit":
         raise InvalidField("type", f"is {kind[:40]!r}, but this server has only the transit engine")
     config = {} if body.get("config") is None else body["config"]

@@ -14,7 +14,8 @@ from qkms.key_ids import is_mount
 from qkms_node.frontends.vault.routes import MOUNT, Route
 
 MAX_PARTS = 72
-CACHED_PATHS, CACHED_CHARACTERS = 1_024, 256
+CACHED_PATHS = 1_024
+CACHED_CHARACTERS = 256
 
 Match = tuple[Route, dict[str, Any]]
 """A route, and the parameters of the path."""
@@ -57,7 +58,8 @@ class Router:
         return readings
 
     def _match_mounts(self, path: str) -> dict[str, list[Match]]:
-        parts, readings = path.split("/", MAX_PARTS), {}
+        parts = path.split("/", MAX_PARTS)
+        readings = {}
         for place in range(1, len(parts)):
             if routes := self._by_word.get(parts[place]):
                 mount = "/".join(parts[:place])

@@ -15,7 +15,10 @@ from qkms_node.frontends.declarations import Declaration
 from qkms_node.frontends.vault.fields import Body, text
 from qkms_node.frontends.vault.responses import Envelope
 
-WRITE, READ, LIST, DELETE = ("POST", "PUT"), ("GET",), ("LIST",), ("DELETE",)
+WRITE = ("POST", "PUT")
+READ = ("GET",)
+LIST = ("LIST",)
+DELETE = ("DELETE",)
 MOUNT = "MOUNT/"
 """Begins the paths that every mount has."""
 NAME = "{name}"

@@ -27,7 +27,8 @@ _IGNORED_SALT = (
 async def sign(call: VaultRequest) -> Envelope:
     """Signs messages, or hashes of them if `prehashed`."""
     _check_types(call.body)
-    name, options = call.key_name, _read_options(call)
+    name = call.key_name
+    options = _read_options(call)
     is_batch = call.body.get("batch_input") is not None
 
     def decode(item: Body) -> Message:
@@ -36,7 +37,9 @@ async def sign(call: VaultRequest) -> Envelope:
         return Message(name, version, data, options=options, derivation=fields.read_bytes(item, "context"))
 
     def encode(made: Signed) -> dict[str, Any]:
-        signature, number, public_key = made.signature, made.version, made.public_key
+        signature = made.signature
+        number = made.version
+        public_key = made.public_key
         if made.ignored_salt and _IGNORED_SALT not in call.warnings:
             call.warnings.append(_IGNORED_SALT)
         text = (
@@ -54,7 +57,9 @@ async def sign(call: VaultRequest) -> Envelope:
 async def mac(call: VaultRequest) -> Envelope:
     """Computes HMACs."""
     _check_types(call.body)
-    body, name, version = call.body, call.key_name, fields.number(call.body, "key_version")
+    body = call.body
+    name = call.key_name
+    version = fields.number(call.body, "key_version")
     in_path = fields.text(body, "urlalgorithm")
     hash_name = check_name("algorithm", read_first(body, "urlalgorithm", "algorithm"), HASH_NAMES)
     former = "" if in_path else check_name("hash_algorithm", fields.text(body, "hash_algorithm"), HASH_NAMES)
@@ -99,18 +104,21 @@ def _name_proof(item: Body) -> str:
 
 
 async def _verify_signatures(call: VaultRequest) -> Results:
-    name, options = call.key_name, _read_options(call)
+    name = call.key_name
+    options = _read_options(call)
 
     def decode(item: Body) -> Message:
         version, signature = _read_proof(item, "signature", jws=options.jws)
-        data, context = fields.read_bytes(item, "input"), fields.read_bytes(item, "context")
+        data = fields.read_bytes(item, "input")
+        context = fields.read_bytes(item, "context")
         return Message(name, version, data, proof=signature, options=options, derivation=context)
 
     return await _VERIFY.call_each(call, call.api.transit.verify, decode, lambda valid: {"valid": valid})
 
 
 async def _verify_macs(call: VaultRequest) -> Results:
-    body, name = call.body, call.key_name
+    body = call.body
+    name = call.key_name
     named = read_first(body, "urlalgorithm", "hash_algorithm", "algorithm")
     hash_name = check_name("hash_algorithm", named, HASH_NAMES)
 
@@ -133,7 +141,8 @@ def _read_proof(item: Body, name: str, *, jws: bool = False) -> tuple[int, bytes
 
 def _read_options(call: VaultRequest) -> TransitOptions:
     body = call.body
-    hash_name, deprecated = read_first(body, "urlalgorithm", "hash_algorithm"), fields.text(body, "algorithm")
+    hash_name = read_first(body, "urlalgorithm", "hash_algorithm")
+    deprecated = fields.text(body, "algorithm")
     if not hash_name and "hash_algorithm" in body:  # otherwise its default takes precedence over `algorithm`
         hash_name = deprecated
     if deprecated and deprecated != (hash_name or "sha2-256"):
@@ -142,7 +151,8 @@ def _read_options(call: VaultRequest) -> TransitOptions:
     form = fields.text(body, "marshaling_algorithm") or "asn1"
     if form not in ("asn1", "jws"):
         raise InvalidField("marshaling_algorithm", "must be asn1 or jws")
-    prehashed, padding = fields.flag(body, "prehashed"), fields.text(body, "signature_algorithm")
+    prehashed = fields.flag(body, "prehashed")
+    padding = fields.text(body, "signature_algorithm")
     if hash_name == "none" and not (prehashed and padding == "pkcs1v15"):
         raise InvalidField("hash_algorithm", "can be none only with prehashed and signature_algorithm=pkcs1v15")
     return TransitOptions(hash_name, prehashed, padding, _read_salt(body), form == "jws")

@@ -18,7 +18,8 @@ from qkms_node.frontends.vault.responses import Envelope
 from qkms_node.frontends.vault.routes import LIST, READ, WRITE, Route, VaultRequest
 
 MAX_DISPLAY_NAME = 128
-MAX_METADATA_PAIRS, MAX_METADATA_BYTES = 16, 512
+MAX_METADATA_PAIRS = 16
+MAX_METADATA_BYTES = 512
 
 _POLICIES = ["default"]
 _ACCESSOR = re.compile(r"[0-9a-f]{32}")
@@ -90,7 +91,8 @@ async def look_up(select: Select, call: VaultRequest) -> Envelope:
 
 async def renew(select: Select, call: VaultRequest) -> Envelope:
     """Renews a token for `increment`, or for its TTL; warns if it gets less."""
-    named, increment = select(call), fields.duration(call.body, "increment")
+    named = select(call)
+    increment = fields.duration(call.body, "increment")
     target = Target(named.secret, named.accessor, increment)
     try:
         token = await call.call(call.api.logins.renew, target)

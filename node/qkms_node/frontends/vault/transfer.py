@@ -35,7 +35,8 @@ async def back_up(call: VaultRequest) -> Envelope:
 
 async def restore(call: VaultRequest) -> Envelope:
     """Creates the key of a backup, under its own name or another."""
-    backup, name = fields.text(call.body, "backup"), fields.text(call.body, "name")
+    backup = fields.text(call.body, "backup")
+    name = fields.text(call.body, "name")
     if not backup:
         raise InvalidField("backup", "must be supplied")
     request = RestoreRequest(call.mount, name, backup, fields.flag(call.body, "force"))
@@ -79,7 +80,8 @@ async def import_version(call: VaultRequest) -> Envelope:
 
 async def export_wrapped(call: VaultRequest) -> Envelope:
     """Returns versions of a key, wrapped as `import` takes them."""
-    source, version = fields.text(call.body, "source"), fields.text(call.body, "version")
+    source = fields.text(call.body, "source")
+    version = fields.text(call.body, "version")
     number = 0 if version == "latest" else None
     if version not in ("", "latest") and not (
         number := fields.number({"version": version.removeprefix("v")}, "version")

@@ -60,7 +60,8 @@ class XksApi:
     def __init__(
         self, api: Api, credentials: Credentials, prefix: str, version: str, check_callers: Sequence[str]
     ) -> None:
-        self._pipeline, self._handlers = api.pipeline, api.xks
+        self._pipeline = api.pipeline
+        self._handlers = api.xks
         self._credentials = credentials
         self._prefix = f"/{prefix.strip('/')}" if prefix.strip("/") else ""
         self._version = version

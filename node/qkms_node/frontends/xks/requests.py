@@ -9,7 +9,8 @@ import msgspec
 from qkms_node.errors import QkmsError
 from qkms_node.frontends.declarations import Declaration
 
-MAX_PLAINTEXT, MAX_AAD = 65_536, 32_768
+MAX_PLAINTEXT = 65_536
+MAX_AAD = 32_768
 MAX_ARN = 2_048
 """The specification requires ARNs of up to 2,048 characters."""
 MAX_AUDITED_FIELDS, MAX_AUDITED_CHARACTERS = 16, 256

@@ -210,6 +210,7 @@ def _add(
         fields["detail"] = detail
     line, head = append(Head(state.audit_length, state.audit_head), fields)
     state.audit.append(line)
-    state.audit_length, state.audit_head = head.length, head.digest
+    state.audit_length = head.length
+    state.audit_head = head.digest
     while len(state.audit) > AUDIT_HISTORY:
         state.audit_base = head_of(state.audit.popleft()).digest

@@ -13,7 +13,8 @@ def matches(pattern: str, value: str) -> bool:
     *middle, last = rest
     if len(value) < len(first) + len(last) or not (value.startswith(first) and value.endswith(last)):
         return False
-    position, end = len(first), len(value) - len(last)
+    position = len(first)
+    end = len(value) - len(last)
     for part in middle:
         found = value.find(part, position, end)
         if found < 0:

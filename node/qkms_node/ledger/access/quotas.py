@@ -29,7 +29,8 @@ def check_quota(state: State, command: AnyCommand) -> None:
                     _check(tenant, "sessions", sessions_of(state, tenant), tenant.max_sessions)
         return
     # Any command with a `new` field adds a version; CreateKey may add a key without one.
-    key_id, new = getattr(command, "key_id", ""), getattr(command, "new", None)
+    key_id = getattr(command, "key_id", "")
+    new = getattr(command, "new", None)
     versions = len(list_missing(state, command)) if isinstance(command, ImportKey) else int(new is not None)
     if isinstance(command, RecoverVersions):
         versions = len(list_absent(state, command))
@@ -48,13 +49,15 @@ def check_quota(state: State, command: AnyCommand) -> None:
 
 def check_recoveries(state: State, commands: Iterable[RecoverVersions]) -> None:
     """Refuses with QUOTA_EXCEEDED if these commands, each of another key, would together exceed a quota."""
-    keys, versions = Counter[str](), Counter[str]()
+    keys = Counter[str]()
+    versions = Counter[str]()
     for command in commands:
         if (tenant_id := tenant_of(command.key_id)) in state.tenants and (absent := list_absent(state, command)):
             keys[tenant_id] += command.key_id not in state.keys
             versions[tenant_id] += len(absent)
     for tenant_id, added in versions.items():
-        tenant, whole = state.tenants[tenant_id], "the recovery adds"
+        tenant = state.tenants[tenant_id]
+        whole = "the recovery adds"
         if keys[tenant_id]:
             _check(tenant, "keys", state.keys.counts["tenant"][tenant_id], tenant.max_keys, keys[tenant_id], whole)
         _check(tenant, "versions", state.versions.counts["tenant"][tenant_id], tenant.max_versions, added, whole)

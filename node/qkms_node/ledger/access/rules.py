@@ -184,7 +184,8 @@ def delete_tenant(state: State, command: DeleteTenant) -> Outcome:
 @applies(CreateGrant)
 def create_grant(state: State, command: CreateGrant) -> Outcome:
     """Delegates the caller's permissions for `ttl_ms` from now, by the ledger's time."""
-    name, grantor = f"grants/{command.grant_id}", command.request.principal
+    name = f"grants/{command.grant_id}"
+    grantor = command.request.principal
     if command.grant_id in state.grants:
         raise Refusal("GRANT_EXISTS", f"{name} exists already; choose another grant_id", name=name)
     own = state.grants.counts["grantor"][grantor]

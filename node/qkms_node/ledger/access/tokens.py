@@ -179,7 +179,8 @@ def _make_room(state: State, new: TokenRecord) -> None:
 
     Spares the ancestors of the new token.
     """
-    logins, principal = state.tokens.logins, new.principal
+    logins = state.tokens.logins
+    principal = new.principal
     if len(logins.get(principal, ())) < (MAX_PLATFORM_LOGINS if new.platform else MAX_TOKENS_OF_ONE):
         if state.tokens.counts["login"][True] < MAX_TOKENS:
             return

@@ -65,7 +65,8 @@ def cut_frame(state: State) -> Frame | None:
 
     Returns None if there are none, or if they were too many; the next frame then starts after a gap.
     """
-    changes, frame = state.changes, None
+    changes = state.changes
+    frame = None
     if changes.start is not None:
         if not changes.rows and changes.audit_length == state.audit_length:
             return None

@@ -57,8 +57,10 @@ def forget_revoked(state: State) -> None:
 
 
 def _record(state: State, node_id: str, reported: ReportedCertificate) -> None:
-    table, certificate = state.certificates, reported.id
-    predecessor, known = table.get(reported.renews), table.get(certificate.fingerprint)
+    table = state.certificates
+    certificate = reported.id
+    predecessor = table.get(reported.renews)
+    known = table.get(certificate.fingerprint)
     if reported.renews and predecessor is None and not reported.is_own:
         return  # where it came from is unknown
     record = known or CertificateRecord(

@@ -112,7 +112,8 @@ def is_well_formed(selector: Selector) -> bool:
 
 
 def _list_keys(certificate: CertificateId) -> list[str]:
-    lineage, principal = read_lineage(certificate.serial), certificate.principal
+    lineage = read_lineage(certificate.serial)
+    principal = certificate.principal
     keys = [f"lineage/{lineage}/{principal}", f"lineage/{lineage}/", f"principal/{principal}"]
     keys += [f"issuer/{issuer}" for issuer in certificate.issuers]
     keys += [f"signed/{issuer}/{lineage}/{name}" for issuer in certificate.issuers[:1] for name in (principal, "")]

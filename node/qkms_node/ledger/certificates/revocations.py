@@ -87,7 +87,8 @@ def add_revocation(state: State, record: RevocationRecord) -> bool:
 
 def list_ended_logins(state: State, selectors: Mapping[str, Selector]) -> list[str]:
     """The ids of the logins that revocations with these selectors end."""
-    logins, principals = state.tokens.logins, {each.principal for each in selectors.values()}
+    logins = state.tokens.logins
+    principals = {each.principal for each in selectors.values()}
     are_lineages = all(each.serial and each.principal for each in selectors.values())
 
     def is_ended(token: TokenRecord) -> bool:

@@ -44,7 +44,8 @@ _EXPIRING = {
 
 def begin(state: State, rewind: RewindRecord) -> None:
     """Corrects the small tables, and schedules the first part of the others."""
-    now_ms, move = state.time_ms, _plan_move(rewind)
+    now_ms = state.time_ms
+    move = _plan_move(rewind)
     for node_id, token in list(state.join_tokens.items()):  # they do not tell when they were made
         _move_expiry(state, state.join_tokens, node_id, move(token.expire_ms), {joining.FORGET: joining.MEMORY_MS})
     for name, handover in list(state.handovers.items()):
@@ -64,7 +65,8 @@ def redate_due(state: State, first_shard: str) -> bool:
     rewind = state.rewinds.get(LATEST)
     if rewind is None:  # a restore has replaced the ledger
         return False
-    move, visited = _plan_move(rewind), 0
+    move = _plan_move(rewind)
+    visited = 0
     tables: dict[str, Table[Any, Any]] = {
         name: getattr(state, name) for name in ("versions", "keys", "tokens", *_EXPIRING)
     }
@@ -125,7 +127,8 @@ def _redate_token(token: TokenRecord, rewind: RewindRecord, now_ms: int, move: M
 
 
 def _redate_key(state: State, key_id: str, move: Move) -> None:
-    old, now_ms = state.keys[key_id], state.time_ms
+    old = state.keys[key_id]
+    now_ms = state.time_ms
     if old.delete_ms:
         return
     changes = state.versions.changes

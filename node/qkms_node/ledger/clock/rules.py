@@ -34,7 +34,8 @@ def set_time(state: State, time_ms: int) -> None:
     if is_ahead(state, time_ms):
         _rewind(state, time_ms)
     else:
-        before_ms, state.time_ms = state.time_ms, max(state.time_ms, time_ms)
+        before_ms = state.time_ms
+        state.time_ms = max(state.time_ms, time_ms)
         allow_for_jump(state, before_ms)
 
 
@@ -101,7 +102,9 @@ def _extend_revocations(state: State, rewind: RewindRecord, step_ms: int) -> Non
 
 def _postpone_destructions(state: State, step_ms: int) -> None:
     for due_ms, kind, name, number in [due for due in state.due if due[1] in (DESTROY, PURGE)]:
-        key, version, later_ms = state.keys.get(name), state.versions.get((name, number)), due_ms + step_ms
+        key = state.keys.get(name)
+        version = state.versions.get((name, number))
+        later_ms = due_ms + step_ms
         if kind == PURGE and key and key.purge_ms == due_ms:
             state.keys[name] = replace(key, purge_ms=later_ms)
         elif version and version.state is VersionState.DESTROY_SCHEDULED and version.destroy_ms == due_ms:

@@ -44,7 +44,8 @@ def list_doubtful(commands: Iterable[c.AnyCommand]) -> Iterator[Doubtful]:
 
 def set_aside(state: State, key_id: str, number: int) -> None:
     """Has a primary version replaced, and keeps a staged one from becoming primary."""
-    key, version = state.keys.get(key_id), state.versions.get((key_id, number))
+    key = state.keys.get(key_id)
+    version = state.versions.get((key_id, number))
     if key is None or version is None or is_fixed(key):
         return
     if version.state is VersionState.PRE_ACTIVATION:

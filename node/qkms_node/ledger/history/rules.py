@@ -42,7 +42,8 @@ def _skip_lost_versions(state: State, now_ms: int, base_ms: int) -> int:
     A history that starts ahead of the clock uses numbers that a later restore of an older backup would take again.
     So the margin is added only where the clock is no guide: it is wrong, or a key's numbers are far ahead of it.
     """
-    clock, passed_s = now_ms // 1000 - VERSIONS_SINCE_S, max(0, now_ms - base_ms) // 1000
+    clock = now_ms // 1000 - VERSIONS_SINCE_S
+    passed_s = max(0, now_ms - base_ms) // 1000
     highest = max(state.first_version, max((key.version_count for key in state.keys.values()), default=0))
     is_near_clock = highest + passed_s < clock + SKIPPED_VERSIONS // 2 and clock < MAX_BY_CLOCK
     highest += 1 if is_near_clock and cluster_version(state) >= RELEASE_0_5 else SKIPPED_VERSIONS

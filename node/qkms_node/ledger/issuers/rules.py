@@ -14,7 +14,8 @@ def create_issuer(state: State, command: CreateIssuer) -> Outcome:
     """Adds an issuer."""
     require_new("issuers", state.issuers, command.issuer_id)
     _require_source(command.settings)
-    now_ms, revision = state.time_ms, state.revision + 1
+    now_ms = state.time_ms
+    revision = state.revision + 1
     return _store(state, IssuerRecord(command.issuer_id, command.settings, revision, now_ms, now_ms, revision))
 
 

@@ -74,7 +74,8 @@ def discard(state: State, key: KeyRecord, grace_ms: int) -> KeyRecord:
 @applies(RecoverKey)
 def recover_key(state: State, command: RecoverKey) -> Outcome:
     """Recovers a key unless its name is taken."""
-    kept, name = find_discarded(state, command.key_id, command.delete_ms), f"keys/{command.key_id}"
+    kept = find_discarded(state, command.key_id, command.delete_ms)
+    name = f"keys/{command.key_id}"
     check_creator(command.request, command.key_id, kept.creator or "")
     if state.is_taken(command.key_id):
         raise Refusal("KEY_EXISTS", f"{name} was created again; delete that key first", name=name)
@@ -149,7 +150,8 @@ def find_discarded(state: State, key_id: str, delete_ms: int) -> KeyRecord:
 def _rename(state: State, key: KeyRecord, new_id: str) -> KeyRecord:
     """Moves a key with its versions. A version that is scheduled for destruction keeps its time."""
     for number in list(iterate_numbers(state, key.key_id)):
-        old, new = (key.key_id, number), (new_id, number)
+        old = (key.key_id, number)
+        new = (new_id, number)
         version = state.versions[new] = state.versions.pop(old)
         state.unconfirmed.pop(old, None)
         if (chain := state.chains.pop(old, None)) is not None:

@@ -42,7 +42,8 @@ def import_key(state: State, command: ImportKey) -> Outcome:
     numbers = [version.version for version in command.versions]
     if command.salts_seen and command.salts_seen != digest_salts(state, command.key_id, numbers):
         raise Refusal(PROPOSAL_STALE, f"keys/{command.key_id} may have got a copy of one of these versions")
-    key, missing = _find_target(state, command), list_missing(state, command)
+    key = _find_target(state, command)
+    missing = list_missing(state, command)
     if key is not None:
         if not missing:
             primary = public(state.versions[key.key_id, key.primary])
@@ -88,7 +89,9 @@ def list_missing(state: State, command: ImportKey) -> list[ImportedVersion]:
 
 def _find_target(state: State, command: ImportKey) -> KeyRecord | None:
     """The key to add the versions to; None if it is to be created. Refuses if the existing key does not fit."""
-    mode, name, creation = command.when_present, f"keys/{command.key_id}", command.key
+    mode = command.when_present
+    name = f"keys/{command.key_id}"
+    creation = command.key
     key = state.key(command.key_id) if mode is WhenPresent.APPEND else state.keys.get(command.key_id)
     if key is None or mode is WhenPresent.REFUSE:
         return None
@@ -107,7 +110,8 @@ def _find_target(state: State, command: ImportKey) -> KeyRecord | None:
 
 def _find_conflict(state: State, key: KeyRecord, command: ImportKey) -> str:
     """Why the key is not an earlier or later state of the imported one; empty if it is."""
-    ours, theirs = key.transit or TransitRecord(), command.key.transit or TransitRecord()
+    ours = key.transit or TransitRecord()
+    theirs = command.key.transit or TransitRecord()
     derives_alike = (ours.derived, ours.convergent) == (theirs.derived, theirs.convergent)
     if key.algorithm != command.key.algorithm or not derives_alike:
         return "is of another type"
@@ -137,9 +141,11 @@ def _build_records(
     state: State, command: ImportKey, key: KeyRecord | CreateKey, versions: list[ImportedVersion]
 ) -> list[VersionRecord]:
     """Returns the versions as DEACTIVATED records, or refuses if they do not meet the key's requirements."""
-    name, now_ms = f"keys/{command.key_id}", state.time_ms
+    name = f"keys/{command.key_id}"
+    now_ms = state.time_ms
     root = usable_root(state, command.epoch)
-    seen, has_grades = provenance_of_root(root), cluster_version(state) >= RELEASE_0_5
+    seen = provenance_of_root(root)
+    has_grades = cluster_version(state) >= RELEASE_0_5
     if (wrapping := state.keys.get(command.wrapping_key_id)) is not None:
         seen = seen.with_more(provenance_of(state, state.versions[wrapping.key_id, wrapping.primary]))
     records = [

@@ -38,7 +38,8 @@ def plan_rotation(state: State, key: KeyRecord) -> Plan:
     # A rotation would put a deactivated key back into use, or make a version that a partner lacks.
     primary = None if key.deactivate_ms or key.partner_id else state.versions.get((key.key_id, key.primary))
     staged = state.versions[key.key_id, key.staged] if key.staged_automatically else None
-    lead_ms, due_ms = get_lead_ms(state, key), _find_due_ms(key, primary, staged) if primary else 0
+    lead_ms = get_lead_ms(state, key)
+    due_ms = _find_due_ms(key, primary, staged) if primary else 0
     if staged is not None:
         assert staged.staging is not None
         if not due_ms:

@@ -38,7 +38,8 @@ def stage_partner_version(state: State, command: StagePartnerVersion) -> Outcome
     partner = command.partner
     if known := find_staged(state, command.key_id, partner.partner_id, partner.qkd_key_id):
         return known
-    key, version = state.key(command.key_id), plan_version(state, command)
+    key = state.key(command.key_id)
+    version = plan_version(state, command)
     if version.version > next_number(state, key.key_id):
         key = replace(key, run_starts=(*(key.run_starts or ()), version.version))
     state.partner_keys[partner.qkd_key_id.lower()] = key.key_id, version.version
@@ -71,8 +72,10 @@ def find_staged(state: State, key_id: str, partner_id: str, qkd_key_id: str) -> 
 
 def plan_version(state: State, command: StagePartnerVersion) -> VersionRecord:
     """Returns the record that the command adds, or refuses. Changes nothing."""
-    key, partner_id = state.key(command.key_id), command.partner.partner_id
-    name, number = f"keys/{key.key_id}", next_number(state, key.key_id)
+    key = state.key(command.key_id)
+    partner_id = command.partner.partner_id
+    name = f"keys/{key.key_id}"
+    number = next_number(state, key.key_id)
     _require_shareable(key, partner_id)
     require_enabled(key)
     if command.numbered_here and state.partner_keys.get(command.partner.qkd_key_id.lower()) == DISPUTED:
@@ -146,7 +149,8 @@ def _require_free(state: State, key: KeyRecord, number: int, lowest: int) -> Non
 
 
 def _require_link(key: KeyRecord, partner_id: str, link: Provenance) -> None:
-    demands, name = requirements_of(key), f"keys/{key.key_id}"
+    demands = requirements_of(key)
+    name = f"keys/{key.key_id}"
     if demands.refuse_relays and link.relayed:
         raise Refusal("RELAYS_REFUSED", f"{name} refuses relays, and the QKD key for {partner_id} has passed one")
     if demands.exceeded(link):

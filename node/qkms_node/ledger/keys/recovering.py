@@ -33,11 +33,13 @@ _OPTION = "if that is to be undone, give --replace-destroyed"
 @applies(RecoverVersions)
 def recover_versions(state: State, command: RecoverVersions) -> Outcome:
     """Adds the versions that the key lacks, and the key itself if it is missing."""
-    records, key_id = plan_recovery(state, command), command.key_id
+    records = plan_recovery(state, command)
+    key_id = command.key_id
     key = state.keys.get(key_id)
     if not records:
         return Outcome(state.revision, note="already there", key=key)
-    numbers, is_missing = [record.version for record in records], key is None
+    numbers = [record.version for record in records]
+    is_missing = key is None
     key = key or _revive(state, command, max(numbers))
     if key.version_count not in numbers and (key_id, key.version_count) not in state.versions:
         records.append(_reserve(key.version_count))
@@ -105,8 +107,10 @@ def plan_recovery(state: State, command: RecoverVersions) -> list[VersionRecord]
     _require_same_key(state, key, command)
     for version in command.versions:
         _require_place(state, key, version, command)
-    root, demands = usable_root(state, command.epoch), requirements_of(key or command.key)
-    seen, marks = provenance_of_root(root), list(iterate_compromised(state, command.key_id))
+    root = usable_root(state, command.epoch)
+    demands = requirements_of(key or command.key)
+    seen = provenance_of_root(root)
+    marks = list(iterate_compromised(state, command.key_id))
     records = []
     for version in list_absent(state, command):
         grade = (version.staging and version.staging.protection_grade) or version.grade
@@ -137,7 +141,8 @@ def plan_recovery(state: State, command: RecoverVersions) -> list[VersionRecord]
 
 
 def _require_same_key(state: State, key: KeyRecord | None, command: RecoverVersions) -> None:
-    name, saved = f"keys/{command.key_id}", command.key
+    name = f"keys/{command.key_id}"
+    saved = command.key
     if key is None:
         is_deleted = command.key_id in state.tombstones or any(state.keys.after("", f"{command.key_id}~"))
         if is_deleted and not command.replace_destroyed:
@@ -145,7 +150,8 @@ def _require_same_key(state: State, key: KeyRecord | None, command: RecoverVersi
         if saved.transit:
             require_mount(state, split_key_id(command.key_id)[0])
         return
-    ours, theirs = key.transit or TransitRecord(), saved.transit or TransitRecord()
+    ours = key.transit or TransitRecord()
+    theirs = saved.transit or TransitRecord()
     if (key.algorithm, ours.derived, ours.convergent) != (saved.algorithm, theirs.derived, theirs.convergent):
         raise Refusal("KEY_EXISTS", f"{name} is of another type here than in the backup", name=name)
     if key.create_ms != saved.create_ms and (loss := _find_loss(key, saved, command.request.principal)):

@@ -87,7 +87,8 @@ def create_key(state: State, command: CreateKey) -> Outcome:
     require_lead_time_fits(
         command.key_id, command.algorithm, command.lead_time_ms or 0, command.rotation_period_ms
     )
-    version, number = None, 0
+    version = None
+    number = 0
     if command.new is not None:
         if command.transit:  # or an `encrypt` that is under way would bring a disabled mount back
             require_mount(state, split_key_id(command.key_id)[0])

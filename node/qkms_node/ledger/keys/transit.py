@@ -40,7 +40,8 @@ def require_unpinned(key: KeyRecord) -> None:
 @applies(ConfigureKey)
 def configure_key(state: State, command: ConfigureKey) -> Outcome:
     """Sets the given settings; if the key has them already, nothing changes."""
-    key, changes = state.key(command.key_id), command.changes
+    key = state.key(command.key_id)
+    changes = command.changes
     settings = settings_of(key, "configured", "retry")
     check_changes(state, key, changes)
     if changes.deletion_protection is False:
@@ -71,7 +72,8 @@ def with_configuration(key: KeyRecord, command: ConfigureKey) -> KeyRecord:
 @applies(TrimKey)
 def trim_key(state: State, command: TrimKey) -> Outcome:
     """Trims versions that the key's minimums have put out of use. As in Vault, it needs no `deletion_allowed`."""
-    key, least = state.key(command.key_id), command.min_available
+    key = state.key(command.key_id)
+    least = command.min_available
     settings = settings_of(key, "trimmed", "destroy its old versions with `qkms keys destroy`")
     require_unpinned(key)
     if least < max(1, settings.min_available):
@@ -90,7 +92,8 @@ def trim_key(state: State, command: TrimKey) -> Outcome:
 def trim(state: State, key: KeyRecord, least: int, grace_ms: int) -> Outcome:
     """Schedules the erasure of the versions below `least` that are out of use, unchecked."""
     assert key.transit
-    destroy_ms, scheduled = state.time_ms + grace_ms, VersionState.DESTROY_SCHEDULED
+    destroy_ms = state.time_ms + grace_ms
+    scheduled = VersionState.DESTROY_SCHEDULED
     for number in list(takewhile(least.__gt__, iterate_numbers(state, key.key_id))):
         version = state.versions[key.key_id, number]
         if version.state is not scheduled and next_state(version.state, Step.SCHEDULE_DESTROY):

@@ -11,7 +11,8 @@ from qkms_node.ledger.keys.records import KeyRecord
 from qkms_node.ledger.kmip import labels
 from qkms_node.ledger.kmip.labels import HEADER_BYTES, DamagedLabels, split_items
 
-_STRUCTURE, _ENUMERATION = b"\x01", b"\x05"
+_STRUCTURE = b"\x01"
+_ENUMERATION = b"\x05"
 _UNSELECTIVE = (bytes.fromhex("42000a"), bytes.fromhex("42009d"))
 """The tags of a custom attribute's name and vendor, which many objects share."""
 

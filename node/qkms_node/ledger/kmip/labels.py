@@ -14,14 +14,19 @@ from qkms_node.ledger.keys.records import KeyRecord
 from qkms_node.ledger.kmip.records import KmipRecord, Name, Restrictions, Shape
 
 OWNED = {"kmip": "object"}
-NAME, NAME_TYPE, REPLACES = "kmip-name", "kmip-name-type", "kmip-replaces"
-MASK, ACTIVATED, DEACTIVATED = "kmip-usage", "kmip-activated", "kmip-deactivated"
+NAME = "kmip-name"
+NAME_TYPE = "kmip-name-type"
+REPLACES = "kmip-replaces"
+MASK = "kmip-usage"
+ACTIVATED = "kmip-activated"
+DEACTIVATED = "kmip-deactivated"
 _DATES = {
     "process_start_s": "kmip-process-start",
     "protect_stop_s": "kmip-protect-stop",
     "deactivate_s": "kmip-deactivation",
 }
-METADATA, COMPLETE = "kmip-metadata", "kmip-complete"
+METADATA = "kmip-metadata"
+COMPLETE = "kmip-complete"
 GROUP, CUSTOM = "kmip-group", "kmip-x-"
 """Labels with which an operator gives any object an Object Group or a custom attribute."""
 LABEL_CHARACTERS = 63
@@ -60,7 +65,8 @@ def read_record(key: KeyRecord) -> KmipRecord:
 
 def decode_labels(labels: Mapping[str, str], shape: Shape = AES_256) -> KmipRecord:
     """Returns what the labels of an object say. Raises DamagedLabels."""
-    name, kind = read_name(labels), _read_number(labels, NAME_TYPE, 31) or 1
+    name = read_name(labels)
+    kind = _read_number(labels, NAME_TYPE, 31) or 1
     return KmipRecord(
         shape,
         (Name(name, kind),) if name else (),
@@ -94,7 +100,8 @@ def read_metadata(labels: Mapping[str, str]) -> tuple[bytes, ...]:
 
 def encode_labels(record: KmipRecord) -> dict[str, str] | None:
     """Returns the labels of a new object; None if labels cannot hold it."""
-    given, content = record.restrictions, b"".join(record.attributes)
+    given = record.restrictions
+    content = b"".join(record.attributes)
     dates = {field: date for field in _DATES if (date := getattr(given, field)) is not None}
     holdable = replace(
         Restrictions(given.usage, given.lenient, given.activate_s), from_now=given.from_now, **dates

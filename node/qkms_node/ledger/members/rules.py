@@ -194,7 +194,8 @@ def lacks_root(state: State, node_id: str) -> bool:
 def _check_same_place(state: State, command: AddMember) -> None:
     """Refuses to add a member again with another site or kind. What the command leaves out stays as it is."""
     topology = read_topology(state)
-    site, is_witness = topology.site_of[command.node_id], command.node_id in topology.witnesses
+    site = topology.site_of[command.node_id]
+    is_witness = command.node_id in topology.witnesses
     if (command.site or site) != site or (command.witness and not is_witness):
         raise Refusal(
             "MEMBER_EXISTS",

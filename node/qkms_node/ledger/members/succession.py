@@ -29,7 +29,8 @@ def report_settings(state: State, command: ReportSettings) -> Outcome:
 
 def check_predecessor(state: State, command: AddMember) -> None:
     """Refuses a successor of an unknown member, or one that is a voter in its own right."""
-    old, known = command.replaces, state.members.get(command.node_id)
+    old = command.replaces
+    known = state.members.get(command.node_id)
     if old is UNSET or (known is not None and known.replaces == old):
         return
     if old not in state.members and old not in state.former_members:
@@ -49,7 +50,8 @@ def forget_successors(state: State, node_id: str) -> None:
 
 def remember(state: State, member: MemberRecord) -> None:
     """Records a member that is about to be removed, and forgets the oldest beyond MAX_FORMER."""
-    node_id, settings = member.node_id, state.member_settings.pop(member.node_id, None)
+    node_id = member.node_id
+    settings = state.member_settings.pop(member.node_id, None)
     is_abandoned_return = member.replaces == node_id and settings is None and node_id in state.former_members
     if cluster_version(state) < RECOVERY or is_abandoned_return:
         return
@@ -75,6 +77,7 @@ def find_predecessor(state: State, member: MemberRecord) -> FormerMemberRecord |
 def _describe(
     state: State, member: MemberRecord, settings: SettingsRecord | None, revision: int
 ) -> FormerMemberRecord:
-    topology, node_id = read_topology(state), member.node_id
+    topology = read_topology(state)
+    node_id = member.node_id
     site = topology.site_of[node_id] if topology.is_placed(node_id) else ""
     return FormerMemberRecord(member, site, node_id in topology.witnesses, settings, revision)

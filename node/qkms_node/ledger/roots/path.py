@@ -31,7 +31,8 @@ def add_envelopes(root: RootRecord, envelopes: Iterable[EnvelopeRecord], topolog
     if root.grade is Grade.PQC:
         return root
     for envelope in envelopes:
-        sender, receiver = envelope.leader_id, envelope.node_id
+        sender = envelope.leader_id
+        receiver = envelope.node_id
         ends = envelope.ends or LinkEnds("", "")
         declared = bool(topology.find_declared_links(sender, receiver))
         if ends.source_kme and ends.source_kme == ends.target_kme and not declared:

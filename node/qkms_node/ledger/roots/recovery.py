@@ -94,7 +94,8 @@ def set_recovery(state: State, command: SetRecovery) -> Outcome:
 
     A secret under a root that was exposed meanwhile is accepted: it is in the log, and the status must say so.
     """
-    present, secret = present_set(state), command.secret
+    present = present_set(state)
+    secret = command.secret
     if present == command.set_id:
         return Outcome(state.revision, note="already set")
     require_expected(state, command.expected_set)
@@ -130,7 +131,8 @@ def set_recovery(state: State, command: SetRecovery) -> Outcome:
 @applies(RewrapSecret)
 def rewrap_secret(state: State, command: RewrapSecret) -> Outcome:
     """Moves the recovery secret to a newer root with QKD."""
-    recovery, new = state.recovery.get(command.set_id), command.secret
+    recovery = state.recovery.get(command.set_id)
+    new = command.secret
     old = recovery.secret if recovery else None
     if not recovery or not old or old.epoch >= new.epoch or not _is_under_qkd_root(state, new):
         return Outcome(state.revision, note="not wanted any more")

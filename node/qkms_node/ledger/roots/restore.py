@@ -64,7 +64,8 @@ _IN_USE = frozenset({EpochState.ACTIVE, EpochState.RETIRED})
 
 def require_empty(state: State) -> None:
     """Refuses with CLUSTER_NOT_EMPTY if the cluster has keys or sessions, or has had keys."""
-    keys, held = count_keys(state), state.sae_keys.counts["epoch"].total()
+    keys = count_keys(state)
+    held = state.sae_keys.counts["epoch"].total()
     if keys or state.sessions or state.tombstones or held:
         raise Refusal(
             "CLUSTER_NOT_EMPTY",
@@ -209,7 +210,8 @@ def _own_roots(state: State, command: FinishRestore, record: RestoreRecord) -> N
 
 def awaits_new_root(state: State) -> bool:
     """Whether the active root is still that of a restored backup."""
-    history, root = state.history, state.roots.get(state.active_epoch)
+    history = state.history
+    root = state.roots.get(state.active_epoch)
     if not state.root_needed or history is None or root is None:
         return False
     return history.cause is HistoryCause.BACKUP_RESTORED and root.activate_ms <= history.base_ms

@@ -72,7 +72,8 @@ def rewrap_versions(state: State, command: RewrapVersions) -> Outcome:
     active = state.active_root()
     moved = 0
     for item in command.versions:
-        key, version = state.keys.get(item.key_id), state.versions.get((item.key_id, item.version))
+        key = state.keys.get(item.key_id)
+        version = state.versions.get((item.key_id, item.version))
         if key is None or version is None or version.epoch != item.from_epoch:
             continue
         if is_salted(version.check_value) and len(item.wrapped) != len(version.wrapped):

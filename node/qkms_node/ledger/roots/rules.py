@@ -209,7 +209,8 @@ def replace_envelope(state: State, command: ReplaceEnvelope) -> Outcome:
     key_id = command.share.qkd_key_id
     if key_id and key_id in state.qkd_key_epochs:
         raise Refusal("KEY_REPLAYED", f"QKD key {key_id} was used already; draw another key", key_id=key_id)
-    relays, qber = combine(root.relays, [command.share]), worst_qber(root.qber, [command.share])
+    relays = combine(root.relays, [command.share])
+    qber = worst_qber(root.qber, [command.share])
     if has_sites(state):
         root = path.add_envelopes(root, [command.share], read_topology(state))
     if key_id:
@@ -228,7 +229,8 @@ def replace_envelope(state: State, command: ReplaceEnvelope) -> Outcome:
 @applies(RecordDirectHop)
 def record_direct_hop(state: State, command: RecordDirectHop) -> Outcome:
     """Allows and records a hop without QKD, which must stay within a site and lead to no witness."""
-    root, topology = _root(state, command.epoch), read_topology(state)
+    root = _root(state, command.epoch)
+    topology = read_topology(state)
     if root.state not in NEEDED or (command.commitment and command.commitment != root.commitment):
         raise Refusal("EPOCH_NOT_FOUND", f"root epoch {root.epoch} has ended", epoch=root.epoch)
     if not topology.share_site(command.sender, command.node_id) or command.node_id not in state.nodes:
@@ -300,7 +302,8 @@ def forget_epochs(state: State, command: ForgetEpochs) -> Outcome:
 
 
 def _is_wanted(state: State, root: RootRecord, command: ReplaceEnvelope) -> bool:
-    node_id, known = command.share.node_id, root.shares.get(command.share.node_id)
+    node_id = command.share.node_id
+    known = root.shares.get(command.share.node_id)
     lacking = node_id not in root.confirmed and (known is None or known.sealed == command.replaces)
     if has_sites(state) and node_id not in state.nodes:  # removed since
         return False

@@ -56,7 +56,8 @@ class Topology:
             return self.declaration.links
         found = set()
         for one, other in combinations(sorted(self.attachments.values(), key=self._site_of_attachment), 2):
-            a, b = one.node_id, other.node_id
+            a = one.node_id
+            b = other.node_id
             if b in one.links and a in other.links and not self.share_site(a, b):
                 found.add(((self.site_of[a], self.site_of[b]), (one.links[b], other.links[a])))
         return tuple(LinkRecord(*ends) for ends in sorted(found))
@@ -84,7 +85,8 @@ class Topology:
 
     def is_joined_by_detour(self, node: str, peer: str) -> bool:
         """Whether links join the sites of two members through other sites, but not directly."""
-        ends, links = {self.site_of.get(node), self.site_of.get(peer)}, [set(link.sites) for link in self.links]
+        ends = {self.site_of.get(node), self.site_of.get(peer)}
+        links = [set(link.sites) for link in self.links]
         reached = {self.site_of.get(node)}
         while further := {site for link in links if link & reached for site in link} - reached:
             reached |= further
@@ -92,7 +94,8 @@ class Topology:
 
     def find_declared_links(self, node: str, peer: str) -> dict[str, LinkRecord]:
         """The declared links between two members, by the KME of `node`. Both must be attached to a link."""
-        here, there = self.site_of.get(node, ""), self.site_of.get(peer, "")
+        here = self.site_of.get(node, "")
+        there = self.site_of.get(peer, "")
         found = {}
         for link in self.declaration.links or ():
             kmes = dict(zip(link.sites, link.kmes, strict=True))

@@ -23,8 +23,11 @@ class Changes:
 
     def begin(self, start: Position, audit_length: int, limit: int) -> None:
         """Forgets the rows so far, and notes those that change from now on."""
-        self.start, self.audit_length, self.limit = start, audit_length, limit
-        self.rows, self.size = {}, 0
+        self.start = start
+        self.audit_length = audit_length
+        self.limit = limit
+        self.rows = {}
+        self.size = 0
 
     def note(self, table: str, key: bytes, record: bytes) -> None:
         """Notes the new record of a row."""
@@ -34,4 +37,6 @@ class Changes:
         self.rows[table, key] = record
         self.size += len(record) + (len(key) + ROW_OVERHEAD_BYTES if old is None else -len(old))
         if self.size > self.limit:
-            self.start, self.rows, self.size = None, {}, 0
+            self.start = None
+            self.rows = {}
+            self.size = 0

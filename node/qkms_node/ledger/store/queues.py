@@ -41,8 +41,11 @@ class Queue(Table[K, V]):
     __slots__ = ("_blocks", "_first", "_gone", "_keep", "_kind", "_last", "_number", "_oldest", "_places", "_read")
 
     def __init__(self, kind: type[V], keep: Keep = in_memory) -> None:
-        self._prefix, self._sum, self._count = b"", Sum(), 0
-        self._name, self._noted = "", Changes()
+        self._prefix = b""
+        self._sum = Sum()
+        self._count = 0
+        self._name = ""
+        self._noted = Changes()
         self._kind = msgspec.msgpack.Decoder(kind)
         self._keep = keep
         # Maps a key to the number of its block. All rows of a block share one int object.
@@ -113,7 +116,8 @@ class Queue(Table[K, V]):
         return _short(stored) in self._places[shard_of(stored)]
 
     def __setitem__(self, key: K, value: V) -> None:
-        stored, record = encode(key), encode(value)
+        stored = encode(key)
+        record = encode(value)
         row = _PAIR + stored + record
         self._noted.note(self._name, stored, record)
         self._sum.add_encoded(self._prefix, (row[1:],))
@@ -158,7 +162,8 @@ class Queue(Table[K, V]):
             self._last = rows
         else:
             self._blocks[number - self._first] = self._kept(rows)
-        self._read, self._oldest = (-1, []), None
+        self._read = (-1, [])
+        self._oldest = None
 
     def _kept(self, rows: list[bytes]) -> Kept:
         return self._keep(encode([msgspec.Raw(row) for row in rows]))
@@ -171,7 +176,8 @@ class Queue(Table[K, V]):
         return self._read[1]
 
     def _place(self, number: int, stored: bytes) -> int:
-        begin, rows = _PAIR + stored, self._rows_of(number)
+        begin = _PAIR + stored
+        rows = self._rows_of(number)
         # Take the last match: an earlier row of this key may have been dropped.
         return next(place for place in reversed(range(len(rows))) if rows[place].startswith(begin))
 

@@ -215,7 +215,8 @@ def split(chunk: bytes, limit: int) -> Iterator[bytes]:
     for row in rows:
         if some and size + len(row) > limit - _CHUNK_OVERHEAD:
             yield encode((name, some))
-            some, size = [], 0
+            some = []
+            size = 0
         some.append(row)
         size += len(row)
     yield encode((name, some))

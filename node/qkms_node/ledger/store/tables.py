@@ -112,8 +112,10 @@ class Table(MutableMapping[K, V]):
     __slots__ = ("_count", "_name", "_noted", "_prefix", "_shards", "_shared", "_sum", "changes")
 
     def __init__(self) -> None:
-        self._name, self._prefix = "", b""
-        self._sum, self._noted = Sum(), Changes()
+        self._name = ""
+        self._prefix = b""
+        self._sum = Sum()
+        self._noted = Changes()
         self._shards: list[dict[bytes, V]] = [{}] * SHARDS  # all begin as one empty shard, which is shared
         self._shared = bytearray(b"\1" * SHARDS)  # 1: this shard must be copied before it is changed
         self._count = 0
@@ -123,8 +125,10 @@ class Table(MutableMapping[K, V]):
     def attach(self, name: str, total: Sum, noted: Changes | None = None) -> None:
         """Sets the name of the table, the sum that it updates, and where it notes changes. It must be empty."""
         assert not self._count
-        self._name, self._prefix = name, prefix_of(name) + _PAIR
-        self._sum, self._noted = total, noted or Changes()
+        self._name = name
+        self._prefix = prefix_of(name) + _PAIR
+        self._sum = total
+        self._noted = noted or Changes()
 
     def capture(self) -> "Captured[V]":
         """A snapshot of the items, for one pass on any thread while changes continue."""

@@ -110,7 +110,8 @@ class Tokens:
         """Creates a token. The other arguments describe the caller's own credential. Raises QkmsError."""
         principal = command.request.principal
         if (call := trail.get()) is not None:
-            call.resource, call.subject = f"tokens/{command.token_id}", command.principal
+            call.resource = f"tokens/{command.token_id}"
+            call.subject = command.principal
         if command.principal == principal:
             self._guard.require(principal, "auth.login")
         else:
@@ -235,7 +236,9 @@ class Tokens:
                 1.0,
             )
         with self._store.view() as state:
-            record, applied, now_ms = state.tokens.get(name), self._store.applied, self._now_ms()
+            record = state.tokens.get(name)
+            applied = self._store.applied
+            now_ms = self._now_ms()
             if record is None or self._is_revoked(state, record) or not is_live(state, record, now_ms):
                 return None
             if self._has_lost_name(state, record):

@@ -34,7 +34,8 @@ def archive_older(
     `also_before_s`: by chain, a Unix time before which files move whatever their age. The folder must exist. The
     node may be running. Raises AuditBroken, OSError.
     """
-    audit, genesis = config.node.data_dir / FOLDER, Head(0, calls_genesis(config.cluster.id, config.node.id))
+    audit = config.node.data_dir / FOLDER
+    genesis = Head(0, calls_genesis(config.cluster.id, config.node.id))
     for stem in (MUTATIONS, CALLS):
         before_s = max(time.time() - days * DAY_S, (also_before_s or {}).get(stem, 0.0))
         yield from archive(audit, stem, folder, before_s, chain_start(audit, genesis) if stem == CALLS else None)
@@ -88,7 +89,8 @@ class Archiver:
 
     def _step(self, folder: Path) -> None:
         """Deletes what is too old first, because a full archive takes no file. Keeps the reason of a failure."""
-        section, failure = self._config.audit, ""
+        section = self._config.audit
+        failure = ""
         try:
             (identity := FolderIdentity(folder.parent, self._config.node)).require()
             folder.mkdir(mode=0o700, exist_ok=True)

@@ -20,7 +20,8 @@ def build_logs(
     config: Config, now_ms: Callable[[], int], loop: asyncio.AbstractEventLoop
 ) -> tuple[Spool, CallLog]:
     """Returns the writers of mutations and of calls, which are not started yet."""
-    section, folder = config.audit, config.node.data_dir / FOLDER
+    section = config.audit
+    folder = config.node.data_dir / FOLDER
     size = section.rotate_bytes
     if section.max_bytes:
         disk = shutil.disk_usage(next(filter(lookup.is_visible, (folder, *folder.absolute().parents))))

@@ -75,7 +75,8 @@ class Retention:
 
     async def run(self) -> None:
         """Runs forever. Takes a step after each new file, and regularly while there is something to watch."""
-        loop, due = asyncio.get_running_loop(), asyncio.Event()
+        loop = asyncio.get_running_loop()
+        due = asyncio.Event()
 
         def wake() -> None:
             with suppress(RuntimeError):  # the loop is closed
@@ -131,7 +132,8 @@ class Retention:
             self.crowded_before_s = {CALLS: _end_s(early.calls), MUTATIONS: _end_s(early.mutations)}
 
     def _delete_surplus(self) -> None:
-        section, usage = self._section, self._measure()
+        section = self._section
+        usage = self._measure()
         keep_s = section.min_keep_days * DAY_S
         before_s = min(time.time(), self._ledger_s()) - keep_s if keep_s else math.inf
         surplus = select_deletions(usage, section.max_bytes, before_s, time.time())
@@ -169,8 +171,10 @@ class Retention:
         )
 
     def _describe_growth(self, usage: Usage) -> str:
-        section, now_s = self._section, time.time()
-        days, limit = estimate_days_left(usage, now_s), float(WARN_DAYS)
+        section = self._section
+        now_s = time.time()
+        days = estimate_days_left(usage, now_s)
+        limit = float(WARN_DAYS)
         if section.archive_dir is not None:  # the files stop growing once the oldest are archived
             limit = min(limit, section.archive_after_days - (now_s - self._oldest_s) / DAY_S)
         return "" if days is None or days >= limit else describe_days_left(days)
@@ -210,7 +214,8 @@ def describe_truncated_file(name: str) -> str:
 
 
 def _list_files(folder: Path, stem: str) -> list[File]:
-    paths, files = segments(folder, stem), []
+    paths = segments(folder, stem)
+    files = []
     for path, end in zip(paths, [*(first_of(each) - 1 for each in paths[1:]), 0], strict=False):
         with suppress(FileNotFoundError):  # archived meanwhile
             status = path.stat()

@@ -47,7 +47,9 @@ def verify_mutations(folder: Path, window: Window, start: Head = GENESIS, limit:
 
     Stops after `limit` records of the files.
     """
-    count, head, first = 0, start, 0
+    count = 0
+    head = start
+    first = 0
     try:
         for line in spooled_lines(folder, start.length, window.base.length):
             if count == limit:
@@ -81,7 +83,8 @@ def verify_calls(
     limit: int = MAX_NUMBER,
 ) -> Verdict:
     """Verifies this node's calls from `start` to `end` against the anchors in the ledger; at most `limit`."""
-    count, stop = 0, min(end.length, start.length + limit)
+    count = 0
+    stop = min(end.length, start.length + limit)
     last: Line | None = None
 
     def counted() -> Iterator[bytes]:

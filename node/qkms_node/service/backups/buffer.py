@@ -35,7 +35,8 @@ class FrameBuffer:
         self.waiting: deque[Waiting] = deque()
         self.size = 0
         """The memory that the frames take."""
-        self._end, self._cut_s = read_position(state), now_s
+        self._end = read_position(state)
+        self._cut_s = now_s
         # The changes up to each position are not known to be in the folder, and none is older than the time.
         self._marks = deque([(self._end, now_s)])
 
@@ -51,7 +52,8 @@ class FrameBuffer:
 
     def cut(self, state: State, now_s: float) -> None:
         """Takes the changes since the last call."""
-        frame, lineage = cut_frame(state), read_lineage(state)
+        frame = cut_frame(state)
+        lineage = read_lineage(state)
         end = state.changes.start
         assert end is not None
         if not self.lineage.series.recovery_set and lineage.series.recovery_set:
@@ -64,7 +66,9 @@ class FrameBuffer:
         if frame is not None and lineage.series.recovery_set and self._fits(frame):
             self.waiting.append(Waiting(frame, state.revision, count_keys(state)))
             self.size += _measure(frame)
-        self.lineage, self._end, self._cut_s = lineage, end, now_s
+        self.lineage = lineage
+        self._end = end
+        self._cut_s = now_s
 
     def drop_frames(self, written: Position) -> None:
         """Drops the frames up to a position."""

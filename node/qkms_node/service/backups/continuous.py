@@ -140,13 +140,15 @@ class ContinuousBackup:
                     await self._confirm()
             except OSError as error:
                 why = describe_failure(error, self._folder.path, "[backup] dir")
-                failure, self._reach = f"changes do not reach the backup folder: {why}", None
+                failure = f"changes do not reach the backup folder: {why}"
+                self._reach = None
             if failure and failure != self._error:
                 log.error("backup.failed", reason=failure)
             self._error = failure
 
     async def _append(self, frames: list[Waiting]) -> None:
-        buffer, self._refusal = self._buffer, ""
+        buffer = self._buffer
+        self._refusal = ""
         if not frames:
             return
         start = buffer.start
@@ -166,7 +168,9 @@ class ContinuousBackup:
 
     def _take_segment(self) -> OpenSegment | None:
         """Returns the segment for the waiting frames; None if they are of an earlier lineage. Raises QkmsError."""
-        buffer, opened, self._open = self._buffer, self._open, None
+        buffer = self._buffer
+        opened = self._open
+        self._open = None
         is_young = self._clock_s() - self._opened_s < self._segment_s
         if opened and is_young and (opened.lineage, opened.end) == (buffer.lineage, buffer.start):
             return opened
@@ -183,7 +187,8 @@ class ContinuousBackup:
             await self._measure_folder()
 
     async def _measure_folder(self) -> bool:
-        lineage, start = self._buffer.lineage, self._buffer.start
+        lineage = self._buffer.lineage
+        start = self._buffer.start
         branch = self._branching.own
         reach = await run_detached(self._folder.find_reach, lineage, branch)
         if branch != self._branching.own:
@@ -191,7 +196,8 @@ class ContinuousBackup:
         self._reach = None if reach is None else (lineage, reach)
         if reach is not None and lineage == self._buffer.lineage:
             self._buffer.confirm(reach)
-        known, self._gap = self._gap, lineage if reach is None or not reach.reaches(start) else None
+        known = self._gap
+        self._gap = lineage if reach is None or not reach.reaches(start) else None
         if self._gap not in (None, known):
             self.gaps += 1
             self._store.wake()

@@ -130,7 +130,8 @@ class BackupFolder:
 
     def write(self, header: pb.BackupHeader, pieces: Iterable[bytes], sign: Callable[[], bytes]) -> Stored:
         """Stores a backup and its signature. After an error, nothing of them remains."""
-        stored, partial = self._describe(header), self._partial
+        stored = self._describe(header)
+        partial = self._partial
         if forks := Branch(stored.place.marks).forks:  # the clone has a node with the same id
             partial = partial.with_suffix(f".{forks[-1].id.hex()}.partial")
         self.require_identity()

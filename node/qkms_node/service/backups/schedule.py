@@ -136,7 +136,8 @@ class BackupSchedule:
         while True:
             await asyncio.sleep(TIDY_S)
             with self._store.view() as state:
-                own, history = list_own_series(state), state.history_id
+                own = list_own_series(state)
+                history = state.history_id
             failure = ""
             try:
                 newest = await run_detached(self._segments.find_newest_history)
@@ -159,10 +160,14 @@ class BackupSchedule:
 
     async def _run(self) -> None:
         while True:
-            series, news, pause_s, failure = self._read_series(), self._read_news(), RETRY_S, ""
+            series = self._read_series()
+            news = self._read_news()
+            pause_s = RETRY_S
+            failure = ""
             try:
                 pause_s = await self._step(series)
-                self._delayed_ms, failure = 0, await self._explain_emptied()
+                failure = await self._explain_emptied()
+                self._delayed_ms = 0
             except QkmsError as error:
                 self._delayed_ms = self._delayed_ms or self._now_ms()
                 is_lasting = error.code == "RECOVERY_CONFLICT" or self._now_ms() - self._delayed_ms >= GRACE_MS
@@ -267,7 +272,8 @@ class BackupSchedule:
 
     async def _make(self, *, is_extra: bool) -> Stored:
         signer = await asyncio.to_thread(self._backup.load_signer)
-        capture, cancelled = self._backup.capture(self._principal, "", is_extra=is_extra), threading.Event()
+        capture = self._backup.capture(self._principal, "", is_extra=is_extra)
+        cancelled = threading.Event()
 
         def read_pieces() -> Iterator[bytes]:
             for piece in capture.pieces:
@@ -328,7 +334,9 @@ class BackupSchedule:
             lambda state: (read_series(state), self._read_news()) != (series, news), seconds
         )
         if self._read_series() != series:
-            self._failure, self._delayed_ms = "", 0  # its reason may be gone, and a large backup takes a while
+            # its reason may be gone, and a large backup takes a while
+            self._failure = ""
+            self._delayed_ms = 0
 
     def _read_news(self) -> object:
         return self.continuous.gaps, self._rival, self.branching.own.forks

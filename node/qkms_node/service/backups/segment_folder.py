@@ -55,7 +55,8 @@ class OpenSegment:
     def encrypt(self, waiting: Waiting) -> bytes:
         """Returns the next frame."""
         frame = waiting.frame
-        self.frames, self.end = self.frames + 1, frame.end
+        self.frames = self.frames + 1
+        self.end = frame.end
         return self._cipher.encrypt(
             frame.content, frame.start, frame.end, frame.time_ms, waiting.revision, waiting.key_count
         )
@@ -76,7 +77,8 @@ class SegmentFolder:
 
     def write(self, opened: OpenSegment, frames: Sequence[Waiting]) -> bool:
         """Stores frames durably, as a new file. Returns whether the file before it is still there."""
-        before, first = self._written, opened.frames + 1
+        before = self._written
+        first = opened.frames + 1
         pieces = chain([opened.preamble], map(opened.encrypt, frames))
         self._written = self._parts.write(opened.stem, first, opened.frames + len(frames), pieces)
         fresh = {path: known for path, known in self._fresh.items() if _is_fresh(known[0])}

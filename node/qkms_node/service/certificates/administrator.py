@@ -75,13 +75,15 @@ class AdministratorRecovery:
         new_issuers: Sequence[str],
     ) -> list[RevocationRecord]:
         """Revokes a stolen CA, the certificates of `others`, and then the administrator's. Raises QkmsError."""
-        config, node_id = self._config, self._config.node.id
+        config = self._config
+        node_id = self._config.node.id
         if caller != node_uri(config.tls.trust_domain, node_id) or not self._take_proof(secret):
             raise QkmsError(
                 "PERMISSION_DENIED", f"only `qkms-node recover-admin` on the machine of {node_id} may do this"
             )
         if (call := trail.get()) is not None:
-            call.resource, call.subject = f"nodes/{node_id}", principal
+            call.resource = f"nodes/{node_id}"
+            call.subject = principal
         if not any_matches(config.access.admin, principal) or principal.startswith(EXTERNAL):
             raise InvalidField("principal", f"is not in access.admin of {node_id}; add it, and restart the node")
         if any(map(read_node_id, (principal, *others))):

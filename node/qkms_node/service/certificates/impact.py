@@ -89,7 +89,8 @@ def assess(
     if members:
         risks.append(f"it cuts {', '.join(members)} off from the cluster")
 
-    logins, invited = list_ended_logins(state, selectors), list_ended_invitations(state, selectors)
+    logins = list_ended_logins(state, selectors)
+    invited = list_ended_invitations(state, selectors)
     ended = {*(f"tokens/{name}" for name in logins), *(f"joinTokens/{name}" for name in invited)}
     may_forge = bool(cas) and not (principals and all(each.startswith(EXTERNAL) for each in principals))
     since_ms = _find_start_ms(state, selector, revoked)

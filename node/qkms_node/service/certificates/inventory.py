@@ -141,7 +141,8 @@ class Inventory:
             if own and own.expire_ms > state.time_ms and (recorded is None or recorded.id != own.id):
                 self._pending[own.id.fingerprint] = _succeed(own, recorded.id if recorded else None)
         while self._pending or must_prune:
-            batch, must_prune = dict(islice(self._pending.items(), REPORTED_AT_ONCE)), False
+            batch = dict(islice(self._pending.items(), REPORTED_AT_ONCE))
+            must_prune = False
             await self.record(*batch.values())
             for fingerprint, reported in batch.items():
                 if self._pending.get(fingerprint) is reported:

@@ -217,7 +217,8 @@ def _resolve_certificate(
     state: State, cas: KnownCas, selector: Selector, supplied: Sequence[Certificate]
 ) -> Resolution:
     """A certificate is known by its serial number and its CA; the renewals of the cluster's by their principal."""
-    leaf, every = supplied[0], [*cas.all, *supplied[1:]]
+    leaf = supplied[0]
+    every = [*cas.all, *supplied[1:]]
     others = [each.id for key, each in state.certificates.items() if key != leaf.fingerprint]
     if list_below([leaf], cas.all) or any(
         leaf.key_hash in each.issuers for each in others if _is_other(each, leaf)
@@ -225,7 +226,8 @@ def _resolve_certificate(
         raise InvalidField(
             "selector.certificates", "is the certificate of a CA; revoke it as an issuer (--issuer)"
         )
-    record, above = state.certificates.get(leaf.fingerprint), list_above(leaf, every)
+    record = state.certificates.get(leaf.fingerprint)
+    above = list_above(leaf, every)
     issuers = [ca.key_hash for ca in above if is_signed_by(leaf, ca)]
     issuers += [leaf.key_hash] if leaf in cas.anchors or is_self_signed(leaf) else []
     issuers += record.id.issuers[:1] if record else []

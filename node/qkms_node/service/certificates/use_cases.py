@@ -191,7 +191,8 @@ class Revocations:
                 "identity, which the inventory does not hold",
             )
         if (call := trail.get()) is not None:
-            call.resource, call.subject = f"certificates/{reported.id.serial}", reported.id.principal
+            call.resource = f"certificates/{reported.id.serial}"
+            call.subject = reported.id.principal
         await self._inventory.record(reported)
         with self._store.view() as state:
             record = state.certificates.get(reported.id.fingerprint)
@@ -209,7 +210,8 @@ def _with_first_times(target: Target, first: Outcome | None) -> Target:
     """In a repeated request, "now" is the time of the first: it has not revoked what was issued since."""
     assert first is not None
     assert first.revocation is not None
-    asked, then = target.selector, first.revocation.selector
+    asked = target.selector
+    then = first.revocation.selector
     selector = replace(
         asked,
         issued_before_ms=asked.issued_before_ms or then.issued_before_ms,

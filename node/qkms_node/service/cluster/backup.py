@@ -200,7 +200,8 @@ class Backup:
                 if _would_expose(state, key):
                     raise QkmsError("ROOT_NOT_READY", "the root changed as the backup began; retry", 0.2)
                 # Until the cluster version rises, a backup must serve to go back to the older release.
-                public, secret = key.public, key.secret if exposure.is_recorded(state) else b""
+                public = key.public
+                secret = key.secret if exposure.is_recorded(state) else b""
                 header.passphrase.CopyFrom(key.derivation)
             else:
                 header.recovery_set_id, public = _find_recovery_key(state, key)
@@ -208,7 +209,9 @@ class Backup:
             state.active_root()
             roots = self._encode_roots([root for root in state.roots.values() if root.state in IN_USE])
             rows = snapshot(state)
-            header.revision, header.key_count, header.is_extra = state.revision, count_keys(state), is_extra
+            header.revision = state.revision
+            header.key_count = count_keys(state)
+            header.is_extra = is_extra
             if (history := state.histories.get(state.history_id)) is not None:
                 _describe_history(header.history_start, history)
         file_key = self._add_file_key(header, public, secret)
@@ -254,7 +257,8 @@ class Backup:
 
     async def report(self, principal: str, capture: Capture) -> bool:
         """Records a finished backup in the ledger, and so in the audit log. Returns False if that failed."""
-        header, request_id = capture.header, str(uuid.uuid4())
+        header = capture.header
+        request_id = str(uuid.uuid4())
         create_ms = header.create_time.ToMilliseconds()
         self._last = max(self._last, (header.history, create_ms))
         request = make_request(request_id, principal, "ReportBackup", request_id.encode())
@@ -280,8 +284,10 @@ class Backup:
 
 
 def _describe_history(message: pb.History, history: HistoryRecord) -> None:
-    message.id, message.first_version = history.history_id, history.first_version
-    message.cause, message.base_revision = history.cause.value, history.base_revision  # type: ignore[assignment]
+    message.id = history.history_id
+    message.first_version = history.first_version
+    message.cause = history.cause.value  # type: ignore[assignment]
+    message.base_revision = history.base_revision
     message.start_time.FromMilliseconds(history.start_ms)
     message.base_time.FromMilliseconds(history.base_ms)
 

@@ -53,7 +53,9 @@ def may_bootstrap(config: Config) -> bool:
 
 def explain_missing_data(config: Config) -> str:
     """Says what to do about a node that may not bootstrap, and has no data."""
-    node, marks, permit = config.node, list_marks(config), _find_missing_permit(config)
+    node = config.node
+    marks = list_marks(config)
+    permit = _find_missing_permit(config)
     steps = [f"delete {' and '.join(map(str, marks))}"] if marks else []
     if permit:
         steps.append(f"supply {permit} with the output of `date +%s`, and restart within an hour,")
@@ -82,7 +84,8 @@ def require_data(config: Config) -> None:
 
 def _list_places(config: Config) -> list[Path]:
     """Best first. Several nodes may share a folder, and a place in `data_dir` would vanish with it."""
-    name, data_dir = f"{config.cluster.id}.{config.node.id}.bootstrapped", config.node.data_dir
+    name = f"{config.cluster.id}.{config.node.id}.bootstrapped"
+    data_dir = config.node.data_dir
     beside_certificate = config.tls.certificate.with_name(name)
     places = [] if beside_certificate.is_relative_to(data_dir) else [beside_certificate]
     return list(dict.fromkeys([*places, data_dir.parent / name]))

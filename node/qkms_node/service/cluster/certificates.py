@@ -111,7 +111,8 @@ class Certificates:
         now = self._now()
         if now < self._last_step:  # the clock was set back
             self._next_try = self._next_warning = now
-        self._last_step, lifetime = now, self._end - self._begin
+        self._last_step = now
+        lifetime = self._end - self._begin
         if (self._moves or is_due(self._begin, self._end, now)) and now >= self._next_try:
             due = is_due(self._begin, self._end, now)
             self._next_try = now + min(RETRY_MAX if due else RETRY_MOVING, lifetime / 50)

@@ -52,7 +52,8 @@ class Endpoints:
 
     def _list(self) -> list[Endpoint]:
         with self._store.view() as state:
-            root, topology = state.roots.get(state.active_epoch), self._members.topology(state)
+            root = state.roots.get(state.active_epoch)
+            topology = self._members.topology(state)
             holders = root.confirmed if root is not None else ()
             return [
                 Endpoint(

@@ -98,8 +98,10 @@ class Enrolment:
     async def enrol(self, request: Request, application: Application, *, forward: bool) -> tuple[Issued, bool]:
         """Returns the certificate for a token, and whether it had been issued before. Raises QkmsError."""
         await self._freshness.ensure(LINEARIZABLE)
-        node_id, csr = application.node_id, application.csr
-        token_hash, csr_hash = hashlib.sha256(application.token).digest(), hashlib.sha256(csr).digest()
+        node_id = application.node_id
+        csr = application.csr
+        token_hash = hashlib.sha256(application.token).digest()
+        csr_hash = hashlib.sha256(csr).digest()
         with self._store.view() as state:
             now_ms = max(self._now_ms(), state.time_ms)
             token = check_token(state, node_id, token_hash, csr_hash, now_ms)
@@ -132,7 +134,8 @@ class Enrolment:
     async def _complete(self, certificate: bytes, application: Application, *, forward: bool) -> Issued:
         """Adds the chain to a certificate from the ledger. Perhaps only the node that signed it has that."""
         authority = self.signing.find_authority()
-        leaf, trusted = x509.load_der_x509_certificate(certificate), x509.load_pem_x509_certificates(self.ca_pem())
+        leaf = x509.load_der_x509_certificate(certificate)
+        trusted = x509.load_pem_x509_certificates(self.ca_pem())
         issuers = find_issuers(leaf, [*trusted, *(authority.chain if authority is not None else ())])
         if issuers:
             return Issued.encode(leaf, *(each for each in issuers if not is_root(each)))

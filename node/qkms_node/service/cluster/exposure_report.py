@@ -49,22 +49,28 @@ class ExposureReport:
     async def search(self) -> None:
         """Finds the keys from the time of the exposed roots, once a later root is active."""
         with self._store.view() as state:
-            end_ms, revision = _find_end_ms(state), state.revision
+            end_ms = _find_end_ms(state)
+            revision = state.revision
             searched = state.history_id, end_ms
             if not end_ms or (
                 self._searched == searched and not _may_have_returned(state, self._revision, end_ms)
             ):
                 self._revision = revision
                 return
-            keys, versions, roots = state.keys.capture(), state.versions.capture(), dict(state.roots.items())
+            keys = state.keys.capture()
+            versions = state.versions.capture()
+            roots = dict(state.roots.items())
         # In a thread: scanning a large ledger must not block calls.
         self._key_ids = await asyncio.to_thread(_find_keys, keys, versions, roots, end_ms)
-        self._searched, self._revision = searched, revision
+        self._searched = searched
+        self._revision = revision
 
     def report(self, principal: str) -> ExposureView:
         """Names only keys that the principal may get; none without a principal."""
         with self._store.view() as state:
-            epoch, end_ms, warnings = exposure.find_exposed_epoch(state), _find_end_ms(state), list_warnings(state)
+            epoch = exposure.find_exposed_epoch(state)
+            end_ms = _find_end_ms(state)
+            warnings = list_warnings(state)
             if self._searched != (state.history_id, end_ms):
                 return ExposureView(epoch, 0, [], warnings)
             first = [key_id for key_id in self._key_ids[:MAX_LISTED] if _needs_rotation(state, key_id, end_ms)]
@@ -77,7 +83,8 @@ class ExposureReport:
 
 def list_warnings(state: State) -> list[Report]:
     """Why the recovery key must be replaced, or the root rotated."""
-    recovery, roots = exposure.get_recovery(state), exposure.list_qkd_roots(state)
+    recovery = exposure.get_recovery(state)
+    roots = exposure.list_qkd_roots(state)
     if removed := exposure.get_exposure(state).removed_set:
         return report_all(
             "recovery-interrupted",

@@ -87,12 +87,14 @@ class Leadership:
             return
         self._observe(status)
         reason, targets = self._decide()
-        term, now_s = self._term, self._now_s()
+        term = self._term
+        now_s = self._now_s()
         if not targets or any(now_s - failed_s < RETRY_S for failed_s in term.failed.values()):
             return
         target = min(targets, key=lambda each: term.failed.get(each, float("-inf")))
         if reason == "preferred_site":
-            self._preferred_at, self._settled_s = now_s, min(2 * self._settled_s, MAX_SETTLED_S)
+            self._preferred_at = now_s
+            self._settled_s = min(2 * self._settled_s, MAX_SETTLED_S)
             term.connected_at.clear()
         log.info("leadership.hands_over", successor=target, reason=reason)
         if not await self._replica.transfer_leadership(target, HAND_OVER_S):
@@ -113,9 +115,11 @@ class Leadership:
 
     def _decide(self) -> tuple[str, list[str]]:
         """Returns why this leader should hand over, and to whom it may, the best first."""
-        term, now_s = self._term, self._now_s()
+        term = self._term
+        now_s = self._now_s()
         with self._store.view() as state:
-            topology, is_witness = self._members.topology(state), self._members.is_witness(state)
+            topology = self._members.topology(state)
+            is_witness = self._members.is_witness(state)
             is_chosen = bool(state.handovers) or self._chosen_term() == term.number
         if is_witness:
             return "witness", [each.node_id for each in self._successors.rank()]

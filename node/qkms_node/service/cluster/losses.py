@@ -96,7 +96,8 @@ def accept_loss(data_dir: Path) -> bool:
     try:
         with keep_owner(raft):
             if newcomer.Newcomer(raft / "journal").active:
-                new_ms, now_ms = newcomer.find_new_since_ms(raft / "journal"), time.time_ns() // 1_000_000
+                new_ms = newcomer.find_new_since_ms(raft / "journal")
+                now_ms = time.time_ns() // 1_000_000
                 store(raft / _MARK, f"{uuid4()} {new_ms} {now_ms}".encode())
             return newcomer.accept_loss(raft / "journal")
     finally:
@@ -135,7 +136,8 @@ class AcceptedLoss:
             await self._freshness.ensure(LINEARIZABLE)
         request_id, *times = self._mark.read_text().split(" ")
         with self._ledger.view() as state:
-            version, is_witness = cluster_version(state), self._config.node.id in get_declaration(state).witnesses
+            version = cluster_version(state)
+            is_witness = self._config.node.id in get_declaration(state).witnesses
             last_start_ms = state.history.start_ms if state.history else 0
         if is_witness and version >= RELEASE_0_4:
             new_ms = int(times[0]) if times else self._mark.stat().st_mtime * 1000

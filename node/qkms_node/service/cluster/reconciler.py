@@ -68,7 +68,8 @@ class Membership:
         with self._store.view() as state:
             wanted = dict(state.members)
             handover = state.handovers.get(HANDOVER)
-            witnesses, may_mark = get_declaration(state).witnesses, cluster_version(state) >= RELEASE_0_4
+            witnesses = get_declaration(state).witnesses
+            may_mark = cluster_version(state) >= RELEASE_0_4
         if not wanted:
             if self._members.initial:
                 await self._proposer.execute(BootstrapMembers(self._members.initial))

@@ -27,7 +27,8 @@ class SharedConfig:
     def render_shared(self) -> str:
         """Returns the configuration that a new node shares with this one, as TOML."""
         with self._store.view() as state:
-            members, topology = list(self._members.of(state).values()), self._members.topology(state)
+            members = list(self._members.of(state).values())
+            topology = self._members.topology(state)
         shared = select_shared(self._config)
         if topology.root_policy is not None:
             shared["root"]["policy"] = str(topology.root_policy)
@@ -40,7 +41,8 @@ class SharedConfig:
         What a witness has reported goes only to a witness.
         """
         with self._store.view() as state:
-            topology, member = self._members.topology(state), state.members.get(node_id)
+            topology = self._members.topology(state)
+            member = state.members.get(node_id)
             old = find_predecessor(state, member) if member else None
             reported = {n: each for n, each in state.member_settings.items() if n not in topology.witnesses}
         if old is not None and old.witness and node_id not in topology.witnesses:

@@ -115,9 +115,11 @@ class StatusReporter:
             # Before the first epoch is active, show the last attempt.
             root = state.roots.get(state.active_epoch) or state.roots.get(state.last_epoch)
             key_count = count_keys(state)
-            recovery_set, history = present_set(state), state.history
+            recovery_set = present_set(state)
+            history = state.history
             common_version = cluster_version(state)
-        status, exposure = self._replica.status(), self._diagnostics.exposure(principal)
+        status = self._replica.status()
+        exposure = self._diagnostics.exposure(principal)
         return NodeView(
             replica=status,
             applied_index=applied_index,
@@ -148,7 +150,8 @@ class StatusReporter:
     def summarize(self) -> Summary:
         """For the metrics. Adds findings that a client derives from the status."""
         with self._store.view() as state:
-            history, lacks_recovery = state.history_id, bool(state.active_epoch) and not present_set(state)
+            history = state.history_id
+            lacks_recovery = bool(state.active_epoch) and not present_set(state)
             is_witness = self._diagnostics.is_witness(state)
         used = [each.root.epoch for each in self._epoch_uses() if each.version_count and not is_witness]
         held = {epoch: epoch in self._roots.open_epochs() for epoch in used}
@@ -177,7 +180,8 @@ class StatusReporter:
     def _epoch_uses(self) -> list[EpochUse]:
         with self._store.view() as state:
             present = present_set(state)
-            by_version, by_session = state.versions.counts["epoch"], state.sessions.counts["epoch"]
+            by_version = state.versions.counts["epoch"]
+            by_session = state.sessions.counts["epoch"]
             by_sae_key = state.sae_keys.counts["epoch"]
             return [
                 EpochUse(

@@ -56,7 +56,8 @@ class Successors:
         """Those that stay, are connected and have caught up: first the able, then those of the preferred site."""
         status = self._replica.status()
         with self._store.view() as state:
-            topology, root = self._members.topology(state), state.roots.get(state.active_epoch)
+            topology = self._members.topology(state)
+            root = state.roots.get(state.active_epoch)
         successors = [
             Successor(
                 voter,

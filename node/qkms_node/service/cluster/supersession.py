@@ -113,7 +113,9 @@ class Supersession(Fence):
 
         The last entries before a loss of power were acknowledged, but no leader will now say so.
         """
-        copy, rows, tail = LedgerStore(asyncio.get_running_loop()), self._store.snapshot(), self._tail
+        copy = LedgerStore(asyncio.get_running_loop())
+        rows = self._store.snapshot()
+        tail = self._tail
 
         def build() -> None:
             copy.restore(rows)()

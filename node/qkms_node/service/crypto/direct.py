@@ -35,7 +35,9 @@ T = TypeVar("T")
 Choose = Callable[[KmipRecord], T]
 """Returns the parameters for an object, which may have its own. Raises QkmsError."""
 
-SYMMETRIC_KEY, PUBLIC_KEY, PRIVATE_KEY = 2, 3, 4
+SYMMETRIC_KEY = 2
+PUBLIC_KEY = 3
+PRIVATE_KEY = 4
 AES = {name: scheme for name, scheme in SYMMETRIC.items() if name.startswith("AES_")}
 _STORED = {"SECRET_DATA": ALGORITHMS["SECRET_DATA"]}
 _RAW = (Mode.CBC, Mode.ECB)

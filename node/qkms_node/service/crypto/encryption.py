@@ -33,7 +33,8 @@ from qkms_node.service.work.sharing import shared
 
 MAX_BYTES = limits.MAX_DATA_BYTES
 DATA_KEY_BYTES = 32
-NONCES_AT_ONCE, NONCES_S = 64, 0.004
+NONCES_AT_ONCE = 64
+NONCES_S = 0.004
 REWRAP_ADVICE = "; decrypt the data and encrypt it again with a context"
 
 Context = Mapping[str, str]
@@ -193,7 +194,9 @@ class Encryption(KeyUseCases):
 
     def _build_writer(self, used: Usable[Scheme]) -> Write:
         """Encrypts in the native format."""
-        find_cipher, number, nonces = used.derived.cipher, used.version.version, self._nonces
+        find_cipher = used.derived.cipher
+        number = used.version.version
+        nonces = self._nonces
         is_random = not is_convergent(used.key)
 
         def write(plaintext: bytes, context: Context, aad: bytes) -> bytes:
@@ -235,7 +238,8 @@ def _draw_nonces() -> Iterator[bytes]:
     They expire soon, so that the clones of a virtual machine do not share them.
     """
     while True:
-        expires_s, block = time.monotonic() + NONCES_S, os.urandom(NONCES_AT_ONCE * RANDOM_BYTES)
+        expires_s = time.monotonic() + NONCES_S
+        block = os.urandom(NONCES_AT_ONCE * RANDOM_BYTES)
         for at in range(0, len(block), RANDOM_BYTES):
             if at and time.monotonic() > expires_s:
                 break

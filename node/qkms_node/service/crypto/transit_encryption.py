@@ -227,7 +227,8 @@ def _binds_context(selection: Selection) -> bool:
 
     All other keys bind it, and so do derived keys and the native versions of keys that require it.
     """
-    key, version = selection.key, selection.version
+    key = selection.key
+    version = selection.version
     if key is None or formats.is_derived(key):
         return True
     if version is not None and formats.has_vault_format(version):

@@ -23,7 +23,9 @@ from qkms_node.service.crypto.formats import has_vault_format, is_convergent, re
 from qkms_node.service.keys.versions import Selection, Usable
 
 FORMAT = 1
-SALT_BYTES, NONCE_BYTES, TAG_BYTES = 15, 12, 16
+SALT_BYTES = 15
+NONCE_BYTES = 12
+TAG_BYTES = 16
 METADATA_BYTES = 5 + SALT_BYTES
 ALGORITHM = "AES_256_GCM"
 

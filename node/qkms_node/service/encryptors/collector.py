@@ -28,7 +28,8 @@ log = structlog.get_logger(__name__)
 
 SCAN_S = 10.0
 """The time between two looks at all fresh keys. In between, only changed ones are read."""
-FIRST_RETRY_S, LAST_RETRY_S = 0.05, 30.0
+FIRST_RETRY_S = 0.05
+LAST_RETRY_S = 30.0
 AT_ONCE = 32
 
 
@@ -47,7 +48,8 @@ class _Holding:
     def wipe(self, why: str) -> None:
         if self.key is not None:
             self.key.wipe()
-            self.key, self.problem = None, why
+            self.key = None
+            self.problem = why
 
 
 def find_share(record: SaeKeyRecord, node_id: str) -> ShareRecord | None:
@@ -86,7 +88,8 @@ class Collector:
             for holding in self._holdings.values():
                 if holding.task is not None:
                     holding.task.cancel()
-            self._holdings, self._table = {}, None
+            self._holdings = {}
+            self._table = None
 
     async def wait_for_key(self, record: SaeKeyRecord, timeout_s: float) -> QkdSecret | str:
         """Returns this node's QKD key for a fresh key that has a share for it, or why it has none."""
@@ -122,7 +125,8 @@ class Collector:
             changed = list(takewhile(lambda each: is_scan or each != self._seen.get(each.key_id), records))
             self._table = self._identify(state)
         if is_scan:
-            self._seen, self._scan_s = {}, time.monotonic() + SCAN_S
+            self._seen = {}
+            self._scan_s = time.monotonic() + SCAN_S
         self._seen |= {record.key_id: record for record in changed}
         gone = [key_id for key_id in self._holdings if key_id not in self._seen] if is_scan else []
         for key_id in gone:

@@ -83,7 +83,8 @@ class FreshKeys:
 
     def find_far_site(self, master: str, slaves: Sequence[str]) -> str:
         """The slaves' site, if the keys are to be fresh; otherwise empty. Raises QkmsError for a bad request."""
-        near, far = self._placement.find_site(master), {self._placement.find_site(slave) for slave in slaves}
+        near = self._placement.find_site(master)
+        far = {self._placement.find_site(slave) for slave in slaves}
         if not near or far <= {near, ""}:
             return ""
         if len(far) > 1:
@@ -191,7 +192,8 @@ class FreshKeys:
         """A key that fell back still has the grade of the root, so it must not cross under TLS alone either."""
         if not self.spans_sites(record.master, slave):
             return
-        site, topology = self._placement.find_site(slave), self._read_topology()
+        site = self._placement.find_site(slave)
+        topology = self._read_topology()
         nodes = [node for node in topology.sites.get(site, ()) if node not in topology.witnesses]
         if nodes and self._node_id not in nodes:
             problem = f"SAE {slave} is in site {site}, but {self._node_id} is not"
@@ -234,7 +236,8 @@ class FreshKeys:
         with self._store.view() as state:
             if cluster_version(state) < RELEASE_0_5:
                 return [], ["fresh keys need release 0.5.0 on every node"]
-            topology, epoch = self._members.topology(state), state.active_epoch
+            topology = self._members.topology(state)
+            epoch = state.active_epoch
         nodes = [node for node in topology.sites.get(site, ()) if node not in topology.witnesses]
         problems = {node: self._explain_unready(node, epoch) for node in nodes}
         ready = [node for node in nodes if not problems[node]][:MAX_SHARES]

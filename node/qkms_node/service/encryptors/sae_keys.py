@@ -35,7 +35,9 @@ from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
 from qkms_qkd.serving.supply import RefusedError, WrongSizeError
 
-DRAW, COLLECT, ENTROPY = "northbound.draw", "northbound.collect", "northbound.entropy"
+DRAW = "northbound.draw"
+COLLECT = "northbound.collect"
+ENTROPY = "northbound.entropy"
 PROPOSALS = 3
 """How often a draw is attempted when a new root epoch interrupts it."""
 RETRY_WINDOW_S = 4.0
@@ -130,7 +132,8 @@ class SaeKeys:
         required: Sequence[Grade] = (),
     ) -> list[SaeKey]:
         """Draws `number` new keys, held for every slave. Raises QkmsError; the keys are then never returned."""
-        pairs, key_ids = [pair_name(master, slave) for slave in slaves], [str(uuid.uuid4()) for _ in range(number)]
+        pairs = [pair_name(master, slave) for slave in slaves]
+        key_ids = [str(uuid.uuid4()) for _ in range(number)]
         fresheners: list[Freshener] = []
         far_site = ""
         for attempt in range(PROPOSALS):
@@ -231,7 +234,8 @@ class SaeKeys:
         root: RootRecord,
         fresheners: Sequence[Freshener],
     ) -> tuple[NewSaeKey, ...]:
-        kek, wrapped = self._roots.kek(root), []
+        kek = self._roots.kek(root)
+        wrapped = []
         for each, fresh in zip_longest(drawn, fresheners):
             bound = SaeKeyBinding(each.key_id, master, slaves, root.epoch)
             sealed = wrap_sae_key(kek, each.key, bound, fresh.secret if fresh else b"")

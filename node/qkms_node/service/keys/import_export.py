@@ -184,7 +184,9 @@ def _generation_ms(method: Method) -> float:
 def _wrap_material(
     material: VersionSecret, algorithm: str, recipient: Recipient, purpose: str
 ) -> tuple[bytes, Method | None]:
-    encoded, method, cloud = encode_material(algorithm, material), recipient.method, recipient.cloud
+    encoded = encode_material(algorithm, material)
+    method = recipient.method
+    cloud = recipient.cloud
     if cloud is None:
         assert method is not None
         return wrap(method, recipient.public, encoded, purpose), method

@@ -123,7 +123,8 @@ class KeyExports:
     def _read_public_key(self, key_id: str) -> bytes:
         with self._store.view() as state:
             key, version = version_for(state, key_id, None, Use.PROTECT)
-            root, restrictions = state.roots[version.epoch], find_restrictions(state, key, version.version)
+            root = state.roots[version.epoch]
+            restrictions = find_restrictions(state, key, version.version)
         if restrictions is not None:
             require_permitted(key, restrictions, "wrap", time.time(), protects=True)
         is_public_only = key.algorithm == PUBLIC_ONLY and key.transit and key.transit.imported

@@ -128,7 +128,8 @@ class KeyImports:
         grace_ms: int = 0,
     ) -> Outcome:
         """Creates a key with these versions, the last one primary; see ImportKey."""
-        principal, key_id = key.request.principal, key.key_id
+        principal = key.request.principal
+        key_id = key.key_id
         self.authorize(principal, key_id, when_present)
         check_size(versions)
         _check_numbers(versions, max(min_decrypt, min_encrypt))
@@ -156,7 +157,8 @@ class KeyImports:
             return await self._materials.submit(propose)
 
     async def _decode(self, key: CreateKey, version: ForeignVersion) -> VersionSecret:
-        principal, cost_ms = key.request.principal, ALGORITHMS[key.algorithm].cost_ms("import")
+        principal = key.request.principal
+        cost_ms = ALGORITHMS[key.algorithm].cost_ms("import")
         try:
             return await self._work.run(
                 principal, cost_ms, decode_material, key.algorithm, version.material, secrets.token_bytes
@@ -168,10 +170,12 @@ class KeyImports:
     async def _wrap(
         self, draft: ImportKey, versions: Sequence[ForeignVersion], decoded: Sequence[VersionSecret]
     ) -> ImportKey:
-        key, wrapped = draft.key, []
+        key = draft.key
+        wrapped = []
         with self._store.view() as state:
             # If the epoch ends meanwhile, the ledger finds the proposal stale.
-            epoch, following = state.active_root().epoch, next_number(state, key.key_id)
+            epoch = state.active_root().epoch
+            following = next_number(state, key.key_id)
             numbers = [version.number or following for version in versions]
             seen = digest_salts(state, key.key_id, numbers) if cluster_version(state) >= RELEASE_0_5 else UNSET
         for count, (version, material) in enumerate(zip(versions, decoded, strict=True), start=1):

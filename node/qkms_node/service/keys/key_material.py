@@ -76,7 +76,8 @@ class Materials:
 
         Raises QkmsError ROOT_NOT_READY, WrapRejected.
         """
-        place, is_imported = (key_id, version.version, version.public_key), version.grade is Grade.IMPORTED
+        place = (key_id, version.version, version.public_key)
+        is_imported = version.grade is Grade.IMPORTED
         with self._store.view() as state:
             salt = choose_salt(state, self._roots, material, *place, is_imported=is_imported)
             if cluster_version(state) >= RELEASE_0_5:

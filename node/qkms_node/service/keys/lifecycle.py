@@ -93,7 +93,8 @@ class Keys:
         async def propose() -> RotateKey | ActivateVersion:
             with self._store.view() as state:
                 # Before that cluster version, no key has a lead time.
-                key, overrides = state.key(key_id), immediately and cluster_version(state) >= SERVICES
+                key = state.key(key_id)
+                overrides = immediately and cluster_version(state) >= SERVICES
             return await self.build_rotation(request, key, expected_primary, immediately=overrides)
 
         return await self._materials.submit(propose, request)
@@ -223,5 +224,6 @@ def provenance(state: State, key_id: str, version: VersionRecord) -> tuple[Versi
         ready_ms = find_ready_ms(state, key, version.staging)
         version = replace(version, staging=replace(version.staging, activate_after_ms=ready_ms))
     root = state.roots.get(version.epoch)
-    seen, version = provenance_of(state, version), record_protection_grade(state.roots, version)
+    seen = provenance_of(state, version)
+    version = record_protection_grade(state.roots, version)
     return replace(version, relayed=seen.relayed, qber=seen.qber), root.qkd_key_ids if root else ()

@@ -128,7 +128,9 @@ class Mounts:
 
     async def _list_deletable(self, principal: str, path: str) -> tuple[list[KeyRecord], bool]:
         """Returns the keys that disabling deletes, and whether it leaves others."""
-        doomed, is_left, is_shared = [], False, path == DEFAULT_MOUNT
+        doomed = []
+        is_left = False
+        is_shared = path == DEFAULT_MOUNT
         async for key in self._iterate_keys(path, "", deleted=False):
             if is_shared and not (key.transit and not key.transit.pinned and key.creator == principal):
                 is_left = True

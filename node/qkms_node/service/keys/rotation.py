@@ -101,7 +101,8 @@ class Rotator:
     def _by_period(self, state: State, key_ids: Iterable[str]) -> Iterator[Due]:
         overdue_ms = self._now_ms() - OVERDUE_MS
         for key_id in key_ids:
-            key, due_ms = state.keys[key_id], state.rotation_due[key_id]
+            key = state.keys[key_id]
+            due_ms = state.rotation_due[key_id]
             self._counted += due_ms < overdue_ms and is_in_use(state, key)
             if due := self._choose(state, key, due_ms):
                 yield due

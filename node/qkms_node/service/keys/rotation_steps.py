@@ -73,7 +73,8 @@ class Due:
 
     def build_command(self, new: NewVersion | None, voters: tuple[str, ...]) -> Mutation:
         """`new`: the material for ROTATE and STAGE."""
-        key, request = self.key, self.request
+        key = self.key
+        request = self.request
         match self.action:
             case Action.VALIDATE:
                 return ValidateVersion(request, key.key_id, key.staged)
@@ -91,7 +92,8 @@ def choose_step(state: State, key: KeyRecord, due_ms: int, now_ms: int) -> Due |
     """The step that can be taken now; None if the key has to wait. `due_ms`: as in Due."""
     if key.staged_automatically:
         return _choose_for_staged(state, key, due_ms)
-    root, required = state.roots.get(state.active_epoch), Grade(key.required_grade) if key.required_grade else None
+    root = state.roots.get(state.active_epoch)
+    required = Grade(key.required_grade) if key.required_grade else None
     if key.staged or not is_in_use(state, key) or root is None or not satisfies(root.grade, required):
         return None
     if awaits_new_root(state):  # the backup's root has been outside the cluster, and may be below the policy
@@ -121,7 +123,8 @@ def _choose_for_staged(state: State, key: KeyRecord, due_ms: int) -> Due | None:
         return Due(key, due_ms, Action.ABORT, f"does not meet the key's requirements: {refusal.code}")
     if version.staging.validate_ms:
         return Due(key, due_ms, Action.ACTIVATE) if is_to_be_activated(state, key) else None
-    confirmed, needed = version.staging.confirmed.keys(), count_needed(state, version.staging)
+    confirmed = version.staging.confirmed.keys()
+    needed = count_needed(state, version.staging)
     if len(confirmed) >= needed:
         return Due(key, due_ms, Action.VALIDATE)
     remaining = {node for node in version.staging.voters if node in state.members or not state.members}

@@ -114,7 +114,9 @@ class Salter:
     def _salt_version(
         self, state: State, holder: str, version: VersionRecord, salt: VersionSalt
     ) -> Iterator[SaltedVersion]:
-        key_id, number, kek = original_id(holder), version.version, self._roots.kek(state.roots[version.epoch])
+        key_id = original_id(holder)
+        number = version.version
+        kek = self._roots.kek(state.roots[version.epoch])
         bound = VersionBinding(key_id, number, state.keys[holder].algorithm, version.epoch)
         try:
             with unwrap_version(kek, version.wrapped, bound) as material:
@@ -130,7 +132,9 @@ class Salter:
     def _replace_mark(
         self, state: State, key_id: str, mark: VersionRecord, salt: VersionSalt | None
     ) -> Iterator[SaltedMark]:
-        active, number, check = state.active_root(), mark.version, salt_check_value(mark.check_value, salt)
+        active = state.active_root()
+        number = mark.version
+        check = salt_check_value(mark.check_value, salt)
         if is_salted(mark.check_value) and _can_move(state, mark):
             salt = unwrap_salt(self._roots.kek(state.roots[mark.epoch]), mark.wrapped, key_id, number, mark.epoch)
         if salt is not None:

@@ -144,7 +144,8 @@ class TransitKeys:
 
     async def configure(self, command: ConfigureKey) -> KeyView:
         """Changes a key. A key without Vault's defaults keeps its own rules, and never becomes exportable."""
-        principal, key_id = command.request.principal, command.key_id
+        principal = command.request.principal
+        key_id = command.key_id
         key = await self._admit(principal, "keys.update", key_id)
         exports = command.exportable and not key.exportable
         backs_up = command.allow_plaintext_backup and not (key.transit and key.transit.allow_plaintext_backup)

@@ -202,7 +202,8 @@ class Versions:
         self, selection: Selection, family: Mapping[str, S], operation: str, *, counted: bool = False
     ) -> Usable[S]:
         """Like `to_protect`, for Vault's `key_version`: superseded versions from `min_encrypt` on protect too."""
-        key, version = selection.key, selection.version
+        key = selection.key
+        version = selection.version
         if key is None or version is None or version.state is not VersionState.DEACTIVATED:
             return self.to_protect(selection, family, operation, counted=counted)
         if version.version == key.primary:
@@ -299,7 +300,8 @@ class Versions:
             self._hits += 1
             self._opened.move_to_end((selection.key_id, usable.version.version, usable.version.wrapped))
             return usable  # type: ignore[no-any-return]  # its scheme is that of the key
-        key_id, scheme = selection.key_id, self.scheme(selection, family, operation)
+        key_id = selection.key_id
+        scheme = self.scheme(selection, family, operation)
         with self._store.view() as state:
             use = Use.PROTECT if protects else _USES.get(operation, Use.PROCESS)
             key, version = version_for(state, key_id, selection.number or None, use)

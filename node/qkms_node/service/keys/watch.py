@@ -127,7 +127,9 @@ class Watch:
     async def _resynchronize(self, principal: str, key_id: str, after: int) -> AsyncIterator[Delivery]:
         """Yields HISTORY_STARTED and the watched keys. Only the last delivery moves the position."""
         with self._store.view() as state:
-            revision, now_ms, history = state.revision, state.time_ms, state.history
+            revision = state.revision
+            now_ms = state.time_ms
+            history = state.history
             named = state.keys.get(key_id)
         assert history is not None
         name = f"histories/{history.history_id}"
@@ -160,7 +162,8 @@ class Watch:
         revision = self._store.revision
         if revision != self._shared_at:
             # Permissions and events change only with the ledger.
-            self._shared, self._shared_at = {}, revision
+            self._shared = {}
+            self._shared_at = revision
         position = (principal, key_id, after)
         known = self._shared.get(position)
         if known is None:

@@ -79,7 +79,8 @@ class WrappingKeys:
         return self._materials.open(key, version, root)
 
     async def _renew(self, principal: str, method: Method) -> None:
-        key_id, algorithm = KEY_IDS[method], _ALGORITHMS[method]
+        key_id = KEY_IDS[method]
+        algorithm = _ALGORITHMS[method]
         request = make_request(str(uuid.uuid4()), PRINCIPAL, "create wrapping key", key_id.encode())
         creation = CreateKey(request, key_id, algorithm, 0, 0, {}, None, deletion_protection=True)
         with self._store.view() as state:

@@ -128,7 +128,9 @@ class ManagedObjects:
         """
         with self._store.view() as state:
             uids = _list_candidates(state, candidates)
-        name, in_labels, ranks = candidates.name, [], {}
+        name = candidates.name
+        in_labels = []
+        ranks = {}
         async for uid in _in_turns(uids):
             with self._store.view() as state:
                 key = state.keys.get(uid)

@@ -22,7 +22,8 @@ def compute_state(one: ManagedObject, now_s: float) -> State:
 
 def compute_own_state(one: ManagedObject, now_s: float) -> State:
     """The state that an object has, or returns to, while it is enabled. A rotation does not change it."""
-    version, given = one.version, one.record.restrictions
+    version = one.version
+    given = one.record.restrictions
     if version is None or version.state in ENDED:
         return State.DESTROYED_COMPROMISED if version and version.compromise_ms else State.DESTROYED
     if version.compromise_ms:

@@ -57,7 +57,8 @@ class Capacity:
         if not isinstance(command, c.ClientCommand) or command.request.forget:
             return command
         with self._store.view() as state:
-            request, withdraws = command.request, _withdraws(state, command)
+            request = command.request
+            withdraws = _withdraws(state, command)
             for name in ("max_requests",) if withdraws else _GROWING:
                 counted, advice = _GROWING[name]
                 problem = command.FACTS.room in counted and self._problem(state, name, request.principal)
@@ -88,7 +89,8 @@ class Capacity:
 
     def _problem(self, state: State, name: str, principal: str) -> str:
         """Why a limit admits no more from the principal; empty if it does."""
-        used, limit = _count_used(state, name), getattr(self._limits, name)
+        used = _count_used(state, name)
+        limit = getattr(self._limits, name)
         if used >= limit:
             return f"the ledger holds {used:,} of {limit:,}"
         own = min(used, self._usage[name].of(principal)) if name in self._usage else 0
@@ -125,7 +127,8 @@ def _withdraws(state: State, command: c.ClientCommand) -> bool:
         return False
     if not isinstance(command, c.UpdateKey | c.ConfigureKey):
         return command.FACTS.room is Room.WITHDRAWAL
-    key, labels = state.keys.get(command.key_id), command.changes.labels or {}
+    key = state.keys.get(command.key_id)
+    labels = command.changes.labels or {}
     if key is not None and labels.keys() - key.labels.keys() == {DEACTIVATED}:  # KMIP's Revoke
         return command.changes == c.KeyChanges(labels=labels)
     # An update of nothing but the settings that can restrict the use of a key.

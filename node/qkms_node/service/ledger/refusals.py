@@ -45,7 +45,8 @@ class RefusalCheck:
 
     def watch(self) -> Callable[[], bool]:
         """Returns a function that tells whether the ledger is still as it is now."""
-        store, applied = self._store, self._store.applied
+        store = self._store
+        applied = self._store.applied
         return lambda: store.applied == applied
 
     async def run(self, call: Callable[[], Awaitable[_Result]], revision: int | None = None) -> _Result:
@@ -53,7 +54,8 @@ class RefusalCheck:
 
         `revision`: that of the ledger when the call began, if that was earlier.
         """
-        started, revision = time.monotonic(), self._store.revision if revision is None else revision
+        started = time.monotonic()
+        revision = self._store.revision if revision is None else revision
         try:
             return await call()
         except QkmsError as refusal:

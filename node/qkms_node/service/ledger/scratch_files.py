@@ -34,7 +34,8 @@ class Scratch:
         """Writes a block; returns a function that reads it. Raises OSError."""
         if self._file is None or self._file.size >= FILE_BYTES:
             self._file = _File(self._folder)
-        file, at = self._file, self._file.size
+        file = self._file
+        at = self._file.size
         left = memoryview(data)
         while left:
             left = left[os.pwrite(file.descriptor, left, file.size + len(data) - len(left)) :]

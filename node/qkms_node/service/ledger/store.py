@@ -155,7 +155,8 @@ class LedgerStore:
 
         def install() -> Iterator[None]:
             with self._lock:
-                replaced, self._state = self._state, state
+                replaced = self._state
+                self._state = state
                 self._view.state = state
                 if replaced.changes.limit:
                     begin_frame(state, replaced.changes.limit)

@@ -89,7 +89,8 @@ class LoginCertificates:
             key = read_request(application.csr, _ANYONE).key
         except CsrRefused as refusal:
             raise InvalidField("csr", str(refusal), CsrRefused.code) from None
-        issuer, serial = login.issuer, int(login.identity.serial, 16)
+        issuer = login.issuer
+        serial = int(login.identity.serial, 16)
         lifetime = min(timedelta(milliseconds=issuer.settings.ttl_ms), self._signing.leaf_lifetime)
         authority = self._signing.require_authority(accepts_chain=True)  # it may have been revoked meanwhile
         issued = sign_login(authority, key, login.principal, issuer.issuer_id, issuer.generation, lifetime, serial)
@@ -104,7 +105,9 @@ class LoginCertificates:
                 raise
             raise QkmsError(error.code, f"{own.message}; {error.message}", error.retry_after_s) from None
         self._guard.waive(ACTION, "signing node")
-        call, leaf = trail.get() or Trail(), x509.load_der_x509_certificate(response.issued.certificate)
-        call.resource, call.principal = f"issuers/{response.issuer_id}", response.principal
+        call = trail.get() or Trail()
+        leaf = x509.load_der_x509_certificate(response.issued.certificate)
+        call.resource = f"issuers/{response.issuer_id}"
+        call.principal = response.principal
         call.metadata = {"serial": format_serial(leaf.serial_number)}
         return response

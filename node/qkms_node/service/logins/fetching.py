@@ -79,7 +79,8 @@ async def _get(address: str, context: ssl.SSLContext) -> bytes:
 
 def _read_discovery(body: bytes, url: str, address: str) -> str:
     """Returns the address of the keys."""
-    named, keys = _read_member(body, "issuer"), _read_member(body, "jwks_uri")
+    named = _read_member(body, "issuer")
+    keys = _read_member(body, "jwks_uri")
     if not isinstance(keys, str) or not keys.isprintable() or len(keys) > 2_048:
         raise FetchFailed(f"{address} is not a discovery document with a jwks_uri; set the issuer's jwks_url")
     if named != url:

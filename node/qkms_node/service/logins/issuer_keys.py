@@ -163,7 +163,8 @@ class IssuerKeys:
         return warnings + [f"the keys of {len(failing) - 3} more issuers cannot be fetched"] * (len(failing) > 3)
 
     def _describe(self, view: IssuerView) -> str:
-        end_ms, effect = view.fetched_ms + MAX_AGE_MS, "its logins fail at this node"
+        end_ms = view.fetched_ms + MAX_AGE_MS
+        effect = "its logins fail at this node"
         if end_ms > self._now_ms():
             effect = f"its last keys serve until {datetime.fromtimestamp(end_ms // 1000, UTC):%Y-%m-%d %H:%M} UTC"
         return f"the keys of issuers/{view.issuer_id} cannot be fetched, and {effect}: {view.failure}"
@@ -185,7 +186,8 @@ class IssuerKeys:
                 else:
                     saved = msgspec.json.decode(self._path(origin).read_bytes(), type=_Saved)
                     source.keys = KeySet(read_jwks(bytes(saved.jwks)))
-                    source.fetched_ms, source.generation = min(saved.fetched_ms, self._now_ms()), saved.generation
+                    source.fetched_ms = min(saved.fetched_ms, self._now_ms())
+                    source.generation = saved.generation
         return source
 
     def _begin(self, source: _Source) -> None:
@@ -197,10 +199,12 @@ class IssuerKeys:
         source.task.add_done_callback(self._tasks.discard)
 
     async def _fetch(self, source: _Source) -> None:
-        origin, failure = source.origin, ""
+        origin = source.origin
+        failure = ""
         try:
             source.keys = KeySet(await fetch_keys(origin.url, origin.jwks_url, origin.ca))
-            source.fetched_ms, source.generation = self._now_ms(), source.tried_generation
+            source.fetched_ms = self._now_ms()
+            source.generation = source.tried_generation
             jwks = msgspec.Raw(msgspec.json.encode({"keys": source.keys.jwks}))
             await asyncio.to_thread(self._save, origin, _Saved(jwks, source.fetched_ms, source.generation))
         except FetchFailed as error:
@@ -212,7 +216,8 @@ class IssuerKeys:
             source.task = None
         if failure and failure != source.failure:
             log.warning("issuer.fetch_failed", url=origin.url, reason=failure)
-        source.failure, source.due_s = failure, self._now_s() + (RETRY_S if failure else REFRESH_S)
+        source.failure = failure
+        source.due_s = self._now_s() + (RETRY_S if failure else REFRESH_S)
 
     def _save(self, origin: Origin, saved: _Saved) -> None:
         try:

@@ -30,7 +30,8 @@ class UnsafeIssuers:
             problems = list(islice(_find_problems(issuers), MAX_REPORTED + 1))
             if len(problems) > MAX_REPORTED:
                 problems[-1] = "further issuers have problems too"
-            self._issuers, self._reports = issuers, report_all("issuer-unsafe", *problems)
+            self._issuers = issuers
+            self._reports = report_all("issuer-unsafe", *problems)
         return self._reports
 
 
@@ -38,7 +39,8 @@ def _find_problems(issuers: list[Terms]) -> Iterator[str]:
     """Two issuers can overlap only if the fixed beginning of one principal begins the other."""
     ordered = sorted(issuers, key=lambda each: (_read_prefix(each), each.issuer_id))
     for at, issuer in enumerate(ordered):
-        following, prefix = ordered[at + 1 : at + 1 + MAX_COMPARED], _read_prefix(issuer)
+        following = ordered[at + 1 : at + 1 + MAX_COMPARED]
+        prefix = _read_prefix(issuer)
         similar = [each for each in following if each.principal.startswith(prefix)]
         yield from islice(chain(list_problems(issuer), list_overlaps(issuer, similar)), 1)
 

@@ -89,7 +89,9 @@ class Logins:
             message = f"{self._node_id} has reached its limit of {self._limit} concurrent logins; retry"
             raise QkmsError("RESOURCE_EXHAUSTED", message, RETRY_AFTER_S)
         call = trail.get() or Trail()
-        call.principal, call.metadata = "", None  # a refused call may run again
+        # a refused call may run again
+        call.principal = ""
+        call.metadata = None
         self._pending += 1
         try:
             yield
@@ -175,7 +177,8 @@ class Logins:
         """The issuers whose keys verify the token, and those whose next keys might."""
         key_sets = [self._keys.get(each) for each in issuers]
         signers = find_signers(token, filter(None, key_sets))
-        signed, unsure = [], []
+        signed = []
+        unsure = []
         for issuer, keys in zip(issuers, key_sets, strict=True):
             if keys in signers:
                 signed.append(issuer)
@@ -230,7 +233,8 @@ def _is_other_audience(outcome: str | LoginRefused) -> bool:
 
 
 def _identify(token: Token, issuer: IssuerRecord, principal: str) -> CertificateId:
-    lineage, nonce = token.digest()[: serials.LINEAGE_BYTES], secrets.token_bytes(serials.NONCE_BYTES)
+    lineage = token.digest()[: serials.LINEAGE_BYTES]
+    nonce = secrets.token_bytes(serials.NONCE_BYTES)
     serial = serials.format_serial(serials.build_serial(lineage, token.issued_ms, nonce))
     return CertificateId(
         "", serial, principal, token.issued_ms, (), f"issuers/{issuer.issuer_id}", issuer.generation

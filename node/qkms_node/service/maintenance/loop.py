@@ -84,7 +84,8 @@ class MaintenanceLoop:
     async def run(self) -> None:
         """Runs forever."""
         while True:
-            seen, self._is_woken = self._store.applied, False
+            seen = self._store.applied
+            self._is_woken = False
             with self._store.view() as state:
                 mark = _mark(state)
             try:
@@ -111,7 +112,8 @@ class MaintenanceLoop:
 
     async def _run_pass(self) -> str:
         with self._store.view() as state:
-            is_member, is_witness = self._members.includes_me(state), self._members.is_witness(state)
+            is_member = self._members.includes_me(state)
+            is_witness = self._members.is_witness(state)
         current = Pass(self._replica.status(), is_member, is_witness)
         try:
             for task in self._tasks:

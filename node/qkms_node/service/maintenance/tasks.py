@@ -211,13 +211,15 @@ class LedgerClock:
         if not current.leads:
             return
         with self._store.view() as state:
-            due_ms, ledger_ms = state.next_due_ms(), state.time_ms
+            due_ms = state.next_due_ms()
+            ledger_ms = state.time_ms
             must_go_back = is_ahead(state, self._now_ms()) and not current.status.clock_problem
         if must_go_back:
             due_ms = ledger_ms + 1  # not due, so it is repeated with pauses
         elif due_ms is None or due_ms > self._now_ms():
             return
-        now, (last_ms, at) = asyncio.get_running_loop().time(), self._last_advance
+        now = asyncio.get_running_loop().time()
+        (last_ms, at) = self._last_advance
         # If this node's clock is ahead of the cluster's time, the same entry stays due: do not repeat it at once.
         if due_ms <= ledger_ms or due_ms != last_ms or now >= at + PERIOD_S:
             self._last_advance = due_ms, now

@@ -203,7 +203,8 @@ class Links:
 
     def list_shared_kmes(self, peer: str) -> list[str]:
         """The KMEs of a declared link that are also those of the peer."""
-        policy, answers = self._policies.get(peer), self.list_answers(peer)
+        policy = self._policies.get(peer)
+        answers = self.list_answers(peer)
         is_declared = policy is not None and policy.terms.declared is not None
         return [kme for kme, status in answers.items() if policy and is_declared and policy.is_shared(status)]
 
@@ -247,7 +248,8 @@ class Links:
 
     def _find_hindrance(self, peer: str, status: LinkStatus) -> LinkError | None:
         """Why no key for a root can be expected. Failed draws do not forbid another one."""
-        policy, why = self._policies.get(peer), self._refusal(peer, status)
+        policy = self._policies.get(peer)
+        why = self._refusal(peer, status)
         if why or status.prefetched or status.draw_failure is None or (policy and policy.get_kept_key()):
             return why
         return blame_down_link(status.draw_failure, status)

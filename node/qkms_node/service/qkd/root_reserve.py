@@ -56,7 +56,8 @@ class RootReserve(Generic[Key]):
 
     def keep(self, key: Key | None) -> None:
         """Keeps an unused key, in place of the one before."""
-        self._kept, self._kept_until_s = key, time.monotonic() + KEPT_S
+        self._kept = key
+        self._kept_until_s = time.monotonic() + KEPT_S
 
     def get_kept(self) -> Key | None:
         """The kept key, unless it has waited too long."""

@@ -85,7 +85,8 @@ class LinkReporter:
     def get_sae_ids(self) -> dict[str, tuple[str, str]]:
         """Returns the SAE ids at this end and at the far end of each link, by peer."""
         with self._store.view() as state:
-            local, members = self._members.sae_id(state), self._members.peers(state)
+            local = self._members.sae_id(state)
+            members = self._members.peers(state)
         found = {peer: (local, members[peer].sae_id if peer in members else "") for peer in self._links.peers}
         return found | {peer: (p.section.local_sae_id, p.section.sae_id) for peer, p in self._partners.items()}
 

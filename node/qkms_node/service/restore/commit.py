@@ -58,7 +58,8 @@ class _Progress:
         for piece in (piece for row in upload.rows for piece in split(row, PART_BYTES)):
             if rows and size + len(piece) > PART_BYTES:
                 self._add(tuple(rows), {})
-                rows, size = [], 0
+                rows = []
+                size = 0
             rows.append(piece)
             size += len(piece)
         if rows:
@@ -117,7 +118,8 @@ class Restore:
                     if part.prepared
                     else Upload(self._config, self._roots, part, restore_id)
                 )
-            progress, upload = self._progress, self._progress.upload
+            progress = self._progress
+            upload = self._progress.upload
             upload.feed(part)
             await self._require_own_addresses(progress)
             progress.take_rows()

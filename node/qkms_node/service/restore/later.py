@@ -91,7 +91,8 @@ def defend(
     rotated = {each.resource_id for each in later if each.method == "rotate_key"}
     recovered = {each.resource_id for each in later if each.method == "recover_key"}
     for record in (each for each in defences if each.method == "compromise_version"):
-        key_id, number = record.resource_id, record.version
+        key_id = record.resource_id
+        number = record.version
         for kept_id in list(state.keys.after("", f"{key_id}~")) if key_id in recovered else ():
             copy = state.versions.get((kept_id, number))
             if copy is not None and copy.state is not VersionState.DESTROYED:

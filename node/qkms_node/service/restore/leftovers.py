@@ -21,9 +21,11 @@ def note_preferences(
     backup: State, own: Topology, records: Sequence[Mutation], now_ms: int, findings: Findings, *, adopts: bool
 ) -> None:
     """Names the root policy and the preferred site. `adopts`: the cluster's version takes them from a backup."""
-    lost, before = read_topology(backup), own.declaration
+    lost = read_topology(backup)
+    before = own.declaration
     after = adopt_preferences(own, lost.declaration) if adopts else before
-    policy, site = after.root_policy or own.root_policy, lost.declaration.preferred_site
+    policy = after.root_policy or own.root_policy
+    site = lost.declaration.preferred_site
 
     def note(kind: list[Finding], text: str) -> None:
         kind.append(Finding("topology", text, now_ms))
@@ -56,7 +58,8 @@ def revoke_lost_members(
     """
     before = datetime.fromtimestamp(backup_s + 1, UTC)
     for node_id in sorted(backup.members):
-        principal, name = node_uri(trust_domain, node_id), f"nodes/{node_id}"
+        principal = node_uri(trust_domain, node_id)
+        name = f"nodes/{node_id}"
         selector = Selector(principal=principal, issued_before_ms=(backup_s + 1) * 1000)
         own_ms = min((each.first_issue_ms for each in in_use if each.principal == principal), default=0)
         known = (record.id for record in backup.certificates.values() if record.id.principal == principal)

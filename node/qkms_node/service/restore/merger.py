@@ -36,11 +36,14 @@ class Merger:
                 self._pending += part.data
                 self._merge_pending(self._cipher)
         except (BackupRejected, FrameRejected) as error:
-            self.rejection, self._cipher = str(error), None
+            self.rejection = str(error)
+            self._cipher = None
 
     def _begin(self, preamble: bytes, file_key: bytes) -> None:
-        self.rejection, self._pending = "", bytearray()
-        own, header = self._upload.header, read_header(segment.read_preamble(preamble)[0])
+        self.rejection = ""
+        self._pending = bytearray()
+        own = self._upload.header
+        header = read_header(segment.read_preamble(preamble)[0])
         # A restored cluster has the same root at first.
         if any(getattr(own, name) != getattr(header, name) for name in ("cluster_id", "history", "active_epoch")):
             raise BackupRejected("it is of another cluster, history or root epoch")

@@ -99,10 +99,12 @@ def plan_restore(
         report.restored["tokens"] = 0
     report.age.FromMilliseconds(max(0, target.now_ms - header.create_time.ToMilliseconds()))
     if frames:
-        report.segments.frames, report.segments.revision = frames, backup.revision
+        report.segments.frames = frames
+        report.segments.revision = backup.revision
         report.segments.end_time.FromMilliseconds(end_ms)
     if tail is not None:
-        report.audit.records, report.audit.head = tail.head.length - tail.start.length, tail.head.digest
+        report.audit.records = tail.head.length - tail.start.length
+        report.audit.head = tail.head.digest
         report.audit.end_time.FromMilliseconds(tail.end_ms or end_ms)
     for name in ("applied", "lost", "unapplied"):
         _fill(report, name, getattr(findings, name))
@@ -136,7 +138,8 @@ def _widen_revocations(backup: State, findings: Findings) -> None:
 def _settle_tokens(backup: State, now_ms: int, findings: Findings, *, renews: bool) -> None:
     """Drops the tokens that have expired since. A client repeats a login; an issued token may be renewed."""
     for token in [token for token in backup.tokens.values() if token.expire_ms <= now_ms]:
-        name, expire_ms = f"tokens/{token.token_id}", expiry_after(token, now_ms, token.ttl_ms)
+        name = f"tokens/{token.token_id}"
+        expire_ms = expiry_after(token, now_ms, token.ttl_ms)
         is_renewable = not token.is_login and token.expire_ms > backup.time_ms and expire_ms > now_ms
         if is_renewable and renews:
             backup.tokens[token.token_id] = replace(token, expire_ms=expire_ms)
@@ -174,7 +177,8 @@ def _note_pending_versions(backup: State, now_ms: int, findings: Findings) -> No
 
 def _list_warnings(draft: Draft, header: pb.BackupHeader, target: Target, end_ms: int) -> Iterator[str]:
     backup = draft.state
-    config, recovery_set = target.config, present_set(backup)
+    config = target.config
+    recovery_set = present_set(backup)
     if draft.tail is None:
         age = describe_duration(max(0, target.now_ms - max(end_ms, draft.compared_ms)) // 1000)
         end = "the last change in the folder" if draft.compared_ms else "the restored state"

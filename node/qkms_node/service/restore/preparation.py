@@ -188,7 +188,8 @@ class Preparation:
         assert pending.position is not None
         response.position.CopyFrom(encode_position(pending.position))
         response.frame_rejection = pending.merger.rejection if pending.merger else ""
-        response.audit_length, response.audit_head = tail.start.length, tail.start.digest
+        response.audit_length = tail.start.length
+        response.audit_head = tail.start.digest
         return response
 
     def take(self, restore_id: str) -> Upload:
@@ -201,7 +202,8 @@ class Preparation:
         if report.refusal:
             raise QkmsError(report.refusal_code, report.refusal)
         self._drop(dry_run=False)
-        pending.upload.rows, pending.upload.is_checked = rows, True
+        pending.upload.rows = rows
+        pending.upload.is_checked = True
         log.warning(
             "backup.restore_prepared",
             principal=pending.principal,
@@ -230,7 +232,8 @@ class Preparation:
             self._drop(dry_run=False)
 
     def _find(self, principal: str, restore_id: str, request: pb.PrepareRestoreRequest) -> _Pending:
-        dry_run, pending = request.dry_run, self._pending.get(request.dry_run)
+        dry_run = request.dry_run
+        pending = self._pending.get(request.dry_run)
         if pending is None or (pending.upload.restore_id, pending.principal) != (restore_id, principal):
             if request.HasField("compared"):
                 raise conflict(f"restore {restore_id} is not in progress at this node")
@@ -282,8 +285,10 @@ class Preparation:
             own = len(state.policies) + len(state.roles) + len(state.tenants) + len(state.issuers)
             members = filter(None, (find_member_certificate(state, node_id) for node_id in state.members))
             in_use = tuple(filter(None, (certificate, *(record.id for record in members))))
-            version, recovery_set = cluster_version(state), present_set(state)
-            voters, topology = Members(self._config).custodians(state), read_topology(state)
+            version = cluster_version(state)
+            recovery_set = present_set(state)
+            voters = Members(self._config).custodians(state)
+            topology = read_topology(state)
             now_ms = self._now_ms()
             target = Target(
                 self._config, pending.principal, now_ms, version, recovery_set, own, in_use, voters, topology
@@ -351,9 +356,12 @@ def _plan(
     pending: _Pending, target: Target, request: pb.PrepareRestoreRequest, refusal: Refusal | None
 ) -> tuple[pb.RestoreReport, list[bytes]]:
     """Returns the report, and the rows to commit. Raises QkmsError BACKUP_REJECTED; AuditBroken."""
-    upload, options = pending.upload, request.options
-    rows, upload.rows = upload.rows, []
-    merger, pending.merger = pending.merger, None
+    upload = pending.upload
+    options = request.options
+    rows = upload.rows
+    upload.rows = []
+    merger = pending.merger
+    pending.merger = None
     backup, frames = (merger.state, merger.frames) if merger else (_decode_ledger(rows), 0)
     if missing := missing_record(backup):
         raise rejected(f"the backup lacks {missing}")
@@ -366,7 +374,8 @@ def _plan(
     except Refusal as unfit:
         refusal = refusal or unfit
     if refusal is not None:
-        report.refusal_code, report.refusal = refusal.code, refusal.message
+        report.refusal_code = refusal.code
+        report.refusal = refusal.message
     if request.dry_run or refusal is not None:
         upload.roots = {}
         return report, []

@@ -132,7 +132,8 @@ class VersionRecovery:
     async def _wrap(self, source: OpenedLedger, draft: RecoverVersions) -> RecoverVersions:
         with self._store.view() as state:
             root = state.active_root()
-        wrapped, key_id = [], draft.key_id
+        wrapped = []
+        key_id = draft.key_id
         for count, version in enumerate(draft.versions, start=1):
             old, new = (
                 VersionBinding(key_id, version.version, draft.key.algorithm, epoch)
@@ -172,7 +173,8 @@ def _select(
     source: OpenedLedger, request: Request, key_id: str, numbers: Sequence[int] | None, replace_destroyed: bool
 ) -> RecoverVersions:
     """Returns the versions as the backup has them, with the compromises and revocations that it lacks."""
-    backup, advice = source.state, "choose another backup, or a time at which it existed (--at)"
+    backup = source.state
+    advice = "choose another backup, or a time at which it existed (--at)"
     if key_id not in backup.keys or key_id in INTERNAL:
         raise rejected(f"the backup has no keys/{key_id}; {advice}")
     held = _list_held(backup, key_id)
@@ -200,7 +202,8 @@ def _select(
 
 def _keep_revocations(state: State, draft: RecoverVersions) -> RecoverVersions:
     """Adds what this cluster had revoked of a key before it deleted that."""
-    deleted, key = state.tombstones.get(draft.key_id), draft.key
+    deleted = state.tombstones.get(draft.key_id)
+    key = draft.key
     if deleted is None or deleted.create_ms != key.create_ms or not is_object(deleted):
         return draft
     revoked = {*(key.revoked or ()), *(deleted.revoked or ())}
@@ -229,7 +232,8 @@ def _list_revoked(source: OpenedLedger, key_id: str) -> Iterator[int]:
 
 def _split(draft: RecoverVersions) -> Iterator[RecoverVersions]:
     """Yields a command for each log entry. The highest versions come first, because a missing key gets those."""
-    chains, left = dict(draft.chains), list(draft.versions)
+    chains = dict(draft.chains)
+    left = list(draft.versions)
     while left:
         part: list[VersionRecord] = []
         size = 0
@@ -246,8 +250,11 @@ def _split(draft: RecoverVersions) -> Iterator[RecoverVersions]:
 def _describe(
     state: State, source: OpenedLedger, command: RecoverVersions, saved: VersionRecord, added: VersionRecord | None
 ) -> pb.RecoveredVersion:
-    key_id, number = command.key_id, saved.version
-    version, key, notes = added or state.versions[key_id, number], state.keys.get(key_id), []
+    key_id = command.key_id
+    number = saved.version
+    version = added or state.versions[key_id, number]
+    key = state.keys.get(key_id)
+    notes = []
     if saved.compromise_ms and not version.compromise_ms:
         notes.append(f"the backup has it as compromised: run `qkms keys compromise {key_id} {number}`")
     if version.state is VersionState.DESTROY_SCHEDULED:

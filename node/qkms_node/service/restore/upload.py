@@ -78,7 +78,9 @@ class Upload:
                 self._frames.finish()
                 self.is_complete = True
         except BackupRejected as error:
-            self._damage, self.roots, self.rows = str(error), None, []
+            self._damage = str(error)
+            self.roots = None
+            self.rows = []
             raise rejected(self._damage) from error
 
     def _read(self, plaintext: bytes) -> None:

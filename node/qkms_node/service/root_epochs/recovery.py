@@ -70,7 +70,8 @@ class Recovery:
             recovery = exposure.get_recovery(state)
             if recovery is None:
                 return
-            envelopes, rewrap = self._wrap_roots(state, recovery, routes), self._rewrap(state, recovery, routes)
+            envelopes = self._wrap_roots(state, recovery, routes)
+            rewrap = self._rewrap(state, recovery, routes)
         for command in envelopes:
             outcome = await self._proposer.execute(command)
             log.info("root.sealed_to_recovery", epoch=command.epoch, set=recovery.set_id, note=outcome.note)
@@ -78,7 +79,8 @@ class Recovery:
             await self._proposer.execute(rewrap)
 
     def _wrap_roots(self, state: State, recovery: RecoveryRecord, routes: Routes) -> list[WrapToRecovery]:
-        public, commands = HybridPublicKey(recovery.mlkem_public, recovery.x25519_public), []
+        public = HybridPublicKey(recovery.mlkem_public, recovery.x25519_public)
+        commands = []
         for root in state.roots.values():
             if root.state not in NEEDED or root.recovery_set == recovery.set_id:
                 continue

@@ -154,7 +154,8 @@ class Redistribution:
 
     async def _serve(self, routes: Routes, root: RootRecord, want: _Want) -> str:
         """Sends the root if it is due; returns what hinders that."""
-        peer, turn = want.peer, routes.find_turn(root, want.peer)
+        peer = want.peer
+        turn = routes.find_turn(root, want.peer)
         if turn is None:
             can_open = want.has_envelope and not routes.is_pqc_only  # which closes the link to its QKD key
             return "" if can_open else routes.explain_stranded(root, peer)
@@ -208,7 +209,8 @@ class Redistribution:
             then = now.with_more(added)
             if then == now:
                 return False
-            keys, versions = state.keys.capture(), state.versions.capture()
+            keys = state.keys.capture()
+            versions = state.versions.capture()
             importing = frozenset(key_id for key_id, w in state.wrappings.items() if w.epoch == epoch)
         # In a thread: scanning a large ledger must not block calls.
         return await asyncio.to_thread(would_worsen, epoch, now, then, keys, versions, importing)

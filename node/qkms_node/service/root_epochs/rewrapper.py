@@ -45,7 +45,8 @@ SETTLE_MS = 10_000
 # How often to check again while something (a session, a higher grade) still uses an old epoch. After a search that
 # took long, the pause is longer: at most a twentieth of the time is spent searching.
 CHECK_AGAIN_MS = 2_000
-MAX_ABORTED, KEPT_ABORTED = 1_000, 100
+MAX_ABORTED = 1_000
+KEPT_ABORTED = 100
 
 VersionId = tuple[str, int]
 
@@ -93,7 +94,9 @@ class Rewrapper:
             await self._destroy_unused(retired)
             return
         if self._epoch != active.epoch:
-            self._epoch, self._queue, self._check_ms = active.epoch, [], 0
+            self._epoch = active.epoch
+            self._queue = []
+            self._check_ms = 0
         if not self._queue:
             if self._monotonic_ms() < self._check_ms:
                 return
@@ -141,7 +144,8 @@ class Rewrapper:
     def _rewrap(self, version_id: VersionId, active: RootRecord) -> Rewrapped | None:
         key_id, number = version_id
         with self._store.view() as state:
-            key, version = state.keys.get(key_id), state.versions.get(version_id)
+            key = state.keys.get(key_id)
+            version = state.versions.get(version_id)
             source = state.roots.get(version.epoch) if version is not None else None
         if key is None or version is None or source is None:
             return None
@@ -203,7 +207,8 @@ class EpochPruner:
             if state.last_epoch < self._checked_epoch + MAX_ABORTED:
                 return
             aborted = sorted(e for e, root in state.roots.items() if root.state is EpochState.ABORTED)
-            last, version = state.last_epoch, cluster_version(state)
+            last = state.last_epoch
+            version = cluster_version(state)
         if len(aborted) > MAX_ABORTED:
             command = ForgetEpochs(aborted[-KEPT_ABORTED])
             if version < required_version(command):

@@ -69,7 +69,8 @@ class Routes:
 
     def is_running(self, node: str) -> bool:
         """Whether a node has reported that it can take a root now."""
-        report, attachment = self.reports.get(node), self.topology.attachments.get(node)
+        report = self.reports.get(node)
+        attachment = self.topology.attachments.get(node)
         if report is None or report.sealed or node not in self.receivers:
             return False
         return not self.has_sites or (
@@ -101,7 +102,8 @@ class Routes:
 
     def reach(self, holders: Iterable[str], worst: Hop, among: Collection[str]) -> set[str]:
         """The nodes of `among` to which a root can travel from `holders`, over no hop worse than `worst`."""
-        reached, senders = set(holders), sorted(holders)
+        reached = set(holders)
+        senders = sorted(holders)
         while senders:
             sender = senders.pop()
             for node in among:
@@ -190,7 +192,8 @@ class Routes:
 
     def waits_for_keys(self, staged: RootRecord) -> bool:
         """Whether a staged root lacks only the next keys of working links to reach all sites."""
-        served, unsent = {*self.list_holders(staged), *staged.shares}, set(self.list_unsent(staged))
+        served = {*self.list_holders(staged), *staged.shares}
+        unsent = set(self.list_unsent(staged))
         now, later = (self.reach(served, hop, self.receivers) for hop in (Hop.DOUBTFUL_LINK, Hop.EXHAUSTED_LINK))
         return not unsent <= now and unsent <= later
 

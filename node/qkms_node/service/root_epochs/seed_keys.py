@@ -112,7 +112,8 @@ class SeedKeys:
 
     def _find_unreachable_sites(self, routes: Routes, *, with_voters: bool = False) -> dict[str, str]:
         with self._store.view() as state:
-            epoch, is_urgent = state.active_epoch, state.root_needed
+            epoch = state.active_epoch
+            is_urgent = state.root_needed
         return {
             f"site {site} would stop serving keys": why
             for site, why in ({} if is_urgent else routes.find_unreachable_sites(epoch)).items()

@@ -126,7 +126,8 @@ class Seeder:
         with self._store.view() as state:
             if is_epoch_required(state) or state.staged_epoch or self._lacks_qkd(state):
                 return True
-            active, period_ms = state.roots[state.active_epoch], self._get_settings(state).rotation_period_ms
+            active = state.roots[state.active_epoch]
+            period_ms = self._get_settings(state).rotation_period_ms
             lacking = any(node in state.members and node not in active.confirmed for node in state.nodes)
         return lacking or 0 < period_ms <= self._now_ms() - active.activate_ms
 
@@ -151,7 +152,8 @@ class Seeder:
     def list_overdue(self) -> list[Report]:
         """Reports an active epoch that should have been replaced long ago. For any node."""
         with self._store.view() as state:
-            active, period_ms = state.roots.get(state.active_epoch), self._get_settings(state).rotation_period_ms
+            active = state.roots.get(state.active_epoch)
+            period_ms = self._get_settings(state).rotation_period_ms
         if active is None or not period_ms:
             return []
         due_ms = active.activate_ms + period_ms
@@ -169,7 +171,8 @@ class Seeder:
         if is_epoch_required(state):
             return True
         assert active is not None
-        period_ms, age_ms = self._get_settings(state).rotation_period_ms, self._now_ms() - active.activate_ms
+        period_ms = self._get_settings(state).rotation_period_ms
+        age_ms = self._now_ms() - active.activate_ms
         if self._staged.measures(active.epoch):  # a clock far ahead of the ledger's must not rotate without end
             age_ms = min(age_ms, self._staged.read_ms(active.epoch))
         if period_ms and age_ms >= period_ms:
@@ -186,7 +189,8 @@ class Seeder:
     async def _settle(self, staged: RootRecord, routes: Routes) -> None:
         staged_ms = self._staged.read_ms(staged.epoch)
         with self._store.view() as state:
-            pending, is_urgent = explain_unconfirmed(state, staged), state.root_needed
+            pending = explain_unconfirmed(state, staged)
+            is_urgent = state.root_needed
             settings = self._get_settings(state)
         may_wait = _waits_for_keys(settings) and staged_ms < SLOW_LINK_MS
         if may_wait and routes.waits_for_keys(staged):
@@ -237,7 +241,8 @@ class Seeder:
 
     async def _seed(self, routes: Routes) -> None:
         with self._store.view() as state:
-            base, epoch = state.roots.get(state.active_epoch), state.last_epoch + 1
+            base = state.roots.get(state.active_epoch)
+            epoch = state.last_epoch + 1
             settings = self._get_settings(state)
         self.waiting = self._explain_unready(routes)
         if not self.waiting and base is not None and base.grade is not Grade.PQC:

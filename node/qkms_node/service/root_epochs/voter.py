@@ -115,7 +115,8 @@ class Voter:
         Call it only when the ledger has caught up: an outdated one does not know of a restore in progress.
         """
         with self._store.view() as state:
-            records, last = dict(state.roots), state.last_epoch
+            records = dict(state.roots)
+            last = state.last_epoch
             coming = {item for restore in state.restores.values() for item in restore.commitments.items()}
         ended = [
             (epoch, commitment)

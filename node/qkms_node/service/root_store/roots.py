@@ -345,7 +345,9 @@ class RootStore:
         except OSError:
             opened.wipe()
             raise
-        self._seal, self._roots, self._envelope_key = opened.seal, opened.roots, opened.envelope_key
+        self._seal = opened.seal
+        self._roots = opened.roots
+        self._envelope_key = opened.envelope_key
         self.token_problem = ""
 
     async def _save(self, added: dict[RootId, RootSecret]) -> None:

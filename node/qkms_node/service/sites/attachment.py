@@ -72,7 +72,8 @@ class Attachment:
     def follow(self) -> None:
         """Opens a link to each peer to which there may be one, and closes the others."""
         with self._store.view() as state:
-            topology, peers = self._members.topology(state), self._members.peers(state)
+            topology = self._members.topology(state)
+            peers = self._members.peers(state)
             if self.get_policy(state) is RootPolicy.PQC_ONLY and not self._raft_needs_keys:
                 peers = {}
             # A running cluster without sites could not declare a link whose KMEs look alike.
@@ -100,7 +101,8 @@ class Attachment:
     def list_warnings(self) -> list[Report]:
         """Where the configurations of the nodes and the topology disagree."""
         with self._store.view() as state:
-            topology, unfit = self._members.topology(state), self._members.explain_unfit_declaration(state)
+            topology = self._members.topology(state)
+            unfit = self._members.explain_unfit_declaration(state)
             is_witness = self._members.is_witness(state)
             is_recorded = has_sites(state) and self._node_id in state.members
         found = [f"the sites in [cluster] are ignored: {unfit}; declare them with qkms sites"] if unfit else []
@@ -168,7 +170,8 @@ class Attachment:
         )
 
     def _compare_policies(self, topology: Topology) -> Iterator[str]:
-        policy, configured = topology.root_policy, topology.configured_policies
+        policy = topology.root_policy
+        configured = topology.configured_policies
         if policy is None or policy is self._configured:
             return
         if topology.declaration.root_policy is None:

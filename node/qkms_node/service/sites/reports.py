@@ -56,7 +56,8 @@ class Reports:
 
     def publish(self, connected: Collection[str]) -> None:
         """Sends this node's report to each peer that may not have it."""
-        report, now_ms = self._describe_self(), self._monotonic_ms()
+        report = self._describe_self()
+        now_ms = self._monotonic_ms()
         self._sent = {peer: sent for peer, sent in self._sent.items() if peer in connected}
         for peer in sorted(connected):
             own, theirs, sent_ms = self._sent.get(peer, (None, None, 0))
@@ -84,7 +85,8 @@ class Reports:
 
     def _describe_link(self, peer: str) -> LinkCondition:
         links = self._links
-        problem, is_down = links.problem(peer), links.is_down(peer)
+        problem = links.problem(peer)
+        is_down = links.is_down(peer)
         is_empty = peer in self.empty_stores and not problem
         return LinkCondition(
             responds=links.responds(peer),

@@ -104,8 +104,10 @@ class WorkerProcesses:
     def kill(self) -> None:
         """Ends every worker, and with it the copies of secrets in its memory."""
         with self._lock:
-            idle, busy = self._idle, self._busy
-            self._idle, self._busy = [], set()
+            idle = self._idle
+            busy = self._busy
+            self._idle = []
+            self._busy = set()
         for worker in (*idle, *busy):
             worker.process.kill()
         # Waiting for a process with a low priority could stall the caller.

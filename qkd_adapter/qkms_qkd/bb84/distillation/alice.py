@@ -93,7 +93,9 @@ class Alice:
             bob_test = unpack_bits(message.test_bits, int(bob_basis.sum()))
             same = sent.basis[row] == bob_basis
             kept = row[same]
-            basis, bit, intensity = sent.basis[kept], sent.bit[kept], sent.intensity[kept]
+            basis = sent.basis[kept]
+            bit = sent.bit[kept]
+            intensity = sent.intensity[kept]
             mine = bit[basis == TEST_BASIS]
             parts.append(bit[basis == KEY_BASIS])
             block.tally += tally(basis, intensity, mine ^ bob_test[same[bob_basis == TEST_BASIS]])

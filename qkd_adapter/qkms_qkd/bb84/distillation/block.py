@@ -104,5 +104,6 @@ def finish(block: Block, corrected: Bits, final: Amplify, seed: Bits, keys: Auth
     secret = pack_bits(amplify(corrected, final.key_bits, seed))
     share = final.slots * SLOT_BYTES
     keys.add(final.first_slot, secret[:share])
-    block.secret_bits, block.replenished_bytes = final.key_bits, share
+    block.secret_bits = final.key_bits
+    block.replenished_bytes = share
     block.key = secret[share:]

@@ -33,7 +33,8 @@ async def run_block(
         try:
             await steps(block, channel, peers_slots)
         finally:
-            block.sent_bytes, block.sent_frames = channel.sent_bytes, channel.sent_frames
+            block.sent_bytes = channel.sent_bytes
+            block.sent_frames = channel.sent_frames
     except BlockDiscarded as reason:
         block.discarded = reason
         if reason.code != "PEER_DISCARDED":

@@ -108,13 +108,15 @@ class Bob:
         number = found.position.size
         for start in range(0, max(1, number), PORTION_CLICKS):
             stop = min(number, start + PORTION_CLICKS)
-            basis, bit = found.basis[start:stop], found.bit[start:stop]
+            basis = found.basis[start:stop]
+            bit = found.bit[start:stop]
             positions = found.position[start:stop].astype("<i8").tobytes()
             test_bits = pack_bits(bit[basis == TEST_BASIS])
             await channel.send(Detected(stop - start, positions, pack_bits(basis), test_bits, stop < number))
             message = await channel.receive(Sifted)
             same = unpack_bits(message.kept, stop - start) == 1
-            basis, bit = basis[same], bit[same]
+            basis = basis[same]
+            bit = bit[same]
             mine = bit[basis == TEST_BASIS]
             hers = unpack_bits(message.test_bits, mine.size)
             parts.append(bit[basis == KEY_BASIS])

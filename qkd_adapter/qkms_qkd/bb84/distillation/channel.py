@@ -48,7 +48,8 @@ class AuthenticatedChannel:
         self._transport = transport
         own, *self._own_left = (RunningTag(key) for key in own_keys)
         peer, *self._peer_left = (RunningTag(key) for key in peer_keys)
-        self._own, self._peer = own, peer
+        self._own = own
+        self._peer = peer
         self._own.add(sent_frame)
         self._peer.add(received_frame)
         self.sent_bytes = 0

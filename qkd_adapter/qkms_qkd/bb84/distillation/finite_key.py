@@ -76,11 +76,13 @@ def pulses_for_a_key(
         scaled = counts.scaled(factor)
         return secret_key_bits(bounds(scaled, setup, eps_secret), leaked_per_click * sum(scaled.key)) > 0
 
-    low, high = 0.0, 1.0
+    low = 0.0
+    high = 1.0
     while not secret(high):
         if high * pulses > _MAX_PULSES:
             return None
-        low, high = high, 2 * high
+        low = high
+        high = 2 * high
     while high - low > 0.005 * high:
         middle = (low + high) / 2
         low, high = (low, middle) if secret(middle) else (middle, high)
@@ -119,6 +121,7 @@ def _sampling(eps: float, rate: float, sampled: float, rest: float) -> float:
     """Gamma in the paper: how much worse the rest may be than the sample. An error-free sample counts as half an
     error, because gamma is not defined at 0 and grows from there."""
     b = max(rate, 0.5 / sampled)
-    total, product = sampled + rest, sampled * rest
+    total = sampled + rest
+    product = sampled * rest
     spread = total * (1 - b) * b / (product * math.log(2))
     return math.sqrt(spread * math.log2(total / (product * (1 - b) * b) * (_ERROR_TERMS / eps) ** 2))

@@ -77,7 +77,9 @@ def cells(setup: Setup, attack: Attack) -> Cells:
 def expected(setup: Setup, attack: Attack) -> Expected:
     """The expected measurements, without dead time."""
     found = cells(setup, attack)
-    gain, wrong, double = [0.0] * 3, [0.0] * 3, [0.0] * 3
+    gain = [0.0] * 3
+    wrong = [0.0] * 3
+    double = [0.0] * 3
     equal = setup.key_basis_share**2 + (1 - setup.key_basis_share) ** 2
     rows = zip(found.intensity, found.state, found.detected, found.dark, found.probability, strict=True)
     for k, state, detected, dark, probability in rows:
@@ -100,7 +102,8 @@ _Outcome = tuple[float, float]
 def _in_equal_and_unequal_bases(state: State, detected: int, dark: int, error: float) -> tuple[_Outcome, _Outcome]:
     if state is State.FAKED:
         return (0.0 if detected else 0.5, 0.0), (0.5, 0.0)
-    aligned, crossed = _outcome(detected, dark, error), _outcome(detected, dark, 0.5)
+    aligned = _outcome(detected, dark, error)
+    crossed = _outcome(detected, dark, 0.5)
     if state is State.OWN:
         return aligned, crossed
     # Her basis is Alice's, or Bob's, half of the time; else her photons meet Bob's detectors at random.

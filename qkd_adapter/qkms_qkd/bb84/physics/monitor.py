@@ -74,13 +74,15 @@ def chance(count: int, mean: float) -> float:
     """Twice the Poisson probability of at most `count` or of at least `count`, whichever is smaller; at most 1."""
     if mean <= 0:
         return 1.0 if count == 0 else 0.0
-    below, above = _tail(count, mean, -1), _tail(count, mean, 1)
+    below = _tail(count, mean, -1)
+    above = _tail(count, mean, 1)
     return min(1.0, 2 * min(below, above))
 
 
 def _tail(count: int, mean: float, step: int) -> float:
     """The probability of `count` and all numbers beyond it in the direction of `step`."""
-    total, number = 0.0, count
+    total = 0.0
+    number = count
     while number >= 0:
         term = math.exp(number * math.log(mean) - mean - math.lgamma(number + 1))
         total += term

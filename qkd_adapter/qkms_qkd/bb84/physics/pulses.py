@@ -56,7 +56,8 @@ def transmit(
         position += start
         if setup.dead_time_pulses:
             live, busy_until = ready(position, setup.dead_time_pulses, busy_until)
-            position, label = position[live], label[live]
+            position = position[live]
+            label = label[live]
         yield _records(setup, table, position, label, sent, number, rng, bits)
 
 
@@ -118,7 +119,9 @@ def _records(
     alice_basis = _basis(setup, number, rng)
     bob_basis = _basis(setup, number, rng)
     alice_bit = bits(number)
-    state, detected, dark = table.state[label], table.detected[label], table.dark[label]
+    state = table.state[label]
+    detected = table.detected[label]
+    dark = table.dark[label]
 
     basis, bit = _arriving(alice_basis, alice_bit, bob_basis, state, detected, coins)
     error = np.where(basis == bob_basis, setup.link.misalignment, 0.5)

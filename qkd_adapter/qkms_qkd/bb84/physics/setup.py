@@ -10,9 +10,12 @@ from dataclasses import dataclass
 
 from qkms_qkd.bb84.decoy import GYS, LinkParameters
 
-SIGNAL, DECOY, VACUUM = 0, 1, 2
+SIGNAL = 0
+DECOY = 1
+VACUUM = 2
 INTENSITY_NAMES = ("signal", "decoy", "vacuum")
-KEY_BASIS, TEST_BASIS = 0, 1
+KEY_BASIS = 0
+TEST_BASIS = 1
 
 
 @dataclass(frozen=True, slots=True)

@@ -60,7 +60,8 @@ def count(sent: Preparations, found: Detections) -> Counts:
 
 def quantities(setup: Setup, attack: Attack, counts: Counts) -> list[Quantity]:
     """The table: gains, error rates, single photons, key rate."""
-    attacked, quiet = _point(expected(setup, attack)), _point(expected(setup, NoAttack()))
+    attacked = _point(expected(setup, attack))
+    quiet = _point(expected(setup, NoAttack()))
     measured, errors = _measured(setup, counts)
     gains = [
         Quantity(f"gain, {name}", measured[k], errors[k], attacked[k], quiet[k])
@@ -97,9 +98,11 @@ def _point(rates: Expected) -> list[float]:
 
 def _measured(setup: Setup, counts: Counts) -> tuple[list[float], list[float]]:
     """Gains then error rates of signal, decoy and vacuum; and their standard errors."""
-    pulses, clicks = sum(counts.sent), sum(counts.clicks)
+    pulses = sum(counts.sent)
+    clicks = sum(counts.clicks)
     ready = max(0.0, 1.0 - clicks * setup.dead_time_pulses / pulses)
-    values, errors = [], []
+    values = []
+    errors = []
     for number, trials in zip(counts.clicks, (sent * ready for sent in counts.sent), strict=True):
         values.append(number / trials if trials else 0.0)
         errors.append(_binomial_error(number, trials))
@@ -130,7 +133,8 @@ def _rate(setup: Setup, x: list[float]) -> float:
 def _propagated(of: Callable[[list[float]], float], x: list[float], errors: list[float]) -> float:
     total = 0.0
     for k, error in enumerate(errors):
-        up, down = list(x), list(x)
+        up = list(x)
+        down = list(x)
         up[k] += error / 2
         down[k] -= error / 2
         total += (of(up) - of(down)) ** 2

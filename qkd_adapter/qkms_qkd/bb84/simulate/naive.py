@@ -25,7 +25,8 @@ def transmit_naively(setup: Setup, attack: Attack, pulses: int, seed: int) -> tu
     for position in range(pulses):
         intensity = _index(setup.shares, draw.random())
         sent[intensity] += 1
-        basis, bit = int(draw.random() >= setup.key_basis_share), draw.getrandbits(1)
+        basis = int(draw.random() >= setup.key_basis_share)
+        bit = draw.getrandbits(1)
         photons = _index(numbers[intensity], draw.random())
         options = routes[intensity][photons]
         route = options[_index([option.share for option in options], draw.random())]
@@ -61,7 +62,8 @@ def _detectors(
 ) -> tuple[bool, bool]:
     """Which of the two detectors click."""
     if route.state is not State.OWN:
-        her_basis, coin = draw.getrandbits(1), draw.getrandbits(1)
+        her_basis = draw.getrandbits(1)
+        coin = draw.getrandbits(1)
         basis, bit = her_basis, (bit if her_basis == basis and route.photons else coin)
     if route.state is State.FAKED:
         # The route's efficiency already includes that Bob's basis meets hers half of the time.

@@ -18,11 +18,15 @@ from qkms_qkd.pictures import new_figure, save
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
-_GYS_KM, _GYS_QBER, _GYS_PHOTONS = 122.0, 0.089, 0.1
+_GYS_KM = 122.0
+_GYS_QBER = 0.089
+_GYS_PHOTONS = 0.1
 _MA_CUTOFFS_KM = (142.05, 140.55)
 _MIN_RATE = 1e-8
 """Bits per pulse at the bottom of the plot; a run without a key is drawn there."""
-_BLUE, _RED, _GREY = "#1f5f99", "#c0392b", "#777777"
+_BLUE = "#1f5f99"
+_RED = "#c0392b"
+_GREY = "#777777"
 
 
 def plot(run: Simulation, path: str) -> None:

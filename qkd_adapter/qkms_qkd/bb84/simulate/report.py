@@ -26,7 +26,8 @@ def as_text(run: Simulation) -> str:
 
 def as_json(run: Simulation) -> str:
     """The report as one JSON object; rates per pulse, currents in amperes, times in seconds."""
-    block, reading = run.alice, run.reading
+    block = run.alice
+    reading = run.reading
     discarded = run.bob.discarded if _peer_spoke_first(run) else block.discarded
     content: dict[str, Any] = {
         "length_km": run.setup.length_km,
@@ -68,7 +69,8 @@ def as_json(run: Simulation) -> str:
 
 
 def _heading(run: Simulation) -> list[str]:
-    setup, link = run.setup, run.setup.link
+    setup = run.setup
+    link = run.setup.link
     shares = ", ".join(
         f"{name} {mean:g} ({share:.0%})"
         for name, mean, share in zip(("signal", "decoy", "vacuum"), setup.intensities, setup.shares, strict=True)

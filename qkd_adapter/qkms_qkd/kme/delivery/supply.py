@@ -42,7 +42,8 @@ if TYPE_CHECKING:
 
 log = structlog.get_logger(__name__)
 
-ROUTE_TYPE, DISJOINT_ROUTES = "qkms_route_type", "qkms_disjoint_routes"
+ROUTE_TYPE = "qkms_route_type"
+DISJOINT_ROUTES = "qkms_disjoint_routes"
 OLD_NAMES = {"route_type": ROUTE_TYPE, "disjoint_routes": DISJOINT_ROUTES}
 
 
@@ -64,7 +65,8 @@ class Delivery:
         self._direct = direct
         self._relaying = relaying
         self._uncollected = uncollected
-        keys, network = settings.keys, settings.network
+        keys = settings.keys
+        network = settings.network
         self.terms = SupplyLimits(
             keys.size_bits,
             keys.min_size_bits,

@@ -94,7 +94,8 @@ class PulseProduction:
 
     def restart(self, now_s: float) -> None:
         """Discards the unfinished block: the time until now yields no bits."""
-        self._stretches, self._spare = [], b""
+        self._stretches = []
+        self._spare = b""
         self._outdated = self._work is not None
         self._since_s = self._block_since_s = now_s
 
@@ -104,12 +105,16 @@ class PulseProduction:
         self._advance(now_s)
         found: list[bytes] = []
         if self._work is not None and self.idle:
-            block, self._work = self._work, None
+            block = self._work
+            self._work = None
             found = self._finish(block, key_bits)
-            found, self._outdated = ([] if self._outdated else found), False
+            found = [] if self._outdated else found
+            self._outdated = False
         if self._work is None and self._stretches and now_s - self._block_since_s >= self._block_s:
-            stretches, self._stretches = self._stretches, []
-            self._work_s, self._block_since_s = now_s - self._block_since_s, now_s
+            stretches = self._stretches
+            self._stretches = []
+            self._work_s = now_s - self._block_since_s
+            self._block_since_s = now_s
             self._work = asyncio.create_task(asyncio.to_thread(self._block, stretches))
         return found[:room]
 
@@ -155,7 +160,8 @@ class PulseProduction:
                 position = sent.position + start
                 records.append((replace(sent, position=position), replace(found, position=position)))
             start += pulses
-        sent, found = join_preparations([one for one, _ in records]), join_detections([two for _, two in records])
+        sent = join_preparations([one for one, _ in records])
+        found = join_detections([two for _, two in records])
         hers, his = asyncio.run(distil(self._alice, self._bob, sent, found, memory_transports()))
         if hers.key != his.key:
             raise AssertionError("both parties verified their keys, but the keys differ")

@@ -108,7 +108,8 @@ class QuantumLink:
         """Responds to the hello of the running end: both ends agree on the keys that they hold."""
         dropped = await self._worker.run(self._store.drop_unknown, hello.known)
         known = await self._worker.run(self._store.known)
-        self._peer_incarnation, self._peer_store_id = hello.incarnation, hello.store_id
+        self._peer_incarnation = hello.incarnation
+        self._peer_store_id = hello.store_id
         log.info("link.resynchronised", peer=self.peer, common=len(known), dropped=dropped)
         return HelloResponse(known)
 
@@ -119,7 +120,8 @@ class QuantumLink:
         if offer.keys:
             await self._worker.run(self._store.accept, self._peer_store_id, offer.keys, self._worker.now_s())
         was_up = self.state().up
-        self._received, self._last_contact_s = offer.report, time.monotonic()
+        self._received = offer.report
+        self._last_contact_s = time.monotonic()
         if self.state().up != was_up:
             log.info("link.up" if self.state().up else "link.down", peer=self.peer, qber=offer.report.qber)
 
@@ -162,7 +164,8 @@ class QuantumLink:
         discarded = self._production.discarded_blocks
         keys = await self._production.distil(self._keys.size_bits, room, time.monotonic())
         if self._production.discarded_blocks > discarded and not self._production.faults.cut:
-            reason, qber = self._production.discard_reason, self._production.quality.qber
+            reason = self._production.discard_reason
+            qber = self._production.quality.qber
             log.warning("link.block_discarded", peer=self.peer, qber=qber, reason=reason)
         if keys:
             await self._worker.run(self._store.add, keys, self._worker.now_s())

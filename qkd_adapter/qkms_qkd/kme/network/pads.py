@@ -61,7 +61,8 @@ class PadStore:
 
     def read(self, reserved: Sequence[Parts], size_bits: int, now_s: float) -> Pads:
         """Reads reserved pads, which stay reserved. Raises KeyNotFoundError if the peer took one."""
-        keys, ages = [], [0.0]
+        keys = []
+        ages = [0.0]
         for parts in reserved:
             pad = b""
             for key_id in parts.key_ids:

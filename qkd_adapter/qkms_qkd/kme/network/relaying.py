@@ -104,7 +104,8 @@ class Relaying:
         keys = [secrets.token_bytes(demand.size_bits // 8) for _ in range(demand.number)]
         parts = [EncryptedShare(str(uuid.uuid4()), [], b"") for _ in keys]
         passed: set[str] = set()
-        ages, fewest = [0.0], disjoint_routes
+        ages = [0.0]
+        fewest = disjoint_routes
         for slave in demand.slaves:
             kme = self._settings.kme_of(slave)
             assert kme is not None
@@ -200,7 +201,8 @@ class Relaying:
 def _raise_if_exhausted(failures: Sequence[Failure]) -> None:
     """Raises UnavailableError if the last attempt failed at a link that works but had no keys for the pair."""
     if failures and failures[-1].code == "STORE_EXHAUSTED":
-        link, reason = " - ".join(failures[-1].link), failures[-1].reason
+        link = " - ".join(failures[-1].link)
+        reason = failures[-1].reason
         raise UnavailableError(
             "STORE_EXHAUSTED", f"the link {link} has no keys for this pair: {reason}; try again later"
         ) from None

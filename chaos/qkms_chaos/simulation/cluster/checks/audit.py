@@ -30,7 +30,8 @@ class _Account:
 
     def update(self, disk: Disk) -> None:
         for inode in _list_files(disk):
-            begin, end = self.read.get(inode, 0), inode.platter.rfind(b"\n") + 1
+            begin = self.read.get(inode, 0)
+            end = inode.platter.rfind(b"\n") + 1
             self.read[inode] = end
             for line in inode.platter[begin:end].splitlines():
                 record = msgspec.json.decode(line, type=_Record)

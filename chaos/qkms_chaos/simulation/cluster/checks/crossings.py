@@ -16,7 +16,8 @@ class Crossings:
         cluster.transport.observers.append(self)
 
     def call_began(self, node: str, call: ServerCall) -> None:
-        cluster, client = self._cluster, call.client
+        cluster = self._cluster
+        client = call.client
         if client not in cluster.may_leave or not _carries_secret(call.method):
             return
         if cluster.plan.topology.share_site(cluster.transport.sites[client], node):

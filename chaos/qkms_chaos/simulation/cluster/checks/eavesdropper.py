@@ -165,7 +165,8 @@ class Eavesdropper:
         encoded, before = read_preamble(file)
         header = read_header(encoded)
         wrapped = header.sealed_file_key
-        file_key, bound = b"", (header.cluster_id, header.recovery_set_id)
+        file_key = b""
+        bound = (header.cluster_id, header.recovery_set_id)
         for secret in self._secrets.values():
             with suppress(SealedRejected):
                 file_key = unwrap_file_key(self._break(wrapped), wrapped, *bound, secret)

@@ -88,7 +88,8 @@ class Effects:
         """Does nothing: the response may still be on its way."""
 
     def responded(self, node: str, call: ServerCall, response: bytes) -> None:
-        runtime, method = self._cluster.runtime, call.method.rpartition(".")[2]
+        runtime = self._cluster.runtime
+        method = call.method.rpartition(".")[2]
         runtime.reach(describe_served(method))
         if method == "ClusterService/RotateRoot" and not _is_replayed(call, response):
             self._replaced_epoch = self._cluster.truth.lost_logs, call.request.expected_epoch
@@ -98,7 +99,8 @@ class Effects:
 
     def check_root(self) -> None:
         """Call it at a cluster at rest."""
-        truth, (lost_logs, epoch) = self._cluster.truth, self._replaced_epoch
+        truth = self._cluster.truth
+        (lost_logs, epoch) = self._replaced_epoch
         if lost_logs == truth.lost_logs and truth.active_epoch <= epoch:
             self._cluster.runtime.breach("has-its-effect", f"epoch {epoch} is still active after RotateRoot")
 

@@ -16,7 +16,8 @@ class Frames:
     """Holds `frames-merge`. It leaves out the nodes that cut frames themselves, for a backup folder."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self._runtime, self._truth = cluster.runtime, cluster.truth
+        self._runtime = cluster.runtime
+        self._truth = cluster.truth
         self._rng = cluster.runtime.make_rng("frames")
         self._merged = State()
         self._log = (-1, 0)
@@ -36,12 +37,14 @@ class Frames:
         cluster.runtime.patch(LedgerStore, "apply", watch)
 
     def _cut(self, state: State) -> None:
-        frame, position = frames.cut_frame(state), frames.read_position(self._merged)
+        frame = frames.cut_frame(state)
+        position = frames.read_position(self._merged)
         log = self._truth.lost_logs, state.history_id
         if frame is None or self._rng.random() < SKIP_CHANCE or log < self._log:
             return
         if log > self._log or not position.reaches(frame.start):
-            self._merged, self._log = restore(snapshot(state)), log
+            self._merged = restore(snapshot(state))
+            self._log = log
             self._merged.command_number = state.command_number
             frames.drop_omitted(self._merged)
         elif position[:2] < frame.end[:2]:

@@ -53,7 +53,8 @@ class Grades:
                     )
 
     def _check_policy(self, root: RootRecord, state: State) -> None:
-        plan, declared = self._cluster.plan, get_declaration(state).root_policy
+        plan = self._cluster.plan
+        declared = get_declaration(state).root_policy
         has_two_sites = len(plan.topology.list_sites(root.voters)) > 1
         known = [node for node in root.voters if node == root.leader_id or node in state.attachments]
         policies = [str(declared)] if declared else [plan.get_policy(node) for node in known]

@@ -18,7 +18,8 @@ class LeadTimes:
         cluster.truth.listeners.append(self._check)
 
     def _check(self, command: AnyCommand, outcome: Outcome, state: State) -> None:
-        before, self._facts = self._facts, self._cluster.truth.latest
+        before = self._facts
+        self._facts = self._cluster.truth.latest
         if before is self._facts:
             return
         old = before.keys.get(outcome.key.key_id) if outcome.key else None

@@ -28,7 +28,8 @@ def watch_logs(cluster: Cluster) -> None:
     witnesses = WitnessChecks(cluster)
 
     def read(name: str, _: str, fields: Mapping[str, Any]) -> None:
-        event, host = fields["event"], cluster.hosts.get(name)
+        event = fields["event"]
+        host = cluster.hosts.get(name)
         witnesses.read_log(name, fields)
         if event == "consensus.leading" and name in cluster.plan.topology.witnesses:
             cluster.runtime.reach("a witness leads")

@@ -41,10 +41,8 @@ class Recovery:
     async def rotate(self) -> None:
         """Has a random voter lead, and returns when the cluster is at rest with a new root."""
         cluster = self._cluster
-        successor, epoch = (
-            cluster.runtime.make_rng("last leader").choice(cluster.truth.voters),
-            cluster.truth.active_epoch,
-        )
+        successor = cluster.runtime.make_rng("last leader").choice(cluster.truth.voters)
+        epoch = cluster.truth.active_epoch
         with suppress(QkmsError):  # it may lead already, or hand leadership on
             await cluster.operator.transfer_leadership(successor)
         await cluster.retry(partial(cluster.operator.rotate_root, request_id=uuid4()))
@@ -55,12 +53,14 @@ class Recovery:
 
     async def verify(self) -> None:
         """Compares the ledgers of the members, and has each verify its audit."""
-        cluster, runtime = self._cluster, self._cluster.runtime
+        cluster = self._cluster
+        runtime = self._cluster.runtime
         stores = [host.node.base.store for host in cluster.members if host.node is not None]
         await cluster.wait_until(lambda: len({store.revision for store in stores}) == 1)
         if not await cluster.wait_until(lambda: len({store.digest() for store in stores}) == 1, 5.0):
             runtime.breach("ledgers-agree", f"the members' states differ: {[store.digest() for store in stores]}")
-        active, shown = cluster.truth.roots[cluster.truth.active_epoch], (await cluster.operator.status()).root
+        active = cluster.truth.roots[cluster.truth.active_epoch]
+        shown = (await cluster.operator.status()).root
         if shown and shown.epoch == active.epoch and shown.wrapped_for_recovery != bool(active.recovery_sealed):
             runtime.breach("qkd-between-sites", f"the status hides the recovery envelope of epoch {active.epoch}")
         for host in cluster.members:
@@ -105,7 +105,8 @@ class Recovery:
             yield f"{leader} leads, although the site {preferred} is preferred"
 
     def _list_ledger_problems(self, state: State) -> Iterator[str]:
-        cluster, active = self._cluster, state.roots.get(state.active_epoch)
+        cluster = self._cluster
+        active = state.roots.get(state.active_epoch)
         if active is None or state.staged_epoch or state.root_requested or state.root_needed:
             yield "a root epoch is pending"
             return
@@ -134,7 +135,8 @@ class Recovery:
         if host.node is None:
             yield "is down"
             return
-        base, background = host.node.base, host.node._background
+        base = host.node.base
+        background = host.node._background
         if base.store.revision != truth.latest.revision or not base.replica.status().may_vote:
             yield "has not caught up"
         wanted = truth.roots_in_use if host in self._cluster.holders else []

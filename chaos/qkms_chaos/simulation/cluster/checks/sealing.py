@@ -24,7 +24,8 @@ class Sealing:
         self._buffers: dict[Process | None, list[tuple[str, ref[bytearray]]]] = {}
         self._unsealing: Counter[Process] = Counter()  # calls in progress
         self._sealed: dict[Host, tuple[int, float]] = {}  # the number of its disk, and since when
-        create, seal = Secret.__init__, NodeSeal.seal
+        create = Secret.__init__
+        seal = NodeSeal.seal
 
         def watch(secret: Secret, data: Octets) -> None:
             create(secret, data)

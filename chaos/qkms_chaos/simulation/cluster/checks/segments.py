@@ -39,8 +39,10 @@ class CopiedSegments:
         attempts = list(product(secrets, (bytes(SECRET_BYTES), *branches)))
         for name, (first, *others) in list(self._files.items()):
             encoded, preamble = segment.read_preamble(first)
-            header, frames = pb.BackupHeader.FromString(encoded), (first[len(preamble) :], *others)
-            wrapped, bound = header.sealed_file_key, (header.cluster_id, header.recovery_set_id)
+            header = pb.BackupHeader.FromString(encoded)
+            frames = (first[len(preamble) :], *others)
+            wrapped = header.sealed_file_key
+            bound = (header.cluster_id, header.recovery_set_id)
             for secret, branch in attempts:
                 with suppress(SealedRejected, BackupRejected):
                     file_key = unwrap_file_key(break_key(wrapped), wrapped, *bound, secret)

@@ -29,7 +29,8 @@ class SiteChecks:
         self._holders: defaultdict[RootId, set[str]] = defaultdict(set)  # that have ever stored it
         self._hops: dict[bytes, set[tuple[str, str]]] = {}  # ever recorded without a QKD key, by commitment
         cluster.truth.listeners.append(self._check)
-        create, store = Secret.__init__, RootStore.store_all
+        create = Secret.__init__
+        store = RootStore.store_all
 
         def watch_secret(secret: Secret, data: Octets) -> None:
             create(secret, data)
@@ -89,7 +90,8 @@ class SiteChecks:
             self._check_path(root)
 
     def _check_path(self, root: RootRecord) -> None:
-        direct, depth = self._hops.setdefault(root.commitment, set()), {root.leader_id: 0}
+        direct = self._hops.setdefault(root.commitment, set())
+        depth = {root.leader_id: 0}
         for hop in root.path or ():
             if problem := self._find_problem(hop):
                 self._runtime.breach("true-path", f"epoch {root.epoch}, {hop.sender} to {hop.receiver}: {problem}")

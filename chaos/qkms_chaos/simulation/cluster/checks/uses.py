@@ -96,7 +96,8 @@ def judge_error(cluster: Cluster, use: Use, error: QkmsError) -> bool:
         return False
     if error.reason == "CIPHERTEXT_REJECTED" and (use.key, use.version) in cluster.truth.contested:
         return True
-    least, bound_s = use.least_revision, cluster.plan.max_staleness_ms / 1000
+    least = use.least_revision
+    bound_s = cluster.plan.max_staleness_ms / 1000
     if error.reason == "KEY_NOT_FOUND" and use.consistency is not None:  # the node cannot know the key's own bound
         bound_s = min(bound_s, _find_bound_s(cluster, replace(use, action="get")))
     elif error.reason != "PERMISSION_DENIED":

@@ -21,7 +21,8 @@ class WitnessChecks:
 
     def read_log(self, node: str, fields: Mapping[str, Any]) -> None:
         """Follows the marks and the trust, and reports a leader or snapshot against them."""
-        event, marked = fields["event"], () if node in self._trusted else self._marked.get(node, ())
+        event = fields["event"]
+        marked = () if node in self._trusted else self._marked.get(node, ())
         if event == "consensus.members":
             self._marked[node] = fields["witnesses"].split()
             if FORGED in fields["learners"]:

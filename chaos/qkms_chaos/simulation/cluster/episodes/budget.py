@@ -41,7 +41,8 @@ class FaultBudget:
 
     def may_lose_log(self, host: Host) -> bool:
         """True if the other voters are a majority that has every committed entry."""
-        cluster, leader = self._cluster, self._cluster.leader
+        cluster = self._cluster
+        leader = self._cluster.leader
         if leader is None or leader.node is None or self.at_risk is not None or not self.may_lose_roots(host):
             return False
         voters = set(leader.node.base.replica.status().configuration.voters)

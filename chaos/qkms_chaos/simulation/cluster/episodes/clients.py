@@ -22,7 +22,8 @@ async def seal_node_in_use(episode: EpisodeContext, service: Service | None = No
 
     `service`: by default, the one that roams.
     """
-    cluster, service = episode.cluster, service or episode.run.workload.services[-1]
+    cluster = episode.cluster
+    service = service or episode.run.workload.services[-1]
     if len(cluster.holders) < 2 or not await cluster.wait_until(partial(is_healthy, cluster), SETTLE_S):
         return
     node = await service.process.spawn(_find_server(service, SETTLE_S))
@@ -46,7 +47,8 @@ async def seal_node_in_use(episode: EpisodeContext, service: Service | None = No
 
 async def withhold_tokens(episode: EpisodeContext) -> None:
     """Leaves the pod with an expired token, or with none."""
-    platform, is_missing = episode.run.workload.platform, episode.rng.random() < 0.5
+    platform = episode.run.workload.platform
+    is_missing = episode.rng.random() < 0.5
     with platform.withhold(is_missing=is_missing):
         await episode.wait()
     episode.cluster.runtime.reach("a pod has no fresh token")
@@ -54,7 +56,8 @@ async def withhold_tokens(episode: EpisodeContext) -> None:
 
 def is_healthy(cluster: Cluster, but: Host | None = None) -> bool:
     """True if there is a leader, and every member but the witnesses has every root in use."""
-    roots, holders = cluster.truth.roots_in_use, [host for host in cluster.holders if host is not but]
+    roots = cluster.truth.roots_in_use
+    holders = [host for host in cluster.holders if host is not but]
     return bool(cluster.leader and roots) and all(host.holds(root) for host in holders for root in roots)
 
 

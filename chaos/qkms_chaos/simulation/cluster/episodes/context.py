@@ -44,7 +44,8 @@ class EpisodeContext:
     rng: random.Random
 
     def __post_init__(self) -> None:
-        self.cluster, self.budget = self.run.cluster, self.run.budget
+        self.cluster = self.run.cluster
+        self.budget = self.run.budget
         self._end = self.cluster.runtime.now + self.seconds
 
     @property

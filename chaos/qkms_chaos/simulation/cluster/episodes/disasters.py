@@ -38,14 +38,16 @@ async def save_to_shares(episode: EpisodeContext) -> None:
 
 async def _save(episode: EpisodeContext) -> None:
     file = io.BytesIO()
-    save, node = episode.cluster.operator.save_backup, episode.rng.choice(episode.cluster.holders).name
+    save = episode.cluster.operator.save_backup
+    node = episode.rng.choice(episode.cluster.holders).name
     await save(file.write, passphrase=PASSPHRASE, argon2_memory_kib=8 * 1024, node=node, timeout=CALL_S)
     episode.run.backups.append(file.getvalue())
 
 
 async def restore(episode: EpisodeContext, empty_s: float = 0.0) -> None:
     """Loses every machine, bootstraps a new cluster, and restores any earlier backup after `empty_s`."""
-    cluster, rng = episode.cluster, episode.rng
+    cluster = episode.cluster
+    rng = episode.rng
     if not episode.run.backups:
         await cluster.retry(partial(_save, episode))
     await _make_changes(episode)
@@ -56,7 +58,8 @@ async def restore(episode: EpisodeContext, empty_s: float = 0.0) -> None:
     cluster.install_initial(await_restore=rng.random() < 0.7)
     if empty_s:
         await asyncio.sleep(empty_s)
-    backup, holders = rng.choice(episode.run.backups), [host.name for host in cluster.holders]
+    backup = rng.choice(episode.run.backups)
+    holders = [host.name for host in cluster.holders]
     history = cluster.truth.latest.history
     shares = episode.run.shares.get(read_info(io.BytesIO(backup)).recovery_set_id, ())
     # The operator's own client has seen the lost revisions, unlike the command line.
@@ -77,8 +80,10 @@ async def restore_twice(episode: EpisodeContext) -> None:
 
     It lists only members: a listed machine that never responds would make it look at all nodes again and again.
     """
-    cluster, workload = episode.cluster, episode.run.workload
-    roaming, listed = workload.services[-1], cluster.plan.machines[: cluster.plan.nodes]
+    cluster = episode.cluster
+    workload = episode.run.workload
+    roaming = workload.services[-1]
+    listed = cluster.plan.machines[: cluster.plan.nodes]
     service = Service(cluster, roaming.database, roaming.site, workload.revision, bound=False, listed=listed)
     uses = service.process.spawn(service.run(pause_s=0.5))
     await restore(episode)

@@ -11,7 +11,9 @@ from qkms_node.errors import QkmsError
 
 async def rekey(episode: EpisodeContext) -> None:
     """Draws keys at any node, and has two nodes at once asked for each. Refusals are accepted."""
-    cluster, rng, encryptors = episode.cluster, episode.rng, episode.run.encryptors
+    cluster = episode.cluster
+    rng = episode.rng
+    encryptors = episode.run.encryptors
     assert encryptors is not None
     await episode.run.workload.is_ready.wait()
 
@@ -25,7 +27,8 @@ async def rekey(episode: EpisodeContext) -> None:
             > 1
         ):
             near, far = rng.sample(running, 2)
-            master, slave = encryptors.name(near), encryptors.name(far, 1)
+            master = encryptors.name(near)
+            slave = encryptors.name(far, 1)
             beside = [host for host in running if encryptors.name(host, 1) == slave]
             with suppress(QkmsError, TimeoutError):
                 for each in (await encryptors.draw(near, master, slave, number=rng.randint(1, 2))).keys:

@@ -11,7 +11,8 @@ from qkms_chaos.simulation.cluster.workload.workload import KEYS
 
 async def change_keys(episode: EpisodeContext) -> None:
     """One service rotates, disables, enables, compromises, destroys and creates."""
-    workload, rng = episode.run.workload, episode.rng
+    workload = episode.run.workload
+    rng = episode.rng
     await workload.is_ready.wait()
     at_members = [service for service in workload.services if service.site in episode.cluster.truth.members]
     service = rng.choice((*at_members, workload.services[-1]))
@@ -38,10 +39,8 @@ async def change_policy(episode: EpisodeContext) -> None:
 
 async def contend(episode: EpisodeContext) -> None:
     """Clients at two sites change and read one key at once."""
-    histories, sites = (
-        episode.run.workload.histories,
-        (episode.host.name, episode.rng.choice(episode.cluster.plan.machines)),
-    )
+    histories = episode.run.workload.histories
+    sites = (episode.host.name, episode.rng.choice(episode.cluster.plan.machines))
     await asyncio.gather(*(histories.contend(episode.rng, site, min(episode.seconds, 3)) for site in sites))
 
 

@@ -91,7 +91,8 @@ async def lose_root_store(episode: EpisodeContext) -> None:
 
 async def lose_disk(episode: EpisodeContext) -> None:
     """Rebuilds the node on an empty disk; its operator may tell it that it joins."""
-    cluster, host = episode.cluster, episode.host
+    cluster = episode.cluster
+    host = episode.host
     if host.config is None or host in episode.run.busy or not episode.budget.may_lose_log(host):
         return
     known = {member.id for member in (*host.config.cluster.members, *load_members(host.config))}
@@ -105,10 +106,12 @@ async def lose_disk(episode: EpisodeContext) -> None:
 
 async def revert_disk(episode: EpisodeContext) -> None:
     """Takes an image of the disk, restarts the node, and reverts the disk if its peers can notice that."""
-    host, config = episode.host, episode.host.config
+    host = episode.host
+    config = episode.host.config
     if host.is_newcomer or not episode.budget.may_end(host):
         return
-    image, number = host.disk.image(), host.disk_number
+    image = host.disk.image()
+    number = host.disk_number
     host.kill()
     host.start()
     await episode.wait()

@@ -14,7 +14,9 @@ from qkms_client import ReplacementAction, linearizable
 
 async def add_member(episode: EpisodeContext) -> None:
     """Adds a free machine as a learner, and mostly promotes it."""
-    cluster, operator, busy = episode.cluster, episode.cluster.operator, episode.run.busy
+    cluster = episode.cluster
+    operator = episode.cluster.operator
+    busy = episode.run.busy
     host = next((host for host in cluster.hosts.values() if host.config is None and host not in busy), None)
     if host is None or not _stays_connected(episode, joining=host):
         return
@@ -37,7 +39,9 @@ async def _join(episode: EpisodeContext, host: Host, replaces: str = "") -> None
 
 async def _add(cluster: Cluster, name: str, replaces: str) -> bool:
     """Adds a learner, with its site if sites are declared. Returns whether links are declared too."""
-    member, sites, operator = get_member(name), cluster.plan.topology, cluster.operator
+    member = get_member(name)
+    sites = cluster.plan.topology
+    operator = cluster.operator
     add = partial(operator.add_member, name, member.raft_address, member.rpc_address, replaces=replaces)
     if cluster.plan.sites is None:
         await add()
@@ -50,7 +54,8 @@ async def _add(cluster: Cluster, name: str, replaces: str) -> bool:
 
 def _stays_connected(episode: EpisodeContext, joining: Host | None = None, leaving: Host | None = None) -> bool:
     """True if links reach every member after this change, whatever becomes of those under way."""
-    cluster, busy = episode.cluster, episode.run.busy
+    cluster = episode.cluster
+    busy = episode.run.busy
     members = {host.name for host in (*cluster.members, *busy, joining) if host not in (None, leaving) and host}
     changing = {host.name for host in (*busy, joining) if host}
     voters = [name for name in cluster.truth.voters or sorted(members) if name in members - changing]
@@ -59,7 +64,9 @@ def _stays_connected(episode: EpisodeContext, joining: Host | None = None, leavi
 
 async def remove_member(episode: EpisodeContext) -> None:
     """Removes the member, lets it run for a while, and frees its machine."""
-    cluster, host, busy = episode.cluster, episode.host, episode.run.busy
+    cluster = episode.cluster
+    host = episode.host
+    busy = episode.run.busy
     if host in busy or any(member.is_newcomer for member in cluster.members):
         return
     if not _stays_connected(episode, leaving=host):
@@ -87,12 +94,10 @@ def _is_out(episode: EpisodeContext) -> bool:
 
 async def replace_member(episode: EpisodeContext) -> None:
     """Replaces the member by a free machine of its kind, with the steps of `qkms cluster replace`."""
-    cluster, old, busy, witnesses = (
-        episode.cluster,
-        episode.host,
-        episode.run.busy,
-        episode.cluster.plan.topology.witnesses,
-    )
+    cluster = episode.cluster
+    old = episode.host
+    busy = episode.run.busy
+    witnesses = episode.cluster.plan.topology.witnesses
     await episode.run.workload.is_ready.wait()
     free = (host for host in cluster.hosts.values() if host.config is None and host not in busy)
     new = next((host for host in free if (host.name in witnesses) == (old.name in witnesses)), None)

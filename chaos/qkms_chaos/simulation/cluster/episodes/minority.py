@@ -42,7 +42,8 @@ async def lose_minority(episode: EpisodeContext) -> None:
 
 def is_whole(episode: EpisodeContext) -> bool:
     """Whether every member runs and has caught up, and no change of the voters is pending."""
-    cluster, leader = episode.cluster, episode.cluster.leader
+    cluster = episode.cluster
+    leader = episode.cluster.leader
     if not is_healthy(cluster) or leader is None or leader.node is None:
         return False
     is_settled = set(leader.node.base.replica.status().configuration.voters) == set(cluster.truth.voters)

@@ -16,10 +16,12 @@ async def isolate(episode: EpisodeContext) -> None:
 
 async def partition(episode: EpisodeContext) -> None:
     """Splits the machines in two, or blocks some directions of one only."""
-    rng, name = episode.rng, episode.host.name
+    rng = episode.rng
+    name = episode.host.name
     others = [other for other in episode.cluster.hosts if other != name]
     some = rng.sample(others, rng.randint(1, max(1, len(others) - 1)))
-    outgoing, incoming = [(name, other) for other in some], [(other, name) for other in some]
+    outgoing = [(name, other) for other in some]
+    incoming = [(other, name) for other in some]
     across = [pair for a in (name, *some[1:]) for b in others if b not in some[1:] for pair in ((a, b), (b, a))]
     pairs = rng.choice((across, across, outgoing, incoming, outgoing + incoming))
     episode.trace("blocked", " ".join(f"{a}>{b}" for a, b in pairs))

@@ -17,7 +17,8 @@ async def return_as_old_majority(
 
     They reach each other only after that: a side that hears nothing may rightly serve.
     """
-    cluster, rng = episode.cluster, episode.rng
+    cluster = episode.cluster
+    rng = episode.rng
     names = [host.name for host in returning]
     relays = [name for name in names if name not in cluster.plan.topology.witnesses]
     near = {name for name in names if not relays or rng.random() < 0.5} | set(relays[:1])

@@ -39,7 +39,9 @@ async def transfer_leadership(episode: EpisodeContext) -> None:
 
 async def seal(episode: EpisodeContext) -> None:
     """Seals the node for a while. Before that, impatient operators may seal and unseal it all at once."""
-    cluster, host, rng = episode.cluster, episode.host, episode.rng
+    cluster = episode.cluster
+    host = episode.host
+    rng = episode.rng
 
     async def call(seals: bool, delay_s: float, timeout_s: float) -> None:
         await asyncio.sleep(delay_s)

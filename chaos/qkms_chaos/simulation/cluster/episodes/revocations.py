@@ -22,7 +22,9 @@ CATCH_UP_S = 8.0
 
 async def revoke_certificates(number: int, episode: EpisodeContext) -> None:
     """Makes a few revocations. After each, two members must refuse exactly the certificates named so far."""
-    cluster, rng, vendor = episode.cluster, episode.rng, build_vendor(number)
+    cluster = episode.cluster
+    rng = episode.rng
+    vendor = build_vendor(number)
     await episode.run.workload.is_ready.wait()
     if not await cluster.wait_until(lambda: _tells_cas_apart(cluster.leader), CATCH_UP_S):
         return
@@ -49,7 +51,8 @@ def _tells_cas_apart(leader: Host | None) -> bool:
 def _draw_target(rng: random.Random, vendor: Vendor) -> tuple[CertificateSelector, set[VendorClient]]:
     """A selector in one of the forms that an operator may use, and the clients that it names."""
     client = rng.choice(vendor.clients)
-    ca, serial = client.cas[0], f"{client.serial:#x}"
+    ca = client.cas[0]
+    serial = f"{client.serial:#x}"
     under = {each for each in vendor.clients if ca in each.cas}
     forms = [
         (CertificateSelector(issuer=vendor.get_key_hash(ca), certificates=vendor.cas[ca]), under),

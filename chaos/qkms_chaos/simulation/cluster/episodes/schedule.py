@@ -124,14 +124,16 @@ def draw_episodes(rng: random.Random, plan: Plan) -> list[Episode]:
     first = 0.0 if rng.random() < 0.15 else 4.0 + plan.election_timeout_ms / 300  # during the bootstrap, or after
     grows = plan.nodes < 3 and rng.random() < 0.6
     drawn = [(first, "add-member", 1.0, LEADER)] * plan.spares if grows else []
-    start, member = first, LEADER
+    start = first
+    member = LEADER
     # Some runs have few faults: in the others, a later episode may repair what an earlier one has broken.
     for number in range(rng.randint(1, 3) if rng.random() < 0.35 else rng.randint(4, 12)):
         is_close = number > 0 and rng.random() < 0.45
         start = start + 10 ** rng.uniform(-2, 0.5) if is_close else rng.uniform(first, LAST_START_S)
         if not is_close or rng.random() < 0.7:
             member = LEADER if rng.random() < 0.3 else rng.randrange(len(plan.machines))
-        kind, seconds = _choose(rng, faults), rng.uniform(0.05, 2) if rng.random() < 0.3 else rng.uniform(2, 8)
+        kind = _choose(rng, faults)
+        seconds = rng.uniform(0.05, 2) if rng.random() < 0.3 else rng.uniform(2, 8)
         drawn.append((start, kind, seconds, member))
         for _ in range(rng.choice((0, 1, 1, 2, 2))):
             begin = max(0.0, start + rng.choice((-1, 1, 1)) * 10 ** rng.uniform(-2.5, 0))
@@ -183,7 +185,8 @@ def add_witness_faults(rng: random.Random, plan: Plan, episodes: list[Episode]) 
         return episodes
     drawn = [(rng.uniform(3, LAST_START_S), "forge-frames", rng.uniform(3, 15), LEADER)]
     if rng.random() < 0.7:
-        start, seconds = rng.uniform(5, LAST_START_S), rng.choice((3, 8, 8, 30))
+        start = rng.uniform(5, LAST_START_S)
+        seconds = rng.choice((3, 8, 8, 30))
         drawn += [(start, "cut-then-lose-site", seconds, LEADER), (start, "change-keys", 3.0, LEADER)]
     return [*episodes, *(Episode(number, *episode) for number, episode in enumerate(drawn, len(episodes)))]
 
@@ -205,13 +208,15 @@ def add_token_faults(rng: random.Random, plan: Plan, episodes: list[Episode]) ->
     """Leaves the pod of most runs with logins without a fresh token, often for longer than its certificate."""
     if not plan.logins or rng.random() >= 0.7:
         return episodes
-    start, seconds = rng.uniform(0, LAST_START_S), rng.uniform(3, 15)
+    start = rng.uniform(0, LAST_START_S)
+    seconds = rng.uniform(3, 15)
     return [*episodes, Episode(len(episodes), start, "withhold-tokens", seconds, LEADER)]
 
 
 def add_failover(rng: random.Random, episodes: list[Episode]) -> list[Episode]:
     """Ends some runs, and all with a disaster, by sealing the node that a client uses; some after two restores."""
-    last, draw = max(each.phase for each in episodes), rng.random()
+    last = max(each.phase for each in episodes)
+    draw = rng.random()
     if draw >= 0.2 and not last:
         return episodes
     kind = "restore-twice" if draw < 0.1 else "seal-node-in-use"

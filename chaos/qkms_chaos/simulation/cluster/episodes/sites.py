@@ -32,7 +32,8 @@ async def lose_site(episode: EpisodeContext) -> None:
 
 async def cut_and_rotate(episode: EpisodeContext) -> None:
     """Cuts a fibre, with or without keys in store, and requests a root before or after the nodes have noticed."""
-    cluster, links = episode.cluster, episode.cluster.plan.topology.links
+    cluster = episode.cluster
+    links = episode.cluster.plan.topology.links
     if cluster.qkd is None or not links:
         return
     async with cluster.qkd.cut(*episode.rng.choice(links), drained=episode.rng.random() < 0.5):
@@ -44,7 +45,9 @@ async def cut_and_rotate(episode: EpisodeContext) -> None:
 
 async def change_links(episode: EpisodeContext) -> None:
     """Declares the links, leaves them to discovery, or removes one for a while."""
-    run, links, choice = episode.run, episode.cluster.plan.topology.links, episode.rng.random()
+    run = episode.run
+    links = episode.cluster.plan.topology.links
+    choice = episode.rng.random()
     if choice < 0.5 or not links:
         await declare(run, with_links=choice < 0.3)
         return
@@ -89,7 +92,8 @@ async def declare(run: RunContext, with_links: bool | None = None, **changes: An
 
 
 async def _declare_once(run: RunContext, with_links: bool | None, changes: dict[str, Any]) -> None:
-    operator, sites = run.cluster.operator, run.cluster.plan.topology
+    operator = run.cluster.operator
+    sites = run.cluster.plan.topology
     known = await operator.get_topology(consistency=linearizable(), timeout=CALL_S)
     members = [node for site in known.sites for node in site.node_ids]
     links = tuple(

@@ -18,7 +18,8 @@ PATIENCE_S = 5.0
 
 async def cut_then_lose_site(episode: EpisodeContext) -> None:
     """Cuts the leader's site off from all but the witnesses, and then switches it off."""
-    cluster, sites = episode.cluster, episode.cluster.plan.topology
+    cluster = episode.cluster
+    sites = episode.cluster.plan.topology
     site = sites.site_of[episode.host.name]
     with cluster.isolate(site, but=sites.witnesses):
         await asyncio.sleep(episode.rng.choice((0.05, min(episode.seconds / 2, 4))))
@@ -39,7 +40,8 @@ async def forge_frames(episode: EpisodeContext) -> None:
 
 async def keep_a_leader(run: RunContext) -> None:
     """Trusts the witness whenever a node's status has offered that for a while, for ever."""
-    cluster, waiting = run.cluster, set[Host]()
+    cluster = run.cluster
+    waiting = set[Host]()
     while True:
         await asyncio.sleep(PATIENCE_S)
         stuck = {host for host in cluster.members if host.node and host.node.base.replica.status().witness_ahead}

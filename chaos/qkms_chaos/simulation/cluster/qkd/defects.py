@@ -70,7 +70,8 @@ class Defects:
 
 
 def _change_qber(site: Site, response: Response) -> Response:
-    status, has = msgspec.json.decode(response.body), site.conditions.get
+    status = msgspec.json.decode(response.body)
+    has = site.conditions.get
     figures = status["status_extension"]
     if has(NO_QBER) or has(ZERO_QBER):
         figures["qber"] = None if has(NO_QBER) else 0

@@ -24,7 +24,9 @@ from qkms_qkd.storage import KEY_BYTES, WrappingKey
 
 Condition = tuple[str, str]
 """What is wrong with a site, and towards whom: one of its nodes, a peer KME, or "" if that does not apply."""
-DEAD, EXHAUSTED, REDELIVER = ("dead", ""), ("exhausted", ""), ("redeliver", "")
+DEAD = ("dead", "")
+EXHAUSTED = ("exhausted", "")
+REDELIVER = ("redeliver", "")
 WRONG_KEY = ("wrong-key", "")
 
 

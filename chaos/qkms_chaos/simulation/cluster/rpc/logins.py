@@ -26,7 +26,9 @@ _Outcome = Future[tuple[float, Identity | QkmsError]]
 
 def install_logins(transport: Transport) -> None:
     """Takes effect until the run ends. Only the nodes then check expiry: OpenSSL has the real clock."""
-    runtime, verify_chain, tasks = transport.runtime, crypto.X509StoreContext, set[asyncio.Task[None]]()
+    runtime = transport.runtime
+    verify_chain = crypto.X509StoreContext
+    tasks = set[asyncio.Task[None]]()
 
     def launch(login: LoginCredentials, plan: Plan, timeout_s: float, outcome: _Outcome) -> None:
         tasks.add(task := asyncio.create_task(_attempt(transport, login, plan, timeout_s, outcome)))

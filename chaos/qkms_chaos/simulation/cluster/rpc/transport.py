@@ -99,7 +99,8 @@ class Transport:
     def open_pipes(self, node: str) -> tuple[Pipe, Pipe]:
         """Returns the pipes from the running process to `node`, and back."""
         process = CURRENT.get()
-        site, agenda = self.sites.get(process.name, "") if process else "", self.runtime.agenda
+        site = self.sites.get(process.name, "") if process else ""
+        agenda = self.runtime.agenda
         return Pipe(agenda, _Path(self._network, site, node)), Pipe(agenda, _Path(self._network, node, site))
 
     def vanish(self, node: str, *, silently: bool) -> None:
@@ -113,7 +114,8 @@ class Transport:
         return server
 
     async def _probe(self, address: str, timeout_s: float) -> None:
-        node, answered = address.partition(":")[0], asyncio.Event()
+        node = address.partition(":")[0]
+        answered = asyncio.Event()
         there, back = self.open_pipes(node)
         there.send(partial(back.send, answered.set))
         try:
@@ -148,7 +150,8 @@ class Server:
 
     def break_calls(self, *, silently: bool) -> None:
         """Forgets all calls, and resets them unless `silently`."""
-        calls, self._calls = self._calls, {}
+        calls = self._calls
+        self._calls = {}
         for end in () if silently else calls.values():
             end(RESET)
 
@@ -226,7 +229,8 @@ class Channel:
         call = ClientCall(there, encode, decode)
         call.served = ServerCall(method, self._certificate, partial(self._respond, call, back))
         process = CURRENT.get()
-        call.served.client, call.served.metadata = process.name if process else "", metadata or ()
+        call.served.client = process.name if process else ""
+        call.served.metadata = metadata or ()
         call.served.request = request
         self._calls[call] = None
         call.on_end.append(partial(self._calls.pop, call))

@@ -44,7 +44,9 @@ def replace_clocks(patches: Patches, agenda: Agenda) -> None:
 
 def replace_randomness(patches: Patches, make_rng: Callable[[str], random.Random]) -> None:
     """Seeds everything but OpenSSL, whose keys and signatures do not influence what a program does next."""
-    secrets, seeds, seed = make_rng("bytes"), make_rng("generators"), random.Random.seed
+    secrets = make_rng("bytes")
+    seeds = make_rng("generators")
+    seed = random.Random.seed
     patches.patch(syncobj, "random", make_rng("library"))
     _replace(patches, os, "urandom", secrets.randbytes)
     patches.patch(random, "_urandom", os.urandom)
@@ -57,7 +59,8 @@ def replace_randomness(patches: Patches, make_rng: Callable[[str], random.Random
 
 
 def _replace(patches: Patches, module: object, name: str, simulated: Callable[..., Any]) -> None:
-    real, threads = getattr(module, name), {get_ident()}
+    real = getattr(module, name)
+    threads = {get_ident()}
 
     def call(*arguments: object) -> Any:
         return (simulated if get_ident() in threads else real)(*arguments)

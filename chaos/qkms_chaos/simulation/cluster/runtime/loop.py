@@ -31,7 +31,8 @@ class _Callback:
         self.context = copy_context() if context is None else context
 
     def cancel(self) -> None:
-        self.function, self.arguments = None, ()
+        self.function = None
+        self.arguments = ()
 
     def cancelled(self) -> bool:
         return self.function is None
@@ -63,7 +64,8 @@ class VirtualLoop(asyncio.AbstractEventLoop):
 
     def run_once(self) -> None:
         """Runs the callbacks that are ready; without any, advances to the next event."""
-        agenda, ready = self._agenda, self._ready
+        agenda = self._agenda
+        ready = self._ready
         if not ready:
             agenda.run_next()
         while agenda.has_due:

@@ -54,7 +54,8 @@ class Process:
     def resume(self) -> None:
         """Ends a pause, like SIGCONT."""
         self.paused = False
-        parked, self.parked = self.parked, []
+        parked = self.parked
+        self.parked = []
         for requeue in parked:
             requeue()
 

@@ -67,7 +67,8 @@ class Runtime:
         self._disks: dict[str, Disk] = {}
         self._processes: list[Process] = []
         self._patches = Patches()
-        self.patch, self.substitute = self._patches.patch, self._patches.substitute
+        self.patch = self._patches.patch
+        self.substitute = self._patches.substitute
 
     @property
     def now(self) -> float:
@@ -134,7 +135,8 @@ class Runtime:
         replace_randomness(patches, self.make_rng)
         FileSystem(self._disks, self._wait_for_disk).mount(patches)
         patches.substitute(ThreadPoolExecutor, Pool)
-        logging, hooks = structlog.get_config(), sys.get_asyncgen_hooks()
+        logging = structlog.get_config()
+        hooks = sys.get_asyncgen_hooks()
         structlog.configure(
             [self._log], structlog.make_filtering_bound_logger("info"), cache_logger_on_first_use=False
         )

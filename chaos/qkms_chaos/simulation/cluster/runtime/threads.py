@@ -6,7 +6,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-USUAL_S, SLOW_S = 0.002, 0.3
+USUAL_S = 0.002
+SLOW_S = 0.3
 SLOW_SHARE = 0.12
 
 

@@ -34,7 +34,9 @@ class Changes:
 
     async def make_one(self, service: Service) -> None:
         """Makes a random change, which more often lifts a restriction than imposes one."""
-        rng, client, facts = service.rng, service.client, self._cluster.truth.latest
+        rng = service.rng
+        client = service.client
+        facts = self._cluster.truth.latest
         key = rng.choice(service.database.keys)
         primary = facts.keys[key].primary
         number = rng.choice(
@@ -79,7 +81,8 @@ class Changes:
 
     async def _change(self, service: Service, key: str, change: Callable[..., Awaitable[Any]]) -> None:
         """Sends a request again, as users are told to, while its outcome is unknown."""
-        request, use = str(uuid.uuid4()), service.begin("change", key)
+        request = str(uuid.uuid4())
+        use = service.begin("change", key)
         before = self._cluster.truth.latest.keys.get(key)
         for attempt in range(3):
             try:

@@ -96,7 +96,8 @@ class Encryptors:
     async def collect(self, host: Host, master: str, slave: str, key_id: str) -> DeliveredKeys:
         """Raises like `draw`."""
         collected = await _run_at(host, self._call(host, "etsi014_collect", Collect(master, slave, [key_id])))
-        known, runtime = self._keys[key_id], self._cluster.runtime
+        known = self._keys[key_id]
+        runtime = self._cluster.runtime
         if known.is_delivered or collected.keys[0].key.key != known.value:
             runtime.breach("fresh-keys-agree", f"{host.name} delivers saeKeys/{key_id} again, or another key")
         known.is_delivered = True
@@ -109,10 +110,8 @@ class Encryptors:
 
         It spares the QKD keys that no node can take any more: an end of their link, or their record, is gone.
         """
-        qkd, fresh = (
-            self._cluster.qkd,
-            [self._logged[name] for name, key in self._keys.items() if key.is_delivered],
-        )
+        qkd = self._cluster.qkd
+        fresh = [self._logged[name] for name, key in self._keys.items() if key.is_delivered]
         shares = [(record, share) for record in fresh if record.fresh for share in record.fresh.shares]
 
         def list_left() -> list[tuple[SaeKeyRecord, ShareRecord]]:

@@ -31,10 +31,8 @@ class Histories:
     async def contend(self, rng: random.Random, site: str, seconds: float) -> None:
         """Runs a client at `site` that rotates, disables, reads and uses the key."""
         name, client = self._connect(rng)
-        load, until = (
-            LoadClient(name, client, rng, self._recorder, self._load),
-            self._cluster.runtime.now + seconds,
-        )
+        load = LoadClient(name, client, rng, self._recorder, self._load)
+        until = self._cluster.runtime.now + seconds
 
         async def run() -> None:
             async with client:

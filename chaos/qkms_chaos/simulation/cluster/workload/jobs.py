@@ -35,7 +35,8 @@ class Job:
                 await self._take_steps()
 
     async def _take_steps(self) -> None:
-        kms, key = self._cluster.operator, self._key
+        kms = self._cluster.operator
+        key = self._key
         await self._step("create", partial(kms.create_key, key), lambda done: done.primary_version)
         await self._step("rotate", partial(kms.rotate_key, key), lambda done: done.version.version)
         staged = await self._step("stage", partial(kms.stage_version, key), lambda done: done.version)
@@ -49,7 +50,8 @@ class Job:
         await self._step("rotate again", partial(kms.rotate_key, key), lambda done: done.version.version)
 
     async def _step(self, name: str, call: Callable[..., Awaitable[T]], describe: Callable[[T], int]) -> int:
-        runtime, request = self._cluster.runtime, self._ids.setdefault(name, str(uuid4()))
+        runtime = self._cluster.runtime
+        request = self._ids.setdefault(name, str(uuid4()))
         try:
             result = describe(await call(request_id=request, timeout=CALL_S))
         except (RequestIdReused, Conflict, IllegalTransition) as error:

@@ -20,7 +20,9 @@ from qkms_client import AsyncClient, Login, Profile, QkmsError
 from qkms_client.errors import LoginRefused, ProfileInvalid
 from qkms_client.transport.status import UNAUTHENTICATED
 
-ISSUER, URL, AUDIENCE = "platform", "https://platform.invalid", "qkms"
+ISSUER = "platform"
+URL = "https://platform.invalid"
+AUDIENCE = "qkms"
 PRINCIPAL = "spiffe://qkms.dev/service/pod"
 LIFETIME_S = 10
 """Of the certificate of a login."""
@@ -86,7 +88,8 @@ class Pod:
 
     async def check(self) -> None:
         """At a cluster at rest, it must log in and be served, if it has ever heard of a present member."""
-        cluster, login = self._cluster, self._client._rules.login
+        cluster = self._cluster
+        login = self._client._rules.login
         assert login is not None
         known = self._client.addresses
         if not any(host.name in known for host in cluster.holders):

@@ -158,7 +158,8 @@ class Service:
     async def _encrypt(
         self, key: str, consistency: Consistency | None, encrypt: Callable[..., Awaitable[Encrypted]]
     ) -> None:
-        use, plaintext = self.begin("encrypt", key, 0, consistency), os.urandom(12)
+        use = self.begin("encrypt", key, 0, consistency)
+        plaintext = os.urandom(12)
         if made := await self._call(use, encrypt(plaintext, context=CONTEXT)):
             judge_result(self.cluster, use, made.version, made.header)
             self.database.ciphertexts.append(Ciphertext(key, made.version, made.ciphertext, plaintext))

@@ -14,7 +14,8 @@ from qkms_client.errors import SessionNotEstablished
 from qkms_client.transport.retry import Verdict, verdict
 from qkms_client.types.secret import EstablishedSession
 
-ALICE, BOB = Identity("service", "alice"), Identity("service", "bob")
+ALICE = Identity("service", "alice")
+BOB = Identity("service", "bob")
 TIMEOUT_S = 8.0
 TTL = timedelta(hours=6)
 """Longer than any step of a clock."""
@@ -22,7 +23,8 @@ TTL = timedelta(hours=6)
 
 async def establish_session(cluster: Cluster, rng: random.Random, revision: int) -> None:
     """Holds `sessions-agree`. `revision`: one at which the services have their permissions."""
-    session_id, closes = str(uuid.uuid4()), rng.random() < 0.7
+    session_id = str(uuid.uuid4())
+    closes = rng.random() < 0.7
     alice, bob = (
         cluster.connect(end, rng.sample(cluster.plan.machines, len(cluster.hosts)), revision=revision)
         for end in (ALICE, BOB)

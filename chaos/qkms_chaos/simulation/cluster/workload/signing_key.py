@@ -19,7 +19,8 @@ CALL_S = 3.0
 
 async def change_signing_key(cluster: Cluster, rng: random.Random) -> None:
     """Creates the key, or makes one random change, which may be refused."""
-    kms, key = cluster.operator, cluster.truth.latest.keys.get(KEY)
+    kms = cluster.operator
+    key = cluster.truth.latest.keys.get(KEY)
     lead = timedelta(seconds=rng.choice((1, 2, rng.uniform(1, LONGEST_LEAD_S))))
     period = rng.choice((timedelta(), lead + timedelta(seconds=rng.uniform(0.1, 8))))
     choices: list[tuple[float, Callable[..., Awaitable[object]]]]
@@ -50,7 +51,8 @@ async def change_signing_key(cluster: Cluster, rng: random.Random) -> None:
 
 async def settle_signing_key(cluster: Cluster) -> None:
     """Once the key has no period: removes what blocks its rotation, which must then end by itself."""
-    kms, truth = cluster.operator, cluster.truth
+    kms = cluster.operator
+    truth = cluster.truth
     if KEY not in truth.latest.keys:
         return
     await cluster.retry(partial(kms.enable_key, KEY, request_id=uuid4()))

@@ -35,7 +35,8 @@ class Watcher:
 
     async def run(self) -> None:
         """Watches until it is cancelled, and resumes each watch that gives up."""
-        service, resume_token = self._service, token(self._after)
+        service = self._service
+        resume_token = token(self._after)
         while True:
             use = service.begin("watch", "")
             watch = service.client.watch_keys(resume_token=resume_token, give_up_after=GIVE_UP_S)
@@ -55,7 +56,8 @@ class Watcher:
             resume_token = watch.resume_token or resume_token
 
     async def _follow(self, watch: AsyncKeyWatch) -> None:
-        rng, is_first = self._service.rng, True
+        rng = self._service.rng
+        is_first = True
         self._waits_since = self._runtime.now
         while True:
             with suppress(TimeoutError):
@@ -77,14 +79,17 @@ class Watcher:
         if self._unreported is None:
             facts = next(f for f in self._service.cluster.truth.history[::-1] if f.revision == event.revision)
             self._unreported = {f"keys/{key}" for key in facts.keys}
-            self._after, self._delivered, self._next = event.revision, 0, 0
+            self._after = event.revision
+            self._delivered = 0
+            self._next = 0
             self._runtime.reach("a watch continues into a new history")
         if event.type is not EventType.KEY_UPDATED or event.name not in self._unreported:
             self._runtime.breach("watch-complete", f"a watch delivered {event} before {sorted(self._unreported)}")
         self._unreported.discard(event.name)
 
     def _check(self, event: KeyEvent, *, may_repeat: bool) -> None:
-        expected, got = self._list_expected(), (event.revision, event.type.name, event.name, event.version)
+        expected = self._list_expected()
+        got = (event.revision, event.type.name, event.name, event.version)
         if may_repeat and got in expected[: self._delivered]:
             self._next = expected.index(got)
         if expected[self._next : self._next + 1] != [got]:

@@ -48,7 +48,9 @@ class Workload:
 
     async def start(self) -> None:
         """Returns when the services run. Raises QkmsError if the cluster does not accept the setup."""
-        cluster, operator, rng = self._cluster, self._cluster.operator, self._rng
+        cluster = self._cluster
+        operator = self._cluster.operator
+        rng = self._rng
         principals = ("spiffe://qkms.dev/service/*",)
         await cluster.retry(partial(operator.create_policy, POLICY, [ALLOWED], request_id=uuid4()))
         role = partial(operator.create_role, POLICY, principals=principals, policies=[POLICY], request_id=uuid4())
@@ -98,10 +100,12 @@ class Workload:
 
     def _create_local_service(self) -> list[Service]:
         """One that has a site, if there is another: by its name, or because it lists only one node."""
-        cluster, sites = self._cluster, self._cluster.plan.topology
+        cluster = self._cluster
+        sites = self._cluster.plan.topology
         if len(sites.names) < 2:
             return []
-        rng, initial = cluster.runtime.make_rng("local"), cluster.plan.machines[: cluster.plan.nodes]
+        rng = cluster.runtime.make_rng("local")
+        initial = cluster.plan.machines[: cluster.plan.nodes]
         node = rng.choice([name for name in initial if name not in sites.witnesses])
         # Without a declaration, a client may not know yet that it has a site.
         is_named, may_leave = (sites.declared != "none" and rng.random() < 0.5 for _ in range(2))
@@ -141,7 +145,8 @@ class Workload:
                 self._cluster.runtime.breach("recovers", f"{service.site} does not serve keys/{key}")
 
     async def _lift_restrictions(self) -> None:
-        operator, facts = self._cluster.operator, self._cluster.truth.latest
+        operator = self._cluster.operator
+        facts = self._cluster.truth.latest
         await asyncio.gather(*(operator.enable_key(key) for key in KEYS if facts.keys[key].disabled))
         suspended = [at for at, version in facts.versions.items() if version.state is VersionState.SUSPENDED]
         await asyncio.gather(*(operator.enable_version(*at) for at in suspended if at[0] in KEYS))
@@ -153,7 +158,8 @@ class Workload:
 
     async def _check_ciphertexts(self, service: Service, all_of_them: bool) -> None:
         """Every node encrypts with every key. One decrypts all ciphertexts; the others, one of each version."""
-        versions, stored = self._cluster.truth.latest.versions, self._database.ciphertexts
+        versions = self._cluster.truth.latest.versions
+        stored = self._database.ciphertexts
         usable = (VersionState.ACTIVE, VersionState.DEACTIVATED)
         chosen = stored if all_of_them else list({(each.key, each.version): each for each in stored}.values())
         states = {at: version.state for at, version in versions.items()}

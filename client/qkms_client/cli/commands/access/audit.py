@@ -23,7 +23,8 @@ from qkms_client.errors import QkmsError, Retryable
 from qkms_client.formats import audit_export
 from qkms_client.types.access import AuditChain, AuditHeads, AuditRecord, AuditVerdict
 
-MUTATIONS, CALLS = "mutations", "calls"
+MUTATIONS = "mutations"
+CALLS = "calls"
 _NOT_WITH_FOLLOW = (
     *("principal", "method", "resource", "code", "of_request", "metadata"),
     *("start", "end", "newest_first", "before", "limit"),
@@ -375,5 +376,6 @@ def _row(record: AuditRecord) -> tuple[object, ...]:
 
 def _verdict_row(node: str, verdict: AuditVerdict) -> tuple[object, ...]:
     intact = "yes" if verdict.intact else "NO"
-    first, broken = verdict.first_record or None, verdict.broken_record or None
+    first = verdict.first_record or None
+    broken = verdict.broken_record or None
     return node, verdict.chain, intact, first, verdict.records, verdict.anchors, broken, verdict.problem

@@ -126,7 +126,8 @@ def issue(
         raise ProfileInvalid("your own certificate has no SPIFFE URI that names the trust domain")
     principal = f"spiffe://{match[1]}/{kind}/{name}"
     common_name = f"sae:{name}" if kind == "sae" else f"{kind} {name}"
-    subject, lifetime = Subject(principal, common_name, hosts), timedelta(days=days)
+    subject = Subject(principal, common_name, hosts)
+    lifetime = timedelta(days=days)
     if csr == passphrase_file == STREAM:
         raise click.UsageError("only one of --csr and --passphrase-file can be read from stdin")
     request = None if csr is None else _read_request(csr, subject)
@@ -134,7 +135,8 @@ def issue(
     if request is None:
         certificate, key = authority.issue(subject, lifetime)
     else:
-        certificate, key = to_pem([authority.sign(request.key, subject, lifetime), *authority.chain]), None
+        certificate = to_pem([authority.sign(request.key, subject, lifetime), *authority.chain])
+        key = None
     target = target or Path(name)
     with new_folder(target) as temporary:
         if key is not None:
@@ -208,7 +210,8 @@ def renew(
     authority = open_authority(folder, passphrase_file)
     try:
         renewed = authority.renew(read_file(path), timedelta(days=days or 90))
-        file, old = path.resolve(), path.stat()
+        file = path.resolve()
+        old = path.stat()
         replace_durably(file, renewed, 0o644)
         with suppress(PermissionError):  # only root may; the owner could not renew root's file
             os.chown(file, old.st_uid, old.st_gid)
@@ -280,7 +283,8 @@ def _row(file: PemSource) -> _Row | None:
 
 
 def _of_node(profile: Profile, address: str) -> _Row | None:
-    ca, timeout = read_source(profile.ca), profile.attempt_timeout_s
+    ca = read_source(profile.ca)
+    timeout = profile.attempt_timeout_s
     try:
         shown = node_certificate(address, ca, profile.certificate, profile.private_key, timeout, profile.proxy)
     except NotANode as error:
@@ -298,7 +302,8 @@ def _describe(where: str, certificate: bytes) -> _Row | None:
         owner = names.get_values_for_type(x509.UniformResourceIdentifier)[0]
     except (IndexError, *UNREADABLE):
         owner = _name(lambda: found.subject)
-    end, left = found.not_valid_after_utc, found.not_valid_after_utc - datetime.now(UTC)
+    end = found.not_valid_after_utc
+    left = found.not_valid_after_utc - datetime.now(UTC)
     state = "EXPIRED" if left < timedelta() else f"{left.days} days left"
     issuer = _name(lambda: found.issuer).removeprefix("CN=")
     return where, owner, end.isoformat(" ", "minutes"), state, issuer

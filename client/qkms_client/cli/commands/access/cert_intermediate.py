@@ -123,7 +123,8 @@ def intermediate(
 
 def make_signing_node(settings: Settings, node: str, folder: Path, passphrase_file: str | None = None) -> None:
     """Gives a running member an intermediate of the root in `folder`. Raises click.UsageError, QkmsError."""
-    root, address = _Root(folder, passphrase_file), _find_addresses(settings, (node,))[node]
+    root = _Root(folder, passphrase_file)
+    address = _find_addresses(settings, (node,))[node]
     _answer(settings, root, node, address, _fetch_request(settings, node, address))
 
 
@@ -142,7 +143,9 @@ class _Root:
     """The root CA in its folder. Raises click.UsageError."""
 
     def __init__(self, folder: Path, passphrase: str | None, lifetime: timedelta = INTERMEDIATE_LIFETIME) -> None:
-        self.authority, self.lifetime, self._folder = open_authority(folder, passphrase), lifetime, folder
+        self.authority = open_authority(folder, passphrase)
+        self.lifetime = lifetime
+        self._folder = folder
         try:
             self.authority.require_intermediates()
         except AuthorityUnusable as error:

@@ -181,7 +181,8 @@ def update_issuer(settings: Settings, issuer_id: str, yes: bool, **given: Any) -
         raise click.UsageError(
             "give --claim, which replaces all claims, or --add-claim and --remove-claim, not both"
         )
-    given, name = _read_files(given), f"issuers/{issuer_id.removeprefix('issuers/')}"
+    given = _read_files(given)
+    name = f"issuers/{issuer_id.removeprefix('issuers/')}"
     hint = "--claim replaces all claims; --add-claim keeps the others" if given["claims"] else ""
     with settings.client() as client:
         if any(given[each] is not None for each in COMPARED):

@@ -81,7 +81,8 @@ def _keep_fresh(settings: Settings, client: Client, folder: Path, written: Ident
             if count % ASK_EVERY == 0:
                 with suppress(QkmsError):  # any call: if the certificate is refused, the client logs in again
                     client._run(fetch_endpoints(client._rules, None))
-            identity, reported = client._run(require_login(client._rules, None)), ""
+            identity = client._run(require_login(client._rules, None))
+            reported = ""
         except QkmsError as error:
             if error.reason != reported:
                 warn(f"{folder / 'client.pem'} cannot be replaced yet: {error}")

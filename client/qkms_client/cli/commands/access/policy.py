@@ -71,7 +71,8 @@ def update_policy(
 
     A change that may widen access is shown first, and asked about on a terminal.
     """
-    rules, name = rules_of(**given), f"policies/{policy_id.removeprefix('policies/')}"
+    rules = rules_of(**given)
+    name = f"policies/{policy_id.removeprefix('policies/')}"
     hint = "the update replaces all rules; repeat the rules and conditions to keep"
     with settings.client() as client:
         review(name, lambda: client.get_policy(name), lambda old: compare_rules(old.rules, rules), hint, yes=yes)

@@ -363,7 +363,8 @@ def register_if_reachable(settings: Settings, certificate: bytes) -> None:
 
 def _is_reachable(profile: Profile) -> bool:
     """Tries each node once, whereas a call would retry until its deadline."""
-    ca, timeout_s = profile.read_tls()[0], REGISTER_S / len(profile.endpoints)
+    ca = profile.read_tls()[0]
+    timeout_s = REGISTER_S / len(profile.endpoints)
     for address in profile.endpoints.values():
         with suppress(NotANode):
             node_certificate(address, ca, profile.certificate, profile.private_key, timeout_s, profile.proxy)

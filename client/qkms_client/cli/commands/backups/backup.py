@@ -76,7 +76,8 @@ def save(
         raise click.UsageError("--allow-superseded needs --node, because any other node could respond")
     wanted = by_passphrase or passphrase_file is not None
     passphrase = parse_passphrase(secrets.read_new_passphrase(passphrase_file)) if wanted else None
-    start, signature = io.BytesIO(), io.BytesIO()
+    start = io.BytesIO()
+    signature = io.BytesIO()
     with Outputs() as outputs, settings.client() as client:
         out = outputs.open(file)
         named = outputs.file(signature_file) if signature_file else None

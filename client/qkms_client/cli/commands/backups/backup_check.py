@@ -149,7 +149,8 @@ def _check_folder(folder: Path, results: list[Checked], *, is_quiet: bool) -> tu
         return [error.message], None
     except OSError as error:
         return [_describe_unreadable(error, folder)], None
-    failures, ends = [], dict[str, datetime]()
+    failures = []
+    ends = dict[str, datetime]()
     for stored, history in judged:
         if not is_quiet:
             print_lines("", *describe_history(history))

@@ -51,7 +51,8 @@ class CheckedHistory:
 
 def judge_history(inventory: Inventory, history: StoredHistory) -> CheckedHistory:
     """Sums up one history of an inventory. Raises OSError."""
-    current, parent = inventory.list_current(history.cluster_id), inventory.find_parent(history)
+    current = inventory.list_current(history.cluster_id)
+    parent = inventory.find_parent(history)
     is_newest = history.has_keys and all(each.last_time < history.first_time for each in current)
     is_current = is_newest or history in current  # the newest may have only segments
     known = history.cluster_id, history.id, is_current, history.first_time, history.start

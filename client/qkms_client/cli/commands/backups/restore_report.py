@@ -13,8 +13,10 @@ _STATES = ("PRE_ACTIVATION", "ACTIVE", "DEACTIVATED", "SUSPENDED", "COMPROMISED"
 
 def describe_report(report: RestoreReport) -> Iterator[str]:
     """Yields the lines of a report, without its warnings and its refusal."""
-    age, made = describe_duration(int(report.age.total_seconds())), _format_time(report.backup_time)
-    audit, segments = report.audit, report.segments
+    age = describe_duration(int(report.age.total_seconds()))
+    made = _format_time(report.backup_time)
+    audit = report.audit
+    segments = report.segments
     merged = _format_time(segments.end_time) if segments else made
     end = _format_time(audit.end_time) if audit else merged
     fields = {

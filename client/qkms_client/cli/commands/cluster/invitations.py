@@ -116,7 +116,8 @@ def _may_sign(status: NodeStatus) -> bool:
 
 def _fetch_ca_fingerprint(profile: Profile, address: str) -> str:
     """Fingerprint of the CA that issued a node's certificate: there are two while one replaces the other."""
-    ca, timeout = read_pem(profile.ca), profile.attempt_timeout_s
+    ca = read_pem(profile.ca)
+    timeout = profile.attempt_timeout_s
     try:
         shown = node_certificate(address, ca, profile.certificate, profile.private_key, timeout, profile.proxy)
         return (issuer(shown.encode(), ca) or b"").hex()

@@ -17,7 +17,8 @@ def list_join_steps(client: Client, member: Member, statuses: Sequence[NodeStatu
 
 def list_successor_steps(client: Client, step: ReplacementStep, statuses: Sequence[NodeStatus]) -> Iterator[str]:
     """Yields what the `qkms-node join` of a successor needs besides."""
-    new, old = step.successor, step.predecessor
+    new = step.successor
+    old = step.predecessor
     if old is not None and "kme" in old.duties and new.site in ("", old.site):
         yield f"It inherits the KME of {old.id}; for another one, add --kme-url https://HOST:PORT."
     else:

@@ -127,7 +127,8 @@ class _Progress:
 
     def show(self, step: ReplacementStep, prefix: str = "", **more: Json) -> None:
         self.warn(*step.warnings)
-        is_repeated, self.shown = self.shown == step.description, step.description
+        is_repeated = self.shown == step.description
+        self.shown = step.description
         if self.settings.json and (more or not is_repeated):
             fields = {"action": step.action, "description": step.description, "warnings": step.warnings}
             print_json({"old": self.old, "new": self.new, **fields, **more})
@@ -231,7 +232,8 @@ class _Replacement:
         )
 
     def _add(self, step: ReplacementStep) -> None:
-        new, settings = step.successor, self.progress.settings
+        new = step.successor
+        settings = self.progress.settings
         # A learner that runs already is only recorded as the successor; nobody sees its token.
         needs_token = self.wants_token or not new.joined
         enroller = self._find_enroller(new.id) if needs_token else None

@@ -169,7 +169,8 @@ def _unseal(
         try:
             return client.unseal(node, secret, timeout=timeout)
         except UnsealRejected as error:
-            failed[secret], refusal = node, error
+            failed[secret] = node
+            refusal = error
         except (OutcomeUnknown, SealUnusable):  # the token may have counted a wrong attempt
             failed.update(dict.fromkeys(attempts, node))
             raise

@@ -109,7 +109,8 @@ def _streams(source: str, target: str) -> Iterator[tuple[BinaryIO, BinaryIO, Cal
         if source == STREAM or not file.seekable() or not sys.stderr.isatty():
             yield file, write, lambda _: None
             return
-        path, terminal = Path(source), bypass_escaping(sys.stderr)
+        path = Path(source)
+        terminal = bypass_escaping(sys.stderr)
         with click.progressbar(length=path.stat().st_size, label=escape_controls(path.name), file=terminal) as bar:
             yield file, write, lambda _: bar.update(file.tell() - bar.pos)  # armor is longer than its content
 

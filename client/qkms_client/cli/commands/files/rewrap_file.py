@@ -79,7 +79,8 @@ def rewrap_file(
         raise click.UsageError("--resume needs the unfinished file as --out, not stdout (-)")
     if target is None and STREAM in sources:
         raise click.UsageError("stdin (-) cannot be rewrapped in place; give it alone, with --out")
-    source, sealed = sources[0], SealedRewrap(settings, key, to, context_pairs)
+    source = sources[0]
+    sealed = SealedRewrap(settings, key, to, context_pairs)
     if len(sources) > 1 or (source != STREAM and lookup.is_visible(source) and lookup.is_dir(Path(source))):
         if target is not None:
             raise click.UsageError("--out takes one file as SOURCE; omit it to rewrap sealed files in place")
@@ -125,7 +126,9 @@ def _rewrap_lines(
     if STREAM not in (source, target) and lookup.exists(Path(target)) and Path(target).samefile(source):
         raise click.UsageError(f"{target} is the input itself; choose a new file")
     done = _count_finished_lines(Path(target)) if resume else 0
-    changed, skipped, progress = 0, done, Progress()
+    changed = 0
+    skipped = done
+    progress = Progress()
     with _open_output(target, resume) as write, settings.client() as client:
         rewrapped = client.rewrap_all(
             key, ciphertexts(file, source, done), context=context, aad=aad.encode(), in_flight=in_flight
@@ -201,7 +204,8 @@ def _count_finished_lines(target: Path) -> int:
     with target.open("rb") as file:
         while chunk := file.read(1024 * 1024):
             if end := chunk.rfind(b"\n") + 1:
-                lines, whole = lines + chunk.count(b"\n"), size + end
+                lines = lines + chunk.count(b"\n")
+                whole = size + end
             size += len(chunk)
     if whole < size:
         os.truncate(target, whole)

@@ -149,8 +149,10 @@ class SealedRewrap:
                 warn(f"{path} had other hard links ({count}), which keep the old version; rewrap them too")
 
     def _print_summary(self, *, err: bool = False) -> None:
-        done, changed = len(self._results), sum(result.changed for result in self._results.values())
-        failures, ignored = self._search.failures, self._search.ignored
+        done = len(self._results)
+        changed = sum(result.changed for result in self._results.values())
+        failures = self._search.failures
+        ignored = self._search.ignored
         if self.settings.json:
             files = [{"path": path, **plain_fields(result)} for path, result in self._results.items()]
             counts = {"total": self._total, "done": done, "changed": changed, "ignored": ignored}

@@ -69,7 +69,8 @@ def warn_about_data_at_rest(client: "Client", version: KeyVersion, reason: str) 
     """Warns of what will be lost with a version, and says how to save it, unless it is too late for that."""
     if version.state is VersionState.DESTROYED:
         return
-    key, number = version.name.split("/")[1], version.version
+    key = version.name.split("/")[1]
+    number = version.version
     algorithm: str = Algorithm.AES_256_GCM
     with suppress(QkmsError):  # Without keys.get, assume the usual kind of key.
         algorithm = client.get_key(key).algorithm
@@ -95,7 +96,8 @@ def _describe_loss(algorithm: str) -> str:
 
 def describe_retirement(done: Retirement) -> str:
     """Describes what was done and what to do next."""
-    name, number = done.version.name, done.version.version
+    name = done.version.name
+    number = done.version.version
     key = name.split("/")[1]
     if done.version.state is VersionState.DESTROYED:
         return f"{name} is destroyed"

@@ -21,7 +21,9 @@ def import_backup(settings: Settings, key: str, source: str, *, exportable: bool
     effects().retry_advice = "run the same command again; it will not import twice"
     with settings.client() as client:
         done = client.import_vault_backup(key, backup, exportable=exportable)
-    key_id, first, last = done.key.key_id, done.versions[0], done.versions[-1]
+    key_id = done.key.key_id
+    first = done.versions[0]
+    last = done.versions[-1]
     if exportable != done.key.exportable:
         warn(f"{key_id} existed already, and stays {'' if done.key.exportable else 'not '}exportable")
     if settings.json:

@@ -216,7 +216,8 @@ def _alarm(alarm: LinkAlarm, *, named: bool) -> str:
 
 def _alarm_row(alarm: LinkAlarm, history: bool) -> tuple[object, ...]:
     time = alarm.change_time if history else alarm.raise_time
-    kind, severity = alarm.kind.name, alarm.severity.name
+    kind = alarm.kind.name
+    severity = alarm.severity.name
     return time, alarm.node_id, alarm.peer_node_id, alarm.kme_id, kind, severity, alarm.cause
 
 

@@ -66,7 +66,8 @@ def _curve(client: Client, curves: dict[tuple[str, str], deque[_Point]], link: L
         curves[pair] = deque(maxlen=CURVE)
         try:
             for sample in client.list_link_samples(*pair)[-CURVE:]:
-                stored, room = sample.stored_key_count, sample.max_key_count
+                stored = sample.stored_key_count
+                room = sample.max_key_count
                 fill = stored / room if stored is not None and room else None
                 curves[pair].append((sample.qber, sample.skr, fill))
         except QkmsError as error:

@@ -99,7 +99,8 @@ def sign(
       openssl dgst -sha256 -binary big.iso | qkms sign images --digested --base64
     """
     refuse_binary_on_terminal(target, encoded=encoded, json=settings.json)
-    message, context = read_data(source, encoded=False, field="message"), signature_context.encode()
+    message = read_data(source, encoded=False, field="message")
+    context = signature_context.encode()
     with Outputs() as outputs, settings.crypto_client() as client:
         out = outputs.open(target, encoded=encoded)
         result = client.sign(
@@ -237,7 +238,8 @@ def verify_mac(
     Example:
       qkms verify-mac webhooks --in body.json --mac body.mac --version 1
     """
-    data, given = read_data(source, encoded=False, field="data"), read_data(mac_file, encoded=encoded)
+    data = read_data(source, encoded=False, field="data")
+    given = read_data(mac_file, encoded=encoded)
     with settings.crypto_client() as client:
         result = client.verify_mac(key, data, given, version=version, consistency=consistency)
     _show(settings, result, "MAC")

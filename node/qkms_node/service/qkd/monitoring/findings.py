@@ -13,8 +13,11 @@ from qkms_node.ledger.roots.records import AlarmKind, AlarmSeverity
 from qkms_node.service.qkd.monitoring.figures import Figures
 from qkms_node.service.qkd.monitoring.sample import LinkSample
 
-CLEARED, WARNING, MINOR = AlarmSeverity.CLEARED, AlarmSeverity.WARNING, AlarmSeverity.MINOR
-MAJOR, CRITICAL = AlarmSeverity.MAJOR, AlarmSeverity.CRITICAL
+CLEARED = AlarmSeverity.CLEARED
+WARNING = AlarmSeverity.WARNING
+MINOR = AlarmSeverity.MINOR
+MAJOR = AlarmSeverity.MAJOR
+CRITICAL = AlarmSeverity.CRITICAL
 KME_FAILURES = AlarmKind.KME_UNREACHABLE, AlarmKind.KME_ERROR
 
 _CHECK_IDS = "; check that the KME knows the SAE ids of both nodes (sae_id, peer_ids), and check kme_url"

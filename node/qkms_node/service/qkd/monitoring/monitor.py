@@ -171,7 +171,8 @@ def collect_metrics(monitor: LinkMonitor) -> list[LinkFigures]:
 
 
 def _figures(view: LinkView, serving: str | None) -> LinkFigures:
-    sample, measured = view.last, view.figures
+    sample = view.last
+    measured = view.figures
     gauges: dict[str, float | None] = {
         "qber_baseline": view.baseline,
         "eskr_bits_per_second": measured.eskr_bps,

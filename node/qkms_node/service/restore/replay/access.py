@@ -44,7 +44,8 @@ class AccessReplay:
     def apply(self, record: Mutation) -> None:
         """Raises AuditBroken."""
         verb, kind = record.method.split("_")
-        name, table = record.resource_id, self.policies if kind == "policy" else self.roles
+        name = record.resource_id
+        table = self.policies if kind == "policy" else self.roles
         self._times[record.resource] = record.time_ms
         self._unknown.pop(record.resource, None)
         old = table.get(name)
@@ -73,7 +74,8 @@ class AccessReplay:
                 roles[name] = role
             if denies:  # a role cannot deny to more principals than it allows to
                 extra = f"denies-{hashlib.sha256(f'{name}/{new.update_ms}'.encode()).hexdigest()[:12]}"
-                about, times = f"the denies of roles/{name}", (new.update_ms, new.update_ms, state.revision)
+                about = f"the denies of roles/{name}"
+                times = (new.update_ms, new.update_ms, state.revision)
                 bans[extra] = PolicyRecord(extra, about, denies, *times)
                 roles[extra] = RoleRecord(extra, about, new.principals, (extra,), *times)
         policies |= bans

@@ -51,7 +51,9 @@ class CredentialReplay:
 
     def apply(self, record: Mutation) -> None:
         """Raises Refusal, AuditBroken."""
-        state, name, detail = self._state, record.resource_id, record.read_detail(_Detail) or _Detail()
+        state = self._state
+        name = record.resource_id
+        detail = record.read_detail(_Detail) or _Detail()
         match record.method:
             case "create_token" if detail.principal != record.principal:  # a client repeats a login by itself
                 whose = f"for {detail.principal} " if detail.principal else ""
@@ -111,7 +113,8 @@ class CredentialReplay:
 
     def _drop_recovery_key(self, record: Mutation) -> None:
         """Its shares may have been stolen, and must not open the roots to come."""
-        state, self._recovery_ms = self._state, record.time_ms
+        state = self._state
+        self._recovery_ms = record.time_ms
         for set_id in state.recovery:
             self._applied["recovery"] = Finding("recovery", f"set {set_id} removed", record.time_ms)
         drop_recovery(state)

@@ -33,7 +33,9 @@ class IssuerReplay:
 
     def apply(self, record: Mutation) -> None:
         """Raises AuditBroken."""
-        state, name, resource = self._state, record.resource_id, record.resource
+        state = self._state
+        name = record.resource_id
+        resource = record.resource
         old = state.issuers.get(name)
         update = record.read_detail(_Update) if record.method == "update_issuer" else None
         if old and update and _only_narrows(old.settings, update.changes):

@@ -114,7 +114,8 @@ class KeyReplay:
 
     def apply(self, record: Mutation) -> None:
         """Raises Refusal if the record does not fit the key's state; AuditBroken."""
-        state, key_id = self._state, record.resource_id
+        state = self._state
+        key_id = record.resource_id
         if key_id in INTERNAL:  # it is replaced after every restore
             return
         if record.method == "import_key":
@@ -137,7 +138,8 @@ class KeyReplay:
             return
         if key_id not in self._traces:
             self._traces[key_id] = _Trace(state.keys[key_id], next_number(state, key_id) - 1)
-        trace, detail = self._traces[key_id], record.read_detail(_Detail)
+        trace = self._traces[key_id]
+        detail = record.read_detail(_Detail)
         if record.method == "import_key" and detail is not None and detail.grace_ms is not None:
             # Only an import that replaces the key has a grace period.
             trace.time_ms = self._created[key_id] = record.time_ms
@@ -186,7 +188,9 @@ class KeyReplay:
 
     def _compromise_copies(self, record: Mutation) -> None:
         """For a lost import. The log does not tell whether a discarded key had the same material."""
-        state, key_id, number = self._state, record.resource_id, record.version
+        state = self._state
+        key_id = record.resource_id
+        number = record.version
         for kept_id in list(state.keys.after("", f"{key_id}~")):
             copy = state.versions.get((kept_id, number))
             if copy is not None and copy.state is not VersionState.DESTROYED and not copy.compromise_ms:
@@ -203,7 +207,8 @@ class KeyReplay:
         trace.changed[number] = old, self._state.time_ms
 
     def _change_key(self, trace: _Trace, record: Mutation, detail: _Detail | None) -> None:
-        state, key_id = self._state, trace.key.key_id
+        state = self._state
+        key_id = trace.key.key_id
         trace.time_ms = record.time_ms
         match record.method:
             case "disable_key":
@@ -272,7 +277,8 @@ class KeyReplay:
             self._discarded[kept.key_id] = self._traces[key_id]
 
     def _change_discarded(self, record: Mutation, detail: _Detail) -> None:
-        state, key_id = self._state, discarding.original_id(record.resource_id)
+        state = self._state
+        key_id = discarding.original_id(record.resource_id)
         is_due = record.method == discarding.PURGE
         kept = state.keys.get(record.resource_id if is_due else discarding.discarded_id(key_id, detail.delete_ms))
         if record.method != "recover_key":
@@ -288,9 +294,12 @@ class KeyReplay:
             self._traces[key_id] = self._discarded.pop(kept.key_id, fresh)
 
     def _change_version(self, record: Mutation, detail: _Detail) -> None:
-        key_id, number = record.resource_id, record.version
-        state, target = self._state, (_NOBODY, key_id, number)
-        key, version = state.keys[key_id], state.versions[key_id, number]
+        key_id = record.resource_id
+        number = record.version
+        state = self._state
+        target = (_NOBODY, key_id, number)
+        key = state.keys[key_id]
+        version = state.versions[key_id, number]
         match record.method:
             case "activate_version":
                 active = versions.require_transition(key, version, Step.ACTIVATE)
@@ -354,7 +363,8 @@ class KeyReplay:
 
     def _keep_shared(self, trace: _Trace, partner_id: str) -> None:
         """The partner could not decrypt what a local version encrypts, so none stands in, and none can be made."""
-        state, key = self._state, self._state.keys[trace.key.key_id]
+        state = self._state
+        key = self._state.keys[trace.key.key_id]
         primary = state.versions.get((key.key_id, key.primary))
         trace.may_stand_in = trace.may_stand_in and primary is not None and primary.partner is not None
         shared = replace(key, partner_id=partner_id, requested_ms=UNSET)
@@ -363,14 +373,17 @@ class KeyReplay:
     def _lose_primary(self, trace: _Trace, number: int, *, was_rotated: bool) -> None:
         key = self._state.keys[trace.key.key_id]
         trace.may_stand_in = trace.may_stand_in if trace.lost_primary else not key.deactivate_ms
-        trace.lost_primary, trace.was_rotated, trace.stops = number, was_rotated, set()
+        trace.lost_primary = number
+        trace.was_rotated = was_rotated
+        trace.stops = set()
         if key.primary and self._state.versions[key.key_id, key.primary].state is not VersionState.DESTROYED:
             self._note(trace, key.primary)
             versions.end_use(self._state, key, self._state.versions[key.key_id, key.primary], revokes=False)
 
     def _resume_fixed(self, trace: _Trace) -> None:
         """Undoes the lost rotation of a KMIP object, which cannot be rotated again."""
-        state, key = self._state, self._state.keys[trace.key.key_id]
+        state = self._state
+        key = self._state.keys[trace.key.key_id]
         if trace.may_stand_in and key.primary not in (key.revoked or ()):
             primary = state.versions[key.key_id, key.primary]
             if primary.state is VersionState.DEACTIVATED:
@@ -379,7 +392,8 @@ class KeyReplay:
 
     def _resume(self, trace: _Trace, findings: Findings) -> None:
         """For a key that was encrypting with a lost version."""
-        state, key = self._state, self._state.keys[trace.key.key_id]
+        state = self._state
+        key = self._state.keys[trace.key.key_id]
         primary = state.versions.get((key.key_id, key.primary))
         if primary is not None and trace.may_stand_in and _can_stand_in(state, key, primary):
             key = rules.with_next_rotation(state, replace(key, deactivate_ms=UNSET))

@@ -26,7 +26,8 @@ class MountReplay:
 
     def apply(self, record: Mutation) -> None:
         """Raises Refusal if the record does not fit the state; AuditBroken."""
-        request, path = c.Request("", b"", record.principal), record.resource.partition("/")[2]
+        request = c.Request("", b"", record.principal)
+        path = record.resource.partition("/")[2]
         detail = record.read_detail(_Detail) or _Detail()
         if record.method == "enable_mount":
             rules.enable_mount(self._state, c.EnableMount(request, path, detail.shown))
@@ -39,7 +40,8 @@ class MountReplay:
     def finish(self, findings: Findings) -> None:
         """Reports the difference from the backup."""
         for path, time_ms in self._changed.items():
-            old, new = self._before.get(path), self._state.mounts.get(path)
+            old = self._before.get(path)
+            new = self._state.mounts.get(path)
             if old != new:
                 text = "disabled" if new is None else "enabled" if old is None else "tuned"
                 findings.applied.append(Finding(f"mounts/{path}", text, time_ms))

@@ -45,7 +45,8 @@ def _allows(rule: RuleRecord) -> bool:
 
 def _intersect_rules(allowed: list[RuleRecord], new: RuleRecord) -> Iterator[RuleRecord]:
     for old in allowed:
-        actions, keys = _intersect(old.actions, new.actions), _intersect(old.keys, new.keys, _covers_keys)
+        actions = _intersect(old.actions, new.actions)
+        keys = _intersect(old.keys, new.keys, _covers_keys)
         grades = tuple(grade for grade in new.grades or old.grades if grade in (old.grades or new.grades))
         if actions and keys and (grades or not (old.grades or new.grades)):
             limited = [rule for rule in (new, old) if rule.per_minute] or [new]

@@ -76,7 +76,8 @@ class Tail:
                 record = _decoder.decode(line)
             except UNREADABLE:
                 raise AuditBroken(number, "is not a record of a mutation") from None
-            self.head, self.end_ms = head, record.time_ms
+            self.head = head
+            self.end_ms = record.time_ms
             if self._is_kept(record.method):
                 self.kept.append(record)
             else:

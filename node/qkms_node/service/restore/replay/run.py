@@ -39,7 +39,8 @@ def replay(state: State, records: Iterable[Mutation], now_ms: int) -> Findings:
         CredentialReplay(state, now_ms),
     )
     by_method = {method: subject for subject in subjects for method in subject.METHODS}
-    findings, backup_ms = Findings(), state.time_ms
+    findings = Findings()
+    backup_ms = state.time_ms
     for record in records:
         state.time_ms = record.time_ms
         try:

@@ -80,7 +80,8 @@ class SealFactory:
             for attempt in earlier:
                 with suppress(SealRejected):
                     return self.create(stored, attempt, abandoned)
-        section, names = self._section, (self._cluster_id, self._node_id)
+        section = self._section
+        names = (self._cluster_id, self._node_id)
         match section.mode:
             case "keyfile":
                 assert section.key_file is not None

@@ -87,7 +87,9 @@ class TokenSeal:
             value = self._ask(worker, token_session.choose_key, self._sample, self._key_id)
             with self._lock:
                 self._require_open()
-                unused, self._worker, self._overdue = self._worker, worker, False
+                unused = self._worker
+                self._worker = worker
+                self._overdue = False
                 self._sample, self._key_id = value
         finally:
             if unused is not None:

@@ -21,7 +21,10 @@ import pkcs11
 from qkms_node.keys.secret import LocalSealKey
 from qkms_node.service.root_store.seals.seal import PinRejected, SealError, SealRejected
 
-IV_BYTES, KEY_BYTES, TAG_BYTES, ID_BYTES = 12, 32, 16, 16
+IV_BYTES = 12
+KEY_BYTES = 32
+TAG_BYTES = 16
+ID_BYTES = 16
 WRAPPED_BYTES = IV_BYTES + KEY_BYTES + TAG_BYTES
 
 _session: "_Session"

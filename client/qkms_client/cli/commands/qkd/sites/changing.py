@@ -57,7 +57,8 @@ def change_topology(
         edit = derive(before)
         for warning in edit.warnings:
             warn(warning)
-        after, changed = before, edit.declared != before.declared
+        after = before
+        changed = edit.declared != before.declared
         if changed and not yes and (risks := "; ".join(list_risks(before, members, edit.declared))):
             confirm(f"after this change, {risks}", "qkms sites shows the layout as it is")
         if changed or request_id:
@@ -79,7 +80,8 @@ def change_topology(
     print_lines(edit.result if changed else f"{edit.result}; nothing changed", *kept)
     if before.declared.root_policy and not after.declared.root_policy:
         click.echo(describe_policy(after))
-    was, now = analyse(before, members), analyse(after, members)
+    was = analyse(before, members)
+    now = analyse(after, members)
     if describe_grade(was) != describe_grade(now):
         print_lines(PREDICTION, describe_grade(now))
 

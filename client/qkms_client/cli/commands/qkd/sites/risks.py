@@ -52,7 +52,8 @@ def list_risks(topology: Topology, members: Sequence[Member], declared: Declared
                 f"{', '.join(node for node in holders if node not in moved)} (site {site.id}), so the network "
                 "between them must be as trusted as a site"
             )
-    before, after = analyse(topology, members), analyse(following, members)
+    before = analyse(topology, members)
+    after = analyse(following, members)
     cut_off = _list_unreached(following, after) - _list_unreached(topology, before)
     lower = _GRADES.index(after.grade) < _GRADES.index(before.grade)
     if after.grade is None and (cut_off or lower):
