@@ -2,7 +2,6 @@
 
 import gc
 import os
-import pkgutil
 import sys
 from collections.abc import Generator
 from pathlib import Path
@@ -11,11 +10,11 @@ from typing import Any
 import pytest
 from xdist.scheduler import LoadFileScheduling
 
-from other_programs import OPTIONAL
+from basics.skipped_pauses import SkippedPauses
+from other_servers.other_programs import OPTIONAL
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import VARIABLE
 from qkms_node.assembly.node import Node
-from skipped_pauses import SkippedPauses
 
 SHARED = "tests/integration/shared_cluster"
 
@@ -29,7 +28,7 @@ OUTSIDE_UNIT = ("node", "cluster", "slow", "soak")
 os.environ.setdefault(VARIABLE, "5")
 
 # Lets a failed assertion in shared code show its values, as one in a test does.
-SUPPORT = {module.name for module in pkgutil.iter_modules([str(Path(__file__).with_name("support"))])}
+SUPPORT = {f"{file.parent.name}.{file.stem}" for file in Path(__file__).parent.glob("support/*/*.py")}
 pytest.register_assert_rewrite(*(SUPPORT - sys.modules.keys()))
 
 

@@ -9,9 +9,9 @@ import shlex
 
 import pytest
 
-from documented_commands import ROOT
-from guest import Guest
-from walkthrough import read_blocks, split_commands
+from deployments.guest import Guest
+from runbooks.documented_commands import ROOT
+from runbooks.walkthrough import read_blocks, split_commands
 
 pytestmark = pytest.mark.timeout(3600)
 

@@ -12,8 +12,6 @@ from pathlib import Path
 import grpc
 import pytest
 
-import unhurried
-from make_world import MakeWorld
 from qkms.pki.development import Identity
 from qkms_dev.cluster.config import Overrides
 from qkms_dev.cluster.driver import Cluster
@@ -21,6 +19,8 @@ from qkms_dev.cluster.layout import Layout, open_layout
 from qkms_dev.cluster.network import Network
 from qkms_dev.cluster.world import World, world_of
 from qkms_qkd.topology import TopologyFile
+from real_clusters import unhurried
+from real_clusters.make_world import MakeWorld
 
 
 @contextmanager

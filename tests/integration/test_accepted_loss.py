@@ -8,11 +8,11 @@ from functools import partial
 
 import pytest
 
-import released
-from attached_service import KEY
 from qkms_client import HistoryCause, errors
 from qkms_dev.cluster.waits import NotYet, wait_for
-from runbook_cluster import open_runbook_cluster
+from real_clusters import released
+from runbooks.runbook_cluster import open_runbook_cluster
+from sdk_programs.attached_service import KEY
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

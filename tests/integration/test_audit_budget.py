@@ -6,14 +6,14 @@ import time
 
 import pytest
 
-import unit_limits
-from init_ports import first_port
-from installed_programs import BIN
+from deployments import unit_limits
+from deployments.installed_programs import BIN
 from qkms_client import AuditChain, Client, batch
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
-from typed_site import NODES, TypedSite
-from typed_site import site as site
+from real_clusters.init_ports import first_port
+from runbooks.typed_site import NODES, TypedSite
+from runbooks.typed_site import site as site
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

@@ -7,8 +7,8 @@ import pytest
 
 from qkms_client.cli.failure import REFUSED, UNTRUSTED
 from qkms_dev.cluster.waits import NotYet, wait_for
-from runbook_cluster import NODES, open_runbook_cluster
-from walkthrough import by_hand, read_blocks
+from runbooks.runbook_cluster import NODES, open_runbook_cluster
+from runbooks.walkthrough import by_hand, read_blocks
 
 PAGE = "operate/backup.md"
 CONFIG = "example/node-1/node.toml"

@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from init_ports import first_port
-from installed_programs import BIN, run
+from deployments.installed_programs import BIN, run
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet
+from real_clusters.init_ports import first_port
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

@@ -10,7 +10,6 @@ from dataclasses import replace
 import pytest
 from click.testing import CliRunner
 
-from init_ports import first_port
 from qkms_client import Client, load_profile
 from qkms_client.cli.main import main
 from qkms_dev.cluster.config import overlay_file
@@ -20,7 +19,8 @@ from qkms_node.config.node import load
 from qkms_node.config.sections import Member
 from qkms_node.service.cluster.bootstrap_mark import list_marks
 from qkms_node.service.cluster.member_file import load_members, member_file, save_members
-from typed_site import TypedSite
+from real_clusters.init_ports import first_port
+from runbooks.typed_site import TypedSite
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

@@ -8,9 +8,8 @@ from contextlib import contextmanager, suppress
 import httpx
 import pytest
 
-from full_pipe import full_pipe
-from init_ports import first_port
-from installed_programs import BIN
+from basics.full_pipe import full_pipe
+from deployments.installed_programs import BIN
 from kmes.kme_network import KmeNetwork
 from qkms.addresses import split_address
 from qkms_client import Client
@@ -19,7 +18,8 @@ from qkms_dev.cluster.config import overlay_file
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from qkms_node.config.node import load
-from typed_site import TypedSite
+from real_clusters.init_ports import first_port
+from runbooks.typed_site import TypedSite
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

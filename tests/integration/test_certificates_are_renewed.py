@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from make_world import MakeWorld
 from qkms.pki.development import Identity
 from qkms_client import Client, load_profile
 from qkms_client import errors as e
 from qkms_dev.cluster.driver import Cluster
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from real_clusters.make_world import MakeWorld
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

@@ -11,14 +11,14 @@ from pathlib import Path
 
 import pytest
 
-import unhurried
-from init_ports import first_port
-from installed_programs import BIN, run
+from deployments.installed_programs import BIN, run
 from qkms.pki.authority import Authority
 from qkms_client import Client, load_profile
 from qkms_client import errors as e
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from real_clusters import unhurried
+from real_clusters.init_ports import first_port
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

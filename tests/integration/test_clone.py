@@ -12,7 +12,7 @@ import pytest
 from qkms_client import Client
 from qkms_client.formats.inventory import take_inventory
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
-from walkthrough import Shell, by_hand, read_blocks
+from runbooks.walkthrough import Shell, by_hand, read_blocks
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

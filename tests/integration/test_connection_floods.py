@@ -13,9 +13,9 @@ import httpx
 import pytest
 from msgspec.structs import asdict
 
-import signed_by_aws
-from memory_cap import memory_cap
-from pykmip import ProxyKmipClient, enums
+from basics.memory_cap import memory_cap
+from protocols import signed_by_aws
+from protocols.pykmip import ProxyKmipClient, enums
 from qkms.v1 import crypto_pb2, crypto_pb2_grpc
 from qkms_client import Client, load_profile
 from qkms_dev.cluster.driver import Cluster

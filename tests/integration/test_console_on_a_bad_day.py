@@ -6,9 +6,9 @@ from dataclasses import replace
 import pytest
 from playwright.sync_api import expect
 
-import unhurried
-from console_browser import at, open_browser, open_console, picture
 from qkms_client import Client, Rule, load_profile
+from real_clusters import unhurried
+from sdk_rigs.console_browser import at, open_browser, open_console, picture
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.filterwarnings("ignore::DeprecationWarning")]
 FILLED = {

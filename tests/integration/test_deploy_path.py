@@ -17,13 +17,13 @@ from tempfile import TemporaryDirectory
 import pytest
 from click.testing import CliRunner
 
-import unhurried
-import unit_limits
-from documented_commands import ROOT
+from deployments import unit_limits
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, wait_for
 from qkms_node.cli.main import main
-from walkthrough import Shell, read_blocks, split_commands
+from real_clusters import unhurried
+from runbooks.documented_commands import ROOT
+from runbooks.walkthrough import Shell, read_blocks, split_commands
 
 pytestmark = pytest.mark.slow
 

@@ -20,9 +20,8 @@ import pytest
 import yaml
 from cryptography import x509
 
-from containers import Image, Mount, build, missing
-from documented_commands import Block, problem_of
-from pods import Pod, connected
+from deployments.containers import Image, Mount, build, missing
+from deployments.pods import Pod, connected
 from qkms.fs.atomic import write_durably
 from qkms.pki.authority import Authority
 from qkms.pki.chains import to_pem
@@ -31,6 +30,7 @@ from qkms.pki.renewal import validity
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
+from runbooks.documented_commands import Block, problem_of
 
 pytestmark = pytest.mark.slow
 

@@ -13,10 +13,9 @@ import httpx
 import hvac
 import pytest
 
-import signed_by_aws
-import unhurried
-from issuers import PRINCIPAL, Issuer
-from pykmip import ProxyKmipClient, enums
+from foreign_keys.issuers import PRINCIPAL, Issuer
+from protocols import signed_by_aws
+from protocols.pykmip import ProxyKmipClient, enums
 from qkms.pki.development import Identity
 from qkms.v1 import crypto_pb2, crypto_pb2_grpc
 from qkms_client import Client, Grade, Login, Profile
@@ -26,6 +25,7 @@ from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.listeners import list_listeners
 from qkms_node.config.node import load
+from real_clusters import unhurried
 
 pytestmark = [pytest.mark.cluster, pytest.mark.filterwarnings("ignore::DeprecationWarning")]
 

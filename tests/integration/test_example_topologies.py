@@ -12,12 +12,12 @@ import pytest
 import requests
 from etsi_qkd_014_client import QKD014Client
 
-from installed_wheel import programs as programs
+from deployments.installed_wheel import programs as programs
+from qkd_rigs.topologies import RELAYS_ALLOWED, edit_example
 from qkms_dev.cluster.waits import NotYet, wait_for
 from qkms_qkd.topology import parse_topology
 from qkms_qkd.topology.examples import NAMES
-from topologies import RELAYS_ALLOWED, edit_example
-from walkthrough import Shell, read_blocks
+from runbooks.walkthrough import Shell, read_blocks
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

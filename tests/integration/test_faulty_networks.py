@@ -5,7 +5,6 @@ from contextlib import contextmanager
 
 import pytest
 
-from make_world import MakeWorld
 from qkms_chaos.faults import namespaces
 from qkms_chaos.faults.backends import NETWORKS
 from qkms_chaos.faults.network import CLIENTS, FaultyNetwork, Unsupported, between
@@ -13,6 +12,7 @@ from qkms_client.errors import QkmsError
 from qkms_client.types import LinkState
 from qkms_dev.cluster.waits import NotYet, wait_for
 from qkms_dev.cluster.world import World
+from real_clusters.make_world import MakeWorld
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

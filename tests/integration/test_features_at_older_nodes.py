@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-import released
+from protocols.vault_backups import make_backup
 from qkms_client import Client, Profile, Rule, errors
 from qkms_client.types.certificates import CertificateSelector
 from qkms_dev.cluster.waits import patient
-from vault_backups import make_backup
+from real_clusters import released
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-import unhurried
 from qkms_dev.cluster.waits import NotYet, wait_for
+from real_clusters import unhurried
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

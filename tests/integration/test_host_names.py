@@ -5,12 +5,12 @@ import shutil
 
 import pytest
 
-import namespaces
-import unit_limits
-from installed_programs import BIN
+from deployments import unit_limits
+from deployments.installed_programs import BIN
+from networks import namespaces
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient
-from typed_site import TypedSite
+from runbooks.typed_site import TypedSite
 
 MISSING = unit_limits.missing() or namespaces.missing()
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.skipif(bool(MISSING), reason=MISSING)]

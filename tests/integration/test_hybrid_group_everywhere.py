@@ -7,6 +7,7 @@ from contextlib import ExitStack
 import httpx
 import pytest
 
+from networks.wiretap import X25519MLKEM768, Wiretap, negotiated_group
 from qkms import tls
 from qkms.addresses import split_address
 from qkms.pki.development import Identity
@@ -15,7 +16,6 @@ from qkms_client import AsyncClient, Client, Profile
 from qkms_dev.cluster.network import HOST, Loopback
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
-from wiretap import X25519MLKEM768, Wiretap, negotiated_group
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from installed_wheel import ROOT, UNCOMPILED, uv
+from deployments.installed_wheel import ROOT, UNCOMPILED, uv
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient
 

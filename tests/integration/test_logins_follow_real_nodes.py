@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import tomli_w
 
-from issuers import PRINCIPAL, Issuer
+from foreign_keys.issuers import PRINCIPAL, Issuer
 from qkms_client import Client, EventType, Rule
 from qkms_dev.cluster.driver import Cluster
 from qkms_dev.cluster.layout import open_layout

@@ -6,10 +6,10 @@ import sys
 
 import pytest
 
-from make_world import MakeWorld
 from qkms_client import errors as e
 from qkms_client.types.access import AuditChain
 from qkms_dev.cluster.waits import NotYet, wait_for
+from real_clusters.make_world import MakeWorld
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

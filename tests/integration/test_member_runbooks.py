@@ -11,13 +11,13 @@ import tomllib
 import pytest
 import tomli_w
 
-import softhsm
-from attached_service import KEY
+from hsms import softhsm
 from qkms_client import MemberRole
 from qkms_client.cli.failure import DONE_UNSEEN
-from runbook_cluster import open_runbook_cluster
-from typed_joins import join, replace_while_joining
-from walkthrough import by_hand, read_blocks, split_commands
+from runbooks.runbook_cluster import open_runbook_cluster
+from runbooks.typed_joins import join, replace_while_joining
+from runbooks.walkthrough import by_hand, read_blocks, split_commands
+from sdk_programs.attached_service import KEY
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

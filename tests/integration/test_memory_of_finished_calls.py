@@ -21,15 +21,15 @@ from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from kmip_requests import fields
-from memory_cap import memory_cap
+from basics.memory_cap import memory_cap
+from protocols.kmip_requests import fields
+from protocols.signed_by_aws import CALLER
 from qkms.pki.development import Identity
 from qkms.v1 import crypto_pb2 as pb
 from qkms_client import RateLimit, Rule
 from qkms_dev.cluster.waits import patient
 from qkms_node.frontends.kmip.names import Operation, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type, encode, structure
-from signed_by_aws import CALLER
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

@@ -12,8 +12,8 @@ import httpx
 import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
-from eventually import eventually
-from memory_cap import memory_cap
+from basics.eventually import eventually
+from basics.memory_cap import memory_cap
 from qkms.pki.development import Identity
 from qkms.v1 import crypto_pb2 as pb
 from qkms.v1 import crypto_pb2_grpc

@@ -11,12 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from documented_commands import ROOT
 from qkms_client import Client
 from qkms_client.cli.failure import REFUSED
 from qkms_client.errors import ActivationTooEarly
 from qkms_dev.cluster.waits import NotYet, wait_for
-from walkthrough import Shell, read_blocks
+from runbooks.documented_commands import ROOT
+from runbooks.walkthrough import Shell, read_blocks
 
 pytestmark = [
     pytest.mark.cluster,

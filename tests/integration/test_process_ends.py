@@ -15,12 +15,12 @@ from pathlib import Path
 
 import pytest
 
-from init_ports import first_port
 from qkms_chaos.faults.faulty_clock import FaultyClock
 from qkms_chaos.faults.network import Unsupported
 from qkms_dev.cluster.config import overlay_file
 from qkms_dev.cluster.waits import patient
-from typed_site import TypedSite
+from real_clusters.init_ports import first_port
+from runbooks.typed_site import TypedSite
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

@@ -11,12 +11,12 @@ from typing import Any
 import httpx
 import pytest
 
-from documented_commands import ROOT
-from make_world import MakeWorld
 from qkms.pki.development import Identity
 from qkms_client.types.access import Rule
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from real_clusters.make_world import MakeWorld
+from runbooks.documented_commands import ROOT
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

@@ -14,8 +14,8 @@ import pytest
 import tomli_w
 from cryptography import x509
 
-import faulty_kme
-import unhurried
+from kmes import faulty_kme
+from kmes.vendor_pki import Pair, Vendor
 from qkms.pki.development import Identity
 from qkms_client.types import Grade
 from qkms_dev.cluster.config import overlay_file
@@ -24,7 +24,7 @@ from qkms_dev.cluster.network import HOST
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.world import World
-from vendor_pki import Pair, Vendor
+from real_clusters import unhurried
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

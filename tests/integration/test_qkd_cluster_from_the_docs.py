@@ -13,10 +13,10 @@ from contextlib import closing
 import pytest
 import tomli_w
 
-from installed_wheel import programs as programs
+from deployments.installed_wheel import programs as programs
 from qkms_client.cli.failure import REFUSED
 from qkms_dev.cluster.config import overlay_file
-from walkthrough import Shell, by_hand, read_blocks, split_commands
+from runbooks.walkthrough import Shell, by_hand, read_blocks, split_commands
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

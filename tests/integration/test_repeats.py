@@ -10,15 +10,15 @@ from datetime import timedelta
 
 import pytest
 
-import restarted_job
-from command_tree import commands
-from local_node import ALICE, BOB
-from profile_files import write_profile
+from one_node.local_node import ALICE, BOB
+from one_node.signing_node import is_served, issue
+from one_node.signing_node import node as node
 from qkms_client import AuditChain, Client, DeclaredTopology, RootPolicy, Rule, Site, VersionState
 from qkms_client.cli.main import main
 from qkms_dev.cluster.waits import patient
-from signing_node import is_served, issue
-from signing_node import node as node
+from runbooks.command_tree import commands
+from sdk_programs import restarted_job
+from sdk_rigs.profile_files import write_profile
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

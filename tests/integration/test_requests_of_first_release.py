@@ -10,8 +10,8 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-import released
 from qkms_dev.cluster.frontends import write_endpoints_file
+from real_clusters import released
 from release_comparison import http, kmip
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]

@@ -7,13 +7,13 @@ from dataclasses import replace
 
 import pytest
 
-import unhurried
-from qkd_peers import WAITS_S, wait_for_qkd_peers
 from qkms_client.types.enums import RootPolicy
 from qkms_dev.cluster.config import overlay_file
 from qkms_dev.cluster.waits import NotYet, wait_for
 from qkms_qkd.topology import parse_topology
 from qkms_qkd.topology.examples import read_example
+from real_clusters import unhurried
+from real_clusters.qkd_peers import WAITS_S, wait_for_qkd_peers
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

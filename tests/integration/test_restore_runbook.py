@@ -13,17 +13,16 @@ from pathlib import Path
 import httpx
 import pytest
 
-import released
-import unhurried
-from attached_service import KEY
-from other_programs import program
+from other_servers.other_programs import program
+from other_servers.vault_server import Vault
 from qkms_client import Client, errors
 from qkms_client.cli.failure import REFUSED
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
-from runbook_cluster import NODES, open_runbook_cluster
-from vault_server import Vault
-from walkthrough import Shell, by_hand, read_blocks, split_commands
+from real_clusters import released, unhurried
+from runbooks.runbook_cluster import NODES, open_runbook_cluster
+from runbooks.walkthrough import Shell, by_hand, read_blocks, split_commands
+from sdk_programs.attached_service import KEY
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

@@ -10,12 +10,12 @@ from datetime import timedelta
 
 import pytest
 
-import released
-from attached_service import KEY, AttachedService
 from qkms_client import Client, errors, load_profile
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
-from runbook_cluster import NODES, SERVICE, open_runbook_cluster
-from walkthrough import by_hand, read_blocks
+from real_clusters import released
+from runbooks.runbook_cluster import NODES, SERVICE, open_runbook_cluster
+from runbooks.walkthrough import by_hand, read_blocks
+from sdk_programs.attached_service import KEY, AttachedService
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

@@ -11,8 +11,6 @@ from uuid import uuid4
 
 import pytest
 
-import released
-from make_world import MakeWorld
 from qkms_client import CertificateSelector, Client, errors
 from qkms_client.types import Grade
 from qkms_dev.cluster.config import overlay_file
@@ -20,11 +18,13 @@ from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from qkms_node.ledger.members.cluster_version import SUPPORTED
 from qkms_qkd.topology import parse_topology
 from qkms_qkd.topology.examples import read_example
-from walkthrough import by_hand
+from real_clusters import released
+from real_clusters.make_world import MakeWorld
+from runbooks.walkthrough import by_hand
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
-LOAD = Path(__file__).parents[1] / "support/steady_load.py"
+LOAD = Path(__file__).parents[1] / "support/sdk_programs/steady_load.py"
 WITNESS_PAGE = released.ROOT / "docs/operate/witnesses.md"
 
 

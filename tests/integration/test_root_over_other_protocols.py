@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-import unhurried
 from qkms_client.types import Grade
 from qkms_dev.cluster.network import HOST
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.world import World
+from real_clusters import unhurried
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

@@ -12,14 +12,14 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-import softhsm
-from make_world import MakeWorld
+from basics.refusal import wait_refused
+from hsms import softhsm
 from qkms_chaos.canary import search_tree
 from qkms_client import errors as e
 from qkms_client.cli.main import main
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from qkms_dev.cluster.world import World
-from refusal import wait_refused
+from real_clusters.make_world import MakeWorld
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 import grpc
 import pytest
 
-from memory_cap import memory_cap
+from basics.memory_cap import memory_cap
 from qkms.crypto.wrapping import Method
 from qkms.pki.development import Identity
 from qkms.v1 import audit_pb2, audit_pb2_grpc, crypto_pb2, crypto_pb2_grpc, key_pb2, key_pb2_grpc

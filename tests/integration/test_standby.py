@@ -7,9 +7,9 @@ import signal
 import pytest
 
 from qkms_client.cli.failure import REFUSED, UNAVAILABLE
-from runbook_cluster import NODES, open_runbook_cluster
-from typed_joins import join, replace_while_joining
-from walkthrough import by_hand, read_blocks
+from runbooks.runbook_cluster import NODES, open_runbook_cluster
+from runbooks.typed_joins import join, replace_while_joining
+from runbooks.walkthrough import by_hand, read_blocks
 
 PAGE = "operate/standby.md"
 STATUS = "qkms status"

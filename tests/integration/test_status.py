@@ -12,7 +12,7 @@ from click.testing import CliRunner
 
 from qkms_client.cli.main import main
 from qkms_dev.cluster.waits import NotYet, wait_for
-from runbook_cluster import open_runbook_cluster
+from runbooks.runbook_cluster import open_runbook_cluster
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

@@ -6,15 +6,14 @@ from datetime import UTC, datetime
 
 import pytest
 
-import released
-import unhurried
 from qkms.pki.authority import Authority, Subject, read_certificates
 from qkms.pki.chains import is_issued_by
 from qkms_client import Client, errors, load_profile
 from qkms_client.transport.renewal import renew
 from qkms_dev.cluster.waits import NotYet, wait_for
-from runbook_cluster import INIT, NODES, SERVICE, open_runbook_cluster
-from walkthrough import read_blocks
+from real_clusters import released, unhurried
+from runbooks.runbook_cluster import INIT, NODES, SERVICE, open_runbook_cluster
+from runbooks.walkthrough import read_blocks
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

@@ -15,11 +15,10 @@ from cryptography.hazmat.primitives.asymmetric.padding import MGF1, OAEP
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-import released
-from kmip_requests import fields
-from make_world import MakeWorld
-from pykmip import KmipOperationFailure, ProxyKmipClient, SymmetricKey, enums
-from pykmip_wire import Wire, named
+from protocols.kmip_requests import fields
+from protocols.pykmip import KmipOperationFailure, ProxyKmipClient, SymmetricKey, enums
+from protocols.pykmip_wire import Wire, named
+from protocols.vault_backups import make_backup
 from qkms.crypto.clouds import Cloud
 from qkms_client import Client, VersionState, errors, load_profile
 from qkms_dev.cluster.driver import Cluster
@@ -28,7 +27,8 @@ from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from qkms_node.frontends.kmip.enumerations import Operation
 from qkms_node.frontends.kmip.tags import Tag
 from qkms_node.ledger.members.cluster_version import SUPPORTED
-from vault_backups import make_backup
+from real_clusters import released
+from real_clusters.make_world import MakeWorld
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.filterwarnings("ignore::DeprecationWarning")]
 

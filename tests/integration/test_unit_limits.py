@@ -5,8 +5,7 @@ import subprocess
 
 import pytest
 
-import unit_limits
-from init_ports import first_port
+from deployments import unit_limits
 from qkms import tls
 from qkms.addresses import split_address
 from qkms.tls.blocking import handshake_over, receive_over
@@ -16,7 +15,8 @@ from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient
 from qkms_node.config.node import load
-from typed_site import TypedSite
+from real_clusters.init_ports import first_port
+from runbooks.typed_site import TypedSite
 
 pytestmark = [
     pytest.mark.cluster,

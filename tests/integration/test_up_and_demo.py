@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from processes import at_work_on
+from basics.processes import at_work_on
 from qkms_client import Client, load_profile
 from qkms_dev.cluster.layout import Layout, open_layout
 from qkms_dev.cluster.observe import Observer

@@ -12,7 +12,7 @@ import pytest
 
 from differential import SUBJECTS
 from differential.run import Run, find_route, vault_server
-from frontend_node import frontend_node
+from protocols.frontend_node import frontend_node
 from qkms_node.frontends.vault.api import DECLARATIONS
 
 pytestmark = pytest.mark.slow

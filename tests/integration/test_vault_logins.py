@@ -7,10 +7,10 @@ from subprocess import DEVNULL, PIPE
 
 import pytest
 
-from eventually import eventually
-from frontend_node import frontend_node
-from issuers import PRINCIPAL, Issuer
-from other_programs import QUIET, program
+from basics.eventually import eventually
+from foreign_keys.issuers import PRINCIPAL, Issuer
+from other_servers.other_programs import QUIET, program
+from protocols.frontend_node import frontend_node
 
 pytestmark = pytest.mark.slow
 

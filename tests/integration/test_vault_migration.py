@@ -18,11 +18,11 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_public_key
 
 from differential.run import vault_server
-from frontend_node import frontend_node
-from other_programs import QUIET, program
+from other_servers.other_programs import QUIET, program
+from protocols.frontend_node import frontend_node
+from protocols.vault_backups import text
 from qkms_client import VersionFormat
 from qkms_dev.cluster.waits import patient
-from vault_backups import text
 
 pytestmark = pytest.mark.slow
 PAGE = Path(__file__).resolve().parents[2] / "docs/integrations/vault-migration.md"

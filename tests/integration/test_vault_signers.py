@@ -14,9 +14,9 @@ from cryptography.hazmat.primitives.asymmetric.padding import MGF1, PSS, PKCS1v1
 from cryptography.hazmat.primitives.hashes import SHA256, SHA384, SHA512, Hash
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 
-from frontend_node import frontend_node
-from local_node import BOB
-from other_programs import program
+from one_node.local_node import BOB
+from other_servers.other_programs import program
+from protocols.frontend_node import frontend_node
 
 pytestmark = pytest.mark.slow
 EMPTY_ROOT = {"mediaType": "application/vnd.dev.sigstore.trustedroot+json;version=0.1"}

@@ -6,9 +6,9 @@ from subprocess import PIPE
 
 import pytest
 
-from frontend_node import frontend_node
-from local_node import BOB
-from other_programs import QUIET, program
+from one_node.local_node import BOB
+from other_servers.other_programs import QUIET, program
+from protocols.frontend_node import frontend_node
 
 pytestmark = pytest.mark.slow
 

@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 
-from directed import simulated, wait_for_root
-from proposals import wait_for_agreement
 from qkms.audit import number_of
 from qkms_client import AuditChain, errors
 from qkms_client.formats import audit_export
+from simulations.directed import simulated, wait_for_root
+from simulations.proposals import wait_for_agreement
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from directed import list_followers, simulated
 from qkms_chaos.simulation.cluster.cluster import OPERATOR
 from qkms_client import AuditChain
+from simulations.directed import list_followers, simulated
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -7,12 +7,12 @@ from unittest.mock import patch
 import pytest
 from msgspec.structs import replace
 
-from directed import simulated, wait_for_root
-from joining import add_voter, remove
-from proposals import REFUSED, Proposals, count_events, read_status
 from qkms_chaos.simulation.cluster.configuration import OPERATOR, get_member
 from qkms_node.service.cluster.bootstrap_mark import list_marks
 from qkms_node.service.cluster.member_file import load_members, member_file
+from simulations.directed import simulated, wait_for_root
+from simulations.joining import add_voter, remove
+from simulations.proposals import REFUSED, Proposals, count_events, read_status
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

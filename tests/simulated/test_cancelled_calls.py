@@ -5,9 +5,9 @@ from functools import partial
 
 import pytest
 
-from directed import simulated
 from qkms_chaos.simulation.cluster.rpc.transport import reset
 from qkms_client.aio.batching import STREAM_THRESHOLD
+from simulations.directed import simulated
 
 pytestmark = pytest.mark.node
 

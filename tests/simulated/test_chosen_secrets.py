@@ -5,13 +5,13 @@ from dataclasses import replace
 
 import pytest
 
-from directed import simulated, wait_for_root
+from protocols.vault_backups import encode, make_content, text
 from qkms_chaos.simulation.cluster.checks.dictionary import DICTIONARY
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client import Grade, RootPolicy
 from qkms_node.ledger.members.cluster_version import RELEASE_0_4, RELEASE_0_5
 from qkms_node.service.cluster import versions
-from vault_backups import encode, make_content, text
+from simulations.directed import simulated, wait_for_root
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

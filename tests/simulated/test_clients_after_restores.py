@@ -5,9 +5,9 @@ import io
 
 import pytest
 
-from directed import simulated, wait_for_root
 from qkms_chaos.simulation.cluster.configuration import OPERATOR, PASSPHRASE
 from qkms_client import errors
+from simulations.directed import simulated, wait_for_root
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

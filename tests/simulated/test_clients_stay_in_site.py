@@ -7,7 +7,6 @@ from datetime import timedelta
 
 import pytest
 
-from directed import simulated, wait_for_root
 from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client import batch, errors
@@ -16,6 +15,7 @@ from qkms_client.transport import home
 from qkms_client.transport.following import TICK_S
 from qkms_client.types.access import AuditChain
 from qkms_node.service.work.waiting import wait_for
+from simulations.directed import simulated, wait_for_root
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

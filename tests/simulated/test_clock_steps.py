@@ -6,8 +6,8 @@ from datetime import timedelta
 
 import pytest
 
-from directed import list_followers, simulated, wait_for_root
 from qkms_client import CertificateSelector, errors
+from simulations.directed import list_followers, simulated, wait_for_root
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -8,7 +8,6 @@ from functools import partial
 import pytest
 from msgspec.structs import replace
 
-from directed import simulated
 from qkms.branches import Branch
 from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_chaos.simulation.cluster.episodes.budget import FaultBudget
@@ -20,6 +19,7 @@ from qkms_client.formats.inventory import take_inventory
 from qkms_node.config.backup import BackupSection
 from qkms_node.service.backups.schedule import TIDY_S
 from qkms_node.service.cluster import failover
+from simulations.directed import simulated
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -4,12 +4,12 @@ import asyncio
 
 import pytest
 
-from directed import list_followers, simulated, wait_for_root
-from directed_qkd import read_root, read_seeding
 from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_chaos.simulation.cluster.qkd.defects import ERROR_500, HTML, OLD_KEYS, WRONG_KEY, WRONG_LENGTH
 from qkms_chaos.simulation.cluster.qkd.network import QkdPlan
 from qkms_client.types import Grade, LinkState
+from simulations.directed import list_followers, simulated, wait_for_root
+from simulations.directed_qkd import read_root, read_seeding
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -5,14 +5,14 @@ import uuid
 
 import pytest
 
-from directed import list_followers, simulated, wait_for_root
-from outages import killed, wait_for_rest
 from qkms.v1 import key_pb2 as pb
 from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_client import errors
 from qkms_node.api.caller import Caller
 from qkms_node.api.handlers.transit_keys import KeyRequest, NewKey, TransitRecord
-from single_attempts import call_node
+from simulations.directed import list_followers, simulated, wait_for_root
+from simulations.outages import killed, wait_for_rest
+from simulations.single_attempts import call_node
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

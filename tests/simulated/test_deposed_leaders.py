@@ -10,9 +10,9 @@ from functools import partial
 import pytest
 from msgspec.structs import replace
 
-from directed import list_followers, simulated, wait_for_root
-from proposals import REFUSED, Proposals, count_events, read_barrier, read_names, wait_for_successor
 from qkms_node.assembly import wiring
+from simulations.directed import list_followers, simulated, wait_for_root
+from simulations.proposals import REFUSED, Proposals, count_events, read_barrier, read_names, wait_for_successor
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

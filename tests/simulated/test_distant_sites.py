@@ -2,7 +2,7 @@
 
 import pytest
 
-from directed import simulated
+from simulations.directed import simulated
 
 pytestmark = pytest.mark.node
 

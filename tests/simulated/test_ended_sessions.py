@@ -5,13 +5,13 @@ from uuid import uuid4
 import pytest
 from msgspec.structs import replace
 
-from directed import simulated
 from qkms.pki.development import Identity
 from qkms_client import PendingSession
 from qkms_client.errors import SessionStateConflict
 from qkms_client.sessions.relayed import answer_message, offer_message
 from qkms_node.config.sections import AccessSection, Rule
-from single_attempts import call_node
+from simulations.directed import simulated
+from simulations.single_attempts import call_node
 
 pytestmark = pytest.mark.node
 

@@ -11,9 +11,8 @@ from uuid import uuid4
 import pytest
 from msgspec.structs import replace
 
-from directed import list_followers, simulated, wait_for_root
-from frontend_rows import ISSUER_SETTINGS
-from outages import killed, wait_for_rest
+from protocols.frontend_rows import ISSUER_SETTINGS
+from protocols.vault_backups import make_backup
 from qkms.crypto.kem import HybridPrivateKey
 from qkms.crypto.wrapping import Method, wrap
 from qkms.pki.development import Identity
@@ -24,8 +23,9 @@ from qkms_client import PendingSession
 from qkms_client.sessions.relayed import answer_message, offer_message
 from qkms_node.config.sections import AccessSection, CaSection, Rule
 from qkms_node.pki.csr import make_csr
-from single_attempts import METHODS, call_node
-from vault_backups import make_backup
+from simulations.directed import list_followers, simulated, wait_for_root
+from simulations.outages import killed, wait_for_rest
+from simulations.single_attempts import METHODS, call_node
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

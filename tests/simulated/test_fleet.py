@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from directed import list_followers, simulated
-from outages import killed
+from simulations.directed import list_followers, simulated
+from simulations.outages import killed
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -6,7 +6,6 @@ from functools import partial
 import pytest
 from msgspec.structs import replace
 
-from directed import simulated, wait_for_root
 from qkms_chaos.simulation.cluster.plan import Plan
 from qkms_chaos.simulation.cluster.qkd.network import QkdPlan
 from qkms_chaos.simulation.cluster.qkd.site import DEAD, EXHAUSTED, REDELIVER, WRONG_KEY
@@ -19,6 +18,7 @@ from qkms_node.service.encryptors import erasure
 from qkms_node.service.encryptors.collector import Collector
 from qkms_node.service.qkd.root_reserve import RESERVED
 from qkms_node.service.sites.notes import EXPIRES_S
+from simulations.directed import simulated, wait_for_root
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

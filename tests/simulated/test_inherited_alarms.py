@@ -5,14 +5,14 @@ import time
 
 import pytest
 
-from directed import simulated, wait_for_root
-from directed_qkd import read_link
 from qkms_chaos.simulation.cluster.configuration import get_member
 from qkms_chaos.simulation.cluster.qkd.defects import NO_QBER
 from qkms_chaos.simulation.cluster.qkd.network import HEARTBEAT_S
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client import ReplacementAction as Action
 from qkms_client.types import LinkAlarmKind
+from simulations.directed import simulated, wait_for_root
+from simulations.directed_qkd import read_link
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

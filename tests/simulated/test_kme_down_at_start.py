@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 
-from directed import simulated, wait_for_root
-from directed_qkd import change_root, list_mutations, read_root, read_seeding
 from qkms_chaos.simulation.cluster.qkd.site import DEAD
 from qkms_client.errors import GradeTooLow, RootNotReady
 from qkms_client.types import Grade
+from simulations.directed import simulated, wait_for_root
+from simulations.directed_qkd import change_root, list_mutations, read_root, read_seeding
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

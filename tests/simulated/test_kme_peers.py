@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 
-from directed_qkd import count_keys, share, simulated_kmes
 from qkms_chaos.simulation.cluster.qkd.network import HEARTBEAT_S
 from qkms_chaos.simulation.cluster.qkd.site import DEAD
 from qkms_qkd.errors import LinkError
 from qkms_qkd.kme.link import quantum_link
+from simulations.directed_qkd import count_keys, share, simulated_kmes
 
 BOTH_WAYS = pytest.mark.parametrize(("one", "other"), [("n1", "n2"), ("n2", "n1")])
 

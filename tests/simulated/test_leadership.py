@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 
-from directed import list_followers, simulated
-from proposals import read_status
 from qkms_chaos.simulation.cluster.qkd.site import DEAD
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_node.service.cluster.leadership import ROOTLESS_S, SETTLED_S
+from simulations.directed import list_followers, simulated
+from simulations.proposals import read_status
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from directed import list_followers, simulated, wait_for_root
-from outages import killed
 from qkms_node.service.root_store.roots import FILE_NAME
+from simulations.directed import list_followers, simulated, wait_for_root
+from simulations.outages import killed
 
 pytestmark = pytest.mark.node
 

@@ -6,11 +6,11 @@ from uuid import uuid4
 
 import pytest
 
-from directed import list_followers, simulated, wait_for_root
-from joining import add_learner, add_voter, remove
-from proposals import REFUSED, Proposals, read_barrier, read_status, wait_for_agreement
 from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_client import MemberRole, linearizable
+from simulations.directed import list_followers, simulated, wait_for_root
+from simulations.joining import add_learner, add_voter, remove
+from simulations.proposals import REFUSED, Proposals, read_barrier, read_status, wait_for_agreement
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

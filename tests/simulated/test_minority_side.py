@@ -6,12 +6,12 @@ from uuid import uuid4
 
 import pytest
 
-from directed import list_followers, simulated
-from outages import killed, paused, wait_for_rest
 from qkms.v1.common_pb2 import BOUNDED, LINEARIZABLE, STALE_OK
 from qkms_client import QkmsError
 from qkms_client import errors as e
-from single_attempts import call_node
+from simulations.directed import list_followers, simulated
+from simulations.outages import killed, paused, wait_for_rest
+from simulations.single_attempts import call_node
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

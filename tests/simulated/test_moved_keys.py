@@ -6,12 +6,12 @@ from itertools import product
 
 import pytest
 
-from directed import list_followers, simulated, wait_for_root
-from outages import killed, wait_for_rest
+from protocols.vault_backups import encrypt, make_backup
 from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_node.service.keys.key_imports import MAX_VERSIONS
-from single_attempts import call_node
-from vault_backups import encrypt, make_backup
+from simulations.directed import list_followers, simulated, wait_for_root
+from simulations.outages import killed, wait_for_rest
+from simulations.single_attempts import call_node
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

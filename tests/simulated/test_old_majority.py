@@ -7,7 +7,6 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from directed import simulated
 from qkms_chaos.simulation.cluster.configuration import OPERATOR, PASSPHRASE
 from qkms_chaos.simulation.cluster.episodes.context import EpisodeContext, RunContext
 from qkms_chaos.simulation.cluster.episodes.old_majority import return_as_old_majority
@@ -18,6 +17,7 @@ from qkms_node.consensus.model.messages import Claim
 from qkms_node.service.cluster import backup, losses
 from qkms_node.service.cluster.supersession import Supersession
 from qkms_node.service.cluster.supersession_files import Mark, load_mark, save_mark
+from simulations.directed import simulated
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

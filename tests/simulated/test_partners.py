@@ -10,7 +10,6 @@ from uuid import uuid4
 import pytest
 from msgspec.structs import replace
 
-from directed import simulated, wait_for_root
 from qkms.pki.development import Identity
 from qkms_chaos.simulation.cluster.configuration import OPERATOR, PASSPHRASE
 from qkms_chaos.simulation.cluster.pki import open_pki
@@ -28,6 +27,7 @@ from qkms_node.ledger.commands import DisputePartnerKey
 from qkms_node.ledger.members.cluster_version import RELEASE_0_4
 from qkms_node.service.ledger.proposer import Proposer
 from qkms_qkd.links.factory import open_link
+from simulations.directed import simulated, wait_for_root
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from directed import simulated
 from qkms.pki.development import Identity
 from qkms_client import AuditChain, Rule, errors, linearizable
+from simulations.directed import simulated
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -7,8 +7,12 @@ from uuid import uuid4
 import pytest
 from msgspec.structs import replace
 
-from directed import list_followers, simulated, wait_for_root
-from directed_qkd import (
+from qkms_chaos.simulation.cluster.qkd.network import HEARTBEAT_S
+from qkms_client.errors import EpochConflict, StoreExhausted
+from qkms_client.types import AlarmSeverity, EventType, Grade, LinkAlarmKind, LinkState
+from qkms_node.config.qkd import AlarmsSection
+from simulations.directed import list_followers, simulated, wait_for_root
+from simulations.directed_qkd import (
     change_root,
     count_keys,
     drain,
@@ -18,10 +22,6 @@ from directed_qkd import (
     read_root,
     read_seeding,
 )
-from qkms_chaos.simulation.cluster.qkd.network import HEARTBEAT_S
-from qkms_client.errors import EpochConflict, StoreExhausted
-from qkms_client.types import AlarmSeverity, EventType, Grade, LinkAlarmKind, LinkState
-from qkms_node.config.qkd import AlarmsSection
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

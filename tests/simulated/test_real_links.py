@@ -7,8 +7,6 @@ from dataclasses import replace as replace_field
 import pytest
 from msgspec.structs import replace
 
-from directed import simulated, wait_for_root
-from directed_qkd import count_keys, drain, read_link, read_root, read_seeding
 from qkms_chaos.simulation.cluster.qkd.defects import DRAWS_FAIL, LATE_KEYS, NO_QBER, NOISY_CUT, ZERO_QBER
 from qkms_chaos.simulation.cluster.qkd.network import QkdPlan
 from qkms_chaos.simulation.cluster.sites import Sites
@@ -17,6 +15,8 @@ from qkms_client.types import Grade, LinkAlarmKind, LinkState
 from qkms_node.config.telemetry import TelemetrySection
 from qkms_node.service.qkd.root_reserve import RESERVED
 from qkms_qkd.errors import LinkError
+from simulations.directed import simulated, wait_for_root
+from simulations.directed_qkd import count_keys, drain, read_link, read_root, read_seeding
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

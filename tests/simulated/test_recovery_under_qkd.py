@@ -6,7 +6,6 @@ from unittest.mock import patch
 
 import pytest
 
-from directed import simulated, wait_for_root
 from qkms.v1 import cluster_pb2 as pb
 from qkms_chaos.simulation.cluster.configuration import OPERATOR, PASSPHRASE
 from qkms_chaos.simulation.cluster.episodes.disasters import _lose
@@ -18,6 +17,7 @@ from qkms_node.ledger.roots import exposure
 from qkms_node.ledger.roots import recovery as rules
 from qkms_node.service.cluster import backup
 from qkms_node.service.root_epochs import recovery, recovery_preparation
+from simulations.directed import simulated, wait_for_root
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

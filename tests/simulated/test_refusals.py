@@ -4,12 +4,12 @@ import asyncio
 
 import pytest
 
-from directed import list_followers, simulated
 from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_chaos.simulation.cluster.workload.service import APP
 from qkms_client import Rule
 from qkms_client.consistency import STALE_OK
 from qkms_client.errors import PermissionDenied
+from simulations.directed import list_followers, simulated
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -7,10 +7,10 @@ from contextlib import suppress
 
 import pytest
 
-from directed_qkd import count_keys, share, simulated_kmes
 from qkms_chaos.simulation.cluster.qkd.network import HEARTBEAT_S
 from qkms_chaos.simulation.cluster.qkd.site import DEAD
 from qkms_qkd.errors import LinkError
+from simulations.directed_qkd import count_keys, share, simulated_kmes
 
 in_a_ring = simulated_kmes(4, topology="ring")
 

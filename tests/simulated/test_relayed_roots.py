@@ -5,12 +5,12 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from directed import simulated, wait_for_root
-from directed_qkd import list_mutations, read_root, read_seeding
 from qkms_chaos.simulation.cluster.qkd.network import QkdPlan
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client.errors import QberTooHigh, RelaysRefused, RootNotReady
 from qkms_client.types import Grade
+from simulations.directed import simulated, wait_for_root
+from simulations.directed_qkd import list_mutations, read_root, read_seeding
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

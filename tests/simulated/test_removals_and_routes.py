@@ -4,13 +4,13 @@ import asyncio
 
 import pytest
 
-from directed import simulated, wait_for_root
-from joining import remove
 from qkms_chaos.simulation.cluster.episodes.context import RunContext
 from qkms_chaos.simulation.cluster.episodes.sites import declare, keep_roots_reachable
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client import Grade
 from qkms_client import ReplacementAction as Action
+from simulations.directed import simulated, wait_for_root
+from simulations.joining import remove
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

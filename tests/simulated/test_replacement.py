@@ -5,12 +5,12 @@ import dataclasses
 
 import pytest
 
-from directed import list_followers, simulated, wait_for_root
 from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client import Grade, MemberRole, errors, linearizable
 from qkms_client import ReplacementAction as Action
 from qkms_client.types import RootPolicy
+from simulations.directed import list_followers, simulated, wait_for_root
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -5,8 +5,9 @@ from contextlib import ExitStack
 
 import pytest
 
-from directed import list_followers, simulated
-from proposals import (
+from qkms_node.consensus.model.replica import NotCommitted
+from simulations.directed import list_followers, simulated
+from simulations.proposals import (
     Proposals,
     call_replica,
     count_events,
@@ -16,7 +17,6 @@ from proposals import (
     read_status,
     wait_for_successor,
 )
-from qkms_node.consensus.model.replica import NotCommitted
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

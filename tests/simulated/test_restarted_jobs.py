@@ -6,10 +6,10 @@ from uuid import uuid4
 
 import pytest
 
-from directed import simulated, wait_for_root
 from qkms_chaos.simulation.cluster.configuration import OPERATOR, get_member
 from qkms_client import VersionState, errors
 from qkms_node.ledger.members.cluster_version import SERVICES
+from simulations.directed import simulated, wait_for_root
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -5,9 +5,9 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from directed import simulated, wait_for_root
-from outages import killed, wait_for_rest
 from qkms_client.aio.batching import STREAM_THRESHOLD
+from simulations.directed import simulated, wait_for_root
+from simulations.outages import killed, wait_for_rest
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

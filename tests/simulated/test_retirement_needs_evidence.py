@@ -5,9 +5,9 @@ from datetime import timedelta
 
 import pytest
 
-from directed import list_followers, simulated
 from qkms_chaos.simulation.cluster.cluster import OPERATOR
 from qkms_client import VersionState, errors
+from simulations.directed import list_followers, simulated
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

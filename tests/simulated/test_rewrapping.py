@@ -4,10 +4,10 @@ import asyncio
 
 import pytest
 
-from directed import list_followers, simulated
-from joining import add_learner
-from outages import killed
 from qkms_node.service.root_epochs.rewrapper import SETTLE_MS
+from simulations.directed import list_followers, simulated
+from simulations.joining import add_learner
+from simulations.outages import killed
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

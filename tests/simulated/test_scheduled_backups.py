@@ -6,7 +6,6 @@ import io
 import pytest
 from msgspec.structs import replace
 
-from directed import simulated, wait_for_root
 from qkms.fs.segment_files import read_segment
 from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_chaos.simulation.cluster.sites import Sites
@@ -14,6 +13,7 @@ from qkms_client.formats.backup_file import read_info
 from qkms_node.config.backup import BackupSection
 from qkms_node.service.backups import part_folder
 from qkms_node.service.cluster import backup
+from simulations.directed import simulated, wait_for_root
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from directed import list_followers, simulated
-from outages import paused
 from qkms_chaos.simulation.cluster.checks.sealing import SETTLED_S
+from simulations.directed import list_followers, simulated
+from simulations.outages import paused
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

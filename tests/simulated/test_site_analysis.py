@@ -6,10 +6,10 @@ from datetime import timedelta
 
 import pytest
 
-from directed import simulated
 from qkms.sites import Link, Site, analyse
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client.errors import QkmsError
+from simulations.directed import simulated
 
 pytestmark = pytest.mark.slow
 

@@ -6,8 +6,6 @@ from dataclasses import replace
 import pytest
 from msgspec.structs import replace as change_section
 
-from directed import simulated, wait_for_root
-from directed_qkd import change_root, count_keys, read_root, read_seeding
 from qkms_chaos.simulation.cluster.qkd.network import QkdPlan
 from qkms_chaos.simulation.cluster.qkd.site import DEAD
 from qkms_chaos.simulation.cluster.sites import Sites
@@ -15,6 +13,8 @@ from qkms_client.errors import MemberNotReady, RelaysRefused
 from qkms_client.types import EpochState, Grade, RootPolicy, Site, SiteLink
 from qkms_node.service.sites.attachment import Attachment
 from qkms_qkd.errors import LinkError
+from simulations.directed import simulated, wait_for_root
+from simulations.directed_qkd import change_root, count_keys, read_root, read_seeding
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

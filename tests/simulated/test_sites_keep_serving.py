@@ -5,9 +5,6 @@ from dataclasses import replace
 
 import pytest
 
-from directed import simulated, wait_for_root
-from directed_qkd import read_root, read_seeding
-from joining import remove
 from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client.types import EpochState, Grade, SiteLink
@@ -16,6 +13,9 @@ from qkms_client.verdict.credentials import Caller
 from qkms_client.verdict.members import survey
 from qkms_node.service.root_epochs.rewrapper import SETTLE_MS
 from qkms_qkd.errors import LinkError
+from simulations.directed import simulated, wait_for_root
+from simulations.directed_qkd import read_root, read_seeding
+from simulations.joining import remove
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

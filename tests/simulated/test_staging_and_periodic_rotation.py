@@ -7,12 +7,12 @@ from uuid import uuid4
 
 import pytest
 
-from directed import list_followers, simulated
-from outages import killed, wait_for_rest
 from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_client import STALE_OK, VersionState
 from qkms_client import errors as e
-from single_attempts import call_node
+from simulations.directed import list_followers, simulated
+from simulations.outages import killed, wait_for_rest
+from simulations.single_attempts import call_node
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 
-from directed import list_followers, simulated, wait_for_root
-from directed_qkd import read_root
 from qkms_chaos.simulation.cluster.qkd.network import QkdPlan
 from qkms_chaos.simulation.cluster.qkd.site import DEAD
 from qkms_client.types import Grade
+from simulations.directed import list_followers, simulated, wait_for_root
+from simulations.directed_qkd import read_root
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

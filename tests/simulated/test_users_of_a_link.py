@@ -5,7 +5,6 @@ from functools import partial
 
 import pytest
 
-from directed import simulated
 from qkms_chaos.simulation.cluster.episodes.partners import name_partner
 from qkms_chaos.simulation.cluster.plan import Plan
 from qkms_chaos.simulation.cluster.qkd.defects import DRAWS_FAIL, ERROR_500, HTML, OLD_KEYS, WRONG_LENGTH
@@ -14,6 +13,7 @@ from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_chaos.simulation.cluster.workload.encryptors import Encryptors, serve_encryptors
 from qkms_client.errors import LinkUnusable
 from qkms_node.errors import QkmsError
+from simulations.directed import simulated
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

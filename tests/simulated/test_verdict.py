@@ -9,8 +9,6 @@ from unittest.mock import patch
 import pytest
 from msgspec.structs import replace
 
-from directed import list_followers, simulated, wait_for_root
-from joining import add_learner, remove
 from qkms.findings import Severity
 from qkms_chaos.simulation.cluster import run
 from qkms_chaos.simulation.cluster.configuration import OPERATOR
@@ -22,6 +20,8 @@ from qkms_client.verdict.judge import Level, judge
 from qkms_node.audit.chain_files import ChainFiles
 from qkms_node.ledger.keys.transitions import DECRYPTS
 from qkms_node.service.root_store.roots import FILE_NAME
+from simulations.directed import list_followers, simulated, wait_for_root
+from simulations.joining import add_learner, remove
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -8,7 +8,6 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from directed import simulated, wait_for_root
 from qkms.pki.development import Identity
 from qkms_chaos.simulation.cluster.configuration import OPERATOR, get_member
 from qkms_chaos.simulation.cluster.sites import Sites
@@ -18,6 +17,7 @@ from qkms_client.verdict.credentials import Caller
 from qkms_client.verdict.judge import judge
 from qkms_node.config.sections import AccessSection
 from qkms_node.ledger.sites.topology import get_declaration
+from simulations.directed import simulated, wait_for_root
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

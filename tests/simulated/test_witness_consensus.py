@@ -8,8 +8,6 @@ from statistics import median
 
 import pytest
 
-from directed import simulated
-from proposals import read_status
 from qkms.v1 import cluster_pb2 as pb
 from qkms_chaos.simulation.cluster.configuration import OPERATOR, get_member
 from qkms_chaos.simulation.cluster.episodes.witnesses import trust_witness
@@ -25,6 +23,8 @@ from qkms_node.consensus.net.frames import frame
 from qkms_node.ledger.commands import AdvanceTime
 from qkms_node.ledger.members.cluster_version import SUPPORTED
 from qkms_node.service.cluster import losses, reconciler
+from simulations.directed import simulated
+from simulations.proposals import read_status
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ledger_world import request
+from ledgers.ledger_world import request
 from qkms import vault_backup
 from qkms.crypto import clouds
 from qkms.v1.key_pb2 import KeyAlgorithm

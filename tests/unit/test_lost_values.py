@@ -6,12 +6,12 @@ from dataclasses import replace
 import click
 import pytest
 
-from documented_commands import GROUPS
 from qkms.cli import lost_values
 from qkms.v1 import certificate_pb2
 from qkms_client import CertificateSelector, errors
 from qkms_client.codec.mapping import record
 from qkms_client.flows.certificates import encode_selector
+from runbooks.documented_commands import GROUPS
 
 
 def check(line):

@@ -10,12 +10,12 @@ from pathlib import Path
 import httpx
 import pytest
 
-from documented_commands import ROOT, unknown_in
-from local_node import create_key, local_node
+from one_node.local_node import create_key, local_node
 from qkms.findings import ANY_ALERT, CATALOGUE, NO_ALERT, Severity
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import MetricsSection
+from runbooks.documented_commands import ROOT, unknown_in
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -6,10 +6,10 @@ from typing import Any, NamedTuple
 import click
 import pytest
 
-from documented_commands import GROUPS
 from qkms.cli.parameters import DiskPath, Duration
 from qkms.durations import UNIT_SECONDS
 from qkms_client.cli.options import ConsistencyType, FileName
+from runbooks.documented_commands import GROUPS
 
 TIME_WORDS = re.compile(
     r"\b(seconds|minutes|hours|days|ms|ttl|timeout|period|interval|grace|lifetime|duration|delay|how long)\b", re.I

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-import ledger_world
+from ledgers import ledger_world
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.apply import apply
 from qkms_node.ledger.state import State

@@ -14,11 +14,11 @@ from pathlib import Path
 
 import pytest
 
-import agents
-import namespaces
-from namespaces import Host, two_hosts
+from networks import namespaces
+from networks.namespaces import Host, two_hosts
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from qkms_dev.cluster.world import World
+from real_clusters import agents
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

@@ -7,10 +7,10 @@ import ssl
 
 import pytest
 
-import signed_by_aws
+from protocols import signed_by_aws
+from protocols.signed_by_aws import CALLER
 from qkms_client import AuditChain
 from qkms_dev.cluster.waits import NotYet, wait_for
-from signed_by_aws import CALLER
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

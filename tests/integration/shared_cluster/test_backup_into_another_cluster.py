@@ -9,12 +9,12 @@ from threading import Event
 import pytest
 from click.testing import CliRunner, Result
 
-from make_world import MakeWorld
 from qkms_chaos.canary import search_tree
 from qkms_client import Algorithm, Client, QkmsError, load_profile
 from qkms_client.cli.main import main
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from qkms_dev.cluster.world import World
+from real_clusters.make_world import MakeWorld
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

@@ -13,6 +13,7 @@ import grpc
 import pytest
 from google.protobuf.duration_pb2 import Duration
 
+from basics.refusal import refusal_of
 from qkms.v1 import cluster_pb2, common_pb2, crypto_pb2, key_pb2, session_pb2
 from qkms.v1.cluster_pb2_grpc import ClusterServiceStub
 from qkms.v1.crypto_pb2_grpc import CryptoServiceStub
@@ -20,7 +21,6 @@ from qkms.v1.key_pb2_grpc import KeyServiceStub
 from qkms.v1.session_pb2_grpc import SessionServiceStub
 from qkms_dev.cluster.waits import patient
 from qkms_dev.cluster.world import World
-from refusal import refusal_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

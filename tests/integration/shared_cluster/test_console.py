@@ -11,10 +11,10 @@ import pytest
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 from playwright.sync_api import expect
 
-from console_browser import WINDOW, at, open_browser, open_console, picture
 from qkms_client import Rule
 from qkms_client.errors import KeyNotFound
 from qkms_dev.cluster.waits import NotYet, wait_for
+from sdk_rigs.console_browser import WINDOW, at, open_browser, open_console, picture
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.filterwarnings("ignore::DeprecationWarning")]
 EVIL = "<img src=x onerror=\"document.title='owned'\">"

@@ -24,7 +24,15 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 from rich.console import Console
 
-from documented_commands import (
+from qkms.pki.authority import Subject, certificate_request
+from qkms_client.cli.failure import DONE, REFUSED, UNAVAILABLE, USAGE
+from qkms_client.errors import KeyExists
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from qkms_dev.cluster.world import World
+from qkms_dev.up import print_access_commands
+from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
+from runbooks.documented_commands import (
     CLICK,
     DOCUMENTS,
     GROUPS,
@@ -38,14 +46,6 @@ from documented_commands import (
     problem_of,
     unknown_in,
 )
-from qkms.pki.authority import Subject, certificate_request
-from qkms_client.cli.failure import DONE, REFUSED, UNAVAILABLE, USAGE
-from qkms_client.errors import KeyExists
-from qkms_dev.cluster.ports import free_ports
-from qkms_dev.cluster.waits import NotYet, patient, wait_for
-from qkms_dev.cluster.world import World
-from qkms_dev.up import print_access_commands
-from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
 
 pytestmark = pytest.mark.slow
 

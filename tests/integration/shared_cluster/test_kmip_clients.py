@@ -13,9 +13,9 @@ import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.keywrap import aes_key_wrap
 
-import libkmip
-from other_programs import OPTIONAL
-from pykmip import (
+from other_servers.other_programs import OPTIONAL
+from protocols import libkmip
+from protocols.pykmip import (
     AttributeFactory,
     KmipOperationFailure,
     PrivateKey,
@@ -25,7 +25,7 @@ from pykmip import (
     SymmetricKey,
     enums,
 )
-from pykmip_wire import Wire, named
+from protocols.pykmip_wire import Wire, named
 from qkms_dev.cluster.waits import patient
 from qkms_node.frontends.kmip.names import KEY_COMPROMISE, Operation, Reason, State, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type, structure

@@ -11,7 +11,7 @@ import hvac
 import jwt
 import pytest
 
-from api_server import ApiServer
+from other_servers.api_server import ApiServer
 from qkms_client import Client, Login, Profile
 from qkms_client.errors import IssuerNotFound, LoginRefused
 from qkms_dev.cluster.logins import list_login_addresses, write_login_variables

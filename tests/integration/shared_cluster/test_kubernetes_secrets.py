@@ -11,8 +11,8 @@ from pathlib import Path
 import grpc
 import pytest
 
-from api_server import ApiServer
-from other_programs import program
+from other_servers.api_server import ApiServer
+from other_servers.other_programs import program
 from qkms.kubernetes import kms_pb2, kms_pb2_grpc
 from qkms_client import AuditChain, VersionState
 from qkms_dev.cluster.process import Process

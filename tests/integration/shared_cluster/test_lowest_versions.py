@@ -19,15 +19,15 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.version import Version
 
+from networks.wiretap import X25519MLKEM768, Wiretap, negotiated_group
 from qkms.addresses import split_address
 from qkms_dev.cluster.logins import write_login_variables
 from qkms_dev.cluster.waits import patient
-from wiretap import X25519MLKEM768, Wiretap, negotiated_group
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 ROOT = Path(__file__).parents[3]
-TOUR = ROOT / "tests/support/sdk_tour.py"
+TOUR = ROOT / "tests/support/sdk_programs/sdk_tour.py"
 PROJECT = ROOT / "pyproject.toml"
 DECLARED = tomllib.loads(PROJECT.read_text())["project"]
 FOR_SERVERS = {"node", "testing", "pkcs11", "tracing", "kme", "plot", "console", "dev"}

@@ -9,7 +9,7 @@ from pymongo import MongoClient
 from pymongo.encryption import Algorithm, ClientEncryption
 from pymongo.errors import EncryptionError
 
-from other_programs import program
+from other_servers.other_programs import program
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
 

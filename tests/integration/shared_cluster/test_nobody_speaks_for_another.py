@@ -15,7 +15,8 @@ import pytest
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
-from frontend_rows import ISSUER_SETTINGS
+from basics.refusal import NotRefused, refusal_of
+from protocols.frontend_rows import ISSUER_SETTINGS
 from qkms.batchable import BY_PATH
 from qkms.crypto.kem import HybridPrivateKey
 from qkms.pki.development import Identity
@@ -27,7 +28,6 @@ from qkms_client.transport.status import error_of_status
 from qkms_dev.cluster.waits import patient
 from qkms_dev.cluster.world import World
 from qkms_node.api.catalog import SERVICES
-from refusal import NotRefused, refusal_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

@@ -6,12 +6,12 @@ from collections import Counter, defaultdict
 import pytest
 from click.testing import CliRunner
 
-from make_world import MakeWorld
-from qkd_peers import WAITS_S, wait_for_qkd_peers
 from qkms_client.cli.main import main
 from qkms_client.errors import QkmsError
 from qkms_dev.cluster.waits import NotYet, wait_for
 from qkms_dev.cluster.world import World
+from real_clusters.make_world import MakeWorld
+from real_clusters.qkd_peers import WAITS_S, wait_for_qkd_peers
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

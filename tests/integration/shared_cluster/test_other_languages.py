@@ -16,6 +16,7 @@ import grpc
 import pytest
 from google.rpc import status_pb2
 
+from networks.wiretap import X25519MLKEM768, Wiretap, negotiated_group
 from qkms.addresses import split_address
 from qkms.pki.development import Identity
 from qkms.v1 import key_pb2_grpc
@@ -23,7 +24,6 @@ from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
 from qkms_node.api.errors import DETAILS_KEY, rich_status, status_code
 from qkms_node.errors import QkmsError
-from wiretap import X25519MLKEM768, Wiretap, negotiated_group
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

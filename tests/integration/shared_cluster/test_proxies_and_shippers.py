@@ -15,15 +15,15 @@ import pytest
 from aiohttp import web
 from cryptography import x509
 
-from documented_commands import ROOT
-from purchased_kme import STATUS, link_to
+from kmes.purchased_kme import STATUS, link_to
+from kmes.vendor_pki import Vendor
 from qkms_dev.cluster.network import HOST
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from qkms_node.service.root_epochs.voter import TRANSIENT
 from qkms_qkd.errors import LinkError
-from vendor_pki import Vendor
+from runbooks.documented_commands import ROOT
 
 pytestmark = pytest.mark.slow
 

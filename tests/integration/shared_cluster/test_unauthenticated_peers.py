@@ -11,6 +11,7 @@ import grpc
 import pytest
 from msgspec.structs import asdict
 
+from basics.refusal import refusal_of
 from qkms.pki.development import DevelopmentPki, Identity, Material
 from qkms.v1 import cluster_pb2
 from qkms.v1.cluster_pb2_grpc import ClusterServiceStub
@@ -21,7 +22,6 @@ from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from qkms_dev.cluster.world import World
 from qkms_node.consensus.model.messages import Hello
 from qkms_node.consensus.net.frames import frame
-from refusal import refusal_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

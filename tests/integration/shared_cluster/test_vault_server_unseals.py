@@ -11,12 +11,12 @@ from pathlib import Path
 import httpx
 import pytest
 
-from forwarding import forwarding
-from other_programs import QUIET, program
+from networks.forwarding import forwarding
+from other_servers.other_programs import QUIET, program
+from other_servers.vault_server import Vault
 from qkms_client import Client, Grade, load_profile
 from qkms_dev.cluster.network import HOST
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
-from vault_server import Vault
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "integrations/vault.md"

@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from eventually import eventually
+from basics.eventually import eventually
 from qkms_chaos.faults.faulty_disk import FaultyDisk
 from qkms_dev.cluster.waits import patient
 

@@ -4,8 +4,8 @@ import asyncio
 from collections import Counter
 from collections.abc import Awaitable
 
+from basics.eventually import eventually
 from consensus_rigs.toy_cluster import Refused, ToyCluster
-from eventually import eventually
 from qkms_dev.cluster.waits import patient
 
 REFUSED = {"NOT_COMMITTED", "NO_QUORUM"}  # certainly without effect

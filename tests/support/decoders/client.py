@@ -14,7 +14,6 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from google.protobuf.message import DecodeError, Message
 from google.rpc import error_details_pb2, status_pb2
 
-import session_relay
 from decoders.files import AFTER, END, LEAF, MUTATION, SECOND
 from decoders.proto import AUDIT_KEY, KEY, LINE, SET_ID, SHARES, signed
 from decoders.table import NO_TOML, Decoder, file, folder, text
@@ -53,6 +52,7 @@ from qkms_client.transport.member_file import MemberFile
 from qkms_client.transport.routing import Router
 from qkms_client.types import names
 from qkms_client.types.access import AuditAnchor, AuditHeads, AuditKey
+from sdk_rigs import session_relay
 
 PRIVATE_P256 = ec.generate_private_key(ec.SECP256R1())
 HEAD = decode.header(common_pb2.ResponseHeader())

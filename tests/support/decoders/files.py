@@ -7,6 +7,7 @@ import msgspec
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
+from basics.sample_files import NODE_TOML
 from decoders.proto import HEAD, LINE, START
 from decoders.table import NO_TOML, Decoder, file, folder, text
 from qkms import audit
@@ -27,7 +28,6 @@ from qkms_node.service.root_store.seals import keyfile
 from qkms_node.service.root_store.seals.seal import SealError
 from qkms_node.setup import join, join_config, join_input, join_overrides
 from qkms_node.setup.join_input import JoinFailed
-from sample_files import NODE_TOML
 
 CALLS = folder("calls")
 CALL_FILE = CALLS / "calls-000000000001.jsonl"

@@ -8,6 +8,7 @@ from jwt.utils import base64url_encode
 
 from decoders.proto import RSA_KEY
 from decoders.table import NO_TOML, Decoder, file, folder, text
+from protocols.signed_by_aws import CALLER
 from qkms.pki.authority import Authority
 from qkms_client.errors import InvalidField
 from qkms_client.formats import cloud_imports
@@ -21,7 +22,6 @@ from qkms_node.frontends.xks import requests as xks
 from qkms_node.ledger.kmip import index, labels
 from qkms_node.pki import logins
 from qkms_node.service.crypto import xks as cipher
-from signed_by_aws import CALLER
 
 SIGNATURE = (
     f"AWS4-HMAC-SHA256 Credential={'A' * 20}/20260101/eu-west-1/kms-xks-proxy/aws4_request, "

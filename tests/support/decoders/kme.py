@@ -5,6 +5,7 @@ from pathlib import Path
 
 import msgspec
 
+from basics.sample_files import KME_TOML, NETWORK_TOML
 from decoders.table import NO_TOML, Decoder, file, folder, text
 from qkms_chaos.checking import audit, history
 from qkms_chaos.faults import random_faults, schedule
@@ -37,7 +38,6 @@ from qkms_qkd.telemetry.documents import TelemetryError
 from qkms_qkd.telemetry.figures import Layout, read_figure
 from qkms_qkd.topology import is_topology, parse_topology
 from qkms_qkd.topology.evaluation import evaluate_topology
-from sample_files import KME_TOML, NETWORK_TOML
 
 PLAN = Path(__file__).resolve().parents[3] / "examples" / "network" / "plan.toml"
 TOPOLOGY = PLAN.parents[1] / "topologies" / "chain.toml"

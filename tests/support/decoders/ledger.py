@@ -3,7 +3,7 @@
 import msgspec
 
 from decoders.table import Decoder, file, folder
-from ledger_world import seeded
+from ledgers.ledger_world import seeded
 from qkms.crypto import backup
 from qkms.errors import BackupRejected
 from qkms_node.consensus.journal import records as journal_records

@@ -3,9 +3,9 @@
 from base64 import b64decode, b64encode
 
 from decoders.table import Decoder
+from protocols.vault_backups import make_backup
 from qkms.errors import InvalidInput
 from qkms.vault_backup import decode_backup
-from vault_backups import make_backup
 
 DECODERS = (
     Decoder(

@@ -11,8 +11,8 @@ from cryptography.hazmat.primitives.serialization import (
 
 from differential.run import Accepted, PerServer
 from differential.values import ABSENT, UNDEFINED, WRONG_TYPES, Values, bodies
+from protocols.vault_backups import text
 from qkms.crypto.wrapping import wrap_rsa_aes
-from vault_backups import text
 
 FLAG = Values((ABSENT, True, False), ("true", "maybe", None))
 HASH = Values((ABSENT, "SHA256", "sha256"), ("SHA1", "MD5", "", *WRONG_TYPES))

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import httpx
 
-from other_programs import QUIET, program
+from other_servers.other_programs import QUIET, program
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient

@@ -6,8 +6,8 @@ from typing import Any
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, invariant, rule
 
-from ledger_machine import ANY_TIME, LedgerMachine
-from ledger_world import request
+from ledgers.ledger_machine import ANY_TIME, LedgerMachine
+from ledgers.ledger_world import request
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.access.records import AnchorRecord, RuleRecord

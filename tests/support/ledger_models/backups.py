@@ -3,7 +3,7 @@
 from hypothesis import strategies as st
 from hypothesis.stateful import invariant, rule
 
-from ledger_machine import LedgerMachine
+from ledgers.ledger_machine import LedgerMachine
 from qkms.audit import fields_of
 from qkms.branches import Place
 from qkms_node.ledger import commands as c

@@ -5,8 +5,8 @@ from dataclasses import dataclass
 from hypothesis import strategies as st
 from hypothesis.stateful import invariant, precondition, rule
 
-from ledger_machine import LedgerMachine
-from ledger_world import request
+from ledgers.ledger_machine import LedgerMachine
+from ledgers.ledger_world import request
 from qkms.serials import build_serial, format_serial
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.certificates.matching import find_revocation

@@ -4,14 +4,14 @@ from hypothesis import strategies as st
 from hypothesis.stateful import invariant, precondition, rule
 from msgspec import UNSET
 
-from ledger_machine import LedgerMachine
-from ledger_world import NODES, LedgerWorld, request, share
+from ledgers.ledger_machine import LedgerMachine
+from ledgers.ledger_world import NODES, LedgerWorld, request, share
+from ledgers.sites_world import found
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.members.cluster_version import RELEASE_0_4
 from qkms_node.ledger.roots import exposure
 from qkms_node.ledger.roots.recovery import present_set
-from sites_world import found
 
 
 def wrap(epoch: int) -> c.WrappedSecret:

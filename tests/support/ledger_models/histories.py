@@ -3,8 +3,8 @@
 from hypothesis import strategies as st
 from hypothesis.stateful import invariant, precondition, rule
 
-from ledger_machine import LedgerMachine
-from ledger_world import NODES, new, request, seeded
+from ledgers.ledger_machine import LedgerMachine
+from ledgers.ledger_world import NODES, new, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.history.records import HistoryCause
 from qkms_node.ledger.keys.numbers import iterate_numbers, next_number

@@ -4,7 +4,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from msgspec.structs import replace
 
-from ledger_world import NODES, request, seeded
+from ledgers.ledger_world import NODES, request, seeded
 from qkms_node.keys.origin import Format, Origin
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.history.records import HistoryCause

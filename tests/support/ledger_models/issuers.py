@@ -3,8 +3,8 @@
 from hypothesis import strategies as st
 from hypothesis.stateful import invariant, rule
 
-from ledger_machine import LedgerMachine
-from ledger_world import HOUR_MS, request
+from ledgers.ledger_machine import LedgerMachine
+from ledgers.ledger_world import HOUR_MS, request
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.certificates.records import CertificateId
 from qkms_node.ledger.issuers.records import IssuerSettings

@@ -6,8 +6,8 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 from msgspec.structs import replace
 
-from key_model import STALENESS_MS, Key
-from ledger_world import NODES, LedgerWorld, request, seeded
+from ledgers.key_model import STALENESS_MS, Key
+from ledgers.ledger_world import NODES, LedgerWorld, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.usage import Use, version_for
 from qkms_node.ledger.members.cluster_version import RELEASE_0_3

@@ -3,8 +3,8 @@
 from hypothesis import strategies as st
 from hypothesis.stateful import invariant, precondition, rule
 
-from ledger_machine import LedgerMachine
-from ledger_world import new, request
+from ledgers.ledger_machine import LedgerMachine
+from ledgers.ledger_world import new, request
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.kmip.labels import AES_256, read_name
 from qkms_node.ledger.kmip.objects import list_holders

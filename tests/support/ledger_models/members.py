@@ -5,8 +5,8 @@ from dataclasses import dataclass
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, invariant, rule
 
-from ledger_machine import LedgerMachine
-from ledger_world import request
+from ledgers.ledger_machine import LedgerMachine
+from ledgers.ledger_world import request
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.members.cluster_version import RECOVERY, SUPPORTED, cluster_version
 from qkms_node.ledger.members.joining import MEMORY_MS

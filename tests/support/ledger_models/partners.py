@@ -4,8 +4,8 @@ from hypothesis import strategies as st
 from hypothesis.stateful import invariant, precondition, rule
 from msgspec.structs import replace
 
-from ledger_machine import LedgerMachine
-from ledger_world import NODES, LedgerWorld, new, request
+from ledgers.ledger_machine import LedgerMachine
+from ledgers.ledger_world import NODES, LedgerWorld, new, request
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.history.records import HistoryCause

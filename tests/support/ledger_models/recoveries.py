@@ -4,8 +4,8 @@ from hypothesis import strategies as st
 from hypothesis.stateful import invariant, precondition, rule
 from msgspec.structs import replace
 
-from ledger_machine import LedgerMachine
-from ledger_world import new, request, seeded
+from ledgers.ledger_machine import LedgerMachine
+from ledgers.ledger_world import new, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.numbers import iterate_numbers, next_number
 from qkms_node.ledger.keys.records import VersionState as S

@@ -3,8 +3,8 @@
 from hypothesis import strategies as st
 from hypothesis.stateful import invariant, rule
 
-from ledger_machine import ANY_TIME, LedgerMachine
-from ledger_world import LedgerWorld, new, request, seeded
+from ledgers.ledger_machine import ANY_TIME, LedgerMachine
+from ledgers.ledger_world import LedgerWorld, new, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.store.snapshot import snapshot
 

@@ -6,8 +6,8 @@ from hypothesis import strategies as st
 from hypothesis.stateful import initialize, invariant, rule
 from msgspec.structs import replace
 
-from ledger_machine import ANY_TIME, LedgerMachine
-from ledger_world import NODES, LedgerWorld, new, request, share
+from ledgers.ledger_machine import ANY_TIME, LedgerMachine
+from ledgers.ledger_world import NODES, LedgerWorld, new, request, share
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 

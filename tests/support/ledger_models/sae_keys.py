@@ -5,8 +5,8 @@ from dataclasses import dataclass, field
 from hypothesis import strategies as st
 from hypothesis.stateful import invariant, rule
 
-from ledger_machine import LedgerMachine
-from ledger_world import request
+from ledgers.ledger_machine import LedgerMachine
+from ledgers.ledger_world import request
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.sessions.sae_keys import TOMBSTONE_MS
 

@@ -4,8 +4,8 @@ from hypothesis import strategies as st
 from hypothesis.stateful import invariant, precondition, rule
 from msgspec.structs import replace
 
-from ledger_machine import LedgerMachine
-from ledger_world import NODES, LedgerWorld, request
+from ledgers.ledger_machine import LedgerMachine
+from ledgers.ledger_world import NODES, LedgerWorld, request
 from qkms_node.keys.grade import Grade
 from qkms_node.keys.origin import Format, Origin
 from qkms_node.keys.salt import WRAPPED_SALT_BYTES, is_salted

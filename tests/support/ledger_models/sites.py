@@ -6,10 +6,10 @@ from hypothesis import strategies as st
 from hypothesis.stateful import invariant, precondition, rule
 from msgspec.structs import replace
 
-from ledger_machine import LedgerMachine
+from ledgers.ledger_machine import LedgerMachine
+from ledgers.sites_world import attach, declare, found, stage
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.sites.topology import read_topology
-from sites_world import attach, declare, found, stage
 
 NODES = ("n1", "n2", "n3")
 nodes = st.sampled_from(NODES)

@@ -5,8 +5,8 @@ from dataclasses import dataclass, field
 from hypothesis import strategies as st
 from hypothesis.stateful import invariant, precondition, rule
 
-from ledger_machine import ANY_TIME, LedgerMachine
-from ledger_world import new, request, seeded
+from ledgers.ledger_machine import ANY_TIME, LedgerMachine
+from ledgers.ledger_world import new, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.numbers import iterate_numbers
 from qkms_node.ledger.keys.records import TransitRecord, VersionState

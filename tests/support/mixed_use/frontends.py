@@ -7,7 +7,7 @@ import shutil
 from base64 import b64encode
 from dataclasses import dataclass
 
-from kmip_requests import fields, read
+from protocols.kmip_requests import fields, read
 from qkms.pki.identifiers import split_certificates
 from qkms.tls import Chain
 from qkms_chaos.simulation.cluster.configuration import OPERATOR, get_member

@@ -3,7 +3,7 @@
 from collections import defaultdict
 from dataclasses import dataclass, field
 
-import key_model
+from ledgers import key_model
 
 AES = "AES_256_GCM"
 HMAC = "HMAC_SHA256"

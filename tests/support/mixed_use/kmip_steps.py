@@ -4,12 +4,12 @@ from functools import partial
 
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from key_model import ENDED
-from kmip_requests import EVERY_USE, Date, key_block, read, registration, template
+from ledgers.key_model import ENDED
 from mixed_use.keys import DEFAULT_GRACE_MS
 from mixed_use.lifecycle_steps import add_key, compare, draw_name
 from mixed_use.use_steps import refuse_protection
 from mixed_use.walk import DENIED, ERASING_MS, step
+from protocols.kmip_requests import EVERY_USE, Date, key_block, read, registration, template
 from qkms_node.frontends.kmip.enumerations import Algorithm, ObjectType, Operation, RevocationReason
 from qkms_node.frontends.kmip.tags import Tag
 

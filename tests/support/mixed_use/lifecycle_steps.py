@@ -4,7 +4,7 @@ import asyncio
 from datetime import timedelta
 from functools import partial
 
-from key_model import QUORUM, Version
+from ledgers.key_model import QUORUM, Version
 from mixed_use.keys import AES, DEFAULT_GRACE_MS, ED25519, HMAC, KEM, VAULT_TYPES, Key
 from mixed_use.walk import ERASING_MS, StepOver, step
 

@@ -14,18 +14,18 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.keywrap import aes_key_wrap_with_padding
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 
-from kmip_requests import EVERY_USE, Date, key_block, read, registration, template
 from mixed_use.frontends import encoded
 from mixed_use.keys import Key
 from mixed_use.transfer_steps import PASSPHRASE
 from mixed_use.use_steps import split
 from mixed_use.walk import ERASING_MS, story
+from protocols.kmip_requests import EVERY_USE, Date, key_block, read, registration, template
+from protocols.vault_backups import make_backup
 from qkms.pki.development import Identity
 from qkms_client import AuditChain, Rule
 from qkms_node.frontends.kmip.enumerations import Algorithm, Hashing, ObjectType, Operation
 from qkms_node.frontends.kmip.tags import Tag
 from qkms_node.ledger.kmip.records import Usage
-from vault_backups import make_backup
 
 DATA = b"attack at dawn"
 

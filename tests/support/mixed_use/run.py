@@ -2,7 +2,6 @@
 
 from importlib import import_module
 
-from directed import wait_for_root
 from mixed_use import access_steps
 from mixed_use.lifecycle_steps import compare
 from mixed_use.walk import STEPS, STORIES, Walk
@@ -11,6 +10,7 @@ from qkms_chaos.simulation.cluster.cluster import Cluster
 from qkms_chaos.simulation.cluster.plan import Plan
 from qkms_chaos.simulation.cluster.runtime import runtime as runtimes
 from qkms_node.api.pipeline import Pipeline
+from simulations.directed import wait_for_root
 
 EXTENSIONS = 30
 

@@ -6,7 +6,7 @@ from base64 import b64decode
 from dataclasses import replace
 from functools import partial
 
-from key_model import ENDED, Version
+from ledgers.key_model import ENDED, Version
 from mixed_use.keys import AES, DEFAULT_GRACE_MS, ED25519, HMAC, VAULT_TYPES, Key
 from mixed_use.lifecycle_steps import await_confirmation, compare
 from mixed_use.walk import ERASING_MS, StepOver, step

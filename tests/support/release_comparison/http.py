@@ -12,9 +12,9 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
 from differential.run import find_route
+from protocols.signed_by_aws import CALLER
 from qkms_dev.cluster.waits import patient
 from qkms_node.frontends.vault.system import HEALTH
-from signed_by_aws import CALLER
 
 TEXT = b64encode(bytes(range(32))).decode()
 ABSENT = "(absent)"

@@ -10,7 +10,7 @@ from uuid import uuid4
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from kmip_requests import Date, Number, fields, key_block, read
+from protocols.kmip_requests import Date, Number, fields, key_block, read
 from qkms_dev.cluster.waits import patient
 from qkms_node.frontends.kmip.enumerations import Algorithm, Hashing, KeyFormat, Mode, ObjectType, Padding
 from qkms_node.frontends.kmip.fields import format_name, format_tag

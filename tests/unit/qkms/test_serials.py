@@ -9,9 +9,9 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from kmes.vendor_pki import Vendor
 from qkms.pki.identifiers import generate_renewal_serial, generate_serial, read_identifiers, split_certificates
 from qkms.serials import format_serial, parse_decimal_serial, parse_serial, read_first_issue_ms, read_lineage
-from vendor_pki import Vendor
 
 FROM_OTHER_TOOLS = ["2587 (0xa1b)", "serial=-0A1B", "0a-1b", "\u200e00 0a 1b"]
 

@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from protocols.vault_backups import encode, make_backup, make_content, secret, text
 from qkms.errors import InvalidInput
 from qkms.v1 import key_pb2 as pb
 from qkms.vault_backup import decode_backup, encode_backup, explain_incompatibility, find_backup
-from vault_backups import encode, make_backup, make_content, secret, text
 
 
 def test_archived_versions_follow_a_trim():

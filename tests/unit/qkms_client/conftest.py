@@ -7,12 +7,12 @@ import grpc
 import grpc.aio
 import pytest
 
-from either_client import Sdk
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms_client.transport import latency
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
-from scripted_nodes import ScriptedCluster, ScriptedNode, served
+from sdk_rigs.either_client import Sdk
+from sdk_rigs.scripted_nodes import ScriptedCluster, ScriptedNode, served
 
 
 @pytest.fixture

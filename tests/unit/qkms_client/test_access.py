@@ -9,17 +9,17 @@ from uuid import uuid4
 
 import pytest
 
-from access_node import OPERATOR, REPORT, Line, all_of
-from access_node import name as name
-from access_node import operator as operator
-from access_node import payments as payments
-from access_node import server as server
-from either_client import Sdk
+from one_node.access_node import OPERATOR, REPORT, Line, all_of
+from one_node.access_node import name as name
+from one_node.access_node import operator as operator
+from one_node.access_node import payments as payments
+from one_node.access_node import server as server
 from qkms_client import AuditChain, Grade, RateLimit, Rule
 from qkms_client import errors as e
 from qkms_client.formats import audit_export
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
+from sdk_rigs.either_client import Sdk
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -19,7 +19,6 @@ from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
 from cryptography.hazmat.primitives.hashes import SHA256, SHA384, SHA512
 from cryptography.hazmat.primitives.serialization import load_der_public_key, load_pem_public_key
 
-from either_client import Sdk
 from qkms.crypto.hybrid import hybrid_encapsulate
 from qkms.v1 import key_pb2
 from qkms_client import Algorithm, Client, PublicKeyFormat, Signature
@@ -29,6 +28,7 @@ from qkms_dev.cluster.waits import patient
 from qkms_node.keys.algorithms import ALGORITHMS, ENCRYPTION, KEMS, MACS, SIGNATURES, SYMMETRIC, WITH_PUBLIC_KEY
 from qkms_node.keys.scheme import RandomBytes
 from qkms_node.keys.secret import VersionSecret
+from sdk_rigs.either_client import Sdk
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from local_node import create_key, local_node
+from one_node.local_node import create_key, local_node
 from qkms.audit import Head, append, calls_genesis
 from qkms_client import AsyncClient, AuditChain
 from qkms_client.flows import audit_backwards

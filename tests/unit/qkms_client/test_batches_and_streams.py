@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import structlog
 
-from eventually import eventually
+from basics.eventually import eventually
 from qkms.batchable import MAX_BATCH_CALLS
 from qkms.v1 import crypto_pb2 as pb
 from qkms_client import AsyncClient, at_least, batch, linearizable
@@ -27,7 +27,7 @@ from qkms_client.testing import MemoryServer
 from qkms_client.types import Algorithm, Encrypted
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule
-from scripted_nodes import Drop, ScriptedCluster, StreamScript, header
+from sdk_rigs.scripted_nodes import Drop, ScriptedCluster, StreamScript, header
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

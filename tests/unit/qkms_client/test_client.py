@@ -10,13 +10,13 @@ import grpc
 import pytest
 from google.protobuf.message import Message
 
-from either_client import Sdk, connect
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms.v1 import audit_pb2, cluster_pb2, common_pb2, crypto_pb2, key_pb2
 from qkms_client import AsyncClient, Client, errors
 from qkms_client.types.access import AuditChain
 from qkms_dev.cluster.waits import patient
-from scripted_nodes import Drop, Refuse, ScriptedCluster, header
+from sdk_rigs.either_client import Sdk, connect
+from sdk_rigs.scripted_nodes import Drop, Refuse, ScriptedCluster, header
 
 ROTATE = "KeyService/RotateKey"
 GET = "KeyService/GetKey"

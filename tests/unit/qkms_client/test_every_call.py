@@ -8,12 +8,12 @@ from uuid import uuid4
 
 import pytest
 
-from either_client import Sdk
 from qkms_client import Client, EventType, Grade, VersionState, at_least, linearizable
 from qkms_client import errors as e
 from qkms_client.testing import MemoryServer
 from qkms_client.types import EpochState, Level, MemberRole, Role, SessionState
 from qkms_dev.cluster.waits import patient
+from sdk_rigs.either_client import Sdk
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -13,11 +13,10 @@ import jwt
 import pytest
 from click.testing import CliRunner
 
-from data_loss import LosableServer
-from eventually import eventually
-from frontend_node import frontend_node
-from local_node import ALICE, BOB
-from profile_files import write_profile
+from basics.eventually import eventually
+from one_node.data_loss import LosableServer
+from one_node.local_node import ALICE, BOB
+from protocols.frontend_node import frontend_node
 from qkms.v1 import crypto_pb2, key_pb2
 from qkms_client import AsyncClient, Client
 from qkms_client import errors as e
@@ -25,7 +24,8 @@ from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule
-from scripted_nodes import Refuse, header
+from sdk_rigs.profile_files import write_profile
+from sdk_rigs.scripted_nodes import Refuse, header
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -6,9 +6,9 @@ import sys
 
 import pytest
 
-from profile_files import write_profile
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
+from sdk_rigs.profile_files import write_profile
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -9,12 +9,12 @@ from uuid import uuid4
 
 import pytest
 
-from access_node import Line, all_of
-from access_node import name as name
-from access_node import operator as operator
-from access_node import payments as payments
-from access_node import server as server
-from issuer_keys import KEYS, to_jwk, to_pem
+from foreign_keys.issuer_keys import KEYS, to_jwk, to_pem
+from one_node.access_node import Line, all_of
+from one_node.access_node import name as name
+from one_node.access_node import operator as operator
+from one_node.access_node import payments as payments
+from one_node.access_node import server as server
 from qkms.issuers.overlap import may_overlap
 from qkms.v1 import policy_pb2 as pb
 from qkms_client import AsyncClient

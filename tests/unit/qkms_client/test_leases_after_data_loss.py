@@ -3,7 +3,7 @@
 import grpc
 import pytest
 
-from data_loss import LosableServer
+from one_node.data_loss import LosableServer
 from qkms.crypto.ciphertext import Cipher
 from qkms.v1 import crypto_pb2, crypto_pb2_grpc
 from qkms.v1 import crypto_pb2 as pb

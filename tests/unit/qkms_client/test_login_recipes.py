@@ -11,12 +11,12 @@ import pytest
 import structlog
 from click.testing import CliRunner
 
-from issuers import Issuer, login_node
-from profile_files import write_profile
+from foreign_keys.issuers import Issuer, login_node
 from qkms_client import AsyncClient, Login, Profile
 from qkms_client.cli.main import main
 from qkms_client.errors import LoginRefused, PermissionDenied
 from qkms_node.config.sections import Rule
+from sdk_rigs.profile_files import write_profile
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

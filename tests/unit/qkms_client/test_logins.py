@@ -19,10 +19,10 @@ import grpc.aio
 import pytest
 import tomli_w
 
-from eventually import eventually
-from forwarding import forwarding
-from issuers import PRINCIPAL, Issuer, login_node
-from local_node import ALICE
+from basics.eventually import eventually
+from foreign_keys.issuers import PRINCIPAL, Issuer, login_node
+from networks.forwarding import forwarding
+from one_node.local_node import ALICE
 from qkms.addresses import split_address
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms_client import AsyncClient, Client, Login, Profile, batch

@@ -9,8 +9,6 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from click.testing import CliRunner
 
-from either_client import Sdk
-from profile_files import write_profile
 from qkms.pki.development import Identity
 from qkms.v1 import audit_pb2, key_pb2
 from qkms.v1 import cluster_pb2 as pb
@@ -18,7 +16,9 @@ from qkms_client import NodeStatus, errors
 from qkms_client.cli.main import main
 from qkms_client.transport import call
 from qkms_dev.cluster.waits import patient
-from scripted_nodes import header
+from sdk_rigs.either_client import Sdk
+from sdk_rigs.profile_files import write_profile
+from sdk_rigs.scripted_nodes import header
 
 pytestmark = pytest.mark.slow
 

@@ -4,9 +4,9 @@ from base64 import b64decode
 
 import pytest
 
-from data_loss import LosableServer
+from one_node.data_loss import LosableServer
+from protocols.vault_backups import encrypt, make_backup
 from qkms_client.flows import vault_import
-from vault_backups import encrypt, make_backup
 
 
 @pytest.mark.slow

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import tomli_w
 
-from local_node import local_node
+from one_node.local_node import local_node
 from qkms.crypto.wrapping import Method
 from qkms_client import AsyncClient, errors
 from qkms_node.api.handlers import import_export

@@ -8,14 +8,14 @@ from uuid import uuid4
 import pytest
 from google.protobuf.message import Message
 
-from either_client import Sdk
 from qkms.base64_text import decode_url_safe
 from qkms.v1 import crypto_pb2 as pb
 from qkms_client import Client, batch
 from qkms_client import errors as e
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
-from scripted_nodes import ScriptedCluster, header
+from sdk_rigs.either_client import Sdk
+from sdk_rigs.scripted_nodes import ScriptedCluster, header
 
 pytestmark = pytest.mark.node
 

@@ -6,14 +6,14 @@ from datetime import timedelta
 
 import pytest
 
-from agent_ends import End, Memory, until
-from clocks import ManualClock
-from data_loss import LosableServer
+from basics.clocks import ManualClock
+from one_node.data_loss import LosableServer
 from qkms_client import EventType, errors, linearizable
 from qkms_client.agent import agent
 from qkms_client.agent.kubernetes import wrapping_keys
 from qkms_client.agent.kubernetes.wrapping_keys import WrappingKeys
 from qkms_dev.cluster.waits import patient
+from sdk_rigs.agent_ends import End, Memory, until
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -5,8 +5,8 @@ from uuid import uuid4
 
 import pytest
 
-from frontend_node import frontend_node
-from local_node import ALICE, BOB
+from one_node.local_node import ALICE, BOB
+from protocols.frontend_node import frontend_node
 from qkms.v1 import crypto_pb2 as pb
 from qkms.v1 import crypto_pb2_grpc, key_pb2
 from qkms_client import AsyncClient, Client, batch
@@ -17,7 +17,7 @@ from qkms_node.config.sections import Rule
 from qkms_node.frontends.kmip.names import Operation, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type
 from qkms_node.service.crypto import macs
-from scripted_nodes import header
+from sdk_rigs.scripted_nodes import header
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -6,7 +6,7 @@ from google.rpc import status_pb2
 
 from qkms.v1 import policy_pb2 as pb
 from qkms_client import Rule, errors
-from scripted_nodes import Refuse, header
+from sdk_rigs.scripted_nodes import Refuse, header
 
 
 class UnknownEffect(Refuse):

@@ -16,9 +16,9 @@ from pathlib import Path
 import httpx
 import pytest
 
-from profile_files import write_profile
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from sdk_rigs.profile_files import write_profile
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -201,7 +201,7 @@ def run(*arguments):
 
 @pytest.mark.parametrize("patch", ["early", "late", "init_gevent"])
 def test_calls_yield_to_other_greenlets_and_can_be_interrupted(profile, patch):
-    assert run(ROOT / "tests/support/gevent_program.py", profile, patch)[-1] == "end"
+    assert run(ROOT / "tests/support/sdk_programs/gevent_program.py", profile, patch)[-1] == "end"
 
 
 @pytest.mark.parametrize("prelude", ["", TRACING], ids=["plain", "traced"])
@@ -234,7 +234,9 @@ def test_a_child_does_not_wait_for_a_lease_that_its_parent_is_fetching(profile):
 
 @pytest.mark.parametrize("count", [12, pytest.param(500, marks=pytest.mark.soak)])
 def test_dropped_clients_leak_nothing(profile, count):
-    found = run("-W", "ignore:This process", ROOT / "tests/support/dropping_program.py", profile, str(count))
+    found = run(
+        "-W", "ignore:This process", ROOT / "tests/support/sdk_programs/dropping_program.py", profile, str(count)
+    )
     assert found == ["parent ok", "child ok", "tasks 0", "asyncio ok", "loops ok"]
 
 

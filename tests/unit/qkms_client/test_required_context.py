@@ -10,15 +10,15 @@ from click.testing import CliRunner
 from google.protobuf.message import Message
 from structlog.testing import capture_logs
 
-from either_client import Sdk
-from profile_files import write_profile
 from qkms.v1 import key_pb2
 from qkms_client import errors as e
 from qkms_client.cli import failure
 from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
-from scripted_nodes import ScriptedCluster, header
+from sdk_rigs.either_client import Sdk
+from sdk_rigs.profile_files import write_profile
+from sdk_rigs.scripted_nodes import ScriptedCluster, header
 
 pytestmark = pytest.mark.node
 

@@ -12,8 +12,6 @@ import structlog
 from click.testing import CliRunner, Result
 from google.protobuf.message import Message
 
-from either_client import Sdk
-from profile_files import write_profile
 from qkms.v1 import audit_pb2, key_pb2
 from qkms_client import VersionState
 from qkms_client import errors as e
@@ -21,7 +19,9 @@ from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 from qkms_node.audit.refusals import ONE_BY_ONE
-from scripted_nodes import header, name_members
+from sdk_rigs.either_client import Sdk
+from sdk_rigs.profile_files import write_profile
+from sdk_rigs.scripted_nodes import header, name_members
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

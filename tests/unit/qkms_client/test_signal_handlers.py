@@ -7,15 +7,15 @@ from pathlib import Path
 
 import pytest
 
-from profile_files import write_profile
 from qkms_client import AuditChain, lease_book
 from qkms_client.errors import ClientClosed
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
+from sdk_rigs.profile_files import write_profile
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
-PROGRAM = Path(__file__).parents[2] / "support/interrupted_program.py"
+PROGRAM = Path(__file__).parents[2] / "support/sdk_programs/interrupted_program.py"
 every_runtime = pytest.mark.parametrize("runtime", ["threads", "gevent"])
 
 

@@ -12,7 +12,7 @@ from qkms_client import Client, batch
 from qkms_client import errors as e
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
-from scripted_nodes import header
+from sdk_rigs.scripted_nodes import header
 
 pytestmark = pytest.mark.node
 

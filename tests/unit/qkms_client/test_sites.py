@@ -5,13 +5,13 @@ from uuid import uuid4
 
 import pytest
 
-from either_client import Sdk
-from eventually import eventually
-from local_node import local_node
+from basics.eventually import eventually
+from one_node.local_node import local_node
 from qkms.v1 import cluster_pb2, crypto_pb2, key_pb2
 from qkms_client import DeclaredTopology, RootPolicy, Site, SiteLink
 from qkms_client import errors as e
-from scripted_nodes import Refuse, header
+from sdk_rigs.either_client import Sdk
+from sdk_rigs.scripted_nodes import Refuse, header
 
 pytestmark = pytest.mark.node
 

@@ -14,7 +14,7 @@ import pytest
 import tomli_w
 from aiohttp import web
 
-import faulty_kme
+from kmes import faulty_kme
 from qkms.pki.development import DevelopmentPki, Identity, Material
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.process import Process

@@ -8,9 +8,9 @@ from pathlib import Path
 import grpc
 import pytest
 
+from networks.wiretap import X25519MLKEM768, Wiretap, negotiated_group
 from qkms.pki.development import DevelopmentPki, Identity, Material
 from qkms_dev.cluster.waits import NotYet, wait_for
-from wiretap import X25519MLKEM768, Wiretap, negotiated_group
 
 
 def material(folder: Path) -> Material:

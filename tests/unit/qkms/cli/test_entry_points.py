@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from basics.sample_files import KME_TOML
 from qkms.cli import entry_points
 from qkms.cli.exits import run_and_report
 from qkms.fs.lock import FolderInUse, locked_folder
-from sample_files import KME_TOML
 
 pytestmark = pytest.mark.slow
 

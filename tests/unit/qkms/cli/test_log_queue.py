@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from full_pipe import full_pipe
+from basics.full_pipe import full_pipe
 from qkms.cli.log_queue import LogQueue
 from qkms.cli.priorities import prioritize_by_level
 from qkms_client.agent.priorities import prioritize_event

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from pausing import PausingSink, PausingSource, feed_slowly
+from basics.pausing import PausingSink, PausingSource, feed_slowly
 from qkms.fs.blocking import read_descriptor, wrap_source, wrap_target, write_all
 
 CONTENT = b"first line\n" + bytes(range(256)) * 1_000

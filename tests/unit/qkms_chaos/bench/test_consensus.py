@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from processes import at_work_on
+from basics.processes import at_work_on
 from qkms_chaos.bench.raft import consensus
 from qkms_chaos.bench.raft.consensus import bench_consensus
 

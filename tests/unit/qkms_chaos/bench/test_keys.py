@@ -8,7 +8,7 @@ import pytest
 from rich.console import Console
 from rich.progress import Progress
 
-from processes import at_work_on
+from basics.processes import at_work_on
 from qkms_chaos.bench.records import keys
 from qkms_chaos.bench.records.frames import measure_frames
 from qkms_chaos.bench.records.keys import KeysResult, _Phases, bench_keys

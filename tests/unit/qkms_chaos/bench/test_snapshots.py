@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from rich.console import Console
 
-from processes import at_work_on
+from basics.processes import at_work_on
 from qkms_chaos.bench.measure.figures import Latencies, latencies_of
 from qkms_chaos.bench.measure.ledger_fill import count, filled
 from qkms_chaos.bench.measure.machine import memory

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from histories import KEY, busy_key
+from ledgers.histories import KEY, busy_key
 from qkms_chaos.__main__ import main
 from qkms_chaos.checking.history import Op, Outcome, Recorder, Value
 

@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from histories import busy_key
+from ledgers.histories import busy_key
 from qkms_chaos.checking import final_reads, sessions, staleness, uses, versions
 from qkms_chaos.checking.history import Op, Outcome, Value
 from qkms_chaos.checking.invariants import check_history

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from histories import KEY, Planned, answered, args_of, busy_key
+from ledgers.histories import KEY, Planned, answered, args_of, busy_key
 from qkms_chaos.checking.history import Op, Outcome, Value
 from qkms_chaos.checking.key_model import Call, State, Watched, calls, step
 from qkms_chaos.checking.linearizability import Result, check_key

@@ -5,11 +5,11 @@ from functools import cache
 import pytest
 from click.testing import CliRunner
 
+from consensus_rigs.stock_pysyncobj import STOCK
 from qkms_chaos.__main__ import main
 from qkms_chaos.simulation import command
 from qkms_chaos.simulation.campaign import Tally, shrink
 from qkms_chaos.simulation.run import Outcome, Task, run
-from stock_pysyncobj import STOCK
 
 pytestmark = pytest.mark.slow
 

@@ -10,11 +10,11 @@ from dataclasses import dataclass
 
 import pytest
 
+from consensus_rigs.stock_pysyncobj import STOCK
 from qkms_chaos.simulation import faults
 from qkms_chaos.simulation.faults import PROFILES, Profile
 from qkms_chaos.simulation.oracles import Violation
 from qkms_chaos.simulation.run import Task, run
-from stock_pysyncobj import STOCK
 
 pytestmark = pytest.mark.slow
 

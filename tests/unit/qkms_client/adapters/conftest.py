@@ -6,7 +6,7 @@ from uuid import uuid4
 import pytest
 import sqlalchemy as sa
 
-from postgres import run_postgres
+from other_servers.postgres import run_postgres
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 

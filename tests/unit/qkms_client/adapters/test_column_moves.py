@@ -9,6 +9,7 @@ from alembic.migration import MigrationContext
 from alembic.operations import Operations
 from sqlalchemy.exc import IntegrityError
 
+from basics.unique_keys import create_key
 from qkms_client import errors as e
 from qkms_client.sqlalchemy import (
     EncryptedBytes,
@@ -21,7 +22,6 @@ from qkms_client.sqlalchemy import (
 )
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
-from unique_keys import create_key
 
 EMAILS = ["ada@example.com", "ève@example.com", "", None, "bob@example.com"]
 ADA = EMAILS[0]

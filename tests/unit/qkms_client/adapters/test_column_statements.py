@@ -11,10 +11,10 @@ from sqlalchemy.dialects import postgresql, sqlite
 from sqlalchemy.exc import ArgumentError, DBAPIError, InvalidRequestError, SAWarning, StatementError
 from sqlalchemy.ext.declarative import ConcreteBase
 
-from column_statements import Lowered, define_models, fill, run
+from basics.unique_keys import create_key
 from qkms_client import errors as e
 from qkms_client.sqlalchemy import EncryptedBytes, EncryptedString, blind_index
-from unique_keys import create_key
+from sdk_rigs.column_statements import Lowered, define_models, fill, run
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -17,7 +17,7 @@ from sqlalchemy import orm
 from sqlalchemy.dialects import postgresql, sqlite
 from sqlalchemy.exc import ArgumentError, IntegrityError, InvalidRequestError, ResourceClosedError, StatementError
 
-from adapter_guides import count_calls, load_guide
+from basics.unique_keys import create_key
 from qkms_client import errors as e
 from qkms_client.sqlalchemy import (
     EncryptedBytes,
@@ -32,7 +32,7 @@ from qkms_client.sqlalchemy import (
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule
-from unique_keys import create_key
+from sdk_rigs.adapter_guides import count_calls, load_guide
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

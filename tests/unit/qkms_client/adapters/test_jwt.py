@@ -10,14 +10,14 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 import jwt
 import pytest
 
-from adapter_guides import count_calls, load_guide
+from basics.unique_keys import create_key
 from qkms_client import errors as e
 from qkms_client.jwt import JwtSigner
 from qkms_client.key_objects import load_private_key
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule
-from unique_keys import create_key
+from sdk_rigs.adapter_guides import count_calls, load_guide
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -17,13 +17,13 @@ from cryptography.hazmat.primitives.hashes import SHA1, SHA3_256, SHA256, SHA384
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, pkcs7
 from cryptography.x509 import ocsp
 
-from adapter_guides import load_guide
+from basics.unique_keys import create_key
 from qkms_client import errors as e
 from qkms_client.key_objects import load_private_key
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule
-from unique_keys import create_key
+from sdk_rigs.adapter_guides import load_guide
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

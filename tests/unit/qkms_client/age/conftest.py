@@ -8,12 +8,12 @@ import pytest
 import structlog
 from click.testing import CliRunner
 
-from profile_files import write_profile
+from basics.unique_keys import create_key
 from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule
-from unique_keys import create_key
+from sdk_rigs.profile_files import write_profile
 
 RULES = (
     Rule(principals=("*",), actions=("*",)),

@@ -8,12 +8,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from age_files import opened, sealed
 from qkms_client import Client
 from qkms_client import errors as e
 from qkms_client.age import bech32
 from qkms_client.age.payload import CHUNK
 from qkms_client.age.plugin import parse_recipient, recipient
+from sdk_rigs.age_files import opened, sealed
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -8,7 +8,7 @@ from datetime import timedelta
 
 import pytest
 
-from age_files import FILE_KEY, build_file, opened, sealed, wrap
+from basics.unique_keys import create_key
 from qkms_client import errors as e
 from qkms_client.age import plugin, recipients
 from qkms_client.age.recipients import Attempts, Recipient, build_stanza
@@ -16,7 +16,7 @@ from qkms_client.age.stanzas import Stanza
 from qkms_client.testing import MemoryServer
 from qkms_client.types import Algorithm
 from qkms_client.types.access import RateLimit, Rule
-from unique_keys import create_key
+from sdk_rigs.age_files import FILE_KEY, build_file, opened, sealed, wrap
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -11,8 +11,8 @@ from datetime import timedelta
 
 import pytest
 
-from age_files import build_file, opened, sealed, wrap
-from data_loss import LosableServer
+from basics.unique_keys import create_key
+from one_node.data_loss import LosableServer
 from qkms_client import FileRecipient, RewrappedFile
 from qkms_client import errors as e
 from qkms_client.age.header import read_header
@@ -21,7 +21,7 @@ from qkms_client.age.plugin import recipient
 from qkms_client.cli import failure, sealed_files
 from qkms_client.testing import MemoryServer
 from qkms_client.types.access import Rule
-from unique_keys import create_key
+from sdk_rigs.age_files import build_file, opened, sealed, wrap
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -10,9 +10,7 @@ from typing import Any
 
 import pytest
 
-from agent_ends import JOINING, OFFERING, PERIOD_S, End, Memory, until
-from clocks import ManualClock
-from older_ends import OlderEnd
+from basics.clocks import ManualClock
 from qkms_client.agent import agent, installer
 from qkms_client.agent.events import Reporter
 from qkms_client.agent.file import FileTarget
@@ -29,6 +27,8 @@ from qkms_client.agent.target import TargetFailed
 from qkms_client.errors import InvalidField, SessionNotEstablished
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
+from sdk_rigs.agent_ends import JOINING, OFFERING, PERIOD_S, End, Memory, until
+from sdk_rigs.older_ends import OlderEnd
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

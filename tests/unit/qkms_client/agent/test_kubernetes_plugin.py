@@ -12,8 +12,8 @@ import grpc
 import pytest
 from click.testing import CliRunner
 
-from clocks import ShiftedClock
-from data_loss import LosableServer
+from basics.clocks import ShiftedClock
+from one_node.data_loss import LosableServer
 from qkms.kubernetes import kms_pb2 as pb
 from qkms.kubernetes import kms_pb2_grpc
 from qkms_client import AuditChain, Rule, VersionState

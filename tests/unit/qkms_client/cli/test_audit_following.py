@@ -7,7 +7,7 @@ from dataclasses import replace
 import click
 import pytest
 
-from local_node import local_node
+from one_node.local_node import local_node
 from qkms_client import AuditChain, Client
 from qkms_client.cli.audit_following import Follower
 from qkms_node.cli.archive_audit import run

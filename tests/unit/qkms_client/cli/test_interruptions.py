@@ -14,15 +14,15 @@ import pytest
 from click.testing import CliRunner
 from google.protobuf.message import Message
 
-from eventually import eventually
-from profile_files import write_profile
+from basics.eventually import eventually
 from qkms.batchable import MAX_BATCH_CALLS
 from qkms.v1 import key_pb2
 from qkms_client.cli import failure
 from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
-from scripted_nodes import ScriptedCluster
+from sdk_rigs.profile_files import write_profile
+from sdk_rigs.scripted_nodes import ScriptedCluster
 
 pytestmark = [pytest.mark.cluster, pytest.mark.node, pytest.mark.slow]
 # Shells start background jobs with SIGINT ignored, and these tests may be one.

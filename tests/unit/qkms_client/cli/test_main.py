@@ -16,7 +16,6 @@ import pytest
 from click.testing import CliRunner, Result
 from google.protobuf.message import Message
 
-from profile_files import write_profile
 from qkms.v1 import cluster_pb2, crypto_pb2, key_pb2
 from qkms_client import errors
 from qkms_client.cli import commands, failure
@@ -26,7 +25,8 @@ from qkms_client.cli.tasks import COMMANDS, TASKS
 from qkms_client.types import Grade
 from qkms_client.types.secret import DataKey
 from qkms_dev.cluster.waits import patient
-from scripted_nodes import Drop, Refuse, ScriptedCluster, header
+from sdk_rigs.profile_files import write_profile
+from sdk_rigs.scripted_nodes import Drop, Refuse, ScriptedCluster, header
 
 pytestmark = pytest.mark.slow
 

@@ -12,8 +12,6 @@ import pytest
 import structlog
 from click.testing import CliRunner, Result
 
-from command_tree import commands
-from profile_files import write_profile
 from qkms_client.cli import failure
 from qkms_client.cli.main import main
 from qkms_client.errors import DeadlineExceeded
@@ -21,6 +19,8 @@ from qkms_client.sync.runner import Runner
 from qkms_client.testing import MemoryServer
 from qkms_client.transport.flow import Event, Send
 from qkms_dev.cluster.waits import patient
+from runbooks.command_tree import commands
+from sdk_rigs.profile_files import write_profile
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

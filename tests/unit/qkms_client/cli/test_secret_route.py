@@ -5,11 +5,11 @@ import asyncio
 import pytest
 from click.testing import CliRunner
 
-from profile_files import write_profile
 from qkms.crypto.recovery import make_shares, share_text
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.cli.main import main
-from scripted_nodes import header
+from sdk_rigs.profile_files import write_profile
+from sdk_rigs.scripted_nodes import header
 
 SITES = {"node-1": "west", "node-2": "east", "node-3": "east"}
 WARNING = "qkms: warning: sending the recovery secret to node-1 in site west under TLS alone, and your profile"

@@ -12,8 +12,9 @@ import pytest
 import structlog.testing
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-from operator_commands import Line
-from private_key_files import expected, openssl, private_key
+from basics.saved_passphrases import BINARY, TEXT_FILES, TYPED
+from foreign_keys.private_key_files import expected, openssl, private_key
+from one_node.operator_commands import Line
 from qkms.crypto.passphrase import MIN_MEMORY_KIB, Argon2Parameters
 from qkms.errors import InvalidInput
 from qkms_client import Client
@@ -22,7 +23,6 @@ from qkms_client.errors import PrivateKeyInvalid
 from qkms_client.formats.key_material import Format, decode_material
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
-from saved_passphrases import BINARY, TEXT_FILES, TYPED
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -14,7 +14,6 @@ import pytest
 import structlog
 from click.testing import CliRunner
 
-from profile_files import write_profile
 from qkms.cli.program import Program
 from qkms_client.cli import failure
 from qkms_client.cli.batch_lines import read_lines
@@ -23,6 +22,7 @@ from qkms_client.cli.output import print_record
 from qkms_client.errors import ProfileInvalid
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
+from sdk_rigs.profile_files import write_profile
 
 pytestmark = pytest.mark.node
 

@@ -12,7 +12,6 @@ from click.testing import CliRunner
 from hypothesis import given
 from hypothesis import strategies as st
 
-from profile_files import write_profile
 from qkms.cli import tables
 from qkms_client.cli import output
 from qkms_client.cli.main import main
@@ -20,6 +19,7 @@ from qkms_client.cli.output import field_lines, table
 from qkms_client.testing.server import OPERATOR, MemoryServer
 from qkms_dev.cluster.waits import patient
 from qkms_qkd.kme.__main__ import main as qkms_kme
+from sdk_rigs.profile_files import write_profile
 
 CELLS = st.builds(str.__mul__, st.text("ab ,/", min_size=1, max_size=8), st.integers(0, 30))
 LONG = "a" * 60

@@ -12,15 +12,15 @@ from click.testing import CliRunner
 from hypothesis import given
 from hypothesis import strategies as st
 
-from access_node import name as name
-from access_node import server as server
-from issuers import Issuer
-from profile_files import write_profile
+from foreign_keys.issuers import Issuer
+from one_node.access_node import name as name
+from one_node.access_node import server as server
 from qkms_client import Client, Grade, Rule
 from qkms_client.cli.main import main
 from qkms_client.cli.widening.limits import compare_key
 from qkms_client.cli.widening.policies import compare_rules
 from qkms_node.access import policy
+from sdk_rigs.profile_files import write_profile
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -8,13 +8,13 @@ import grpc
 import pytest
 from click.testing import CliRunner
 
-from access_node import REPORT, name, server
-from profile_files import write_profile
+from one_node.access_node import REPORT, name, server
 from qkms.v1 import policy_pb2 as pb
 from qkms.v1.policy_pb2_grpc import PolicyServiceStub
 from qkms_client import Rule
 from qkms_client.cli.main import main
 from qkms_client.errors import InvalidField
+from sdk_rigs.profile_files import write_profile
 
 pytestmark = pytest.mark.node
 

@@ -1,10 +1,10 @@
 """The console names commands that exist."""
 
-from documented_commands import problem_of
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.codec import decode
 from qkms_client.console.cluster import list_members
 from qkms_client.console.view import View
+from runbooks.documented_commands import problem_of
 
 
 def test_the_next_step_of_a_sealed_node_unseals_it():

@@ -15,8 +15,6 @@ from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
 from cryptography.hazmat.primitives.hashes import SHA256, SHA384, SHA512
 from structlog.testing import capture_logs
 
-from either_client import Sdk
-from profile_files import write_profile
 from qkms.base64_text import decode_url_safe
 from qkms_client import Algorithm, Client
 from qkms_client import errors as e
@@ -24,6 +22,8 @@ from qkms_client.cli import failure
 from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
+from sdk_rigs.either_client import Sdk
+from sdk_rigs.profile_files import write_profile
 
 pytestmark = pytest.mark.node
 

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.serialization import (
     load_der_private_key,
 )
 
-from private_key_files import KINDS, expected, openssl, private_key
+from foreign_keys.private_key_files import KINDS, expected, openssl, private_key
 from qkms.crypto import der
 from qkms_client.errors import PrivateKeyInvalid
 from qkms_client.formats.private_keys import NAMING, OPENING, TAKING_OUT, needs_passphrase, to_pkcs8

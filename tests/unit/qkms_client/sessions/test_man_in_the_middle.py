@@ -6,13 +6,13 @@ from uuid import uuid4
 
 import pytest
 
-from older_ends import OlderEnd
 from qkms.crypto.session import TAG_BYTES
 from qkms.v1 import session_pb2 as pb
 from qkms_client import PendingSession
 from qkms_client import errors as e
 from qkms_client.profile import Profile
-from session_relay import LEDGER, PAYMENTS, End, Relay, joining, opening, play, profile
+from sdk_rigs.older_ends import OlderEnd
+from sdk_rigs.session_relay import LEDGER, PAYMENTS, End, Relay, joining, opening, play, profile
 
 NODE = "node-1"
 ID = "0d2cf7d8-2d6b-4a0e-a2a4-0c4b9f9e7a11"

@@ -12,7 +12,7 @@ from qkms.crypto.kem import HybridPrivateKey
 from qkms.v1 import session_pb2 as pb
 from qkms_client import Grade, PendingSession
 from qkms_client import errors as e
-from session_relay import LEDGER, PAYMENTS, Alter, Relay, both, joining, opening, play
+from sdk_rigs.session_relay import LEDGER, PAYMENTS, Alter, Relay, both, joining, opening, play
 
 
 @pytest.mark.parametrize("lost_answers", range(8))

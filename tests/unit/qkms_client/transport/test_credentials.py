@@ -5,13 +5,13 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from either_client import Sdk
-from forwarding import forwarding
+from networks.forwarding import forwarding
 from qkms.pki.development import Identity
 from qkms.v1 import key_pb2
 from qkms_client import errors as e
 from qkms_dev.cluster.ports import free_ports
-from scripted_nodes import ScriptedCluster, header
+from sdk_rigs.either_client import Sdk
+from sdk_rigs.scripted_nodes import ScriptedCluster, header
 
 GET = "KeyService/GetKey"
 

@@ -8,14 +8,14 @@ from typing import Any
 
 import pytest
 
-from either_client import Sdk
-from local_node import LocalNode, create_key, local_node
+from one_node.local_node import LocalNode, create_key, local_node
 from qkms.fs.atomic import replace_durably
 from qkms_client import batch
 from qkms_client.transport.crypto_channels import MIN_RESPONSES
 from qkms_dev.cluster.waits import patient
 from qkms_node.frontends.http2.calls import CryptoCalls
 from qkms_node.frontends.listener import Listener
+from sdk_rigs.either_client import Sdk
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -8,11 +8,11 @@ import grpc
 import pytest
 from google.protobuf.message import Message
 
-from either_client import Sdk, connect
 from qkms.v1 import crypto_pb2, key_pb2
 from qkms_client import STALE_OK, AsyncClient, Client, Grade
 from qkms_client import errors as e
-from scripted_nodes import Drop, Refuse, ScriptedCluster, header
+from sdk_rigs.either_client import Sdk, connect
+from sdk_rigs.scripted_nodes import Drop, Refuse, ScriptedCluster, header
 
 CREATE = "KeyService/CreateKey"
 GET = "KeyService/GetKey"

@@ -16,8 +16,6 @@ from dataclasses import replace
 
 import pytest
 
-from either_client import Sdk
-from profile_files import write_profile
 from qkms.endpoints import hash_endpoints
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms.v1 import cluster_pb2, crypto_pb2, key_pb2
@@ -25,7 +23,9 @@ from qkms_client import Client, batch, errors, linearizable, load_profile
 from qkms_client.transport import directory, following
 from qkms_client.transport.member_file import list_remembered
 from qkms_dev.cluster.waits import patient
-from scripted_nodes import header
+from sdk_rigs.either_client import Sdk
+from sdk_rigs.profile_files import write_profile
+from sdk_rigs.scripted_nodes import header
 
 pytestmark = pytest.mark.slow
 

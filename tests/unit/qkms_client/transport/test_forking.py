@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-import forking_program
-from profile_files import write_profile
 from qkms.v1 import key_pb2
 from qkms_client import AsyncClient
 from qkms_client.transport.forking import ForkGuard
-from scripted_nodes import ScriptedCluster, header
+from sdk_programs import forking_program
+from sdk_rigs.profile_files import write_profile
+from sdk_rigs.scripted_nodes import ScriptedCluster, header
 
 CHILDREN = 8
 FORK_DURING_USE = """

@@ -8,14 +8,14 @@ from functools import partial
 
 import pytest
 
-from either_client import Sdk
-from eventually import eventually
-from local_node import local_node
+from basics.eventually import eventually
+from one_node.local_node import local_node
 from qkms_client.errors import DeadlineExceeded
 from qkms_client.transport.connections import Connections
 from qkms_client.transport.crypto_channels import MIN_RESPONSES, CryptoChannels
 from qkms_client.transport.flow import Event
 from qkms_dev.cluster.waits import patient
+from sdk_rigs.either_client import Sdk
 
 HOST = "127.0.0.1"
 

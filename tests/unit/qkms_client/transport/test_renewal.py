@@ -13,8 +13,7 @@ import pytest
 from click.testing import CliRunner
 from cryptography import x509
 
-from local_node import ALICE, LocalNode, eventually, local_node
-from profile_files import write_profile
+from one_node.local_node import ALICE, LocalNode, eventually, local_node
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms.tls.pair_files import TEMPORARY_SUFFIX
 from qkms.v1 import cluster_pb2, cluster_pb2_grpc, crypto_pb2_grpc, key_pb2, key_pb2_grpc
@@ -26,6 +25,7 @@ from qkms_client.transport.status import CertificateExpired
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import CaSection, Rule
+from sdk_rigs.profile_files import write_profile
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from either_client import Sdk
 from qkms.crypto.wrapping import Method, WrappingPrivateKey, wrap
 from qkms_client import AsyncClient, Client, Grade, Rule, at_least, batch, bounded
 from qkms_client.errors import ProfileInvalid
@@ -17,6 +16,7 @@ from qkms_client.testing import MemoryServer
 from qkms_client.types import Algorithm
 from qkms_dev.cluster.waits import patient
 from qkms_node.config import sections as settings
+from sdk_rigs.either_client import Sdk
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -5,15 +5,15 @@ from dataclasses import replace
 
 import pytest
 
-from documented_commands import ROOT
 from qkms.findings import CATALOGUE, Severity
 from qkms_client import NodeFinding
 from qkms_client.types import EpochState, EpochUse, Grade
 from qkms_client.verdict.credentials import Caller, Certificate
 from qkms_client.verdict.findings import WARNINGS
 from qkms_client.verdict.judge import Level, judge
-from statuses import NOW
-from verdicts import CALLER, DAY, at, everywhere, names, three
+from runbooks.documented_commands import ROOT
+from sdk_rigs.statuses import NOW
+from sdk_rigs.verdicts import CALLER, DAY, at, everywhere, names, three
 
 WORDS = {Severity.HINT: "OK", Severity.WARNING: "WARNING", Severity.ALARM: "ALARM"}
 

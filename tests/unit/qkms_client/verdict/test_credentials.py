@@ -8,7 +8,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from qkms.pki.authority import Authority, Subject, to_pem
 from qkms_client import Profile, errors
 from qkms_client.verdict.credentials import read_caller
-from verdicts import everywhere, names, three
+from sdk_rigs.verdicts import everywhere, names, three
 
 
 @pytest.fixture

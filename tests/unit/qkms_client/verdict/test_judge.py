@@ -13,8 +13,8 @@ from qkms_client import BackupStatus, History, HistoryCause, MemberRole, errors
 from qkms_client.verdict.credentials import Caller, Certificate
 from qkms_client.verdict.histories import describe_history
 from qkms_client.verdict.judge import Level, is_unsettled, judge
-from statuses import NOW, RESPONDING, STATES, DescribedNode, change, has_majority, respond
-from verdicts import CALLER, DAY, OWN_CA, at, everywhere, names, three
+from sdk_rigs.statuses import NOW, RESPONDING, STATES, DescribedNode, change, has_majority, respond
+from sdk_rigs.verdicts import CALLER, DAY, OWN_CA, at, everywhere, names, three
 
 
 @st.composite

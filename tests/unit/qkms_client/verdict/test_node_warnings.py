@@ -25,8 +25,8 @@ from qkms_node.service.ledger.capacity import Capacity
 from qkms_node.service.restore.gate import AWAITING
 from qkms_node.service.root_epochs import seeder
 from qkms_node.service.sites.attachment import Attachment, RootPolicy
-from statuses import NEW_DISK, NOW
-from verdicts import CALLER, everywhere, three
+from sdk_rigs.statuses import NEW_DISK, NOW
+from sdk_rigs.verdicts import CALLER, everywhere, three
 
 DAY = timedelta(days=1)
 SHARING = Rules((Rule("r", ("*",), ("*",), ("kmip-*",)),))

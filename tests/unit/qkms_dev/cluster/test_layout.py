@@ -11,7 +11,6 @@ import pytest
 import tomli_w
 from msgspec.structs import astuple
 
-from dev_layout import write_layout
 from qkms.pki.development import DevelopmentPki
 from qkms_dev.cluster import ports
 from qkms_dev.cluster.config import crypto_address, overlaid, write_all
@@ -20,6 +19,7 @@ from qkms_dev.cluster.network import Loopback
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.topology import full_mesh
 from qkms_node.config.node import load
+from real_clusters.dev_layout import write_layout
 
 
 class Detour(Loopback):

@@ -6,9 +6,9 @@ from datetime import UTC, datetime, timedelta
 import grpc.aio
 import pytest
 
-from eventually import eventually
-from grpc_errors import draw
-from local_node import BOB, credentials, local_node
+from basics.eventually import eventually
+from basics.grpc_errors import draw
+from one_node.local_node import BOB, credentials, local_node
 from qkms_client import AsyncClient, CertificateSelector
 from qkms_node.access import expiring_clients
 from qkms_node.access.expiring_clients import ExpiringClients, plan_notice

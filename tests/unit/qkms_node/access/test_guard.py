@@ -5,8 +5,8 @@ from contextlib import contextmanager
 
 import pytest
 
-from clocks import ManualClock
-from ledger_world import LedgerWorld, request, seeded
+from basics.clocks import ManualClock
+from ledgers.ledger_world import LedgerWorld, request, seeded
 from qkms_node.access.guard import Guard
 from qkms_node.access.policy import Call, Reason
 from qkms_node.audit.trail import NotedDecision, Trail, trail

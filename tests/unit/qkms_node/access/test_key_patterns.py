@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from frontend_node import frontend_node
-from local_node import BOB
+from one_node.local_node import BOB
+from protocols.frontend_node import frontend_node
 from qkms_client import AuditChain, errors
 from qkms_client import Rule as PolicyRule
 from qkms_node.access.policy import Call, Rule, Rules, decide

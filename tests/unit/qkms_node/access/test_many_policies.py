@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from ledger_world import LedgerWorld, request, seeded
+from ledgers.ledger_world import LedgerWorld, request, seeded
 from qkms_node.access import rule_warnings, rules
 from qkms_node.access.guard import Guard
 from qkms_node.access.policy import Call, explain

@@ -10,11 +10,11 @@ import grpc
 import pytest
 from msgspec.structs import replace
 
-from audit_replay import catch_up, save, texts
-from frontend_node import frontend_node
-from kmip_node import creation
-from ledger_world import new, request, seeded
-from local_node import ALICE, BOB
+from ledgers.audit_replay import catch_up, save, texts
+from ledgers.ledger_world import new, request, seeded
+from one_node.local_node import ALICE, BOB
+from protocols.frontend_node import frontend_node
+from protocols.kmip_node import creation
 from qkms.pki.development import Identity
 from qkms.v1 import policy_pb2, policy_pb2_grpc
 from qkms_client import AsyncClient, KeyState, Rule, errors

@@ -2,7 +2,7 @@
 
 from contextlib import nullcontext
 
-from ledger_world import LedgerWorld, request
+from ledgers.ledger_world import LedgerWorld, request
 from qkms_node.access import rule_warnings
 from qkms_node.access.guard import Guard
 from qkms_node.access.rule_warnings import MAX_WARNINGS, RuleWarnings, check_configured

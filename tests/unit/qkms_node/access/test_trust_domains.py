@@ -13,8 +13,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from foreign_ca import DOMAIN, WORKLOAD, ForeignCa
-from local_node import config
+from foreign_keys.foreign_ca import DOMAIN, WORKLOAD, ForeignCa
+from one_node.local_node import config
 from qkms.pki.development import Material
 from qkms.pki.leaf import build_key_usage
 from qkms_node.access.ca_bundles import MAX_CAS, read_bundle

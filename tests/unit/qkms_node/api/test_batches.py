@@ -10,7 +10,7 @@ import pytest_asyncio
 import structlog
 from google.rpc import error_details_pb2, status_pb2
 
-from local_node import ALICE, BOB, LocalNode, create_key, local_node
+from one_node.local_node import ALICE, BOB, LocalNode, create_key, local_node
 from qkms.batchable import BY_FIELD, MAX_BATCH_CALLS
 from qkms.v1 import common_pb2, crypto_pb2_grpc, key_pb2
 from qkms.v1 import crypto_pb2 as pb

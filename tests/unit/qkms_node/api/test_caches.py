@@ -10,7 +10,7 @@ from typing import Any
 import grpc
 import pytest
 
-from local_node import ALICE, BOB, create_key, local_node
+from one_node.local_node import ALICE, BOB, create_key, local_node
 from qkms.v1 import crypto_pb2 as pb
 from qkms.v1 import crypto_pb2_grpc
 from qkms_client import AsyncClient, Grade, QkmsError, RateLimit

@@ -12,8 +12,8 @@ import grpc.aio
 import pytest
 import pytest_asyncio
 
-from grpc_errors import refusal
-from local_node import ALICE, BOB, LocalNode, create_key, local_node
+from basics.grpc_errors import refusal
+from one_node.local_node import ALICE, BOB, LocalNode, create_key, local_node
 from qkms.pki.development import DevelopmentPki
 from qkms.session_ids import owned_id
 from qkms.v1 import (

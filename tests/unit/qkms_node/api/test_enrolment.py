@@ -18,10 +18,10 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from enrolling_node import EnrollingCluster, asking
-from enrolling_node import cluster as cluster
-from eventually import eventually
-from grpc_errors import refusal
+from basics.eventually import eventually
+from basics.grpc_errors import refusal
+from one_node.enrolling_node import EnrollingCluster, asking
+from one_node.enrolling_node import cluster as cluster
 from qkms.pki.development import Identity
 from qkms.v1 import cluster_pb2, cluster_pb2_grpc, enrol_pb2, enrol_pb2_grpc
 from qkms_client import errors

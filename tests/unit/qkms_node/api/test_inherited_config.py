@@ -7,8 +7,8 @@ import click
 import pytest
 import tomli_w
 
-from enrolling_node import asking
-from enrolling_node import cluster as cluster
+from one_node.enrolling_node import asking
+from one_node.enrolling_node import cluster as cluster
 from qkms.fs.redaction import HIDDEN
 from qkms_dev.cluster.waits import patient
 from qkms_node.cli.join import command

@@ -8,8 +8,8 @@ from pathlib import Path
 import grpc
 import pytest
 
-from eventually import eventually
-from local_node import ALICE, BOB, LocalNode, local_node
+from basics.eventually import eventually
+from one_node.local_node import ALICE, BOB, LocalNode, local_node
 from qkms.v1 import cluster_pb2, cluster_pb2_grpc, crypto_pb2, crypto_pb2_grpc, key_pb2, key_pb2_grpc
 from qkms_node.config.sections import LimitsSection
 

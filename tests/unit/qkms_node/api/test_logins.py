@@ -20,11 +20,9 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from jwt.utils import base64url_decode, base64url_encode
 from msgspec.structs import replace
 
-from enrolling_node import asking
-from eventually import eventually
-from frontend_node import frontend_node
-from grpc_errors import refusal
-from issuers import (
+from basics.eventually import eventually
+from basics.grpc_errors import refusal
+from foreign_keys.issuers import (
     DISCOVERY,
     PRINCIPAL,
     Issuer,
@@ -37,7 +35,9 @@ from issuers import (
     open_channel,
     signing_sections,
 )
-from local_node import ANYTHING, local_node
+from one_node.enrolling_node import asking
+from one_node.local_node import ANYTHING, local_node
+from protocols.frontend_node import frontend_node
 from qkms.serials import format_serial
 from qkms.v1 import (
     cluster_pb2,

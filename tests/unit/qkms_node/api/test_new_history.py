@@ -6,11 +6,11 @@ import time
 import grpc.aio
 import pytest
 
-from frontend_node import frontend_node
-from kmip_node import creation, named
-from kmip_objects import registration
-from ledger_world import request
-from local_node import ALICE, BOB
+from ledgers.ledger_world import request
+from one_node.local_node import ALICE, BOB
+from protocols.frontend_node import frontend_node
+from protocols.kmip_node import creation, named
+from protocols.kmip_objects import registration
 from qkms.v1 import key_pb2 as pb
 from qkms.v1 import key_pb2_grpc
 from qkms_client import HistoryCause, errors

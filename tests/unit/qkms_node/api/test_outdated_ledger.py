@@ -7,11 +7,12 @@ from uuid import uuid4
 
 import pytest
 
-from enrolling_node import cluster as cluster
-from grpc_errors import reason
-from ledger_world import request
-from local_node import ALICE, BOB, create_key, local_node
-from outdated_ledger import isolate, lag
+from basics.grpc_errors import reason
+from ledgers.ledger_world import request
+from one_node.enrolling_node import cluster as cluster
+from one_node.local_node import ALICE, BOB, create_key, local_node
+from one_node.outdated_ledger import isolate, lag
+from one_node.root_waits import recoverable
 from qkms.crypto.wrapping import Method, WrappingPrivateKey
 from qkms.v1 import common_pb2, crypto_pb2, crypto_pb2_grpc, key_pb2, key_pb2_grpc, session_pb2, session_pb2_grpc
 from qkms_client import AsyncClient, at_least, errors
@@ -21,7 +22,6 @@ from qkms_node.config.sections import Rule
 from qkms_node.ledger import commands
 from qkms_node.service.keys.watch import token
 from qkms_node.service.ledger.freshness import Freshness
-from root_waits import recoverable
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

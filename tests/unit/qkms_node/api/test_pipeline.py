@@ -11,10 +11,10 @@ from types import SimpleNamespace
 import pytest
 import structlog
 
-from frontend_node import frontend_node
-from kmip_node import attribute
-from listening import until
-from local_node import ALICE, BOB
+from one_node.local_node import ALICE, BOB
+from protocols.frontend_node import frontend_node
+from protocols.kmip_node import attribute
+from protocols.listening import until
 from qkms.v1 import crypto_pb2 as pb
 from qkms.v1 import crypto_pb2_grpc
 from qkms_client import Rule

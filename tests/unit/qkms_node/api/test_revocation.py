@@ -10,11 +10,13 @@ import grpc
 import pytest
 from msgspec import structs
 
-from eventually import eventually
-from grpc_errors import reason
-from ledger_world import request
-from local_node import ALICE, BOB
-from outdated_ledger import isolate, lag
+from basics.eventually import eventually
+from basics.grpc_errors import reason
+from ledgers.ledger_world import request
+from one_node.local_node import ALICE, BOB
+from one_node.outdated_ledger import isolate, lag
+from one_node.signing_node import identify, is_served, issue, renew
+from one_node.signing_node import node as node
 from qkms.pki.authority import Authority, Subject
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms.pki.leaf import generate_key
@@ -28,8 +30,6 @@ from qkms_node.ledger.certificates.records import Selector
 from qkms_node.ledger.members.cluster_version import RELEASE_0_5, cluster_version
 from qkms_node.service.certificates.administrator import proof_file
 from qkms_node.service.certificates.use_cases import Revocations
-from signing_node import identify, is_served, issue, renew
-from signing_node import node as node
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

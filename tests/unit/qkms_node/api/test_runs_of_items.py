@@ -14,9 +14,9 @@ from unittest.mock import patch
 import pytest
 from msgspec import structs
 
-from eventually import eventually
-from frontend_node import frontend_node
-from local_node import BOB
+from basics.eventually import eventually
+from one_node.local_node import BOB
+from protocols.frontend_node import frontend_node
 from qkms.crypto.ciphertext import Cipher
 from qkms.v1 import crypto_pb2 as pb
 from qkms.v1 import crypto_pb2_grpc

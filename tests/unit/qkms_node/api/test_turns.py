@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from leftovers import collector_off, list_garbage
+from basics.leftovers import collector_off, list_garbage
 from qkms_node.api import turns as module
 from qkms_node.api.turns import Turns
 

@@ -10,8 +10,8 @@ import pytest
 import pytest_asyncio
 from google.rpc import error_details_pb2, status_pb2
 
-from eventually import eventually
-from local_node import ALICE, LocalNode, create_key, credentials, local_node
+from basics.eventually import eventually
+from one_node.local_node import ALICE, LocalNode, create_key, credentials, local_node
 from qkms.v1 import key_pb2, key_pb2_grpc
 from qkms_node.api.convert import messages
 from qkms_node.ledger import state

@@ -6,12 +6,12 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from local_node import local_node
+from kmes.vendor_pki import Vendor
+from one_node.local_node import local_node
 from qkms_client import AsyncClient
 from qkms_node.config.expiring_files import list_expiring_files
 from qkms_node.config.qkd import QkdSection
 from qkms_node.service.qkd.link_findings import list_link_findings
-from vendor_pki import Vendor
 
 DAY = timedelta(days=1)
 pytestmark = pytest.mark.node

@@ -8,7 +8,7 @@ import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
-from local_node import local_node
+from one_node.local_node import local_node
 from qkms_client import AsyncClient
 
 pytestmark = pytest.mark.node

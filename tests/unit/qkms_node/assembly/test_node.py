@@ -2,7 +2,7 @@
 
 import pytest
 
-from local_node import local_node
+from one_node.local_node import local_node
 from qkms_node.frontends import listener
 from qkms_node.frontends.grpc import callers
 

@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager, suppress
 import grpc.aio
 import pytest
 
-from eventually import eventually
+from basics.eventually import eventually
 from qkms_node.assembly import shared_channels
 
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from ledger_world import seeded
-from local_node import local_node
+from ledgers.ledger_world import seeded
+from one_node.local_node import local_node
 from qkms.audit import AuditBroken, Head, append, calls_genesis, check_chain
 from qkms_client import AsyncClient
 from qkms_client.errors import HistoryCompacted

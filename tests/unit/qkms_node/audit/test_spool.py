@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from ledger_world import LedgerWorld, seeded
+from ledgers.ledger_world import LedgerWorld, seeded
 from qkms.audit import MUTATIONS_GENESIS, Head, check_chain, head_of, number_of
 from qkms_node.audit.segments import lines_after, segments
 from qkms_node.audit.spool import STEM, Spool

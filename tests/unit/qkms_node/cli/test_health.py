@@ -6,8 +6,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from eventually import eventually
-from local_node import local_node
+from basics.eventually import eventually
+from one_node.local_node import local_node
 from qkms_dev.cluster.waits import patient
 from qkms_node.cli.health import Unhealthy, ask_health
 from qkms_node.config.node import Config

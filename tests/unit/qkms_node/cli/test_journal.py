@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from ledger_world import new, request
+from ledgers.ledger_world import new, request
 from qkms_node.__main__ import main
 from qkms_node.cli.journal import NotChanged, accept_loss, continue_alone
 from qkms_node.config.node import load

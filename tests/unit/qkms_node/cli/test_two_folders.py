@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from deployments.unit_limits import UNITS
 from qkms.fs.atomic import write_durably
 from qkms.fs.disks import Disks
 from qkms.pki.authority import Authority, Subject
@@ -21,7 +22,6 @@ from qkms_node.service.root_store.seals.factory import SealFactory
 from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
 from qkms_node.setup.enrol_section import add_enrol_section
 from qkms_node.setup.secrets_folder import SecretsFolder
-from unit_limits import UNITS
 
 DROP_INS = "qkms-node@node-1.service.d"
 

@@ -8,9 +8,10 @@ from tempfile import TemporaryDirectory
 import pytest
 from click.testing import CliRunner
 
-from issuers import signing_sections
-from ledger_world import LedgerWorld, request
-from local_node import local_node
+from foreign_keys.issuers import signing_sections
+from ledgers.ledger_world import LedgerWorld, request
+from ledgers.sites_world import found
+from one_node.local_node import local_node
 from qkms.pki.development import DevelopmentPki, is_development_ca
 from qkms_client import AsyncClient
 from qkms_dev.cluster.config import overlay_file
@@ -25,7 +26,6 @@ from qkms_node.config.sections import Rule
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.access.records import RuleRecord
 from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
-from sites_world import found
 
 KME = {"kme_id": "kme-1", "kme_url": "https://127.0.0.1:9301"}
 STRICT = {

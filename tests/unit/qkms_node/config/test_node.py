@@ -6,11 +6,11 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from basics.sample_files import NODE_TOML as GOOD
+from basics.sample_files import write_node_toml
 from qkms_node.config.fields import ConfigError
 from qkms_node.config.node import load
 from qkms_node.config.qkd import PrefetchSection
-from sample_files import NODE_TOML as GOOD
-from sample_files import write_node_toml
 
 
 def test_paths_are_relative_to_the_configuration_file(tmp_path: Path) -> None:

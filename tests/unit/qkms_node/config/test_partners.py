@@ -2,6 +2,7 @@
 
 import pytest
 
+from basics.sample_files import NODE_TOML
 from qkms.access_patterns import check_key, find_problems
 from qkms_node.access.guard import Guard
 from qkms_node.config.fields import ConfigError
@@ -9,7 +10,6 @@ from qkms_node.config.inheritance import list_duties, select_inherited
 from qkms_node.config.node import load
 from qkms_node.config.sections import Rule
 from qkms_node.errors import QkmsError
-from sample_files import NODE_TOML
 
 SECTION = """
 [[partners]]

@@ -6,13 +6,13 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from msgspec.structs import replace
 
+from basics.sample_files import NODE_TOML, write_node_toml
 from qkms.pki.authority import Authority
 from qkms.pki.chains import to_pem
 from qkms_node.config.node import load
 from qkms_node.config.sections import LimitsSection
 from qkms_node.config.shared import describe_shared
 from qkms_node.config.tls import IntegrationsSection, ListenerSection
-from sample_files import NODE_TOML, write_node_toml
 
 
 @pytest.fixture

@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
+from basics.sample_files import NODE_TOML
 from qkms_node.assembly.links import link_source
 from qkms_node.config.fields import ConfigError
 from qkms_node.config.node import load
 from qkms_qkd.links.factory import LinkSource
-from sample_files import NODE_TOML
 
 SINGLE = 'kme_id = "kme-1"\nkme_url = "https://127.0.0.1:9301"\n'
 PAIR = 'certificate = "sae.pem"\nprivate_key = "sae.key"\n'

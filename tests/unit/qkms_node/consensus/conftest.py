@@ -20,11 +20,11 @@ from pysyncobj import syncobj as library
 from consensus_rigs.engine_clock import EngineClock
 from consensus_rigs.raft_world import MakeWorld, RaftWorld
 from consensus_rigs.toy_cluster import MakeCluster, ToyCluster, ToyMember
+from networks.relays import Relays
 from qkms_chaos.faults.faulty_disk import CompilerMissing, FaultyDisk, build_shim
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
 from qkms_node.consensus.model.settings import Timing, Tls
-from relays import Relays
 
 # Timeouts after which a member counts as lost. On a slow machine every member is silent now and then, which is
 # not a fault.

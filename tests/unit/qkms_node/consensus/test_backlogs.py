@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-import unhurried
+from basics.eventually import eventually
 from consensus_rigs.toy_cluster import MakeCluster, ToyMember
-from eventually import eventually
-from relays import Relays
+from networks.relays import Relays
+from real_clusters import unhurried
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from basics.eventually import eventually
 from consensus_rigs.toy_cluster import MakeCluster, ToyCluster, ToyMember
 from consensus_rigs.toy_load import REFUSED, Load, check_truth, code_of
-from eventually import eventually
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

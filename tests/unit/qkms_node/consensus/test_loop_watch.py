@@ -5,10 +5,10 @@ import time
 import pytest
 from structlog.testing import capture_logs
 
+from basics.eventually import eventually
 from consensus_rigs.raft_world import leader_of
 from consensus_rigs.toy_member import Tally
 from consensus_rigs.world_steps import others, write
-from eventually import eventually
 from qkms_node.consensus import loop_watch
 from qkms_node.consensus.engine import SyncObjReplica, Timing
 from qkms_node.consensus.loop_watch import LoopWatch

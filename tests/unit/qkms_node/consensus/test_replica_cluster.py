@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-import unhurried
 from consensus_rigs.toy_cluster import MakeCluster, ToyCluster, ToyMember
 from consensus_rigs.toy_load import code_of
+from real_clusters import unhurried
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

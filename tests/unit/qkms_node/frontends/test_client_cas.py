@@ -11,8 +11,9 @@ import pytest
 import tomli_w
 from prometheus_client import generate_latest
 
-from kmip_node import creation
-from local_node import ALICE, local_node
+from one_node.local_node import ALICE, local_node
+from protocols.kmip_node import creation
+from protocols.signed_by_aws import ask
 from qkms.pki.development import Identity
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
@@ -22,7 +23,6 @@ from qkms_node.config.sections import MetricsSection, Rule
 from qkms_node.config.tls import IntegrationsSection, ListenerSection, XksSection
 from qkms_node.frontends.kmip.names import Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type, decode, encode, structure
-from signed_by_aws import ask
 
 pytestmark = [pytest.mark.node, pytest.mark.skipif(shutil.which("openssl") is None, reason="needs openssl")]
 

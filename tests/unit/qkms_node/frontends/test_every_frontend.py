@@ -12,7 +12,10 @@ from contextlib import suppress
 import pytest
 from msgspec.structs import replace
 
-from frontend_conditions import (
+from ledgers.ledger_world import request
+from one_node.local_node import ALICE, BOB
+from one_node.outdated_ledger import isolate, lag
+from protocols.frontend_conditions import (
     allowed,
     audit_failure,
     by_use,
@@ -23,14 +26,11 @@ from frontend_conditions import (
     sealed,
     stale,
 )
-from frontend_rows import ALGORITHMS, PROTECT, UNTOLD, kmip_uid, list_rows
-from frontend_subject import EVERYTHING, create_subject
-from frontend_subject import node as node
-from kmip_node import attribute
-from kmip_objects import registration
-from ledger_world import request
-from local_node import ALICE, BOB
-from outdated_ledger import isolate, lag
+from protocols.frontend_rows import ALGORITHMS, PROTECT, UNTOLD, kmip_uid, list_rows
+from protocols.frontend_subject import EVERYTHING, create_subject
+from protocols.frontend_subject import node as node
+from protocols.kmip_node import attribute
+from protocols.kmip_objects import registration
 from qkms.access_patterns import ACTIONS, KEY_ACTIONS
 from qkms_client import RateLimit, Rule
 from qkms_node.api.caller import Caller

@@ -16,12 +16,12 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from eventually import eventually
-from foreign_ca import DOMAIN, HOUR, WORKLOAD, ForeignCa
-from frontend_node import FrontendNode, frontend_node
-from grpc_errors import draw
-from kmip_node import Kmip, creation
-from local_node import ALICE
+from basics.eventually import eventually
+from basics.grpc_errors import draw
+from foreign_keys.foreign_ca import DOMAIN, HOUR, WORKLOAD, ForeignCa
+from one_node.local_node import ALICE
+from protocols.frontend_node import FrontendNode, frontend_node
+from protocols.kmip_node import Kmip, creation
 from qkms.pki.chains import to_pem
 from qkms.pki.development import Material
 from qkms.pki.identifiers import read_identifiers

@@ -8,7 +8,7 @@ from dataclasses import replace
 import httpx
 import pytest
 
-from listening import is_closed, listening, until
+from protocols.listening import is_closed, listening, until
 from qkms_dev.cluster.waits import patient
 from qkms_node.api.limiter import Budget
 from qkms_node.frontends import http, request_response

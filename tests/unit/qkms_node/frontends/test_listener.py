@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from structlog.testing import capture_logs
 
-from listening import is_closed, listening, until
+from protocols.listening import is_closed, listening, until
 from qkms import tls
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms_dev.cluster.waits import patient

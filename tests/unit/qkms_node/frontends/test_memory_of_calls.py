@@ -12,14 +12,21 @@ import grpc.aio
 import httpx
 import pytest
 
-from frontend_conditions import allowed, audit_failure, concurrency_limit, expired_credential, sealed, stale
-from frontend_node import frontend_node
-from frontend_rows import list_rows
-from frontend_subject import MAX_CALLS, create_subject
-from issuers import Issuer, login_node
-from leftovers import collector_off, list_calls, list_garbage
-from listening import until
-from local_node import ALICE, BOB
+from basics.leftovers import collector_off, list_calls, list_garbage
+from foreign_keys.issuers import Issuer, login_node
+from one_node.local_node import ALICE, BOB
+from protocols.frontend_conditions import (
+    allowed,
+    audit_failure,
+    concurrency_limit,
+    expired_credential,
+    sealed,
+    stale,
+)
+from protocols.frontend_node import frontend_node
+from protocols.frontend_rows import list_rows
+from protocols.frontend_subject import MAX_CALLS, create_subject
+from protocols.listening import until
 from qkms.v1 import crypto_pb2 as pb
 from qkms.v1 import crypto_pb2_grpc
 from qkms_client import RateLimit, Rule

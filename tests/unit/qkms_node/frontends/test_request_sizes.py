@@ -2,7 +2,7 @@
 
 import pytest
 
-from frontend_node import frontend_node
+from protocols.frontend_node import frontend_node
 
 pytestmark = pytest.mark.node
 

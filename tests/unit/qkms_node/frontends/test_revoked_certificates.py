@@ -9,12 +9,13 @@ import grpc.aio
 import httpx
 import pytest
 
-import frontend_node
-from eventually import eventually
-from frontend_rows import DATA, UNTOLD, list_rows
-from frontend_subject import create_subject
-from frontend_subject import node as node
-from local_node import ALICE, BOB
+from basics.eventually import eventually
+from one_node.local_node import ALICE, BOB
+from protocols import frontend_node
+from protocols.frontend_rows import DATA, UNTOLD, list_rows
+from protocols.frontend_subject import create_subject
+from protocols.frontend_subject import node as node
+from protocols.vault_node import LOGIN, USE, vault_node
 from qkms.pki.development import DevelopmentPki
 from qkms.pki.identifiers import read_identifiers, split_certificates
 from qkms.v1 import crypto_pb2, crypto_pb2_grpc, key_pb2, key_pb2_grpc
@@ -22,7 +23,6 @@ from qkms_client import CertificateSelector
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.tls import XksSection
 from qkms_node.frontends import listener
-from vault_node import LOGIN, USE, vault_node
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -8,9 +8,9 @@ import time
 
 import pytest
 
-from frontend_node import frontend_node
-from listening import until
-from local_node import BOB
+from one_node.local_node import BOB
+from protocols.frontend_node import frontend_node
+from protocols.listening import until
 from qkms.v1 import crypto_pb2 as pb
 from qkms.v1 import crypto_pb2_grpc, key_pb2, key_pb2_grpc
 from qkms_node.api import turns

@@ -5,7 +5,7 @@ import socket
 import time
 from types import SimpleNamespace
 
-from listening import until
+from protocols.listening import until
 from qkms_node.api import turns
 from qkms_node.api.caller import Caller
 from qkms_node.frontends.connection import Connection, ListenerProtocol

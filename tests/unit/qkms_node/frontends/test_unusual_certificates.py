@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from frontend_node import frontend_node
+from protocols.frontend_node import frontend_node
 from qkms.v1 import crypto_pb2, crypto_pb2_grpc
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule

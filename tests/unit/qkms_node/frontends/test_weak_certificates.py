@@ -6,11 +6,10 @@ from functools import partial
 import grpc.aio
 import pytest
 
-import local_node
-from dev_layout import write_layout
-from grpc_errors import draw
-from inherited_settings import render as render
-from openssl_pki import CA, OpensslPki, rsa_key
+from basics.grpc_errors import draw
+from foreign_keys.openssl_pki import CA, OpensslPki, rsa_key
+from one_node import local_node
+from one_node.inherited_settings import render as render
 from qkms.pki.development import DevelopmentPki
 from qkms.tls import Chain
 from qkms_client import AsyncClient, CertificateSelector
@@ -20,6 +19,7 @@ from qkms_node.config.node import load
 from qkms_node.config.sections import TlsSection
 from qkms_node.ledger.certificates.records import CertificateId
 from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
+from real_clusters.dev_layout import write_layout
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

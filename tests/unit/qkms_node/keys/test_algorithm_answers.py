@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.serialization import (
 from pqcrypto.kem import ml_kem_768, ml_kem_1024
 from pqcrypto.sign import ml_dsa_44, ml_dsa_65, ml_dsa_87
 
-import slh_dsa_reference as slh_dsa
+from foreign_keys import slh_dsa_reference as slh_dsa
 from qkms.errors import CiphertextRejected
 from qkms_node.keys.algorithms import KEMS, MACS, SIGNATURES
 from qkms_node.keys.rsa import RsaOaep, RsaPss

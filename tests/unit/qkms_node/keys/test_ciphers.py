@@ -4,6 +4,7 @@ from base64 import b64decode
 
 import pytest
 
+from basics.vector_files import cases
 from qkms.crypto.ciphertext import OVERHEAD, Cipher
 from qkms.errors import CiphertextMalformed, CiphertextRejected
 from qkms_node.keys import vault_format
@@ -12,7 +13,6 @@ from qkms_node.keys.data import AEADS, ContextKeys
 from qkms_node.keys.errors import InputRefused
 from qkms_node.keys.secret import VersionSecret
 from qkms_node.keys.vault_format import VaultCipher
-from vector_files import cases
 
 ALGORITHMS = {
     "aes128-gcm96": "AES_128_GCM",

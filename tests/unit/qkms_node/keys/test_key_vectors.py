@@ -5,6 +5,7 @@ from collections.abc import Callable
 import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
+from basics.vector_files import Case, cases
 from qkms.crypto.ciphertext import Cipher, ciphertext_version
 from qkms.crypto.hybrid import hybrid_decapsulate, hybrid_encapsulate, hybrid_public_bytes
 from qkms.crypto.kem import HybridCiphertext, HybridPrivateKey
@@ -28,7 +29,6 @@ from qkms_node.keys.version import (
     unwrap_version,
     wrap_version,
 )
-from vector_files import Case, cases
 
 hexed = bytes.fromhex
 

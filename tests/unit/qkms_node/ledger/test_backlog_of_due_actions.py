@@ -2,7 +2,7 @@
 
 import pytest
 
-from ledger_world import HOUR_MS, request, seeded
+from ledgers.ledger_world import HOUR_MS, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.apply import DUE_AT_ONCE, FORGOTTEN_AT_ONCE
 from qkms_node.ledger.keys.records import VersionState

@@ -3,8 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from ledger_restore import restore as restore_into
-from ledger_world import HOUR_MS, NODES, request, seeded
+from ledgers.ledger_restore import restore as restore_into
+from ledgers.ledger_world import HOUR_MS, NODES, request, seeded
 from qkms.audit import fields_of
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.access.records import TokenOptions

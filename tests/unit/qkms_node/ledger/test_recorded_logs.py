@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 
 import qkms_node.ledger
+from basics.vector_files import RECORDED
 from qkms_node.ledger.apply import apply
 from qkms_node.ledger.commands import decode_command
 from qkms_node.ledger.state import State
 from qkms_node.ledger.store.snapshot import digest
-from vector_files import RECORDED
 
 
 def test_there_are_recorded_logs() -> None:

@@ -1,6 +1,6 @@
 """Repeated, delayed and reordered requests: one effect, one answer."""
 
-from ledger_world import HOUR_MS, new, request, seeded
+from ledgers.ledger_world import HOUR_MS, new, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.records import VersionState
 from qkms_node.ledger.store.snapshot import digest, restore, snapshot

@@ -5,7 +5,7 @@ import heapq
 import msgspec
 import pytest
 
-from ledger_world import HOUR_MS, NODES, LedgerWorld, new, request, seeded
+from ledgers.ledger_world import HOUR_MS, NODES, LedgerWorld, new, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.ledger.sessions.records import OfferRecord

@@ -7,7 +7,7 @@ import pytest
 from msgspec import inspect
 from msgspec.structs import asdict, replace
 
-from ledger_world import HOUR_MS, request, seeded
+from ledgers.ledger_world import HOUR_MS, request, seeded
 from qkms.audit import fields_of
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.certificates.commands import NOW, ReportedCertificate

@@ -3,9 +3,9 @@
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+from kmes.vendor_pki import Pair, Vendor
 from qkms_node.config.qkd import KmeSection
 from qkms_node.service.cluster.certificates import KmeCertificates
-from vendor_pki import Pair, Vendor
 
 
 def kme(name: str, sae: Pair | None = None) -> KmeSection:

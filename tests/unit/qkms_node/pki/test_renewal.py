@@ -13,7 +13,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from local_node import config as make_config
+from one_node.local_node import config as make_config
 from qkms.fs import atomic
 from qkms.pki.authority import Authority
 from qkms.pki.development import DevelopmentPki, Identity

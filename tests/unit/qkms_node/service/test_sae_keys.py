@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ledger_world import NODES, request
+from ledgers.ledger_world import NODES, request
 from qkms_dev.cluster.waits import patient
 from qkms_node.access.guard import Guard
 from qkms_node.config.sections import Rule, SealSection

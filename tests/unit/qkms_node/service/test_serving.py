@@ -8,9 +8,9 @@ from functools import partial
 import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
-from eventually import eventually
-from frontend_node import frontend_node
-from local_node import local_node
+from basics.eventually import eventually
+from one_node.local_node import local_node
+from protocols.frontend_node import frontend_node
 from qkms_client.verdict.members import survey
 from qkms_node.assembly import health
 from qkms_node.audit.chain_files import ChainFiles
@@ -70,7 +70,7 @@ async def test_staleness_bound_that_only_a_barrier_meets(tmp_path, monkeypatch):
 
 
 async def test_node_that_awaits_its_restore(tmp_path, monkeypatch):
-    monkeypatch.setattr("local_node.ClusterSection", partial(ClusterSection, await_restore=True))
+    monkeypatch.setattr("one_node.local_node.ClusterSection", partial(ClusterSection, await_restore=True))
     async with local_node(tmp_path) as local:
         await local.node.wait_root()
         await asyncio.sleep(2 * health.PERIOD_S)

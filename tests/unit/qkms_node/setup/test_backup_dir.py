@@ -5,10 +5,10 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from documented_commands import ROOT
 from qkms_node.cli.main import main
 from qkms_node.config.fields import ConfigError
 from qkms_node.config.node import load
+from runbooks.documented_commands import ROOT
 
 
 def test_every_node_but_the_witness_gets_the_folder(tmp_path, monkeypatch):

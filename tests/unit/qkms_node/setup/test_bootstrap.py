@@ -7,13 +7,13 @@ import pytest
 from click.testing import CliRunner
 from cryptography import x509
 
-from init_ports import first_port
 from qkms_client.cli.main import main
 from qkms_client.profile import load_profile
 from qkms_node.assembly.links import link_source
 from qkms_node.cli.main import main as qkms_node
 from qkms_node.config.node import load
 from qkms_node.setup.bootstrap import BootstrapFailed, ClusterSpec, InitialNode, bootstrap_cluster
+from real_clusters.init_ports import first_port
 
 THREE = [InitialNode(f"node-{n}", f"10.0.0.{n}") for n in (1, 2, 3)]
 

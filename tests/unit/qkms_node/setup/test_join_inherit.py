@@ -4,8 +4,8 @@ import socket
 
 import pytest
 
-from inherited_settings import HSM, KME, SETTINGS
-from inherited_settings import render as render
+from one_node.inherited_settings import HSM, KME, SETTINGS
+from one_node.inherited_settings import render as render
 from qkms.fs.redaction import HIDDEN
 from qkms_node.config.inheritance import list_duties
 from qkms_node.config.node import load

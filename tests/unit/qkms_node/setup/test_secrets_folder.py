@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from pods import project
+from deployments.pods import project
 from qkms.fs.atomic import write_durably
 from qkms.fs.lock import FolderInUse, locked_folder
 from qkms.pki.authority import Authority, AuthorityUnusable, Subject

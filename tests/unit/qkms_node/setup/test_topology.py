@@ -8,14 +8,14 @@ import pytest
 from click.testing import CliRunner
 from cryptography import x509
 
-from documented_commands import problem_of
+from kmes.vendor_pki import Vendor
+from qkd_rigs.topologies import NO_NODE_IN_THE_MIDDLE, RELAYED, RELAYS_ALLOWED, edit_example
 from qkms.pki.leaf import list_uris
 from qkms_client.profile import load_profile
 from qkms_node.assembly.links import link_source
 from qkms_node.cli.main import main
 from qkms_node.config.node import load
-from topologies import NO_NODE_IN_THE_MIDDLE, RELAYED, RELAYS_ALLOWED, edit_example
-from vendor_pki import Vendor
+from runbooks.documented_commands import problem_of
 
 
 @pytest.fixture(autouse=True)

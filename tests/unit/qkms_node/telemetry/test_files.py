@@ -4,10 +4,10 @@ from pathlib import Path
 
 from cryptography import x509
 
+from basics.sample_files import NODE_TOML
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms_node.config.node import load
 from qkms_node.telemetry.files import FileState
-from sample_files import NODE_TOML
 
 
 def expiries(state: FileState) -> dict[tuple[str, str], float]:

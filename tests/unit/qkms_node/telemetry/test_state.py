@@ -5,7 +5,7 @@ from typing import Any, cast
 
 import pytest
 
-from ledger_world import LedgerWorld, request, seeded
+from ledgers.ledger_world import LedgerWorld, request, seeded
 from qkms_node.consensus.model.replica import Replica
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c

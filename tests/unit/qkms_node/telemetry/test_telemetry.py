@@ -16,8 +16,9 @@ from opentelemetry.proto.collector.trace.v1 import trace_service_pb2, trace_serv
 from opentelemetry.trace import StatusCode
 from prometheus_client.parser import text_string_to_metric_families
 
-from eventually import eventually
-from local_node import LocalNode, local_node
+from basics.eventually import eventually
+from basics.sample_files import NODE_TOML
+from one_node.local_node import LocalNode, local_node
 from qkms.v1 import common_pb2, key_pb2, key_pb2_grpc
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
@@ -25,7 +26,6 @@ from qkms_node.config.fields import ConfigError
 from qkms_node.config.node import load
 from qkms_node.config.sections import MetricsSection, TracingSection
 from qkms_node.telemetry.traces import NoSpans
-from sample_files import NODE_TOML
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -6,13 +6,13 @@ from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
-from purchased_kme import listening
+from kmes.purchased_kme import listening
+from kmes.vendor_pki import Vendor
 from qkms_dev.cluster.waits import patient
 from qkms_qkd.conformance.etsi014_table import ETSI014_CASES
 from qkms_qkd.conformance.runner import Harness, Party, run
 from qkms_qkd.etsi014.messages import EXTENSION_NOT_SUPPORTED, KEYS_NOT_FOUND
 from qkms_qkd.http.tls import TlsFiles
-from vendor_pki import Vendor
 
 STATUS = {
     "source_KME_ID": "A",

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from faulty_kme import FaultyKme, Settings
 from kmes.certificates import Leaf
 from kmes.command_line import run_command
+from kmes.faulty_kme import FaultyKme, Settings
 from kmes.kme_network import KmeNetwork, qkms_kme
 from qkms.tls import server_context
 from qkms.tls.adapter import AdaptedContext

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 from aiohttp import web
 
-from forwarding import forwarding
 from kmes.certificates import TestAuthority
 from kmes.scripted_kme import ScriptedKme, failure, link_as, link_to
+from networks.forwarding import forwarding
 from qkms_dev.cluster.ports import free_ports
 from qkms_qkd.etsi014.client import Etsi014Link
 from qkms_qkd.http.connection_faults import diagnose

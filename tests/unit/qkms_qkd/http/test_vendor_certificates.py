@@ -12,11 +12,11 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric.padding import PKCS1v15
 
-from purchased_kme import link_to, listening
+from kmes.purchased_kme import link_to, listening
+from kmes.vendor_pki import Pair, Vendor
 from qkms_qkd.errors import LinkError
 from qkms_qkd.http.identity import normal_identity
 from qkms_qkd.http.tls import TlsFilesError
-from vendor_pki import Pair, Vendor
 
 HOST = x509.IPAddress(ip_address("127.0.0.1"))
 NAMES = (

@@ -3,8 +3,8 @@
 import httpx
 import pytest
 
-from key_sizes import check_key_size
 from kmes.kme_network import KmeNetwork
+from protocols.key_sizes import check_key_size
 from qkms_qkd.http.tls import client_context
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]

@@ -5,8 +5,8 @@ import json
 import pytest
 from click.testing import CliRunner
 
+from qkd_rigs.topologies import NO_NODE_IN_THE_MIDDLE, RELAYED, RELAYS_ALLOWED, edit_example
 from qkms_qkd.kme.__main__ import main
-from topologies import NO_NODE_IN_THE_MIDDLE, RELAYED, RELAYS_ALLOWED, edit_example
 
 PLAN = """
 sites = [{ id = "a" }, { id = "b" }, { id = "c" }]

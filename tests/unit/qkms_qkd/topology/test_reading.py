@@ -3,12 +3,12 @@
 import pytest
 from click.testing import CliRunner
 
-from documented_commands import ROOT
+from basics.sample_files import NETWORK_TOML
+from qkd_rigs.topologies import RELAYED, edit_example
 from qkms_qkd.kme.__main__ import main
 from qkms_qkd.topology import SettingsError, is_topology, parse_topology
 from qkms_qkd.topology.examples import NAMES
-from sample_files import NETWORK_TOML
-from topologies import RELAYED, edit_example
+from runbooks.documented_commands import ROOT
 
 FIBRE = {"kmes": ["kme-west", "kme-middle-w"]}
 

@@ -6,11 +6,11 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from basics.sample_files import NETWORK_TOML
+from qkd_rigs.topologies import RELAYED, edit_example
 from qkms_qkd.kme.__main__ import main
 from qkms_qkd.topology import SettingsError, parse_topology
 from qkms_qkd.topology.simulator import load_kmes
-from sample_files import NETWORK_TOML
-from topologies import RELAYED, edit_example
 
 
 @pytest.fixture

@@ -5,7 +5,6 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from directed import simulated, wait_for_root
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_node.keys import root_envelope
 from qkms_node.keys.secret import RootSecret
@@ -17,6 +16,7 @@ from qkms_node.service.qkd.link_policy import LinkPolicy
 from qkms_node.service.root_epochs.redistribution import Redistribution
 from qkms_node.service.root_epochs.routes import Routes
 from qkms_node.service.sites.notes import Notes
+from simulations.directed import simulated, wait_for_root
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

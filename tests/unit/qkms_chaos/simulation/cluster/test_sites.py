@@ -2,10 +2,10 @@
 
 import pytest
 
-from directed import simulated
 from qkms_chaos.simulation.cluster.plan import Plan
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_qkd.errors import LinkError
+from simulations.directed import simulated
 
 pytestmark = pytest.mark.node
 

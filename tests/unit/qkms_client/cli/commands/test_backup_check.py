@@ -12,9 +12,9 @@ from click.testing import CliRunner
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from operator_commands import PASSPHRASE
-from operator_commands import qkms as qkms
-from operator_commands import server as server
+from one_node.operator_commands import PASSPHRASE
+from one_node.operator_commands import qkms as qkms
+from one_node.operator_commands import server as server
 from qkms.crypto.labels import BACKUP_SIGNATURE, lp
 from qkms.errors import BackupRejected
 from qkms.pki.backup_signature import Signer, locate_signature, parse_signature, verify_content, verify_signer

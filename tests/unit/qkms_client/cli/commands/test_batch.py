@@ -17,7 +17,6 @@ from click.testing import CliRunner, Result
 from hypothesis import given
 from hypothesis import strategies as st
 
-from profile_files import write_profile
 from qkms.batchable import MAX_BATCH_BYTES, MAX_BATCH_CALLS
 from qkms_client.cli import failure
 from qkms_client.cli.batch_lines import (
@@ -34,6 +33,7 @@ from qkms_client.cli.batch_runner import chunks
 from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
+from sdk_rigs.profile_files import write_profile
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from init_ports import first_port
 from qkms_client.cli.main import main
 from qkms_client.profile import load_profile
 from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
+from real_clusters.init_ports import first_port
 
 Run = Callable[..., None]
 

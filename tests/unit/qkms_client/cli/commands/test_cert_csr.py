@@ -8,11 +8,11 @@ import pytest
 from click.testing import CliRunner
 from cryptography import x509
 
-from init_ports import first_port
 from qkms.tls.pair_files import check_handshake
 from qkms_client.cli.main import main
 from qkms_client.profile import load_profile
 from qkms_node.cli.main import main as qkms_node
+from real_clusters.init_ports import first_port
 
 pytestmark = pytest.mark.skipif(not shutil.which("openssl"), reason="needs the openssl command")
 

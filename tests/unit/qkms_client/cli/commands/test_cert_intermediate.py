@@ -16,8 +16,7 @@ from click.testing import CliRunner
 from cryptography import x509
 from structlog.testing import capture_logs
 
-from local_node import ALICE, local_node
-from profile_files import write_profile
+from one_node.local_node import ALICE, local_node
 from qkms.pki.authority import Authority, Subject, create_passphrase, read_certificates
 from qkms.pki.chains import to_pem
 from qkms.pki.development import DevelopmentPki, Identity
@@ -33,6 +32,7 @@ from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import EnrolSection, Rule
 from qkms_node.ledger.members.cluster_version import RECOVERY, cluster_version
 from qkms_node.service.certificates.inventory import Inventory
+from sdk_rigs.profile_files import write_profile
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -8,9 +8,9 @@ import pytest
 import structlog
 from click.testing import CliRunner
 
-from foreign_ca import HOUR, ForeignCa
-from local_node import ALICE, local_node
-from profile_files import write_profile
+from foreign_keys.foreign_ca import HOUR, ForeignCa
+from one_node.local_node import ALICE, local_node
+from one_node.signing_node import is_served
 from qkms.pki.authority import Authority, Subject, create_passphrase
 from qkms.pki.chains import to_pem
 from qkms.pki.development import DevelopmentPki
@@ -21,7 +21,7 @@ from qkms_client.transport import renewal
 from qkms_node.cli import recover_admin
 from qkms_node.cli.main import main as qkms_node
 from qkms_node.config.sections import CaSection
-from signing_node import is_served
+from sdk_rigs.profile_files import write_profile
 
 pytestmark = pytest.mark.node
 

@@ -7,14 +7,14 @@ import pytest
 import structlog
 from click.testing import CliRunner
 
-from local_node import ALICE, BOB
-from profile_files import write_profile
+from one_node.local_node import ALICE, BOB
+from one_node.signing_node import identify, is_served, issue
+from one_node.signing_node import node as node
 from qkms_client.cli.commands.access import revocation
 from qkms_client.cli.main import main
 from qkms_node.cli import recover_admin
 from qkms_node.cli.main import main as qkms_node
-from signing_node import identify, is_served, issue
-from signing_node import node as node
+from sdk_rigs.profile_files import write_profile
 
 pytestmark = pytest.mark.node
 

@@ -10,10 +10,12 @@ import pytest
 import structlog
 from click.testing import CliRunner
 
-from ledger_world import request
-from local_node import BOB
-from openssl_pki import CA, OpensslPki, Pair, rsa_key
-from profile_files import write_profile
+from foreign_keys.openssl_pki import CA, OpensslPki, Pair, rsa_key
+from ledgers.ledger_world import request
+from one_node.local_node import BOB
+from one_node.signing_node import is_served, renew
+from one_node.signing_node import node as node
+from protocols.vault_node import USE, vault_node
 from qkms.pki.hierarchy import parse_certificates
 from qkms_client import CertificateSelector, errors
 from qkms_client.cli.main import main
@@ -22,9 +24,7 @@ from qkms_node.ledger import commands
 from qkms_node.ledger.certificates.records import CertificateId, Selector, Source
 from qkms_node.ledger.members.cluster_version import SERVICES, SUPPORTED
 from qkms_node.service.access.tokens import generate_token, hash_token, token_id
-from signing_node import is_served, renew
-from signing_node import node as node
-from vault_node import USE, vault_node
+from sdk_rigs.profile_files import write_profile
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

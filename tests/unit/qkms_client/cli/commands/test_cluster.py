@@ -8,18 +8,18 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from cluster_commands import Line
-from cluster_commands import profile as profile
-from cluster_commands import qkms as qkms
-from cluster_commands import server as server
-from local_node import local_node
-from profile_files import write_profile
+from one_node.cluster_commands import Line
+from one_node.cluster_commands import profile as profile
+from one_node.cluster_commands import qkms as qkms
+from one_node.cluster_commands import server as server
+from one_node.local_node import local_node
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms_client import Client
 from qkms_client.cli.main import main
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import EnrolSection
+from sdk_rigs.profile_files import write_profile
 
 pytestmark = pytest.mark.node
 

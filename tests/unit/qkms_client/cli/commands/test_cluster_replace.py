@@ -6,9 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from cluster_commands import profile as profile
-from cluster_commands import qkms as qkms
-from cluster_commands import server as server
+from one_node.cluster_commands import profile as profile
+from one_node.cluster_commands import qkms as qkms
+from one_node.cluster_commands import server as server
 from qkms_client import Client, errors
 from qkms_dev.cluster.waits import patient
 

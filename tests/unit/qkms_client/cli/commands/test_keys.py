@@ -18,14 +18,14 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.keywrap import aes_key_unwrap_with_padding
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from profile_files import write_profile
+from protocols.vault_backups import make_backup
 from qkms.base64_text import decode_url_safe
 from qkms.crypto.wrapping import OAEP_HASHES, Method, WrappingPrivateKey, wrap
 from qkms_client.cli import failure
 from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
-from vault_backups import make_backup
+from sdk_rigs.profile_files import write_profile
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -8,10 +8,10 @@ import grpc
 import pytest
 from click.testing import CliRunner
 
-from profile_files import write_profile
 from qkms.v1 import cluster_pb2, qkd_pb2
 from qkms_client.cli.main import main
-from scripted_nodes import Refuse, header, name_members
+from sdk_rigs.profile_files import write_profile
+from sdk_rigs.scripted_nodes import Refuse, header, name_members
 
 
 @pytest.fixture

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from operator_commands import PASSPHRASE, Line
-from operator_commands import qkms as qkms
-from operator_commands import server as server
+from one_node.operator_commands import PASSPHRASE, Line
+from one_node.operator_commands import qkms as qkms
+from one_node.operator_commands import server as server
 from qkms_client.cli import failure
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]

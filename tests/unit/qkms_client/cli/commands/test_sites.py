@@ -13,8 +13,6 @@ import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
 
-from documented_commands import problem_of
-from profile_files import write_profile
 from qkms.crypto.recovery import make_shares, share_text
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.cli.main import main
@@ -24,7 +22,9 @@ from qkms_node.ledger.sites.records import AttachmentRecord, DeclarationRecord, 
 from qkms_node.ledger.sites.rules import find_problems, place_member
 from qkms_node.ledger.sites.topology import derive_topology
 from qkms_node.ledger.state import State
-from scripted_nodes import Drop, Refuse, header
+from runbooks.documented_commands import problem_of
+from sdk_rigs.profile_files import write_profile
+from sdk_rigs.scripted_nodes import Drop, Refuse, header
 
 SET = "ClusterService/SetTopology"
 ADD = "cluster add node-9 --raft-address 127.0.0.1:5 --rpc-address 127.0.0.1:6 --no-wait"

@@ -4,7 +4,7 @@ from contextlib import nullcontext
 from dataclasses import replace
 
 from consensus_rigs.meshes import closing, run, start
-from ledger_world import LedgerWorld, request
+from ledgers.ledger_world import LedgerWorld, request
 from qkms_node.access.revocations import explain_peer_refusal
 from qkms_node.consensus.net import mesh
 from qkms_node.ledger import commands as c

@@ -1,8 +1,8 @@
 """Timers follow the measured round trips, and elections between distant voters do not split. In virtual time."""
 
 import pytest
-from tests.support.failovers import evenly, fail_over, is_led, percentile, run_until, running, with_far
 
+from consensus_rigs.failovers import evenly, fail_over, is_led, percentile, run_until, running, with_far
 from qkms_chaos.simulation.clients import Clients
 from qkms_node.consensus.model.messages import Ping, Pong
 from qkms_node.consensus.model.settings import Timing

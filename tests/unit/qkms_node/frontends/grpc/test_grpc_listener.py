@@ -8,8 +8,8 @@ import grpc
 import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
-from eventually import eventually
-from local_node import BOB, create_key, local_node
+from basics.eventually import eventually
+from one_node.local_node import BOB, create_key, local_node
 from qkms.pki.development import DevelopmentPki
 from qkms.v1 import crypto_pb2, crypto_pb2_grpc, key_pb2, key_pb2_grpc
 from qkms_node.api.handlers import batches

@@ -10,8 +10,8 @@ import grpc
 import pytest
 import pytest_asyncio
 
-from eventually import eventually
-from local_node import ALICE, BOB, LocalNode, create_key, local_node
+from basics.eventually import eventually
+from one_node.local_node import ALICE, BOB, LocalNode, create_key, local_node
 from qkms.v1 import crypto_pb2 as pb
 from qkms.v1 import crypto_pb2_grpc, key_pb2, key_pb2_grpc
 from qkms_client import AsyncClient, Client, QkmsError, batch

@@ -11,7 +11,7 @@ from h2 import events
 from h2.connection import H2Connection
 from h2.settings import SettingCodes
 
-from http2_connection import Echo, Wire, begun, content, request
+from protocols.http2_connection import Echo, Wire, begun, content, request
 from qkms_node.frontends.http2 import frames as f
 from qkms_node.frontends.http2.connection import MAX_UNREAD, Connection
 from qkms_node.frontends.http2.sending import message

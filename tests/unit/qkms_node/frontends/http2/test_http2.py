@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from http2_connection import HEADERS, Echo, Wire, begun, content, literal, request
+from protocols.http2_connection import HEADERS, Echo, Wire, begun, content, literal, request
 from qkms_dev.cluster.waits import patient
 from qkms_node.frontends.http2 import frames as f
 from qkms_node.frontends.http2.connection import MAX_IDLE_FRAMES, MAX_STREAMS, MAX_UNREAD, Connection

@@ -5,9 +5,9 @@ import hashlib
 
 import pytest
 
-from kmip_node import attribute, creation, kmip_node, named
-from kmip_objects import ACTIVE, V2, because, date, flag, read_values, reference, registration, usage
-from local_node import BOB
+from one_node.local_node import BOB
+from protocols.kmip_node import attribute, creation, kmip_node, named
+from protocols.kmip_objects import ACTIVE, V2, because, date, flag, read_values, reference, registration, usage
 from qkms_client import Rule
 from qkms_node.frontends.kmip.attributes import build_custom
 from qkms_node.frontends.kmip.names import CONTINUE, Operation, Reason, State, Tag

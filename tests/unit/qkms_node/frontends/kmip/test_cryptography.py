@@ -10,9 +10,10 @@ from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
-from kmip_node import kmip_node
-from kmip_requests import Number, Session, key_block, read
-from local_node import BOB
+from one_node.local_node import BOB
+from protocols.kmip_node import kmip_node
+from protocols.kmip_requests import Number, Session, key_block, read
+from protocols.vault_backups import make_backup
 from qkms.crypto import labels
 from qkms_client import Rule
 from qkms_node.frontends.kmip.enumerations import (
@@ -31,7 +32,6 @@ from qkms_node.frontends.kmip.ttlv import Item, Type
 from qkms_node.keys.data import context_hash
 from qkms_node.keys.version import CHECK_KEY_INPUT
 from qkms_node.ledger.kmip.records import Usage
-from vault_backups import make_backup
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

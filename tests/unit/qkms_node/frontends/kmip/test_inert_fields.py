@@ -6,8 +6,8 @@ import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.keywrap import aes_key_wrap
 
-from kmip_node import creation, kmip_node
-from kmip_requests import Date, Number, Session, fields, key_block, listed, read, registration, template
+from protocols.kmip_node import creation, kmip_node
+from protocols.kmip_requests import Date, Number, Session, fields, key_block, listed, read, registration, template
 from qkms_node.frontends.kmip.enumerations import Hashing, KeyFormat, Mode, ObjectType, Operation, Padding, Reason
 from qkms_node.frontends.kmip.names import State
 from qkms_node.frontends.kmip.tags import Tag

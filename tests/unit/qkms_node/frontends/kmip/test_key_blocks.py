@@ -14,8 +14,10 @@ from cryptography.hazmat.primitives.serialization import (
     load_der_private_key,
 )
 
-from kmip_node import kmip_node
-from kmip_requests import (
+from ledgers.ledger_world import request as build_request
+from one_node.local_node import BOB
+from protocols.kmip_node import kmip_node
+from protocols.kmip_requests import (
     Date,
     Number,
     Session,
@@ -28,8 +30,6 @@ from kmip_requests import (
     registration,
     template,
 )
-from ledger_world import request as build_request
-from local_node import BOB
 from qkms_client import HistoryCause, Rule
 from qkms_node.errors import QkmsError
 from qkms_node.frontends.kmip.enumerations import (

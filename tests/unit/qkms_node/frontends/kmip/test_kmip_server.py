@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from listening import listening, until
+from protocols.listening import listening, until
 from qkms_node.api.limiter import Budget
 from qkms_node.frontends.kmip.api import KmipApi
 from qkms_node.frontends.kmip.names import Operation, Tag

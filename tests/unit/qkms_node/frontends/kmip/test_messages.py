@@ -2,10 +2,10 @@
 
 import pytest
 
-from kmip_node import creation, kmip_node
-from kmip_objects import V2
-from local_node import ALICE
-from pykmip import enums
+from one_node.local_node import ALICE
+from protocols.kmip_node import creation, kmip_node
+from protocols.kmip_objects import V2
+from protocols.pykmip import enums
 from qkms_node.api.caller import Caller
 from qkms_node.frontends.kmip.api import KmipApi
 from qkms_node.frontends.kmip.names import Operation, Reason, Tag

@@ -5,9 +5,9 @@ import time
 
 import pytest
 
-from kmip_node import SYMMETRIC, attribute, creation, kmip_node, named
-from kmip_objects import flag, read_values, reference, registration
-from local_node import BOB
+from one_node.local_node import BOB
+from protocols.kmip_node import SYMMETRIC, attribute, creation, kmip_node, named
+from protocols.kmip_objects import flag, read_values, reference, registration
 from qkms.pki.development import Identity
 from qkms_client import errors
 from qkms_dev.cluster.waits import patient

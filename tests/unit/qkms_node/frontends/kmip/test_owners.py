@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from kmip_node import attribute, creation, kmip_node, named
+from protocols.kmip_node import attribute, creation, kmip_node, named
 from qkms.pki.development import Identity
 from qkms_client import Rule
 from qkms_node.frontends.kmip.names import CONTINUE, Operation, Reason, Tag

@@ -11,8 +11,8 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import padding
 from cryptography.hazmat.primitives.serialization import load_der_private_key, load_der_public_key
 
-from kmip_node import kmip_node
-from kmip_requests import Date, Number, Session, fields, key_block, listed, read, template
+from protocols.kmip_node import kmip_node
+from protocols.kmip_requests import Date, Number, Session, fields, key_block, listed, read, template
 from qkms_node.frontends.kmip.enumerations import (
     Algorithm,
     Hashing,

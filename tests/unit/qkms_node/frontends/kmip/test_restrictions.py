@@ -6,9 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from kmip_node import attribute, kmip_node
-from kmip_objects import ACTIVE, V2, because, date, flag, read_values, usage
-from kmip_requests import Number, Session, read
+from protocols.kmip_node import attribute, kmip_node
+from protocols.kmip_objects import ACTIVE, V2, because, date, flag, read_values, usage
+from protocols.kmip_requests import Number, Session, read
 from qkms_client import QkmsError
 from qkms_node.frontends.kmip.enumerations import Algorithm, KeyFormat, RevocationReason
 from qkms_node.frontends.kmip.names import BYTES, CONTINUE, Operation, Reason, State, Tag

@@ -6,9 +6,9 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from frontend_node import frontend_node
-from kmip_node import attribute
-from kmip_objects import ACTIVE, because, read_values
+from protocols.frontend_node import frontend_node
+from protocols.kmip_node import attribute
+from protocols.kmip_objects import ACTIVE, because, read_values
 from qkms_client import Grade, errors
 from qkms_dev.cluster.waits import patient
 from qkms_node.frontends.kmip.enumerations import RevocationReason

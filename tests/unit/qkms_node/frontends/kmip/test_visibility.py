@@ -4,9 +4,9 @@ from dataclasses import astuple
 
 import pytest
 
-from frontend_node import frontend_node
-from kmip_node import attribute
-from kmip_objects import ACTIVE, because, flag, usage
+from protocols.frontend_node import frontend_node
+from protocols.kmip_node import attribute
+from protocols.kmip_objects import ACTIVE, because, flag, usage
 from qkms_client import KeyState, KmipState
 from qkms_client.console.changes import of_key
 from qkms_client.key_facts import list_facts

@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from kmip_node import kmip_node, named
+from protocols.kmip_node import kmip_node, named
 from qkms_node.frontends.kmip.names import Operation, Tag
 from qkms_node.frontends.kmip.ttlv import Type
 

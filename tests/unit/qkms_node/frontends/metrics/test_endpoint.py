@@ -10,9 +10,9 @@ from pathlib import Path
 import httpx
 import pytest
 
-from eventually import eventually
-from listening import is_closed, until
-from local_node import ALICE, BOB, LocalNode, local_node
+from basics.eventually import eventually
+from one_node.local_node import ALICE, BOB, LocalNode, local_node
+from protocols.listening import is_closed, until
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms_client import AsyncClient, QkmsError
 from qkms_client.types.access import AuditChain, AuditRecord

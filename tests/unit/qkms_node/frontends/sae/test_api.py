@@ -12,9 +12,10 @@ from pathlib import Path
 import httpx
 import pytest
 
-from eventually import eventually
-from key_sizes import check_key_size
-from local_node import LocalNode
+from basics.eventually import eventually
+from one_node.local_node import LocalNode
+from protocols.key_sizes import check_key_size
+from protocols.sae_node import NODE, A, B, ListenerProtocol, http, serving
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms.tls import Session
 from qkms.tls.blocking import handshake_over
@@ -27,7 +28,6 @@ from qkms_node.ledger.commands import AdvanceTime, encode_command
 from qkms_node.pki.tls_files import replace_pair
 from qkms_node.service.encryptors.sae_keys import pair_name
 from qkms_qkd.http.tls import TlsFiles, client_context
-from sae_node import NODE, A, B, ListenerProtocol, http, serving
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

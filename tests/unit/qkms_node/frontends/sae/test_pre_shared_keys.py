@@ -9,13 +9,13 @@ from subprocess import PIPE
 import pytest
 from OpenSSL import SSL
 
+from protocols.sae_node import PAIRS, A, B, http, serving
 from qkms.crypto import der
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms.tls import Context, Session, TlsFilesError, server_context
 from qkms.tls.psk import build_psk_context, read_psks
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule
-from sae_node import PAIRS, A, B, http, serving
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

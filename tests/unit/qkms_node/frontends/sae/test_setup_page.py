@@ -12,8 +12,7 @@ import pytest
 from click.testing import CliRunner
 from cryptography.hazmat.primitives import serialization
 
-from local_node import local_node
-from profile_files import write_profile
+from one_node.local_node import local_node
 from qkms.fs.atomic import write_durably
 from qkms.pki.development import Identity
 from qkms_client.cli.main import main
@@ -21,6 +20,7 @@ from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.qkd import NorthboundSection
 from qkms_node.config.tls import ListenerSection
+from sdk_rigs.profile_files import write_profile
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -6,9 +6,9 @@ from datetime import timedelta
 import pytest
 from msgspec import UNSET
 
-from frontend_node import frontend_node
-from ledger_world import request, seeded
-from local_node import ALICE, BOB
+from ledgers.ledger_world import request, seeded
+from one_node.local_node import ALICE, BOB
+from protocols.frontend_node import frontend_node
 from qkms_client import CertificateSelector
 from qkms_client import Rule as PolicyRule
 from qkms_node.config.sections import Rule

@@ -6,15 +6,15 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from frontend_node import frontend_node
-from local_node import ALICE, ANYTHING, BOB
+from basics.vector_files import cases
+from one_node.local_node import ALICE, ANYTHING, BOB
+from protocols.frontend_node import frontend_node
+from protocols.vault_backups import make_backup
 from qkms.v1 import crypto_pb2, crypto_pb2_grpc
 from qkms_client import QkmsError, Rule
 from qkms_node.config import sections
 from qkms_node.service.crypto.transit_encryption import MAX_PLAINTEXT_BYTES
 from qkms_node.service.keys.versions import Versions
-from vault_backups import make_backup
-from vector_files import cases
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

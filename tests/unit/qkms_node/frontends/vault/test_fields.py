@@ -2,8 +2,8 @@
 
 import pytest
 
-from frontend_node import frontend_node
-from local_node import ANYTHING
+from one_node.local_node import ANYTHING
+from protocols.frontend_node import frontend_node
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.vault import fields
 

@@ -9,9 +9,9 @@ from unittest.mock import Mock
 import pytest
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-import ledger_world
-from frontend_node import frontend_node
-from local_node import ALICE, BOB
+from ledgers import ledger_world
+from one_node.local_node import ALICE, BOB
+from protocols.frontend_node import frontend_node
 from qkms_client import RateLimit, Rule
 from qkms_dev.cluster.waits import patient
 from qkms_node.api.handlers import mounts as mount_handlers

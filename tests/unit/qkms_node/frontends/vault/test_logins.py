@@ -7,11 +7,11 @@ import time
 import hvac
 import pytest
 
-from frontend_node import frontend_node
-from issuers import PRINCIPAL, Issuer
-from ledger_world import request
-from local_node import ALICE
-from outdated_ledger import lag
+from foreign_keys.issuers import PRINCIPAL, Issuer
+from ledgers.ledger_world import request
+from one_node.local_node import ALICE
+from one_node.outdated_ledger import lag
+from protocols.frontend_node import frontend_node
 from qkms_client import CertificateSelector, Rule
 from qkms_node.config import sections
 from qkms_node.frontends.vault.logins import MAX_BODY

@@ -10,14 +10,14 @@ from cryptography.hazmat.primitives.asymmetric.utils import NoDigestInfo
 from cryptography.hazmat.primitives.hashes import SHA256, SHA384
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from frontend_node import frontend_node
-from local_node import ALICE, BOB
+from one_node.local_node import ALICE, BOB
+from protocols.frontend_node import frontend_node
+from protocols.vault_backups import make_backup
 from qkms_client import Rule, errors
 from qkms_dev.cluster.waits import patient
 from qkms_node.config import sections
 from qkms_node.keys.version import CHECK_KEY_INPUT
 from qkms_node.ledger.members.cluster_version import RECOVERY
-from vault_backups import make_backup
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -4,8 +4,8 @@ import re
 
 import pytest
 
-from frontend_node import frontend_node
-from local_node import ALICE, BOB
+from one_node.local_node import ALICE, BOB
+from protocols.frontend_node import frontend_node
 from qkms_node.api.caller import Caller
 from qkms_node.config.sections import Rule
 from qkms_node.errors import InvalidField

@@ -8,7 +8,8 @@ from uuid import uuid4
 
 import pytest
 
-from local_node import ALICE, BOB
+from one_node.local_node import ALICE, BOB
+from protocols.vault_node import CAROL, LOGIN, LOOKUP, RENEW, REVOKE, USE, vault_node
 from qkms.pki.authority import Subject
 from qkms.pki.development import DevelopmentPki
 from qkms_client import AsyncClient, AuditChain, errors
@@ -17,7 +18,6 @@ from qkms_node.config.sections import LimitsSection
 from qkms_node.ledger.access import tokens as token_rules
 from qkms_node.service.access.tokens import Tokens
 from qkms_node.service.keys.transit import TransitKeys
-from vault_node import CAROL, LOGIN, LOOKUP, RENEW, REVOKE, USE, vault_node
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

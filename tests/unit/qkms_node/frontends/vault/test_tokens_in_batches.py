@@ -8,12 +8,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from local_node import ALICE, BOB
+from one_node.local_node import ALICE, BOB
+from protocols.vault_node import vault_node
 from qkms_client import CertificateSelector, Rule
 from qkms_node.api import pipeline
 from qkms_node.api.turns import Turns
 from qkms_node.service.access.tokens import Tokens
-from vault_node import vault_node
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -9,8 +9,9 @@ import pytest
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 from msgspec import structs
 
-from frontend_node import frontend_node
-from local_node import ALICE, BOB
+from one_node.local_node import ALICE, BOB
+from protocols.frontend_node import frontend_node
+from protocols.vault_backups import encode, encrypt, make_backup, secret, text
 from qkms.crypto.wrapping import OAEP_HASHES, Method, wrap, wrap_rsa_aes
 from qkms.v1 import key_pb2, key_pb2_grpc
 from qkms.vault_backup import decode_backup, encode_backup
@@ -18,7 +19,6 @@ from qkms_client import Grade, VersionFormat, errors
 from qkms_client.types import access
 from qkms_node.config.sections import Rule
 from qkms_node.service.keys.key_imports import MAX_VERSIONS
-from vault_backups import encode, encrypt, make_backup, secret, text
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from frontend_node import frontend_node
+from protocols.frontend_node import frontend_node
 from qkms_node.frontends.vault import fields
 
 pytestmark = pytest.mark.node

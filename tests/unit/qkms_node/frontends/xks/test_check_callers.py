@@ -10,14 +10,14 @@ from pathlib import Path
 import pytest
 import tomli_w
 
-import frontend_node
-from local_node import ALICE, BOB, create_key, local_node
+from one_node.local_node import ALICE, BOB, create_key, local_node
+from protocols import frontend_node
+from protocols.signed_by_aws import CALLER, ask
 from qkms_client import Rule as PolicyRule
 from qkms_dev.cluster.ports import free_ports
 from qkms_node.config.sections import Rule
 from qkms_node.config.tls import IntegrationsSection, XksSection
 from qkms_node.frontends.xks.credentials import Credential
-from signed_by_aws import CALLER, ask
 
 pytestmark = pytest.mark.node
 

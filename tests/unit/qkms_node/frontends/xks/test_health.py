@@ -5,8 +5,8 @@ from functools import partial
 
 import pytest
 
-import frontend_node
-from eventually import eventually
+from basics.eventually import eventually
+from protocols import frontend_node
 from qkms_dev.cluster.ports import free_ports
 from qkms_node.audit.chain_files import ChainFiles
 from qkms_node.config.sections import AuditSection

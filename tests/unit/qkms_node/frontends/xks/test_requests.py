@@ -2,8 +2,9 @@
 
 import pytest
 
-from frontend_node import frontend_node
-from local_node import ALICE, BOB
+from one_node.local_node import ALICE, BOB
+from protocols.frontend_node import frontend_node
+from protocols.signed_by_aws import CALLER
 from qkms_client import AuditChain
 from qkms_client import Rule as PolicyRule
 from qkms_node.audit.refusals import ONE_BY_ONE
@@ -11,7 +12,6 @@ from qkms_node.config.sections import Rule
 from qkms_node.frontends.listener import Listener
 from qkms_node.keys.origin import Format, Origin
 from qkms_node.ledger.keys.records import VersionRecord
-from signed_by_aws import CALLER
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

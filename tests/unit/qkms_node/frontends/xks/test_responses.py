@@ -11,13 +11,13 @@ from unittest.mock import patch
 import pytest
 from structlog.testing import capture_logs
 
-from local_node import ALICE, create_key, local_node
+from one_node.local_node import ALICE, create_key, local_node
+from protocols.signed_by_aws import CALLER, ask
 from qkms_client import AsyncClient
 from qkms_dev.cluster.ports import free_ports
 from qkms_node.config.sections import Rule
 from qkms_node.config.tls import IntegrationsSection, XksSection
 from qkms_node.frontends.xks.credentials import Credentials
-from signed_by_aws import CALLER, ask
 
 pytestmark = pytest.mark.node
 

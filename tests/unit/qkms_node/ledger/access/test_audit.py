@@ -2,7 +2,7 @@
 
 import pytest
 
-from ledger_world import LedgerWorld, request, seeded
+from ledgers.ledger_world import LedgerWorld, request, seeded
 from qkms.audit import MUTATIONS_GENESIS, Head, check_chain, fields_of
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.access import audit

@@ -1,7 +1,7 @@
 """Random commands on access rules, tokens, sessions and audit keys, against a model of dicts."""
 
-from ledger_machine import FEW_AND_MANY, run
 from ledger_models.access import AccessInAnyOrder
+from ledgers.ledger_machine import FEW_AND_MANY, run
 from qkms_node.ledger import commands as c
 
 

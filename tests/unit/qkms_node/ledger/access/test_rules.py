@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ledger_world import LedgerWorld, request, seeded
+from ledgers.ledger_world import LedgerWorld, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.access import rules
 from qkms_node.ledger.access.patterns import matches

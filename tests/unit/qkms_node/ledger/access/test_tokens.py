@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from ledger_world import HOUR_MS, LedgerWorld, request
+from ledgers.ledger_world import HOUR_MS, LedgerWorld, request
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.access import tokens
 from qkms_node.ledger.access.records import TokenOptions

@@ -1,8 +1,8 @@
 """Backup reports in any order, against a model of the newest one."""
 
-from ledger_machine import FEW_AND_MANY, run
 from ledger_models.backups import BackupsInAnyOrder, report
-from ledger_world import seeded
+from ledgers.ledger_machine import FEW_AND_MANY, run
+from ledgers.ledger_world import seeded
 from qkms_node.ledger.backups.rules import MAX_RECORDS
 from qkms_node.ledger.members.cluster_version import RECOVERY, required_version
 

@@ -1,7 +1,7 @@
 """Certificates are issued, renewed, reported and revoked in any order, and a model says which are valid."""
 
-from ledger_machine import FEW_AND_MANY, run
 from ledger_models.certificates import CertificatesInAnyOrder
+from ledgers.ledger_machine import FEW_AND_MANY, run
 from qkms_node.ledger import commands as c
 
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ledger_world import request, seeded
+from ledgers.ledger_world import request, seeded
 from qkms.audit import fields_of
 from qkms.serials import build_serial, format_serial
 from qkms_node.ledger import commands as c

@@ -1,6 +1,6 @@
 """A survivor's doubtful versions keep their material, and stop protecting data."""
 
-from ledger_world import request, seeded
+from ledgers.ledger_world import request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.history.records import HistoryCause
 from qkms_node.ledger.keys.records import VersionState

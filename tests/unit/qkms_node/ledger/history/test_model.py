@@ -1,7 +1,7 @@
 """Random losses and recoveries, also from one copy again and again: no revision or version number comes twice."""
 
-from ledger_machine import FEW_AND_MANY, run
 from ledger_models.histories import HistoriesInAnyOrder
+from ledgers.ledger_machine import FEW_AND_MANY, run
 
 
 @FEW_AND_MANY

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ledger_world import HOUR_MS, new, request, seeded
+from ledgers.ledger_world import HOUR_MS, new, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.history.records import HistoryCause
 from qkms_node.ledger.keys.numbers import first_number, iterate_numbers

@@ -1,7 +1,7 @@
 """Random commands on issuers and the tokens of their logins, against a model."""
 
-from ledger_machine import FEW_AND_MANY, run
 from ledger_models.issuers import IssuersInAnyOrder
+from ledgers.ledger_machine import FEW_AND_MANY, run
 from qkms_node.ledger import commands as c
 
 

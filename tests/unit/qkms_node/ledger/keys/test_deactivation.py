@@ -2,7 +2,7 @@
 
 import pytest
 
-from ledger_world import HOUR_MS, LedgerWorld, new, request, seeded
+from ledgers.ledger_world import HOUR_MS, LedgerWorld, new, request, seeded
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.records import VersionState

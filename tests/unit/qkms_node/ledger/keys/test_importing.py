@@ -2,9 +2,9 @@
 
 import pytest
 
-from ledger_machine import FEW_AND_MANY, run_alike
 from ledger_models.imports import KEY, VAULT, ImportsInAnyOrder, importing
-from ledger_world import HOUR_MS, NODES, request, seeded
+from ledgers.ledger_machine import FEW_AND_MANY, run_alike
+from ledgers.ledger_world import HOUR_MS, NODES, request, seeded
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.history.records import HistoryCause

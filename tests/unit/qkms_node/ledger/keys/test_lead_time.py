@@ -4,9 +4,9 @@ from itertools import pairwise
 
 import pytest
 
-from audit_replay import catch_up, save, texts
-from lead_time_world import KEY, LEAD_MS, PERIOD_MS, LeadTimeWorld
-from ledger_world import NODES, request
+from ledgers.audit_replay import catch_up, save, texts
+from ledgers.lead_time_world import KEY, LEAD_MS, PERIOD_MS, LeadTimeWorld
+from ledgers.ledger_world import NODES, request
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.history.records import HistoryCause

@@ -1,7 +1,7 @@
 """Operators, voters and leaders act on a key with a lead time in any order; leaders' commands may arrive late."""
 
-from ledger_machine import FEW_AND_MANY, run_alike
 from ledger_models.lead_time import RotationsWithLeadTime
+from ledgers.ledger_machine import FEW_AND_MANY, run_alike
 
 
 @FEW_AND_MANY

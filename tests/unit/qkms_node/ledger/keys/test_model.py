@@ -1,7 +1,7 @@
 """Random key commands against the simple model of `key_model`: states, version numbers, replays."""
 
-from ledger_machine import FEW_AND_MANY, run_alike
 from ledger_models.keys import KeysInAnyOrder
+from ledgers.ledger_machine import FEW_AND_MANY, run_alike
 
 KEYS = ("a", "b")
 

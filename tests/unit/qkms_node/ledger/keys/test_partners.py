@@ -2,10 +2,10 @@
 
 import pytest
 
-from audit_replay import catch_up, save, texts
-from ledger_machine import run
 from ledger_models.partners import KEY, TicketsInAnyOrder, begin, offer
-from ledger_world import HOUR_MS, NODES, new, request
+from ledgers.audit_replay import catch_up, save, texts
+from ledgers.ledger_machine import run
+from ledgers.ledger_world import HOUR_MS, NODES, new, request
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.history.records import HistoryCause

@@ -10,8 +10,8 @@ from contextlib import nullcontext, suppress
 import pytest
 from msgspec.structs import replace
 
-from key_model import DECRYPTING, SeenKey, SeenVersion, Step, find_broken
-from ledger_world import NODES, request, seeded
+from ledgers.key_model import DECRYPTING, SeenKey, SeenVersion, Step, find_broken
+from ledgers.ledger_world import NODES, request, seeded
 from qkms_node.access.guard import Guard
 from qkms_node.config.sections import Rule
 from qkms_node.errors import QkmsError

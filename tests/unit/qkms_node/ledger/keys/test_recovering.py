@@ -3,9 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
-from ledger_machine import FEW_AND_MANY, run
 from ledger_models.recoveries import KEY, RecoveriesInAnyOrder, begin, recovery
-from ledger_world import request
+from ledgers.ledger_machine import FEW_AND_MANY, run
+from ledgers.ledger_world import request
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.apply import apply

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from ledger_world import HOUR_MS, NODES, new, request, seeded
+from ledgers.ledger_world import HOUR_MS, NODES, new, request, seeded
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.history.records import HistoryCause

@@ -2,9 +2,9 @@
 
 import pytest
 
-from ledger_machine import run
 from ledger_models.salts import KEY, SaltsInAnyOrder, imported, importing, salting
-from ledger_world import request
+from ledgers.ledger_machine import run
+from ledgers.ledger_world import request
 from qkms_node.keys.origin import Format, Origin
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.copies import digest_salts

@@ -2,9 +2,9 @@
 
 from msgspec.structs import replace
 
-from ledger_machine import FEW_AND_MANY, run
 from ledger_models.transit import GRACE_MS, TransitInAnyOrder, creation, upgraded
-from ledger_world import new, request, seeded
+from ledgers.ledger_machine import FEW_AND_MANY, run
+from ledgers.ledger_world import new, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.members.cluster_version import INTEGRATIONS, required_version
 from qkms_node.ledger.mounts import rules as mount_rules

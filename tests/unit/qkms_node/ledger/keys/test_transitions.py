@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from ledger_world import HOUR_MS, LedgerWorld, request, seeded
+from ledgers.ledger_world import HOUR_MS, LedgerWorld, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.records import VersionState as S
 from qkms_node.ledger.keys.transitions import DECRYPTS, ENCRYPTS, VERSION_TRANSITIONS, Step, next_state

@@ -2,9 +2,9 @@
 
 from msgspec.structs import replace
 
-from ledger_machine import FEW_AND_MANY, run
 from ledger_models.kmip_objects import ObjectsInAnyOrder, build_record, creation
-from ledger_world import new, request, seeded
+from ledgers.ledger_machine import FEW_AND_MANY, run
+from ledgers.ledger_world import new, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.kmip.objects import list_holders
 from qkms_node.ledger.members.cluster_version import INTEGRATIONS, required_version

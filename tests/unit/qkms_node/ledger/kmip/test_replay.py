@@ -3,9 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
-from audit_replay import begin, catch_up, save, texts
 from ledger_models.kmip_objects import build_record, creation
-from ledger_world import request
+from ledgers.audit_replay import begin, catch_up, save, texts
+from ledgers.ledger_world import request
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.kmip.records import Restrictions
 

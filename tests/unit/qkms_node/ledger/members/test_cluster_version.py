@@ -4,7 +4,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from ledger_world import LedgerWorld, new, request, seeded
+from ledgers.ledger_world import LedgerWorld, new, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.store.snapshot import digest, restore, snapshot
 

@@ -1,7 +1,7 @@
 """Random commands on members, join tokens and leadership transfers, against a simple model."""
 
-from ledger_machine import FEW_AND_MANY, run
 from ledger_models.members import MembersInAnyOrder
+from ledgers.ledger_machine import FEW_AND_MANY, run
 from qkms_node.ledger import commands as c
 
 

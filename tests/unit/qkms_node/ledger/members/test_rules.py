@@ -4,9 +4,9 @@ import hashlib
 
 import pytest
 
-from ledger_world import HOUR_MS, NODES, LedgerWorld, request, share
-from members_world import TOKEN, adding, founder
-from members_world import world as world
+from ledgers.ledger_world import HOUR_MS, NODES, LedgerWorld, request, share
+from ledgers.members_world import TOKEN, adding, founder
+from ledgers.members_world import world as world
 from qkms_node.consensus.model import change_rules
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c

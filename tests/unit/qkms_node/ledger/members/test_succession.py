@@ -3,9 +3,9 @@
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from ledger_world import request
-from members_world import adding
-from members_world import world as world
+from ledgers.ledger_world import request
+from ledgers.members_world import adding
+from ledgers.members_world import world as world
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.members.cluster_version import RECOVERY, required_version
 from qkms_node.ledger.members.records import MemberRole

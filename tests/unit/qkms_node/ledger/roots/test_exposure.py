@@ -2,9 +2,10 @@
 
 import pytest
 
-from ledger_machine import MANY, run
 from ledger_models.exposures import ExposuresInAnyOrder, protected, setting
-from ledger_world import NODES, LedgerWorld, request, seeded
+from ledgers.ledger_machine import MANY, run
+from ledgers.ledger_world import NODES, LedgerWorld, request, seeded
+from ledgers.sites_world import declare, found, link, stage
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.history.records import HistoryCause
@@ -13,7 +14,6 @@ from qkms_node.ledger.roots import exposure
 from qkms_node.ledger.roots.recovery import present_set
 from qkms_node.ledger.sites.records import RootPolicy
 from qkms_node.ledger.store.snapshot import snapshot
-from sites_world import declare, found, link, stage
 
 
 @pytest.mark.parametrize(

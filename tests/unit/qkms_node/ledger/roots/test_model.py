@@ -1,7 +1,7 @@
 """Random commands on root epochs, envelopes, recovery and rewrapping, against a simple model."""
 
-from ledger_machine import FEW_AND_MANY, run
 from ledger_models.roots import RootsInAnyOrder
+from ledgers.ledger_machine import FEW_AND_MANY, run
 from qkms_node.ledger import commands as c
 
 

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from ledger_world import NODES, LedgerWorld, request
+from ledgers.ledger_world import NODES, LedgerWorld, request
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.members.cluster_version import RELEASE_0_5

@@ -3,12 +3,12 @@
 import pytest
 from msgspec.structs import replace
 
-from ledger_world import NODES, LedgerWorld, new, request, seeded, share
+from ledgers.ledger_world import NODES, LedgerWorld, new, request, seeded, share
+from ledgers.rewrapping import KEY, rewrap, version
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.roots.provenance import MAX_NAME, MAX_RELAYS, Provenance, provenance_of, would_worsen
 from qkms_node.ledger.roots.records import EpochState
-from rewrapping import KEY, rewrap, version
 
 
 def create(world: LedgerWorld, *, refuses: bool = True, versions: int = 1) -> c.Outcome:

@@ -5,7 +5,8 @@ from math import nan
 import pytest
 from msgspec.structs import replace
 
-from ledger_world import NODES, LedgerWorld, new, request, seeded, share
+from ledgers.ledger_world import NODES, LedgerWorld, new, request, seeded, share
+from ledgers.rewrapping import KEY, rewrap, version
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.records import EventType
@@ -17,7 +18,6 @@ from qkms_node.ledger.roots.provenance import (
     would_worsen,
 )
 from qkms_node.ledger.roots.records import QBER_UNREPORTED, EpochState
-from rewrapping import KEY, rewrap, version
 
 LIMIT = 0.03
 

@@ -3,8 +3,8 @@
 import pytest
 from msgspec import UNSET
 
-from ledger_restore import restore
-from ledger_world import HOUR_MS, request, seeded
+from ledgers.ledger_restore import restore
+from ledgers.ledger_world import HOUR_MS, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.certificates.matching import find_revocation
 from qkms_node.ledger.certificates.records import CertificateId, Selector, Source

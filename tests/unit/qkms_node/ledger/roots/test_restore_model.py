@@ -2,8 +2,8 @@
 
 from hypothesis import strategies as st
 
-from ledger_machine import FEW_AND_MANY, run
 from ledger_models.restores import RestoresInAnyOrder
+from ledgers.ledger_machine import FEW_AND_MANY, run
 from qkms_node.ledger import commands as c
 
 rarely = st.sampled_from((False, False, True))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ledger_world import NODES, LedgerWorld, request, seeded, share
+from ledgers.ledger_world import NODES, LedgerWorld, request, seeded, share
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.records import EventType

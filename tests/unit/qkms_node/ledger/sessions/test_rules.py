@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from ledger_world import HOUR_MS, LedgerWorld, request, seeded
+from ledgers.ledger_world import HOUR_MS, LedgerWorld, request, seeded
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.sessions.records import AnswerRecord, OfferRecord, SessionState

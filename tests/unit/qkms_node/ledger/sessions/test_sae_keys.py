@@ -4,7 +4,7 @@ import uuid
 
 import pytest
 
-from ledger_world import HOUR_MS, LedgerWorld, request, seeded
+from ledgers.ledger_world import HOUR_MS, LedgerWorld, request, seeded
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.sessions.sae_keys import TOMBSTONE_MS, waiting_keys

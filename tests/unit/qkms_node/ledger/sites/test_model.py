@@ -1,7 +1,7 @@
 """Random changes of the topology while roots travel, against a model of who shares a site."""
 
-from ledger_machine import FEW_AND_MANY, run
 from ledger_models.sites import SitesInAnyOrder
+from ledgers.ledger_machine import FEW_AND_MANY, run
 
 
 @FEW_AND_MANY

@@ -4,14 +4,14 @@ import pytest
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from ledger_world import request
+from ledgers.ledger_world import request
+from ledgers.sites_world import attach, declare, envelope, found, link, stage
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.members.cluster_version import SITES, required_version
 from qkms_node.ledger.sites.records import DeclarationRecord, LinkRecord, RootPolicy
 from qkms_node.ledger.sites.topology import read_topology
 from qkms_node.ledger.store.snapshot import digest
-from sites_world import attach, declare, envelope, found, link, stage
 
 
 def refuse(world, command, code, text=""):

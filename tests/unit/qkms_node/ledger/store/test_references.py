@@ -6,13 +6,13 @@ import lzma
 
 import pytest
 
-from ledger_world import LedgerWorld, request, seeded
+from basics.vector_files import RECORDED
+from ledgers.ledger_world import LedgerWorld, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.access.records import RuleRecord
 from qkms_node.ledger.apply import apply
 from qkms_node.ledger.state import State
 from qkms_node.ledger.store.references import missing_record
-from vector_files import RECORDED
 
 
 def test_recorded_states_have_no_missing_records() -> None:

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ledger_world import HOUR_MS, NODES, LedgerWorld, new, request, seeded
+from ledgers.ledger_world import HOUR_MS, NODES, LedgerWorld, new, request, seeded
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.sessions.records import AnswerRecord, OfferRecord

@@ -4,7 +4,7 @@ from contextlib import nullcontext
 
 import pytest
 
-from ledger_world import LedgerWorld, request, seeded
+from ledgers.ledger_world import LedgerWorld, request, seeded
 from qkms_node.access.guard import Guard
 from qkms_node.errors import QkmsError
 from qkms_node.ledger import commands as c

@@ -9,8 +9,8 @@ from pathlib import Path
 import httpx
 import pytest
 
-from eventually import eventually
-from local_node import LocalNode, config, local_node
+from basics.eventually import eventually
+from one_node.local_node import LocalNode, config, local_node
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms_client import AsyncClient
 from qkms_client.formats import audit_export

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
-from eventually import eventually
-from local_node import ALICE, ANYTHING, LocalNode, local_node
+from basics.eventually import eventually
+from one_node.local_node import ALICE, ANYTHING, LocalNode, local_node
 from qkms.audit import fields_of
 from qkms.pki.development import Identity
 from qkms.v1 import audit_pb2, audit_pb2_grpc, common_pb2, key_pb2, key_pb2_grpc

@@ -11,8 +11,8 @@ from contextlib import suppress
 
 import pytest
 
-from eventually import eventually
-from local_node import local_node
+from basics.eventually import eventually
+from one_node.local_node import local_node
 from qkms.audit import Head, calls_genesis, check_chain
 from qkms_client import AsyncClient, AuditChain, batch, errors
 from qkms_client.flows import audit as flows

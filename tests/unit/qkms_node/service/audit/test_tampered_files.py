@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from ledger_world import LedgerWorld, seeded
+from ledgers.ledger_world import LedgerWorld, seeded
 from qkms.audit import AuditBroken, Head, append, calls_genesis
 from qkms.v1 import audit_pb2 as pb
 from qkms_node.api.handlers.audit import record

@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from local_node import ALICE, BOB, local_node
+from one_node.local_node import ALICE, BOB, local_node
 from qkms_client import AsyncClient, AuditChain, errors
 from qkms_client.formats.backup_file import read_info
 from qkms_node.config.sections import Rule

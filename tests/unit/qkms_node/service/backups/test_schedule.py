@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from backup_site import BackupSite, until
+from one_node.backup_site import BackupSite, until
 from qkms.audit import MUTATIONS_GENESIS, Head, check_chain, fields_of, number_of
 from qkms.branches import MAX_STARTS
 from qkms.fs.parts import parse_part

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from backup_site import BackupSite, until
+from one_node.backup_site import BackupSite, until
 from qkms.fs.parts import parse_part
 from qkms.fs.segment_files import read_segment
 from qkms_client.formats.backup_file import read_info

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from ledger_world import HOUR_MS, request, seeded
+from ledgers.ledger_world import HOUR_MS, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.certificates.records import CertificateId, CertificateRecord, Selector, Source
 from qkms_node.ledger.issuers.records import IssuerSettings

@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from ledger_models.exposures import protected
-from ledger_world import request
+from ledgers.ledger_world import request
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger import state

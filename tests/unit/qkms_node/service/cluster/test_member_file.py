@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-import local_node
+from one_node import local_node
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms_node.config.fields import ConfigError
 from qkms_node.ledger.members.records import MemberRecord, MemberRole

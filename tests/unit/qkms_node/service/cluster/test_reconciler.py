@@ -8,7 +8,7 @@ from pathlib import Path
 from hypothesis import given
 from hypothesis import strategies as st
 
-from local_node import config as make_config
+from one_node.local_node import config as make_config
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms_node.consensus.memory_replica import LocalReplica
 from qkms_node.consensus.model.change_rules import Change, changed

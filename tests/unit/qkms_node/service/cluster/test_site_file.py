@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-import local_node
+from one_node import local_node
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms_node.config.sections import Member, SiteLink
 from qkms_node.ledger.sites.records import AttachmentRecord, DeclarationRecord, LinkRecord, RootPolicy

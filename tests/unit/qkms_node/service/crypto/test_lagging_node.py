@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from ledger_world import NODES, request
+from ledgers.ledger_world import NODES, request
 from qkms_node.access.guard import Guard
 from qkms_node.audit.trail import Trail, trail
 from qkms_node.config.sections import Rule, SealSection

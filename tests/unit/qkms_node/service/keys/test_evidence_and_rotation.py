@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ledger_world import NODES, request
+from ledgers.ledger_world import NODES, request
 from qkms_node.api.convert.fields import request_id as request_id_of_callers
 from qkms_node.config.sections import SealSection
 from qkms_node.consensus.memory_replica import LocalReplica

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ledger_world import LedgerWorld, request, seeded
+from ledgers.ledger_world import LedgerWorld, request, seeded
 from qkms.v1 import key_pb2 as pb
 from qkms_node.api.convert import paging
 from qkms_node.errors import InvalidField

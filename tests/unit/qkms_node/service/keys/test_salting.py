@@ -7,9 +7,10 @@ from datetime import timedelta
 import pytest
 from msgspec.structs import replace
 
-from eventually import eventually
-from frontend_node import frontend_node
-from kmip_requests import Number, Session, key_block
+from basics.eventually import eventually
+from protocols.frontend_node import frontend_node
+from protocols.kmip_requests import Number, Session, key_block
+from protocols.vault_backups import encrypt, make_backup, secret, text
 from qkms.v1 import crypto_pb2, crypto_pb2_grpc
 from qkms_client import errors
 from qkms_node.frontends.kmip.enumerations import ObjectType
@@ -20,7 +21,6 @@ from qkms_node.keys.secret import VersionSecret
 from qkms_node.keys.version import check_value
 from qkms_node.ledger.members.cluster_version import RELEASE_0_4, RELEASE_0_5, cluster_version
 from qkms_node.service.cluster import versions
-from vault_backups import encrypt, make_backup, secret, text
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -6,7 +6,7 @@ from contextlib import suppress
 
 import pytest
 
-from ledger_world import request
+from ledgers.ledger_world import request
 from qkms_chaos.bench.measure import ledger_fill as fill
 from qkms_node.config.sections import LimitsSection
 from qkms_node.consensus.memory_replica import LocalReplica

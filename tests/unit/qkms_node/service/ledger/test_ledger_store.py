@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from ledger_world import NODES, new, request
+from ledgers.ledger_world import NODES, new, request
 from qkms_dev.cluster.waits import patient
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from ledger_world import request
+from ledgers.ledger_world import request
 from qkms_node.consensus.memory_replica import LocalReplica
 from qkms_node.consensus.model.replica import ReplicaStatus
 from qkms_node.errors import QkmsError

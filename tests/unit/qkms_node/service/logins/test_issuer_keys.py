@@ -6,9 +6,9 @@ import time
 import pytest
 from prometheus_client import generate_latest
 
-from eventually import eventually
-from grpc_errors import refusal
-from issuers import DISCOVERY, Issuer, issuer_server, login_node
+from basics.eventually import eventually
+from basics.grpc_errors import refusal
+from foreign_keys.issuers import DISCOVERY, Issuer, issuer_server, login_node
 from qkms_dev.cluster.waits import patient
 from qkms_node.service.logins import fetching, issuer_keys
 from qkms_node.service.logins.fetching import FetchFailed, fetch_keys

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from local_node import local_node
+from one_node.local_node import local_node
 from qkms_client import AsyncClient
 from qkms_node.ledger.access.records import GrantRecord, RoleRecord, TokenRecord
 from qkms_node.ledger.certificates.records import CertificateRecord

@@ -2,7 +2,9 @@
 
 from pathlib import Path
 
-from purchased_kme import Serials, listening
+from basics.sample_files import NODE_TOML
+from kmes.purchased_kme import Serials, listening
+from kmes.vendor_pki import Pair, Vendor
 from qkms_dev.cluster.waits import patient
 from qkms_node.assembly.links import make_links
 from qkms_node.config.node import load
@@ -10,8 +12,6 @@ from qkms_node.service.qkd.links import Links
 from qkms_qkd.admission import AdmissionRules
 from qkms_qkd.http.tls import TlsFiles
 from qkms_qkd.links.factory import LinkOpener, LinkSource
-from sample_files import NODE_TOML
-from vendor_pki import Pair, Vendor
 
 
 def source(vendor: Vendor, sae: Pair, kme_id: str) -> LinkSource:

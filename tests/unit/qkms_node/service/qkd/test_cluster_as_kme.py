@@ -5,11 +5,11 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from frontend_node import frontend_node
 from kmes.allow_all import AllowAll
 from kmes.certificates import TestAuthority
 from kmes.scripted_kme import container, scripted_kme
-from local_node import ALICE, BOB
+from one_node.local_node import ALICE, BOB
+from protocols.frontend_node import frontend_node
 from qkms_dev.cluster.waits import patient
 from qkms_node.service.qkd.link_policy import LinkPolicy, LinkTerms
 from qkms_node.service.qkd.monitoring.monitor import LinkMonitor

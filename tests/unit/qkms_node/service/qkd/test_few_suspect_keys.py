@@ -2,7 +2,7 @@
 
 import time
 
-from monitored_link import LATER_S, MonitoredSite
+from qkd_rigs.monitored_link import LATER_S, MonitoredSite
 
 
 async def test_a_good_key_is_found_behind_a_few_suspect_ones() -> None:

@@ -12,6 +12,7 @@ import msgspec
 import pytest
 from aiohttp import web
 
+from basics.sample_files import NODE_TOML
 from kmes.certificates import TestAuthority
 from kmes.scripted_kme import container, scripted_kme
 from qkms.v1 import qkd_pb2
@@ -24,7 +25,6 @@ from qkms_node.service.qkd.monitoring.monitor import collect_metrics
 from qkms_node.telemetry.files import earliest_expiry
 from qkms_qkd.errors import LinkError
 from qkms_qkd.http.client import MAX_RESPONSE_BYTES
-from sample_files import NODE_TOML
 
 SINGLE = 'kme_id = "kme-1"\nkme_url = "https://127.0.0.1:9301"\n'
 STATUS = {"key_size": 256, "stored_key_count": 900}

@@ -6,8 +6,9 @@ import time
 
 import pytest
 
-from ledger_world import LedgerWorld, seeded
-from monitored_link import LATER_S, OLD, MonitoredSite
+from ledgers.ledger_world import LedgerWorld, seeded
+from qkd_rigs.monitored_link import LATER_S, OLD, MonitoredSite
+from qkd_rigs.topologies import edit_example
 from qkms_node.consensus.memory_replica import LocalReplica
 from qkms_node.consensus.net.peer_keys import NOT_YET, PeerKey
 from qkms_node.keys.grade import Grade
@@ -27,7 +28,6 @@ from qkms_qkd.etsi014.reading import read_keys
 from qkms_qkd.http.responses import HttpResponse
 from qkms_qkd.topology import parse_topology
 from qkms_qkd.topology.evaluation import evaluate_topology
-from topologies import edit_example
 
 RISE = AlarmKind.QBER_RISE
 MAJOR = AlarmSeverity.MAJOR

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from eventually import eventually
-from monitored_link import OLD, Store
+from basics.eventually import eventually
+from qkd_rigs.monitored_link import OLD, Store
 from qkms_node.api.convert import link_messages
 from qkms_node.config.qkd import AlarmsSection
 from qkms_node.config.sections import SealSection

@@ -2,7 +2,7 @@
 
 import pytest
 
-from monitored_link import OLD, Store
+from qkd_rigs.monitored_link import OLD, Store
 from qkms_node.config.qkd import AlarmsSection
 from qkms_node.service.qkd.links import Links
 from qkms_node.service.qkd.monitoring.findings import Thresholds

@@ -5,8 +5,8 @@ import random
 
 import pytest
 
-from audit_replay import begin, save
-from ledger_world import HOUR_MS, request
+from ledgers.audit_replay import begin, save
+from ledgers.ledger_world import HOUR_MS, request
 from qkms.audit import Head
 from qkms.v1 import cluster_pb2 as pb
 from qkms_node.ledger import commands as c

@@ -11,8 +11,8 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from backup_site import BackupSite, continue_alone, until
-from ledger_world import request
+from ledgers.ledger_world import request
+from one_node.backup_site import BackupSite, continue_alone, until
 from qkms.fs.segment_files import read_segment
 from qkms.pki.backup_signature import locate_signature
 from qkms_client import errors

@@ -13,9 +13,9 @@ from pathlib import Path
 import click
 import pytest
 
-from backup_site import BackupSite, continue_alone, until
-from ledger_world import request
-from local_node import local_node
+from ledgers.ledger_world import request
+from one_node.backup_site import BackupSite, continue_alone, until
+from one_node.local_node import local_node
 from qkms.pki.backup_signature import locate_signature
 from qkms_client import AsyncClient, errors
 from qkms_client.cli.backup_choice import choose_backup

@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from audit_replay import begin, change_key, save
-from ledger_world import request
+from ledgers.audit_replay import begin, change_key, save
+from ledgers.ledger_world import request
 from qkms.audit import Head, fields_of
 from qkms.v1 import cluster_pb2 as pb
 from qkms_node.ledger import commands as c

@@ -2,8 +2,8 @@
 
 import pytest
 
-from audit_replay import begin, save
-from ledger_world import HOUR_MS, NODES, request
+from ledgers.audit_replay import begin, save
+from ledgers.ledger_world import HOUR_MS, NODES, request
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.members.records import MemberRecord, MemberRole

@@ -5,8 +5,8 @@ from datetime import timedelta
 
 import pytest
 
-from frontend_node import frontend_node
-from kmip_objects import ACTIVE, because, read_values
+from protocols.frontend_node import frontend_node
+from protocols.kmip_objects import ACTIVE, because, read_values
 from qkms_client import AuditChain
 from qkms_dev.cluster.waits import patient
 from qkms_node.frontends.kmip.enumerations import RevocationReason

@@ -5,9 +5,9 @@ import random
 
 import pytest
 
-from audit_replay import begin, catch_up, change_key, save, texts
 from ledger_models.exposures import protected, setting
-from ledger_world import HOUR_MS, LedgerWorld, request
+from ledgers.audit_replay import begin, catch_up, change_key, save, texts
+from ledgers.ledger_world import HOUR_MS, LedgerWorld, request
 from qkms.audit import AuditBroken, Head, append, fields_of
 from qkms_node.access.policy import Call, decide
 from qkms_node.access.rules import compile_rules

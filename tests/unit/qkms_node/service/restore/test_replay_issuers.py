@@ -2,9 +2,9 @@
 
 import pytest
 
-from audit_replay import begin, catch_up, save, texts
 from ledger_models.issuers import settings, token_of
-from ledger_world import HOUR_MS, request
+from ledgers.audit_replay import begin, catch_up, save, texts
+from ledgers.ledger_world import HOUR_MS, request
 from qkms_node.ledger import commands as c
 
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from audit_replay import catch_up, save, texts
 from ledger_models.partners import KEY, begin, offer
-from ledger_world import NODES, request
-from local_node import config
+from ledgers.audit_replay import catch_up, save, texts
+from ledgers.ledger_world import NODES, request
+from one_node.local_node import config
 from qkms.audit import Head
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms.v1 import cluster_pb2 as pb

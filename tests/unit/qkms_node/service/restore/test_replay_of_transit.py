@@ -4,10 +4,10 @@ import random
 
 import pytest
 
-from audit_replay import begin, catch_up, save, texts
 from ledger_models.imports import importing
 from ledger_models.transit import creation, upgraded
-from ledger_world import request
+from ledgers.audit_replay import begin, catch_up, save, texts
+from ledgers.ledger_world import request
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.internal import WRAPPING_ML_KEM, WRAPPING_RSA
 from qkms_node.ledger.keys.records import TransitRecord

@@ -2,9 +2,9 @@
 
 import pytest
 
-from audit_replay import begin, save
-from ledger_world import request
-from local_node import config
+from ledgers.audit_replay import begin, save
+from ledgers.ledger_world import request
+from one_node.local_node import config
 from qkms.audit import Head
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms.v1 import cluster_pb2 as pb

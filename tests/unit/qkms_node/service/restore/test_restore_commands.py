@@ -17,9 +17,9 @@ from pathlib import Path
 import pytest
 import tomli_w
 
-from eventually import eventually
-from ledger_world import request
-from local_node import ALICE, BOB, local_node
+from basics.eventually import eventually
+from ledgers.ledger_world import request
+from one_node.local_node import ALICE, BOB, local_node
 from qkms.pki.backup_signature import locate_signature
 from qkms_client import AsyncClient
 from qkms_client import errors as e
@@ -386,7 +386,7 @@ async def test_services_wait_for_the_restore(tmp_path, monkeypatch):
         await kms.create_key("payments")
         token = await kms.create_token("vault", ttl=timedelta(hours=1))
         file = await save(kms)
-    monkeypatch.setattr("local_node.ClusterSection", partial(ClusterSection, await_restore=True))
+    monkeypatch.setattr("one_node.local_node.ClusterSection", partial(ClusterSection, await_restore=True))
     async with open_cluster(tmp_path / "target") as (node, kms):
         logins = node.node._listeners.api.logins
         peer = Caller("vault")

@@ -5,8 +5,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from backup_site import BackupSite
-from local_node import local_node
+from one_node.backup_site import BackupSite
+from one_node.local_node import local_node
 from qkms.crypto import segment
 from qkms.fs.parts import parse_part
 from qkms.fs.segment_files import read_segment, walk_frames

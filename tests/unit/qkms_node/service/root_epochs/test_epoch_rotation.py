@@ -4,8 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from epoch_steps import MATERIAL, create, material, propose, rotate, turns, version
-from ledger_world import request
+from ledgers.ledger_world import request
+from qkd_rigs.epoch_steps import MATERIAL, create, material, propose, rotate, turns, version
+from qkd_rigs.seeding_cluster import NODES, SeedingCluster
 from qkms.crypto.hybrid_encryption import decrypt_with, encrypt_to
 from qkms.crypto.kem import HybridPrivateKey
 from qkms.crypto.recovery import handover, root_purpose
@@ -16,7 +17,6 @@ from qkms_node.ledger.roots.records import EpochState
 from qkms_node.ledger.sessions.records import OfferRecord
 from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.root_epochs import rewrapper
-from seeding_cluster import NODES, SeedingCluster
 
 
 def files_named(folder: Path, pattern: str) -> list[Path]:

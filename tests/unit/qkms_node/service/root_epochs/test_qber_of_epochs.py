@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from epoch_steps import MATERIAL, create, lose_store, material, rotate, turns, version
+from qkd_rigs.epoch_steps import MATERIAL, create, lose_store, material, rotate, turns, version
+from qkd_rigs.seeding_cluster import NODES, SeedingCluster
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger.roots.records import QBER_UNREPORTED, EpochState
-from seeding_cluster import NODES, SeedingCluster
 
 
 @pytest.mark.parametrize(("reported", "noted"), [(0.021, 0.021), (None, QBER_UNREPORTED)])

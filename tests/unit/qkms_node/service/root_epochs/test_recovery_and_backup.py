@@ -11,7 +11,8 @@ from typing import Any
 import grpc
 import pytest
 
-from local_node import LocalNode, local_node
+from one_node.local_node import LocalNode, local_node
+from one_node.root_waits import recoverable
 from qkms.crypto.kem import HybridPrivateKey
 from qkms.v1 import cluster_pb2 as pb
 from qkms.v1 import cluster_pb2_grpc
@@ -22,7 +23,6 @@ from qkms_client.formats.backup_file import open_backup, read_info, verify
 from qkms_client.types import EpochState, NodeStatus
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import SealSection
-from root_waits import recoverable
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

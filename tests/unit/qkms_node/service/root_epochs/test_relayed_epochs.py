@@ -5,12 +5,12 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from epoch_steps import MATERIAL, create, lose_store, material, propose, rotate, turns, version
+from qkd_rigs.epoch_steps import MATERIAL, create, lose_store, material, propose, rotate, turns, version
+from qkd_rigs.seeding_cluster import NODES, SeedingCluster
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.roots.records import EpochState
 from qkms_node.service.root_epochs import rewrapper
-from seeding_cluster import NODES, SeedingCluster
 
 RELAYS = ("kme-9", "kme-7")
 NAMED = ("kme-7", "kme-9")

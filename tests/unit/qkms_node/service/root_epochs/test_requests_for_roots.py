@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
+from qkd_rigs.seeding_cluster import SeedingCluster
 from qkms_node.keys.grade import Grade
-from seeding_cluster import SeedingCluster
 
 
 async def test_a_request_is_answered_from_the_current_state_of_the_stores(

@@ -2,9 +2,9 @@
 
 import pytest
 
+from qkd_rigs.seeding_cluster import NODES, SeedingCluster
 from qkms_node.keys.grade import Grade
 from qkms_node.telemetry.state import RootPolicyState
-from seeding_cluster import NODES, SeedingCluster
 
 
 async def run(cluster, turns):

@@ -11,7 +11,8 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from ledger_world import request
+from ledgers.ledger_world import request
+from qkd_rigs.seeding_cluster import ANYTHING, NODES, SeedingCluster, SeedingSite
 from qkms_node.access.guard import Guard
 from qkms_node.config.sections import (
     SealSection,
@@ -26,7 +27,6 @@ from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.root_epochs.node_seal import NodeSeal
 from qkms_node.service.root_store.roots import RootStore, RootStoreError
 from qkms_node.service.root_store.seals.factory import SealFactory
-from seeding_cluster import ANYTHING, NODES, SeedingCluster, SeedingSite
 
 
 async def test_a_root_is_seeded_from_every_link_and_equal_everywhere(tmp_path: Path) -> None:

@@ -5,9 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from eventually import eventually
-from hanging_token import token as token
-from local_node import local_node
+from basics.eventually import eventually
+from hsms.hanging_token import token as token
+from one_node.local_node import local_node
+from one_node.root_waits import settled
 from qkms_client import AsyncClient
 from qkms_client import errors as e
 from qkms_dev.cluster.config import EVERY_NODE
@@ -19,7 +20,6 @@ from qkms_node.keys.secret import RootSecret
 from qkms_node.service.root_store.roots import RootStore, RootStoreError
 from qkms_node.service.root_store.seals import hsm
 from qkms_node.service.root_store.seals.factory import SealFactory
-from root_waits import settled
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

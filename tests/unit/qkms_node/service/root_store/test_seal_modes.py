@@ -10,9 +10,10 @@ from pathlib import Path
 
 import pytest
 
-import softhsm
-from local_node import local_node
-from profile_files import write_profile
+from basics.saved_passphrases import BINARY, TEXT_FILES, TYPED
+from hsms import softhsm
+from one_node.local_node import local_node
+from one_node.root_waits import settled
 from qkms.fs.passphrases import list_unseal_attempts
 from qkms.pki.development import Identity
 from qkms_chaos.canary import search_tree
@@ -25,8 +26,7 @@ from qkms_node.config.sections import SealSection
 from qkms_node.service.root_store.roots import RootStore, RootStoreError
 from qkms_node.service.root_store.seals.factory import SealFactory
 from qkms_node.service.root_store.seals.passphrase import read_header
-from root_waits import settled
-from saved_passphrases import BINARY, TEXT_FILES, TYPED
+from sdk_rigs.profile_files import write_profile
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-import softhsm
+from hsms import softhsm
 
 USE = """
 import sys

@@ -11,11 +11,11 @@ import click
 import pytest
 from msgspec.structs import replace
 
-import softhsm
-from eventually import eventually
-from hanging_token import token as token
-from local_node import local_node
-from profile_files import write_profile
+from basics.eventually import eventually
+from hsms import softhsm
+from hsms.hanging_token import token as token
+from one_node.local_node import local_node
+from one_node.root_waits import settled
 from qkms_client import AsyncClient
 from qkms_client import errors as e
 from qkms_client.cli import secrets
@@ -27,7 +27,7 @@ from qkms_node.service.root_store.roots import RootStore, RootStoreError
 from qkms_node.service.root_store.seals import hsm as token_seal
 from qkms_node.service.root_store.seals.factory import SealFactory
 from qkms_node.service.root_store.seals.seal import PinUnanswered, SealError
-from root_waits import settled
+from sdk_rigs.profile_files import write_profile
 
 pytestmark = pytest.mark.slow
 

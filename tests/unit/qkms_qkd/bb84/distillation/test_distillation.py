@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from bb84_runs import GOOD_LINK, GOOD_PULSES, Notes, distilled, notes, parties
+from qkd_rigs.bb84_runs import GOOD_LINK, GOOD_PULSES, Notes, distilled, notes, parties
 from qkms_qkd.bb84.decoy import binary_entropy
 from qkms_qkd.bb84.distillation.authentication import SLOT_BYTES, AuthenticationKeys
 from qkms_qkd.bb84.distillation.block import Block, Limits

@@ -5,7 +5,7 @@ import math
 import numpy as np
 import pytest
 
-from bb84_runs import distilled, notes, parties
+from qkd_rigs.bb84_runs import distilled, notes, parties
 from qkms_qkd.bb84.decoy import LinkParameters
 from qkms_qkd.bb84.physics.attacks import (
     Attack,

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from bb84_runs import notes
+from qkd_rigs.bb84_runs import notes
 from qkms_qkd.bb84.decoy import LinkParameters, figures
 from qkms_qkd.bb84.physics.attacks import (
     Attack,

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from basics.sample_files import NETWORK_TOML as GOOD
 from kmes.certificates import TestAuthority
 from kmes.kme_network import eventually, qkms_kme
 from qkms_dev.cluster.ports import free_ports
@@ -21,7 +22,6 @@ from qkms_qkd.kme.config.network_file import parse_network
 from qkms_qkd.kme.config.settings import LinkSection
 from qkms_qkd.kme.config.toml_files import SettingsError
 from qkms_qkd.link import QkdKey
-from sample_files import NETWORK_TOML as GOOD
 
 
 def test_every_site_gets_its_links_the_map_and_all_saes() -> None:

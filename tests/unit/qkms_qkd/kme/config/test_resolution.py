@@ -7,12 +7,12 @@ import httpx
 import pytest
 from msgspec.structs import replace
 
+from basics.sample_files import NETWORK_TOML
 from kmes.certificates import TestAuthority
 from kmes.kme_network import KmeNetwork, eventually
 from qkms_qkd.kme.config.network_file import parse_network
 from qkms_qkd.kme.config.resolution import resolve_settings, resolve_trust_domain
 from qkms_qkd.kme.config.settings import DATABASE_NAME, TlsSection
-from sample_files import NETWORK_TOML
 
 SETTINGS = parse_network(NETWORK_TOML.encode()).settings("kme-1")
 PEMS = ("ca.pem", "kme-1.pem", "kme-1.key")

@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
+from basics.sample_files import KME_TOML as GOOD
 from qkms.addresses import split_address
 from qkms_qkd.kme.config.settings import parse_settings, read_settings
 from qkms_qkd.kme.config.toml_files import SettingsError
-from sample_files import KME_TOML as GOOD
 
 
 def test_the_documented_file_is_valid(tmp_path: Path) -> None:

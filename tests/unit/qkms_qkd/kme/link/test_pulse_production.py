@@ -9,8 +9,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from bb84_runs import GOOD_LINK
 from kmes.kme_network import KmeNetwork, eventually
+from qkd_rigs.bb84_runs import GOOD_LINK
 from qkms_qkd.bb84.physics.pulses import seeded_bits
 from qkms_qkd.kme.faults import Faults
 from qkms_qkd.kme.link import pulse_production

@@ -1,0 +1,1 @@
+"""In-memory ledgers, with short forms of their commands."""

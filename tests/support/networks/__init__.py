@@ -1,0 +1,1 @@
+"""Relays, wiretaps and network namespaces."""

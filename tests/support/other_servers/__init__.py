@@ -1,0 +1,1 @@
+"""Runs the servers that qkms integrates with: Vault, Kubernetes and PostgreSQL."""

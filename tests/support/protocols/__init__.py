@@ -1,0 +1,1 @@
+"""Nodes with a frontend, and clients that speak its protocol: Vault, KMIP, XKS, ETSI 014 and HTTP/2."""

@@ -1,0 +1,1 @@
+"""QKD links and the services that use them, in memory."""

@@ -1,0 +1,1 @@
+"""Clusters of real processes, of this release and of earlier ones."""

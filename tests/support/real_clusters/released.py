@@ -1,0 +1,34 @@
+"""A released commit in its own environment, for tests that run its nodes and clients."""
+
+import io
+import shutil
+import subprocess
+import tarfile
+from pathlib import Path
+
+from qkms_dev.cluster.process import Process
+
+ROOT = Path(__file__).parents[3]
+LAST = "7989696"
+"""The commit of the last release, 0.5.0."""
+
+
+def install(folder: Path, commit: str = "c338fb7") -> Path:
+    """Installs the released packages into `folder`, with the dependencies of that commit; returns their Python."""
+    source = subprocess.run(["git", "-C", ROOT, "archive", commit], capture_output=True, check=True).stdout
+    with tarfile.open(fileobj=io.BytesIO(source)) as archive:
+        archive.extractall(folder, filter="data")
+    uv = shutil.which("uv") or ROOT / ".tools/bin/uv"
+    parts = "--all-packages" if commit == "c338fb7" else "--extra=node"
+    subprocess.run([uv, "sync", "--quiet", "--locked", "--no-dev", parts], cwd=folder, check=True)
+    return folder / ".venv/bin/python"
+
+
+def command_of(python: Path, process: Process) -> tuple[str, ...]:
+    """The command that runs the released program for this member, with the same configuration.
+
+    Removes from it what only new clusters have.
+    """
+    config = Path(process.command[process.command.index("--config") + 1])
+    config.write_text(config.read_text().replace("refuse_weak_certificates = true\n", ""))
+    return (str(python), *process.command[process.command.index("-m") :])

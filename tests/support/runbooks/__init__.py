@@ -1,0 +1,1 @@
+"""Types the commands of the manual, as an operator would."""

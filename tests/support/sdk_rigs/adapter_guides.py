@@ -1,0 +1,33 @@
+"""Runs the code of the adapters' guides, and counts the calls that it makes."""
+
+import re
+from pathlib import Path
+from runpy import run_path
+
+import pytest
+
+from qkms_client import Client
+
+DOCS = Path(__file__).parents[3] / "docs/develop"
+
+
+def load_guide(name, kms, folder, *replaced):
+    """Returns the names that a page's code defines."""
+    code = "\n".join(re.findall(r"^```python\n(.*?)^```", (DOCS / name).read_text(), re.DOTALL | re.MULTILINE))
+    (folder / "guide.py").write_text(code.replace(*replaced) if replaced else code)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Client, "from_profile", lambda: kms)
+        return run_path(str(folder / "guide.py"))
+
+
+def count_calls(monkeypatch, kms, *methods):
+    """Returns a list that receives the name of each call of these methods."""
+    calls = []
+    for name in methods:
+
+        def counted(*arguments, _name=name, _call=getattr(kms, name), **options):  # noqa: B008
+            calls.append(_name)
+            return _call(*arguments, **options)
+
+        monkeypatch.setattr(kms, name, counted)
+    return calls

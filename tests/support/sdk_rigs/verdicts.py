@@ -1,0 +1,32 @@
+"""Varies the statuses of three nodes, and names the findings of the verdict on them."""
+
+from datetime import timedelta
+
+from qkms_client.verdict.credentials import Caller, Certificate
+from qkms_client.verdict.findings import CRITICAL, WARNINGS
+from qkms_client.verdict.judge import judge
+from sdk_rigs.statuses import NOW, DescribedNode, change, respond
+
+DAY = timedelta(days=1)
+OWN_CA = Certificate("CN=example CA", NOW - DAY, NOW + 3_650 * DAY)
+CALLER = Caller(cas=(OWN_CA,))
+
+
+def three(*states):
+    return respond(
+        [DescribedNode(f"n{i}", "abc"[i - 1], state=state) for i, state in enumerate(states or ["up"] * 3, 1)]
+    )
+
+
+def everywhere(responses, **fields):
+    return {node: change(status, **fields) for node, status in responses.items()}
+
+
+def at(node, responses, **fields):
+    return responses | {node: change(responses[node], **fields)}
+
+
+def names(responses, caller=CALLER, **options):
+    found = [finding.name for finding in judge(responses, NOW, caller, **options).findings]
+    assert set(found) <= {*CRITICAL, *WARNINGS}
+    return found

@@ -1,0 +1,1 @@
+"""Steers a whole simulated cluster in virtual time."""
