@@ -21,8 +21,8 @@ from qkms_client.types import LinkAlarmKind
 from qkms_node.assembly.links import link_source
 from qkms_node.config.partners import PartnerSection
 from qkms_node.errors import QkmsError
+from qkms_node.keys.hierarchy.ticket import write_ticket
 from qkms_node.keys.secret import VersionSecret
-from qkms_node.keys.ticket import write_ticket
 from qkms_node.ledger.commands import DisputePartnerKey
 from qkms_node.ledger.members.cluster_version import RELEASE_0_4
 from qkms_node.service.ledger.proposer import Proposer

@@ -10,8 +10,9 @@ from qkms_client import jwt
 from qkms_client.formats import jwk
 from qkms_client.types import enums
 from qkms_node.frontends.vault import key_types
-from qkms_node.keys import certificate_requests, data
+from qkms_node.keys import certificate_requests
 from qkms_node.keys.algorithms import ALGORITHMS, MACS, SIGNATURES, SYMMETRIC, WITH_PUBLIC_KEY
+from qkms_node.keys.schemes import data
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.records import KeyRecord
 from qkms_node.ledger.kmip.labels import SHAPES
@@ -55,7 +56,7 @@ TABLES = {
         {"CHACHA20_POLY1305", "SECRET_DATA", *POST_QUANTUM},
     ),
     "qkms.crypto.clouds._HASH_BYTES": (MACS, clouds._HASH_BYTES, set()),
-    "qkms_node.keys.data.AEADS": (SYMMETRIC, data.AEADS, set()),
+    "qkms_node.keys.schemes.data.AEADS": (SYMMETRIC, data.AEADS, set()),
     "qkms_node.keys.certificate_requests.HASHES": (SIGNATURES, certificate_requests.HASHES, ML_DSA | SLH_DSA),
     "qkms_client.jwt._ALGORITHMS": (SIGNATURES, jwt._ALGORITHMS, ML_DSA | SLH_DSA),
     "qkms_client.formats.jwk._USES": (WITH_PUBLIC_KEY, jwk._USES, SLH_DSA | KEMS),

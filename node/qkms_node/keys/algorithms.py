@@ -29,14 +29,14 @@ from typing import Any
 from cryptography.hazmat.primitives.asymmetric import ec, mldsa, mlkem
 from cryptography.hazmat.primitives.hashes import SHA256, SHA512
 
-from qkms_node.keys import identifiers
-from qkms_node.keys.expanded import ml_dsa_agrees, ml_kem_agrees
-from qkms_node.keys.forms import HashBased, HmacSecret, MaterialEncoding, Padded, Raw, Seeded
-from qkms_node.keys.kem import MlKem, X25519MlKem768
-from qkms_node.keys.library_forms import EllipticCurve, Rsa, SigningRsa
-from qkms_node.keys.mac import Hmac
-from qkms_node.keys.rsa import RsaGeneral, RsaOaep, RsaPss
-from qkms_node.keys.scheme import (
+from qkms_node.keys.encodings import identifiers
+from qkms_node.keys.encodings.expanded import ml_dsa_agrees, ml_kem_agrees
+from qkms_node.keys.encodings.forms import HashBased, HmacSecret, MaterialEncoding, Padded, Raw, Seeded
+from qkms_node.keys.encodings.library_forms import EllipticCurve, Rsa, SigningRsa
+from qkms_node.keys.schemes.kem import MlKem, X25519MlKem768
+from qkms_node.keys.schemes.mac import Hmac
+from qkms_node.keys.schemes.rsa import RsaGeneral, RsaOaep, RsaPss
+from qkms_node.keys.schemes.scheme import (
     KemScheme,
     MacScheme,
     PublicKeyEncryptionScheme,
@@ -45,8 +45,8 @@ from qkms_node.keys.scheme import (
     SignatureScheme,
     SymmetricScheme,
 )
-from qkms_node.keys.signing import Ecdsa, Ed25519, MlDsa
-from qkms_node.keys.slh_dsa import SLH_DSA_SHA2_128F, SLH_DSA_SHA2_192F
+from qkms_node.keys.schemes.signing import Ecdsa, Ed25519, MlDsa
+from qkms_node.keys.schemes.slh_dsa import SLH_DSA_SHA2_128F, SLH_DSA_SHA2_192F
 
 
 @dataclass(frozen=True)

@@ -123,7 +123,7 @@ class KeyEncryptionKey(Secret):
 
 
 class VersionSalt(Secret):
-    """The salt of an imported version (`keys.salt`). Copies of the version share it."""
+    """The salt of an imported version (`keys.hierarchy.salt`). Copies of the version share it."""
 
     __slots__ = ()
 

@@ -17,8 +17,8 @@ from qkms_node.config.node import Config
 from qkms_node.config.partners import find_borrowed_sae
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.keys.grade import Grade
+from qkms_node.keys.hierarchy.ticket import Ticket, is_same, read_ticket, write_ticket
 from qkms_node.keys.secret import VersionSecret
-from qkms_node.keys.ticket import Ticket, is_same, read_ticket, write_ticket
 from qkms_node.ledger.access.quotas import check_quota
 from qkms_node.ledger.apply import replay
 from qkms_node.ledger.commands import DisputePartnerKey, NewVersion, Outcome, Request, StagePartnerVersion

@@ -8,7 +8,7 @@ from functools import partial
 
 from qkms_node.access.guard import Guard
 from qkms_node.errors import QkmsError
-from qkms_node.keys.root import session_psk
+from qkms_node.keys.hierarchy.root import session_psk
 from qkms_node.ledger.commands import (
     AnswerSession,
     CloseSession,

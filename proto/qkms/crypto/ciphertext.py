@@ -1,6 +1,6 @@
 """The format of encrypted data, shared by nodes and by services that hold a leased key. Pure.
 
-`key` (32 bytes) belongs to one key version and one context (`qkms_node.keys.data`):
+`key` (32 bytes) belongs to one key version and one context (`qkms_node.keys.schemes.data`):
 
     r      = 24 random bytes; ke || kc = HKDF-Expand(key, LP(label, r), 64)
     output = 0x01 || version (4, big-endian) || r (24) || kc (32) ||

@@ -9,12 +9,12 @@ expansions.
 
 from qkms.errors import InvalidInput
 
-# Root epochs (qkms_node.keys.root, .root_envelope)
+# Root epochs (qkms_node.keys.hierarchy.root, .root_envelope)
 KEK = b"qkms/kek/v1"
 COMMIT_KEY = b"qkms/root-commit-key/v1"
 ROOT_COMMITMENT = b"qkms/root-commitment/v1"
 ROOT_ENVELOPE = b"qkms/share/v1"
-# Key versions and data (qkms_node.keys.version, .data)
+# Key versions and data (qkms_node.keys.hierarchy.version, .data)
 VERSION_WRAP = b"qkms/version-wrap/v1"
 CHECK_VALUE = b"qkms/check-value/v1"
 CONTEXT = b"qkms/context/v1"
@@ -23,26 +23,26 @@ DERIVED_KEY = b"qkms/derived-key/v2"
 SEALED_DATA = b"qkms/sealed-data/v1"
 CONVERGENCE_KEY = b"qkms/convergence-key/v1"
 MESSAGE_KEY = b"qkms/message-key/v1"
-# The salt of an imported version (qkms_node.keys.salt)
+# The salt of an imported version (qkms_node.keys.hierarchy.salt)
 SALT_WRAP = b"qkms/salt-wrap/v1"
 SALTED_CHECK_VALUE = b"qkms/salted-check-value/v1"
 # The HMAC key of a version from Vault (qkms_node.keys.origin)
 HMAC_KEY_WRAP = b"qkms/hmac-key-wrap/v1"
-# Import and export of key material (qkms.crypto.wrapping, qkms_node.keys.importing)
+# Import and export of key material (qkms.crypto.wrapping, qkms_node.keys.hierarchy.importing)
 MATERIAL_WRAP = b"qkms/material-wrap/v1"
 IMPORT_KEY_SEAL = b"qkms/import-key-seal/v1"
-# SAE keys (qkms_node.keys.sae_key)
+# SAE keys (qkms_node.keys.hierarchy.sae_key)
 SAE_KEY_SEAL = b"qkms/sae-key-seal/v1"
 SAE_KEY_SHARE = b"qkms/sae-key-share/v1"
-# Tickets of versions that are shared with a partner (qkms_node.keys.ticket)
+# Tickets of versions that are shared with a partner (qkms_node.keys.hierarchy.ticket)
 TICKET_CHECK = b"qkms/ticket-check/v1"
 TICKET_CHECKSUM = b"qkms/ticket-checksum/v1"
 # Hybrid key encapsulation (qkms.crypto.hybrid)
 HYBRID_KEM = b"qkms/hybrid-kem/v1"
-# Traffic between nodes under QKD keys (qkms_node.keys.node_link)
+# Traffic between nodes under QKD keys (qkms_node.keys.hierarchy.node_link)
 NODE_LINK = b"qkms/node-link/v1"
 NODE_LINK_PROOF = b"qkms/node-link-proof/v1"
-# A node's own store (qkms_node.keys.local)
+# A node's own store (qkms_node.keys.hierarchy.local)
 LOCAL_SEAL = b"qkms/local-seal/v1"
 HSM_SEAL = b"qkms/hsm-seal/v1"
 # Passphrases (qkms.crypto.passphrase)
@@ -66,7 +66,7 @@ BACKUP_SIGNATURE = b"qkms/backup-signature/v1"
 # Segments (qkms.crypto.segment)
 SEGMENT_BRANCH = b"qkms/segment-branch/v1"
 SEGMENT_FRAMES = b"qkms/segment-frames/v1"
-# Sessions (qkms.crypto.session, qkms_node.keys.root)
+# Sessions (qkms.crypto.session, qkms_node.keys.hierarchy.root)
 SESSION_BRANCH = b"qkms/session-branch/v1"
 SESSION_PSK = b"qkms/session-psk/v1"
 SESSION_TRANSCRIPT = b"qkms/session-transcript/v1"

@@ -13,7 +13,7 @@ from qkms_node.consensus.model.configuration import Configuration
 from qkms_node.consensus.model.messages import Hello, Probe
 from qkms_node.consensus.net.encrypted_frames import FrameDecryptor, FrameEncryptor
 from qkms_node.consensus.net.frames import FrameReader, FrameRejected, frame
-from qkms_node.keys.node_link import LinkCipher
+from qkms_node.keys.hierarchy.node_link import LinkCipher
 from qkms_node.keys.secret import QkdSecret
 from qkms_node.ledger import commands
 from qkms_node.ledger.apply import apply

@@ -30,8 +30,9 @@ from qkms_node.api.convert import fields, key_fields, paging
 from qkms_node.api.handlers import audit as audit_servicer
 from qkms_node.consensus.net import identity as member_identity
 from qkms_node.errors import QkmsError
-from qkms_node.keys import errors, importing, local, root_envelope, secret, ticket
+from qkms_node.keys import errors, secret
 from qkms_node.keys.algorithms import ALGORITHMS
+from qkms_node.keys.hierarchy import importing, local, root_envelope, ticket
 from qkms_node.ledger.state import State
 from qkms_node.ledger.store.snapshot import describe_state
 from qkms_node.pki import csr
@@ -45,7 +46,7 @@ from qkms_node.service.root_store.seals import passphrase as passphrase_seal
 from qkms_node.service.root_store.seals.seal import SealError, SealRejected
 from qkms_node.telemetry import traces
 
-PKCS8 = ("qkms_node.keys.pkcs8",)
+PKCS8 = ("qkms_node.keys.encodings.pkcs8",)
 LISTING = key_pb2.ListKeysRequest(page_size=2)
 ID = "0d782086-1a5f-4d1b-8d5a-0c3a4d1c5b11"
 BOUND = root_envelope.Binding("c", 1, "node-1", "node-2", "")
@@ -89,7 +90,7 @@ DECODERS = (
     ),
     Decoder(
         "sealed store",
-        ("qkms_node.keys.local",),
+        ("qkms_node.keys.hierarchy.local",),
         lambda raw: local.unseal_local(secret.LocalSealKey(KEY), raw, cluster_id="c", node_id="n"),
         local.seal_local(secret.LocalSealKey(KEY), b"payload", cluster_id="c", node_id="n", nonce=bytes(24)),
         (errors.LocalSealRejected,),
@@ -132,14 +133,14 @@ DECODERS = (
     ),
     Decoder(
         "share of a root",
-        ("qkms_node.keys.root_envelope",),
+        ("qkms_node.keys.hierarchy.root_envelope",),
         _share,
         SHARE.ciphertext.mlkem + SHARE.ciphertext.x25519 + SHARE.sealed,
         (errors.EnvelopeRejected, KemRejected),
     ),
     Decoder(
         "sealed import key",
-        ("qkms_node.keys.importing",),
+        ("qkms_node.keys.hierarchy.importing",),
         lambda raw: importing.unwrap_import_key(secret.KeyEncryptionKey(KEY), raw, IMPORT),
         importing.wrap_import_key(secret.KeyEncryptionKey(KEY), MLKEM, IMPORT),
         (errors.WrapRejected,),
@@ -147,7 +148,7 @@ DECODERS = (
     *(
         Decoder(
             f"imported material of {algorithm}",
-            ("qkms_node.keys.importing", "qkms_node.keys.forms", *more),
+            ("qkms_node.keys.hierarchy.importing", "qkms_node.keys.encodings.forms", *more),
             partial(_material, algorithm),
             importing.encode_material(algorithm, ALGORITHMS[algorithm].draw(os.urandom)),
             (errors.MaterialRejected,),
@@ -155,14 +156,18 @@ DECODERS = (
         for algorithm, more in {
             "AES_256_GCM": (),
             "ED25519": PKCS8,
-            "ECDSA_P384_SHA384": (*PKCS8, "qkms_node.keys.library_forms", "qkms_node.keys.spellings"),
+            "ECDSA_P384_SHA384": (
+                *PKCS8,
+                "qkms_node.keys.encodings.library_forms",
+                "qkms_node.keys.encodings.spellings",
+            ),
             "ML_DSA_65": PKCS8,
             "ML_KEM_768": PKCS8,
         }.items()
     ),
     Decoder(
         "imported material of RSA, of another size",
-        ("qkms_node.keys.library_forms", "qkms_node.keys.spellings", *PKCS8),
+        ("qkms_node.keys.encodings.library_forms", "qkms_node.keys.encodings.spellings", *PKCS8),
         # Material that passes the size check is covered by test_encoding.
         partial(_material, "RSA_3072_PSS_SHA256"),
         RSA_KEY.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption()),
@@ -311,7 +316,7 @@ DECODERS = (
     ),
     Decoder(
         "ticket of a partner",
-        ("qkms_node.keys.ticket",),
+        ("qkms_node.keys.hierarchy.ticket",),
         text(lambda given: ticket.read_ticket(given, "shared", "AES_256_GCM")),
         ticket.write_ticket(secret.VersionSecret(KEY), "shared", "AES_256_GCM", 1, ID).encode(),
         (InvalidInput,),

@@ -7,8 +7,8 @@ from msgspec.structs import replace
 from ledgers.ledger_machine import LedgerMachine
 from ledgers.ledger_world import NODES, LedgerWorld, request
 from qkms_node.keys.grade import Grade
+from qkms_node.keys.hierarchy.salt import WRAPPED_SALT_BYTES, is_salted
 from qkms_node.keys.origin import Format, Origin
-from qkms_node.keys.salt import WRAPPED_SALT_BYTES, is_salted
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.records import TransitRecord
 from qkms_node.ledger.members.cluster_version import RELEASE_0_5

@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 from ledgers.ledger_world import request
 from qkd_rigs.seeding_cluster import NODES, SeedingCluster
+from qkms_node.keys.hierarchy.version import VersionBinding, unwrap_version, wrap_version
 from qkms_node.keys.secret import VersionSecret
-from qkms_node.keys.version import VersionBinding, unwrap_version, wrap_version
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.records import VersionRecord
 

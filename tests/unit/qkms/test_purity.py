@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[3]
-FOLDERS = ROOT / "proto" / "qkms", ROOT / "proto" / "qkms" / "crypto", ROOT / "node" / "qkms_node" / "keys"
-MODULES = sorted(path for folder in FOLDERS for path in folder.glob("*.py") if path.stem != "aliases")
+PATTERNS = "proto/qkms/*.py", "proto/qkms/crypto/*.py", "node/qkms_node/keys/**/*.py"
+MODULES = sorted(path for pattern in PATTERNS for path in ROOT.glob(pattern) if path.stem != "aliases")
 ALLOWED = {
     "abc",
     "base64",
@@ -62,7 +62,7 @@ def test_only_known_modules_let_libraries_generate_randomness() -> None:
         for node in ast.walk(ast.parse(path.read_text()))
         if getattr(node, "attr", None) in DRAWS or getattr(node, "id", None) == "generate_private_key"
     }
-    keys = {f"node/qkms_node/keys/{name}.py" for name in ("kem", "rsa", "signing", "slh_dsa")}
+    keys = {f"node/qkms_node/keys/schemes/{name}.py" for name in ("kem", "rsa", "signing", "slh_dsa")}
     assert drawing == keys | {"proto/qkms/crypto/kem.py", "proto/qkms/crypto/wrapping.py"}
 
 

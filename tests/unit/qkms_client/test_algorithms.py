@@ -26,7 +26,7 @@ from qkms_client import errors as e
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 from qkms_node.keys.algorithms import ALGORITHMS, ENCRYPTION, KEMS, MACS, SIGNATURES, SYMMETRIC, WITH_PUBLIC_KEY
-from qkms_node.keys.scheme import RandomBytes
+from qkms_node.keys.schemes.scheme import RandomBytes
 from qkms_node.keys.secret import VersionSecret
 from sdk_rigs.either_client import Sdk
 

@@ -10,9 +10,9 @@ from rich.progress import Progress
 
 from qkms.crypto.segment import FrameCipher
 from qkms_node.keys.grade import Grade
-from qkms_node.keys.salt import CHECK_BYTES
+from qkms_node.keys.hierarchy.salt import CHECK_BYTES
+from qkms_node.keys.hierarchy.version import NONCE_BYTES, TAG_BYTES
 from qkms_node.keys.secret import SECRET_BYTES
-from qkms_node.keys.version import NONCE_BYTES, TAG_BYTES
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.apply import apply
 from qkms_node.ledger.backups.frames import begin_frame, cut_frame

@@ -11,7 +11,7 @@ from math import inf
 
 from qkms_chaos.simulation.cluster.runtime.runtime import Runtime
 from qkms_node.keys.grade import Grade
-from qkms_node.keys.salt import is_salted
+from qkms_node.keys.hierarchy.salt import is_salted
 from qkms_node.ledger.commands import (
     AnyCommand,
     Mutation,

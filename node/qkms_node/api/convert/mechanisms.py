@@ -1,14 +1,14 @@
 """What KMIP's requests can choose: the parameters of mechanisms, and the formats of RSA keys."""
 
 from qkms_node.errors import InvalidField
-from qkms_node.keys import rsa_formats
-from qkms_node.keys.aes_modes import TAG_BYTES, Aes
-from qkms_node.keys.aes_modes import Mode as AesMode
-from qkms_node.keys.aes_modes import Padding as AesPadding
+from qkms_node.keys.encodings import rsa_formats
+from qkms_node.keys.encodings.forms import HmacSecret
 from qkms_node.keys.errors import MaterialRejected
-from qkms_node.keys.forms import HmacSecret
-from qkms_node.keys.rsa import OAEP_HASHES, Oaep
-from qkms_node.keys.scheme import PKCS1V15, PSS, SignatureOptions
+from qkms_node.keys.schemes.aes_modes import TAG_BYTES, Aes
+from qkms_node.keys.schemes.aes_modes import Mode as AesMode
+from qkms_node.keys.schemes.aes_modes import Padding as AesPadding
+from qkms_node.keys.schemes.rsa import OAEP_HASHES, Oaep
+from qkms_node.keys.schemes.scheme import PKCS1V15, PSS, SignatureOptions
 
 __all__ = [
     "OAEP_HASHES",

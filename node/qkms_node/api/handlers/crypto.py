@@ -7,7 +7,7 @@ from qkms_node.api.convert import fields
 from qkms_node.api.convert.header import Headers
 from qkms_node.api.operations import Handlers, read
 from qkms_node.errors import InvalidField
-from qkms_node.keys.scheme import PKCS1V15, PSS, SignatureOptions
+from qkms_node.keys.schemes.scheme import PKCS1V15, PSS, SignatureOptions
 from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.service.crypto.encryption import MAX_BYTES, Encryption
 from qkms_node.service.crypto.kem import Encapsulation

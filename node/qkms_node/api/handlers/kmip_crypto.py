@@ -8,10 +8,10 @@ from cryptography.hazmat.primitives.hashes import Hash
 from qkms_node.api.caller import Caller
 from qkms_node.api.convert import fields
 from qkms_node.api.operations import Handlers, read
-from qkms_node.keys.aes_modes import Aes, Encrypted
-from qkms_node.keys.hashes import HASHES
-from qkms_node.keys.rsa import Oaep
-from qkms_node.keys.scheme import SignatureOptions
+from qkms_node.keys.schemes.aes_modes import Aes, Encrypted
+from qkms_node.keys.schemes.hashes import HASHES
+from qkms_node.keys.schemes.rsa import Oaep
+from qkms_node.keys.schemes.scheme import SignatureOptions
 from qkms_node.service.crypto.direct import Choose, DirectCrypto, Target
 from qkms_node.service.keys.lifecycle import Keys
 

@@ -7,9 +7,9 @@ from qkms_node.api.convert import fields
 from qkms_node.api.operations import Handlers, read
 from qkms_node.keys import algorithms
 from qkms_node.keys.algorithms import ENCODINGS
-from qkms_node.keys.forms import Pkcs8
-from qkms_node.keys.hashes import HASHES, compute_hash
-from qkms_node.keys.transit_signatures import TransitOptions as TransitOptions
+from qkms_node.keys.encodings.forms import Pkcs8
+from qkms_node.keys.schemes.hashes import HASHES, compute_hash
+from qkms_node.keys.schemes.transit_signatures import TransitOptions as TransitOptions
 from qkms_node.service.crypto.exportable import ExportableKeys
 from qkms_node.service.crypto.macs import Macs
 from qkms_node.service.crypto.opaque import Opaque

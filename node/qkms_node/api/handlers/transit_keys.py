@@ -14,7 +14,7 @@ from qkms_node.api.operations import Handlers, read, write
 from qkms_node.config.sections import LimitsSection
 from qkms_node.errors import InvalidField
 from qkms_node.keys.algorithms import MACS, SYMMETRIC
-from qkms_node.keys.traditional import convert_to_traditional
+from qkms_node.keys.encodings.traditional import convert_to_traditional
 from qkms_node.ledger.commands import ConfigureKey, CreateKey, KeyChanges, TrimKey
 from qkms_node.ledger.keys.records import TransitRecord
 from qkms_node.service.crypto.certificate_requests import CertificateRequests

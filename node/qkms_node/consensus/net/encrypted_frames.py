@@ -1,14 +1,14 @@
 """Frames encrypted under QKD keys: the dialing end encrypts them, the accepting end decrypts them.
 
 The key can change between two frames. The body of an encrypted frame is the number of its key on this connection
-(4 bytes, big-endian, from 1) and a record (`keys.node_link`) that contains complete plain frames. A key is in use
+(4 bytes, big-endian, from 1) and a record (`keys.hierarchy.node_link`) that contains complete plain frames. A key is in use
 from the first frame that names it; the previous one is never used again.
 """
 
 from qkms.errors import InvalidInput
 from qkms_node.consensus.net.frames import ENCRYPTED, FrameRejected, framed
 from qkms_node.keys.errors import LinkRecordRejected
-from qkms_node.keys.node_link import LinkCipher
+from qkms_node.keys.hierarchy.node_link import LinkCipher
 
 _NUMBER_BYTES = 4
 

@@ -33,7 +33,7 @@ from qkms_node.consensus.net.connection import Connection
 from qkms_node.consensus.net.dialing import Backoff
 from qkms_node.consensus.net.identity import PeerRefused
 from qkms_node.consensus.net.peer_keys import NOT_YET, PeerKey, PeerKeys
-from qkms_node.keys.node_link import NONCE_BYTES, LinkCipher, key_proof
+from qkms_node.keys.hierarchy.node_link import NONCE_BYTES, LinkCipher, key_proof
 from qkms_node.keys.secret import QkdSecret
 
 _KEPT = 2  # keys per peer: the one in use and its replacement

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace
 
-from qkms_node.keys.salt import WRAPPED_SALT_BYTES, is_salted
+from qkms_node.keys.hierarchy.salt import WRAPPED_SALT_BYTES, is_salted
 from qkms_node.ledger.commands import ImportedVersion
 from qkms_node.ledger.keys.numbers import iterate_numbers
 from qkms_node.ledger.keys.records import VersionRecord

@@ -8,8 +8,8 @@ from msgspec.structs import replace
 
 from qkms_node.keys.algorithms import find_cluster_version
 from qkms_node.keys.grade import Grade
+from qkms_node.keys.hierarchy.salt import is_salted
 from qkms_node.keys.origin import Origin
-from qkms_node.keys.salt import is_salted
 from qkms_node.ledger.kmip.records import KmipRecord
 from qkms_node.ledger.records import Record
 from qkms_node.ledger.since import Since, SinceByValue
@@ -31,7 +31,7 @@ class VersionState(IntEnum):
 
 
 class PartnerRecord(Record, frozen=True):
-    """Where a version that is shared with a partner comes from. All of it is public (`keys.ticket`)."""
+    """Where a version that is shared with a partner comes from. All of it is public (`keys.hierarchy.ticket`)."""
 
     partner_id: str
     qkd_key_id: str
@@ -100,7 +100,7 @@ class VersionRecord(Record, frozen=True):
 
     @property
     def confirms_guesses(self) -> bool:
-        """Whether the record may let anyone test a guess of material that a user chose (`keys.salt`)."""
+        """Whether the record may let anyone test a guess of material that a user chose (`keys.hierarchy.salt`)."""
         if self.grade is not Grade.IMPORTED or self.public_key or is_salted(self.check_value):
             return False
         return bool(self.check_value or (self.origin and self.origin.hmac_key))

@@ -1,4 +1,4 @@
-"""The rule that moves imported versions from before cluster version 13 to the salted form (`keys.salt`).
+"""The rule that moves imported versions from before cluster version 13 to the salted form (`keys.hierarchy.salt`).
 
 A version stays under its root epoch, and keeps its material. The rule also replaces the marks of compromises, to
 salt them or to move their salts to the active epoch.

@@ -10,7 +10,7 @@ whose provenance does not meet the demands of its key.
 from msgspec.structs import replace
 
 from qkms_node.keys.grade import Grade, satisfies
-from qkms_node.keys.salt import is_salted
+from qkms_node.keys.hierarchy.salt import is_salted
 from qkms_node.ledger.commands import DestroyRoot, Outcome, RewrapVersions
 from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.ledger.members.cluster_version import RELEASE_0_5, cluster_version

@@ -14,7 +14,7 @@ from typing import TypeVar
 from qkms_node.access.guard import Guard
 from qkms_node.audit.trail import trail
 from qkms_node.errors import QkmsError
-from qkms_node.keys.scheme import Scheme
+from qkms_node.keys.schemes.scheme import Scheme
 from qkms_node.service.access.authorization import EXACT
 from qkms_node.service.keys.versions import Selection, Usable, Versions
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Consistency

@@ -14,15 +14,15 @@ from typing import Generic, TypeVar
 
 from qkms.errors import CiphertextMalformed, CiphertextRejected
 from qkms_node.errors import InvalidField
-from qkms_node.keys import aes_modes
-from qkms_node.keys.aes_modes import Aes, Encrypted, Mode
 from qkms_node.keys.algorithms import ALGORITHMS, MACS, RSA_GENERAL, SYMMETRIC
+from qkms_node.keys.encodings.rsa_formats import read_public
 from qkms_node.keys.errors import InputRefused, PlaintextTooLong
-from qkms_node.keys.importing import encode_material
-from qkms_node.keys.mac import compute_hmac, refuse_derivation
-from qkms_node.keys.rsa import Oaep, RsaGeneral
-from qkms_node.keys.rsa_formats import read_public
-from qkms_node.keys.scheme import Scheme, SignatureOptions
+from qkms_node.keys.hierarchy.importing import encode_material
+from qkms_node.keys.schemes import aes_modes
+from qkms_node.keys.schemes.aes_modes import Aes, Encrypted, Mode
+from qkms_node.keys.schemes.mac import compute_hmac, refuse_derivation
+from qkms_node.keys.schemes.rsa import Oaep, RsaGeneral
+from qkms_node.keys.schemes.scheme import Scheme, SignatureOptions
 from qkms_node.ledger.kmip.labels import DamagedLabels, read_record
 from qkms_node.ledger.kmip.records import KmipRecord
 from qkms_node.service.crypto.admission import KeyUseCases

@@ -14,9 +14,9 @@ from qkms.crypto.ciphertext import RANDOM_BYTES, ciphertext_version
 from qkms.errors import CiphertextMalformed, CiphertextRejected
 from qkms_node.errors import InvalidField
 from qkms_node.keys.algorithms import ENCRYPTION, PUBLIC_KEY_ENCRYPTION, SYMMETRIC
-from qkms_node.keys.data import DERIVED_BYTES
 from qkms_node.keys.errors import PlaintextTooLong
-from qkms_node.keys.scheme import Scheme, SymmetricScheme
+from qkms_node.keys.schemes.data import DERIVED_BYTES
+from qkms_node.keys.schemes.scheme import Scheme, SymmetricScheme
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
 from qkms_node.service.crypto.admission import KeyUseCases
 from qkms_node.service.crypto.formats import (

@@ -1,7 +1,7 @@
 """The use case of Vault's export, which returns the material of an exportable key in clear."""
 
 from qkms_node.keys.algorithms import ALGORITHMS, WITH_HMAC_KEY
-from qkms_node.keys.importing import encode_material
+from qkms_node.keys.hierarchy.importing import encode_material
 from qkms_node.service.crypto.admission import KeyUseCases
 from qkms_node.service.crypto.macs import read_hmac_key
 from qkms_node.service.keys.import_export import require_exportable

@@ -1,4 +1,4 @@
-"""Chooses the format of a version's ciphertexts: native (`qkms.crypto.ciphertext`) or `keys.vault_format`.
+"""Chooses the format of a version's ciphertexts: native (`qkms.crypto.ciphertext`) or `keys.schemes.vault_format`.
 
 The version's record decides, never the ciphertext. Vault's format does not name the version, so only Vault's API,
 which adds `vault:vN:`, writes it.
@@ -10,8 +10,8 @@ from contextlib import suppress
 from qkms.base64_text import decode_standard
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.keys.origin import Format
-from qkms_node.keys.scheme import Scheme
-from qkms_node.keys.vault_format import VaultCipher
+from qkms_node.keys.schemes.scheme import Scheme
+from qkms_node.keys.schemes.vault_format import VaultCipher
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
 from qkms_node.service.keys.versions import Usable
 

@@ -15,7 +15,7 @@ from qkms_node.audit.trail import trail
 from qkms_node.consensus.model.replica import Replica
 from qkms_node.errors import QkmsError
 from qkms_node.keys.algorithms import SYMMETRIC
-from qkms_node.keys.version import unsalted_check_value
+from qkms_node.keys.hierarchy.version import unsalted_check_value
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
 from qkms_node.ledger.keys.transitions import ENCRYPTS
 from qkms_node.service.crypto.admission import KeyUseCases

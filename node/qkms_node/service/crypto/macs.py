@@ -8,12 +8,12 @@ from hmac import compare_digest
 
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.keys.algorithms import MACS, SYMMETRIC, WITH_HMAC_KEY
-from qkms_node.keys.data import HMAC_CONTEXT
 from qkms_node.keys.errors import InputRefused
-from qkms_node.keys.mac import compute_hmac
 from qkms_node.keys.origin import unwrap_hmac_key
-from qkms_node.keys.scheme import MacScheme, Scheme
-from qkms_node.keys.transit_signatures import DEFAULT_HASH
+from qkms_node.keys.schemes.data import HMAC_CONTEXT
+from qkms_node.keys.schemes.mac import compute_hmac
+from qkms_node.keys.schemes.scheme import MacScheme, Scheme
+from qkms_node.keys.schemes.transit_signatures import DEFAULT_HASH
 from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.service.crypto.admission import KeyUseCases
 from qkms_node.service.crypto.encryption import require_context

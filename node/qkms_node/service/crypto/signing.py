@@ -10,20 +10,20 @@ from dataclasses import dataclass, replace
 
 from qkms_node.errors import InvalidField
 from qkms_node.keys.algorithms import SIGNATURES
+from qkms_node.keys.encodings.pkcs8 import subject_public_key
 from qkms_node.keys.errors import InputRefused
-from qkms_node.keys.hashes import HASHES
-from qkms_node.keys.pkcs8 import subject_public_key
-from qkms_node.keys.rsa import RsaGeneral, RsaPss
-from qkms_node.keys.scheme import PSS, SignatureOptions, SignatureScheme
-from qkms_node.keys.secret import VersionSecret
-from qkms_node.keys.signing import Ed25519
-from qkms_node.keys.transit_signatures import (
+from qkms_node.keys.schemes.hashes import HASHES
+from qkms_node.keys.schemes.rsa import RsaGeneral, RsaPss
+from qkms_node.keys.schemes.scheme import PSS, SignatureOptions, SignatureScheme
+from qkms_node.keys.schemes.signing import Ed25519
+from qkms_node.keys.schemes.transit_signatures import (
     TransitOptions,
     add_vaults_default,
     choose_to_sign,
     choose_to_verify,
     verify_any,
 )
+from qkms_node.keys.secret import VersionSecret
 from qkms_node.ledger.keys.lead_time import is_published
 from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.ledger.members.cluster_version import INTEGRATIONS

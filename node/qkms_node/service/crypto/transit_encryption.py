@@ -11,8 +11,8 @@ from qkms.errors import CiphertextMalformed, CiphertextRejected
 from qkms_node.errors import InvalidField
 from qkms_node.keys.algorithms import ENCRYPTION, PUBLIC_KEY_ENCRYPTION
 from qkms_node.keys.errors import InputRefused
-from qkms_node.keys.scheme import Scheme
-from qkms_node.keys.vault_format import NONCE_BYTES
+from qkms_node.keys.schemes.scheme import Scheme
+from qkms_node.keys.schemes.vault_format import NONCE_BYTES
 from qkms_node.ledger.keys.records import KeyRecord
 from qkms_node.ledger.members.cluster_version import INTEGRATIONS
 from qkms_node.service.crypto import formats

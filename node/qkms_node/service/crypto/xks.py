@@ -15,7 +15,7 @@ from qkms.crypto import labels
 from qkms.crypto.hkdf import expand
 from qkms_node.errors import QkmsError
 from qkms_node.keys.algorithms import SYMMETRIC
-from qkms_node.keys.scheme import Scheme
+from qkms_node.keys.schemes.scheme import Scheme
 from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.service.crypto.admission import KeyUseCases
 from qkms_node.service.crypto.encryption import require_context

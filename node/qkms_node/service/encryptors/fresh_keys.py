@@ -17,7 +17,7 @@ from qkms.durations import describe_duration
 from qkms.findings import Report
 from qkms_node.errors import QkmsError
 from qkms_node.keys.errors import WrapRejected
-from qkms_node.keys.sae_key import ShareBinding, unwrap_share, wrap_share
+from qkms_node.keys.hierarchy.sae_key import ShareBinding, unwrap_share, wrap_share
 from qkms_node.ledger.members.cluster_version import RELEASE_0_5, cluster_version
 from qkms_node.ledger.sessions.records import FreshRecord, SaeKeyRecord, ShareRecord
 from qkms_node.ledger.sites.records import RootPolicy

@@ -23,7 +23,7 @@ from msgspec import UNSET
 from qkms_node.access.guard import Guard
 from qkms_node.errors import QkmsError, detach
 from qkms_node.keys.grade import Grade, satisfies
-from qkms_node.keys.sae_key import SaeKeyBinding, unwrap_sae_key, wrap_sae_key
+from qkms_node.keys.hierarchy.sae_key import SaeKeyBinding, unwrap_sae_key, wrap_sae_key
 from qkms_node.ledger.commands import CollectSaeKeys, DrawSaeKeys, NewSaeKey
 from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.ledger.sessions.records import SaeKeyRecord

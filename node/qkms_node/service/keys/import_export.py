@@ -11,8 +11,8 @@ from qkms_node.access.guard import Guard
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.keys.algorithms import ALGORITHMS, WITH_PUBLIC_KEY
 from qkms_node.keys.errors import MaterialRejected
-from qkms_node.keys.import_ids import find_import_algorithm, mark_import_id
-from qkms_node.keys.importing import (
+from qkms_node.keys.hierarchy.import_ids import find_import_algorithm, mark_import_id
+from qkms_node.keys.hierarchy.importing import (
     ImportBinding,
     decode_material,
     encode_material,

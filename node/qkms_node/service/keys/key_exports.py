@@ -12,9 +12,9 @@ from qkms.crypto.wrapping import WrappingRejected, load_rsa_public, wrap_rsa_aes
 from qkms_node.access.guard import Guard
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.keys.algorithms import MACS, PUBLIC_KEY_ENCRYPTION
-from qkms_node.keys.data import ContextKeys
-from qkms_node.keys.importing import encode_material
+from qkms_node.keys.hierarchy.importing import encode_material
 from qkms_node.keys.origin import Format, Origin, unwrap_hmac_key
+from qkms_node.keys.schemes.data import ContextKeys
 from qkms_node.keys.secret import VersionSecret
 from qkms_node.ledger.commands import ImportedVersion
 from qkms_node.ledger.keys.conditions import require_enabled

@@ -15,9 +15,9 @@ from qkms_node.errors import InvalidField
 from qkms_node.keys.algorithms import ALGORITHMS
 from qkms_node.keys.certificate_requests import read_chain
 from qkms_node.keys.errors import InputRefused, MaterialRejected
-from qkms_node.keys.importing import decode_material
+from qkms_node.keys.hierarchy.importing import decode_material
+from qkms_node.keys.hierarchy.salt import SALTED_EXTRA_BYTES, is_salted
 from qkms_node.keys.origin import Format, Origin, wrap_hmac_key
-from qkms_node.keys.salt import SALTED_EXTRA_BYTES, is_salted
 from qkms_node.keys.secret import VersionSecret
 from qkms_node.ledger.apply import replay
 from qkms_node.ledger.commands import CreateKey, ImportedVersion, ImportKey, Outcome, Request, WhenPresent

@@ -11,9 +11,15 @@ from msgspec.structs import replace
 from qkms_node.errors import QkmsError
 from qkms_node.keys.algorithms import ALGORITHMS
 from qkms_node.keys.grade import Grade
+from qkms_node.keys.hierarchy.version import (
+    CheckValueMismatch,
+    VersionBinding,
+    check_value,
+    check_version,
+    unwrap_version,
+)
 from qkms_node.keys.origin import change_salt
 from qkms_node.keys.secret import VersionSecret
-from qkms_node.keys.version import CheckValueMismatch, VersionBinding, check_value, check_version, unwrap_version
 from qkms_node.ledger.apply import replay
 from qkms_node.ledger.commands import AnyCommand, CreateKey, NewVersion, Outcome, Request
 from qkms_node.ledger.keys.conditions import PROPOSAL_STALE

@@ -12,10 +12,16 @@ import structlog
 
 from qkms_node.errors import QkmsError
 from qkms_node.keys.errors import CheckValueMismatch, WrapRejected
+from qkms_node.keys.hierarchy.salt import is_salted, salt_check_value, unwrap_salt, wrap_salt
+from qkms_node.keys.hierarchy.version import (
+    NONCE_BYTES,
+    VersionBinding,
+    check_version,
+    unwrap_version,
+    wrap_version,
+)
 from qkms_node.keys.origin import change_salt
-from qkms_node.keys.salt import is_salted, salt_check_value, unwrap_salt, wrap_salt
 from qkms_node.keys.secret import VersionSalt
-from qkms_node.keys.version import NONCE_BYTES, VersionBinding, check_version, unwrap_version, wrap_version
 from qkms_node.ledger.commands import SaltedMark, SaltedVersion, SaltVersions
 from qkms_node.ledger.keys.copies import list_namesakes
 from qkms_node.ledger.keys.discarding import original_id

@@ -1,4 +1,4 @@
-"""Chooses the salts of versions that come from outside (`keys.salt`).
+"""Chooses the salts of versions that come from outside (`keys.hierarchy.salt`).
 
 The ledger recognizes copies by equal check values, and cannot unwrap a salt. So the proposer gives a version the
 salt of a copy that the ledger has, and a new one only if there is none.
@@ -10,9 +10,9 @@ from contextlib import suppress
 from hmac import compare_digest
 
 from qkms_node.keys.errors import WrapRejected
-from qkms_node.keys.salt import is_salted, salt_check_value, unwrap_salt
+from qkms_node.keys.hierarchy.salt import is_salted, salt_check_value, unwrap_salt
+from qkms_node.keys.hierarchy.version import unsalted_check_value
 from qkms_node.keys.secret import SALT_BYTES, VersionSalt, VersionSecret
-from qkms_node.keys.version import unsalted_check_value
 from qkms_node.ledger.keys.copies import list_namesakes
 from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.ledger.members.cluster_version import RELEASE_0_5, cluster_version

@@ -10,9 +10,15 @@ from collections import defaultdict
 from qkms_node.errors import QkmsError
 from qkms_node.keys.algorithms import ALGORITHMS
 from qkms_node.keys.errors import CheckValueMismatch
-from qkms_node.keys.scheme import Scheme
+from qkms_node.keys.hierarchy.version import (
+    VersionBinding,
+    check_value,
+    check_version,
+    unwrap_version,
+    wrap_version,
+)
+from qkms_node.keys.schemes.scheme import Scheme
 from qkms_node.keys.secret import VersionSecret
-from qkms_node.keys.version import VersionBinding, check_value, check_version, unwrap_version, wrap_version
 from qkms_node.ledger.commands import NewVersion
 from qkms_node.service.keys.salts import choose_salt
 from qkms_node.service.ledger.store import LedgerStore

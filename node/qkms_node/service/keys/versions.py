@@ -14,10 +14,10 @@ from typing import Any, Generic, TypeVar
 
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.keys.algorithms import ALGORITHMS, SYMMETRIC, WITH_PUBLIC_KEY
-from qkms_node.keys.data import ContextKeys
-from qkms_node.keys.scheme import Scheme
+from qkms_node.keys.hierarchy.version import VersionBinding, check_version, unwrap_version
+from qkms_node.keys.schemes.data import ContextKeys
+from qkms_node.keys.schemes.scheme import Scheme
 from qkms_node.keys.secret import VersionSecret
-from qkms_node.keys.version import VersionBinding, check_version, unwrap_version
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.transitions import DECRYPTS
 from qkms_node.ledger.keys.usage import (

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from qkms_node.errors import QkmsError
 from qkms_node.keys.algorithms import ALGORITHMS
-from qkms_node.keys.importing import encode_material
+from qkms_node.keys.hierarchy.importing import encode_material
 from qkms_node.service.crypto.admission import KeyUseCases
 from qkms_node.service.crypto.direct import AES
 from qkms_node.service.keys.import_export import require_exportable

@@ -19,8 +19,8 @@ from qkms_node.access.guard import Guard
 from qkms_node.errors import QkmsError
 from qkms_node.keys.algorithms import MACS
 from qkms_node.keys.errors import CheckValueMismatch, WrapRejected
-from qkms_node.keys.root import derive_kek
-from qkms_node.keys.version import VersionBinding, check_version, unwrap_version, wrap_version
+from qkms_node.keys.hierarchy.root import derive_kek
+from qkms_node.keys.hierarchy.version import VersionBinding, check_version, unwrap_version, wrap_version
 from qkms_node.ledger.access.quotas import check_recoveries
 from qkms_node.ledger.commands import RecoverVersions, Request
 from qkms_node.ledger.keys.internal import INTERNAL

@@ -12,7 +12,7 @@ from qkms.errors import BackupRejected, CryptoError, SealedRejected
 from qkms.v1 import cluster_pb2 as pb
 from qkms_node.config.node import Config
 from qkms_node.errors import QkmsError
-from qkms_node.keys.root import commitment
+from qkms_node.keys.hierarchy.root import commitment
 from qkms_node.keys.secret import RootSecret
 from qkms_node.ledger.store.snapshot import SnapshotHeader
 from qkms_node.service.root_store.roots import RootId, RootStore

@@ -19,7 +19,7 @@ from qkms_node.access.guard import Guard
 from qkms_node.config.node import Config
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.keys.grade import Grade
-from qkms_node.keys.root import check_commitment
+from qkms_node.keys.hierarchy.root import check_commitment
 from qkms_node.keys.secret import RootSecret
 from qkms_node.ledger.apply import replay
 from qkms_node.ledger.commands import Outcome, RewrapSecret, SetRecovery, WrapToRecovery

@@ -23,7 +23,7 @@ from qkms.crypto.kem import HybridPublicKey
 from qkms_node.config.node import Config
 from qkms_node.errors import CommandRefused
 from qkms_node.keys.grade import Grade
-from qkms_node.keys.root_envelope import Binding, wrap_root
+from qkms_node.keys.hierarchy.root_envelope import Binding, wrap_root
 from qkms_node.keys.secret import RootSecret
 from qkms_node.ledger.commands import RecordDirectHop, ReplaceEnvelope
 from qkms_node.ledger.members.cluster_version import INTEGRATIONS, cluster_version

@@ -18,7 +18,7 @@ import msgspec
 import structlog
 
 from qkms_node.keys.errors import WrapRejected
-from qkms_node.keys.version import VersionBinding, unwrap_version, wrap_version
+from qkms_node.keys.hierarchy.version import VersionBinding, unwrap_version, wrap_version
 from qkms_node.ledger.commands import DestroyRoot, ForgetEpochs, Rewrapped, RewrapVersions
 from qkms_node.ledger.keys.discarding import original_id
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord

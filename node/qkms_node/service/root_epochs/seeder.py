@@ -31,7 +31,7 @@ from qkms_node.config.kme_checks import find_kme_warnings
 from qkms_node.config.node import Config
 from qkms_node.config.qkd import RootSection
 from qkms_node.keys.grade import Grade
-from qkms_node.keys.root import Seed, commitment, mix_root
+from qkms_node.keys.hierarchy.root import Seed, commitment, mix_root
 from qkms_node.ledger.commands import AbortRoot, ActivateRoot, StageRoot
 from qkms_node.ledger.roots.path import explain_split
 from qkms_node.ledger.roots.records import RootRecord

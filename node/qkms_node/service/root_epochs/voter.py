@@ -15,8 +15,8 @@ from qkms.crypto.kem import HybridCiphertext
 from qkms.errors import CryptoError
 from qkms_node.config.node import Config
 from qkms_node.keys.grade import Grade
-from qkms_node.keys.root import check_commitment
-from qkms_node.keys.root_envelope import Binding, RootEnvelope, unwrap_root
+from qkms_node.keys.hierarchy.root import check_commitment
+from qkms_node.keys.hierarchy.root_envelope import Binding, RootEnvelope, unwrap_root
 from qkms_node.keys.secret import RootSecret
 from qkms_node.ledger.commands import ConfirmRoot, RegisterNode, RejectEnvelope
 from qkms_node.ledger.roots.records import EnvelopeRecord, EpochState, RootRecord

@@ -2,8 +2,8 @@
 
 import secrets
 
+from qkms_node.keys.hierarchy.version import NONCE_BYTES, VersionBinding, unwrap_version, wrap_version
 from qkms_node.keys.secret import VersionSecret
-from qkms_node.keys.version import NONCE_BYTES, VersionBinding, unwrap_version, wrap_version
 from qkms_node.ledger.commands import WrappedSecret
 from qkms_node.ledger.roots.exposure import get_recovery
 from qkms_node.ledger.roots.records import RootRecord

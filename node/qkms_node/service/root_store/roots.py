@@ -28,7 +28,7 @@ from qkms.fs import lookup
 from qkms.fs.atomic import remove_durably, replace_durably
 from qkms.redacted import Redacted
 from qkms_node.errors import QkmsError
-from qkms_node.keys.root import derive_kek
+from qkms_node.keys.hierarchy.root import derive_kek
 from qkms_node.keys.secret import KeyEncryptionKey, RootSecret
 from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.service.root_store.seals.factory import SealFactory

@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from qkms_node.keys.scheme import SignatureOptions
+from qkms_node.keys.schemes.scheme import SignatureOptions
 from qkms_node.keys.secret import Secret
 
 

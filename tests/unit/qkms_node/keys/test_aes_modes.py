@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from qkms.errors import CiphertextRejected
-from qkms_node.keys.aes_modes import Aes, Mode, Padding, decrypt, encrypt
 from qkms_node.keys.errors import InputRefused
+from qkms_node.keys.schemes.aes_modes import Aes, Mode, Padding, decrypt, encrypt
 
 KEY, IV = bytes(range(32)), bytes(range(16))
 NIST_KEY = "2b7e151628aed2a6abf7158809cf4f3c"

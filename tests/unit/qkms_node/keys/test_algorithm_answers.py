@@ -23,8 +23,8 @@ from pqcrypto.sign import ml_dsa_44, ml_dsa_65, ml_dsa_87
 from foreign_keys import slh_dsa_reference as slh_dsa
 from qkms.errors import CiphertextRejected
 from qkms_node.keys.algorithms import KEMS, MACS, SIGNATURES
-from qkms_node.keys.rsa import RsaOaep, RsaPss
-from qkms_node.keys.scheme import SignatureOptions
+from qkms_node.keys.schemes.rsa import RsaOaep, RsaPss
+from qkms_node.keys.schemes.scheme import SignatureOptions
 from qkms_node.keys.secret import VersionSecret
 
 PLAIN, RAW = SignatureOptions(), SignatureOptions(raw=True)

@@ -7,12 +7,12 @@ import pytest
 from basics.vector_files import cases
 from qkms.crypto.ciphertext import OVERHEAD, Cipher
 from qkms.errors import CiphertextMalformed, CiphertextRejected
-from qkms_node.keys import vault_format
 from qkms_node.keys.algorithms import SYMMETRIC
-from qkms_node.keys.data import AEADS, ContextKeys
 from qkms_node.keys.errors import InputRefused
+from qkms_node.keys.schemes import vault_format
+from qkms_node.keys.schemes.data import AEADS, ContextKeys
+from qkms_node.keys.schemes.vault_format import VaultCipher
 from qkms_node.keys.secret import VersionSecret
-from qkms_node.keys.vault_format import VaultCipher
 
 ALGORITHMS = {
     "aes128-gcm96": "AES_128_GCM",

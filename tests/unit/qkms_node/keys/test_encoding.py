@@ -19,11 +19,11 @@ from pqcrypto.kem import ml_kem_768, ml_kem_1024
 from pqcrypto.sign import ml_dsa_44, ml_dsa_65, ml_dsa_87, slh_dsa_sha2_128f
 
 from qkms.crypto import der
-from qkms_node.keys import identifiers
 from qkms_node.keys.algorithms import ALGORITHMS, MACS, WITH_PUBLIC_KEY
+from qkms_node.keys.encodings import identifiers
+from qkms_node.keys.encodings.pkcs8 import PrivateKeyInfo, subject_public_key
 from qkms_node.keys.errors import MaterialRejected
-from qkms_node.keys.importing import decode_material, encode_material
-from qkms_node.keys.pkcs8 import PrivateKeyInfo, subject_public_key
+from qkms_node.keys.hierarchy.importing import decode_material, encode_material
 
 BY_LIBRARY = {
     "ED25519": ed25519.Ed25519PrivateKey.generate,

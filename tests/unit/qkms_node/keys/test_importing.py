@@ -4,7 +4,7 @@ import pytest
 
 from qkms.crypto.wrapping import Method, WrappingPrivateKey
 from qkms_node.keys.errors import WrapRejected
-from qkms_node.keys.importing import ImportBinding, unwrap_import_key, wrap_import_key
+from qkms_node.keys.hierarchy.importing import ImportBinding, unwrap_import_key, wrap_import_key
 from qkms_node.keys.secret import KeyEncryptionKey
 
 KEK = KeyEncryptionKey(bytes(range(32)))

@@ -10,24 +10,24 @@ from qkms.crypto.ciphertext import Cipher, ciphertext_version
 from qkms.crypto.hybrid import hybrid_decapsulate, hybrid_encapsulate, hybrid_public_bytes
 from qkms.crypto.kem import HybridCiphertext, HybridPrivateKey
 from qkms.errors import CiphertextRejected, CryptoError
-from qkms_node.keys import data
-from qkms_node.keys.local import seal_local, unseal_local
-from qkms_node.keys.root import Seed, check_commitment, commitment, derive_kek, mix_root, session_psk
-from qkms_node.keys.root_envelope import Binding, RootEnvelope, unwrap_root
-from qkms_node.keys.secret import (
-    KeyEncryptionKey,
-    LocalSealKey,
-    QkdSecret,
-    RootSecret,
-    VersionSecret,
-)
-from qkms_node.keys.version import (
+from qkms_node.keys.hierarchy.local import seal_local, unseal_local
+from qkms_node.keys.hierarchy.root import Seed, check_commitment, commitment, derive_kek, mix_root, session_psk
+from qkms_node.keys.hierarchy.root_envelope import Binding, RootEnvelope, unwrap_root
+from qkms_node.keys.hierarchy.version import (
     CheckValueMismatch,
     VersionBinding,
     check_value,
     check_version,
     unwrap_version,
     wrap_version,
+)
+from qkms_node.keys.schemes import data
+from qkms_node.keys.secret import (
+    KeyEncryptionKey,
+    LocalSealKey,
+    QkdSecret,
+    RootSecret,
+    VersionSecret,
 )
 
 hexed = bytes.fromhex

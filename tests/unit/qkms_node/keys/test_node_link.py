@@ -7,9 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from qkms.errors import InvalidInput
-from qkms_node.keys import node_link
 from qkms_node.keys.errors import LinkRecordRejected
-from qkms_node.keys.node_link import LinkCipher, key_proof
+from qkms_node.keys.hierarchy import node_link
+from qkms_node.keys.hierarchy.node_link import LinkCipher, key_proof
 from qkms_node.keys.secret import QkdSecret
 
 ENDS: dict[str, Any] = {

@@ -7,7 +7,7 @@ import pytest
 
 from qkms.crypto.kem import HybridPrivateKey, HybridPublicKey, KemRejected
 from qkms.errors import InvalidInput
-from qkms_node.keys.root_envelope import Binding, EnvelopeRejected, unwrap_root, wrap_root
+from qkms_node.keys.hierarchy.root_envelope import Binding, EnvelopeRejected, unwrap_root, wrap_root
 from qkms_node.keys.secret import QkdSecret, RootSecret
 
 ROOT = RootSecret(b"r" * 32)

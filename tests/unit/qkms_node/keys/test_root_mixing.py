@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from qkms.errors import InvalidInput
-from qkms_node.keys.root import (
+from qkms_node.keys.hierarchy.root import (
     CommitmentMismatch,
     Seed,
     check_commitment,

@@ -14,10 +14,10 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from qkms.errors import CiphertextRejected
-from qkms_node.keys import rsa_formats
 from qkms_node.keys.algorithms import RSA_GENERAL
+from qkms_node.keys.encodings import rsa_formats
 from qkms_node.keys.errors import MaterialRejected, PlaintextTooLong
-from qkms_node.keys.rsa import Oaep
+from qkms_node.keys.schemes.rsa import Oaep
 
 SCHEME = RSA_GENERAL["RSA_2048"]
 MATERIAL = SCHEME.draw(secrets.token_bytes)

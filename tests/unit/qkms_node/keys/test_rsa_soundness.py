@@ -12,8 +12,8 @@ from cryptography.hazmat.primitives.asymmetric.rsa import (
     generate_private_key,
 )
 
+from qkms_node.keys.encodings.rsa_soundness import EXPONENT, check_rsa, is_prime
 from qkms_node.keys.errors import MaterialRejected
-from qkms_node.keys.rsa_soundness import EXPONENT, check_rsa, is_prime
 
 BITS = 3072
 HALF = BITS // 2

@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from qkms.crypto.labels import lp
 from qkms_node.keys.errors import WrapRejected
-from qkms_node.keys.sae_key import (
+from qkms_node.keys.hierarchy.sae_key import (
     OVERHEAD,
     SaeKeyBinding,
     ShareBinding,

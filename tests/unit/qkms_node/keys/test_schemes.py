@@ -13,10 +13,16 @@ from qkms.crypto.labels import CHECK_VALUE, lp
 from qkms.errors import CiphertextMalformed, CiphertextRejected
 from qkms_node.keys.algorithms import ALGORITHMS, KEMS, MACS, PUBLIC_KEY_ENCRYPTION, SIGNATURES, WITH_PUBLIC_KEY
 from qkms_node.keys.errors import InputRefused, PlaintextTooLong
-from qkms_node.keys.rsa import RsaOaep, RsaPss
-from qkms_node.keys.scheme import Scheme, SignatureOptions
+from qkms_node.keys.hierarchy.version import (
+    CHECK_KEY_INPUT,
+    VersionBinding,
+    check_value,
+    unwrap_version,
+    wrap_version,
+)
+from qkms_node.keys.schemes.rsa import RsaOaep, RsaPss
+from qkms_node.keys.schemes.scheme import Scheme, SignatureOptions
 from qkms_node.keys.secret import KeyEncryptionKey, VersionSecret
-from qkms_node.keys.version import CHECK_KEY_INPUT, VersionBinding, check_value, unwrap_version, wrap_version
 
 ANY = st.binary(max_size=600)
 FEW = settings(max_examples=25, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])

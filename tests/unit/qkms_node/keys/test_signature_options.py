@@ -9,9 +9,9 @@ import pytest
 
 from qkms_node.keys.algorithms import SIGNATURES
 from qkms_node.keys.errors import InputRefused, WrapRejected
-from qkms_node.keys.hashes import HASHES
 from qkms_node.keys.origin import unwrap_hmac_key, wrap_hmac_key
-from qkms_node.keys.scheme import AUTO_SALT, SignatureOptions
+from qkms_node.keys.schemes.hashes import HASHES
+from qkms_node.keys.schemes.scheme import AUTO_SALT, SignatureOptions
 from qkms_node.keys.secret import VersionSecret
 
 MESSAGE = b"attack at dawn"

@@ -13,9 +13,9 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from qkms.crypto import der
+from qkms_node.keys.encodings.pkcs8 import PrivateKeyInfo
 from qkms_node.keys.errors import MaterialRejected
-from qkms_node.keys.importing import decode_material, encode_material
-from qkms_node.keys.pkcs8 import PrivateKeyInfo
+from qkms_node.keys.hierarchy.importing import decode_material, encode_material
 
 PSS = ("-algorithm", "RSA-PSS", "-pkeyopt", "rsa_keygen_bits:3072")
 SHA256 = ("-pkeyopt", "rsa_pss_keygen_md:sha256")

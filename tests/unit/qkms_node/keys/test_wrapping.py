@@ -10,11 +10,17 @@ from hypothesis import strategies as st
 from qkms.crypto.ciphertext import OVERHEAD, Cipher, ciphertext_version
 from qkms.crypto.kem import HybridCiphertext, HybridPrivateKey
 from qkms.errors import CiphertextMalformed, CiphertextRejected, CryptoError, InvalidInput
-from qkms_node.keys.data import ContextKeys, context_hash, derive_key
-from qkms_node.keys.local import LocalSealRejected, seal_local, unseal_local
-from qkms_node.keys.root_envelope import Binding, EnvelopeRejected, RootEnvelope, unwrap_root, wrap_root
+from qkms_node.keys.hierarchy.local import LocalSealRejected, seal_local, unseal_local
+from qkms_node.keys.hierarchy.root_envelope import Binding, EnvelopeRejected, RootEnvelope, unwrap_root, wrap_root
+from qkms_node.keys.hierarchy.version import (
+    VersionBinding,
+    WrapRejected,
+    check_value,
+    unwrap_version,
+    wrap_version,
+)
+from qkms_node.keys.schemes.data import ContextKeys, context_hash, derive_key
 from qkms_node.keys.secret import KeyEncryptionKey, LocalSealKey, QkdSecret, RootSecret, VersionSecret
-from qkms_node.keys.version import VersionBinding, WrapRejected, check_value, unwrap_version, wrap_version
 
 contexts = st.dictionaries(st.text(max_size=6), st.text(max_size=6), max_size=4)
 ROOT = RootSecret(b"r" * 32)

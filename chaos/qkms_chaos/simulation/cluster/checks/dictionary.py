@@ -5,9 +5,9 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from qkms_node.keys.errors import WrapRejected
+from qkms_node.keys.hierarchy.version import check_value
 from qkms_node.keys.origin import unwrap_hmac_key
 from qkms_node.keys.secret import VersionSecret
-from qkms_node.keys.version import check_value
 from qkms_node.ledger.keys.records import VersionRecord
 
 DICTIONARY = tuple(word.ljust(32, b"!") for word in (b"hunter2", b"letmein", b"correct horse battery staple"))

@@ -31,10 +31,10 @@ from qkms_chaos.simulation.cluster.checks.segments import CopiedSegments
 from qkms_chaos.simulation.cluster.cluster import Cluster
 from qkms_chaos.simulation.cluster.configuration import CLUSTER_ID
 from qkms_node.keys.grade import Grade
-from qkms_node.keys.root import commitment, derive_kek
-from qkms_node.keys.root_envelope import EnvelopeRejected, unwrap_root
+from qkms_node.keys.hierarchy.root import commitment, derive_kek
+from qkms_node.keys.hierarchy.root_envelope import EnvelopeRejected, unwrap_root
+from qkms_node.keys.hierarchy.version import VersionBinding, WrapRejected, unwrap_version
 from qkms_node.keys.secret import SECRET_BYTES, QkdSecret, RootSecret
-from qkms_node.keys.version import VersionBinding, WrapRejected, unwrap_version
 from qkms_node.ledger.commands import (
     AnyCommand,
     ImportKey,

@@ -6,8 +6,8 @@ from qkms.crypto.hybrid_encryption import Purpose, encrypt_to
 from qkms.crypto.kem import HybridPublicKey
 from qkms.crypto.labels import RECOVERY_ROOT
 from qkms_chaos.simulation.cluster.runtime.runtime import Runtime
-from qkms_node.keys.root import commitment
-from qkms_node.keys.root_envelope import Binding, RootEnvelope, wrap_root
+from qkms_node.keys.hierarchy.root import commitment
+from qkms_node.keys.hierarchy.root_envelope import Binding, RootEnvelope, wrap_root
 from qkms_node.keys.secret import QkdSecret, RootSecret
 
 

@@ -7,9 +7,9 @@ from typing import Any
 from qkms_chaos.simulation.cluster.checks.haystack import Haystack
 from qkms_chaos.simulation.cluster.cluster import Cluster
 from qkms_chaos.simulation.disk import Disk, Inode
-from qkms_node.keys.root import commitment
+from qkms_node.keys.hierarchy.root import commitment
+from qkms_node.keys.hierarchy.version import wrap_version
 from qkms_node.keys.secret import RootSecret, VersionSecret
-from qkms_node.keys.version import wrap_version
 
 
 class Secrecy:

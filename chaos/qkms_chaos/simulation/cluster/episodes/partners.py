@@ -11,8 +11,8 @@ from qkms_chaos.simulation.cluster.plan import Plan
 from qkms_chaos.simulation.cluster.qkd.plan import PARTNER, SHARED_KEY, build_partner_section
 from qkms_client.errors import QkmsError
 from qkms_node.config.node import Config
+from qkms_node.keys.hierarchy.ticket import write_ticket
 from qkms_node.keys.secret import VersionSecret
-from qkms_node.keys.ticket import write_ticket
 
 ALGORITHM = "HMAC_SHA256"
 CALL_S = 5.0

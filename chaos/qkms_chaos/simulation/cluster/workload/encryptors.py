@@ -21,7 +21,7 @@ from qkms_node.api.handlers.sae import Collect, Draw
 from qkms_node.config.node import Config
 from qkms_node.config.qkd import NorthboundSection
 from qkms_node.keys.errors import WrapRejected
-from qkms_node.keys.sae_key import SaeKeyBinding, ShareBinding, unwrap_sae_key, unwrap_share
+from qkms_node.keys.hierarchy.sae_key import SaeKeyBinding, ShareBinding, unwrap_sae_key, unwrap_share
 from qkms_node.keys.secret import KeyEncryptionKey, QkdSecret
 from qkms_node.ledger.commands import AnyCommand, DrawSaeKeys, Outcome
 from qkms_node.ledger.sessions.records import SaeKeyRecord, ShareRecord

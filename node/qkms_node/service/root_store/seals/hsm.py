@@ -2,7 +2,7 @@
 
     k      = 32 fresh random bytes for each write
     sealed = 0x03 || IV (12) || AES-256-GCM by the token(IV, k, AAD = LP(label, cluster, node)) (48) ||
-             a node's own seal (`keys.local`) under k
+             a node's own seal (`keys.hierarchy.local`) under k
 
 Uses envelope encryption, because tokens are slow and limit the size of their input. A call into a token's library
 cannot be interrupted, so the library runs in a worker process (`token_session`), which sees only the PIN and `k`.
@@ -21,7 +21,7 @@ from typing import Any
 
 from qkms.crypto import labels
 from qkms.fs.atomic import replace_durably
-from qkms_node.keys.local import LocalSealRejected, seal_local, unseal_local
+from qkms_node.keys.hierarchy.local import LocalSealRejected, seal_local, unseal_local
 from qkms_node.keys.secret import LocalSealKey
 from qkms_node.service.root_store.seals import token_session
 from qkms_node.service.root_store.seals.seal import PinUnanswered, SealError, SealRejected, SessionLost

@@ -6,7 +6,7 @@ from pathlib import Path
 from qkms.fs import lookup
 from qkms.fs.atomic import replace_durably
 from qkms.fs.permissions import describe_exposure
-from qkms_node.keys.local import LocalSealRejected, seal_local, unseal_local
+from qkms_node.keys.hierarchy.local import LocalSealRejected, seal_local, unseal_local
 from qkms_node.keys.secret import LocalSealKey
 from qkms_node.service.root_store.seals.seal import SealError, SealRejected
 

@@ -1,6 +1,6 @@
 """Mode `passphrase`: seals with a key that Argon2id derives from a passphrase.
 
-    sealed = 0x02 || parameters (25) || check (32) || a node's own seal (`keys.local`) under that key
+    sealed = 0x02 || parameters (25) || check (32) || a node's own seal (`keys.hierarchy.local`) under that key
 
 The Argon2 parameters are stored with the data they protect and replaced together. Changed parameters in the
 configuration apply when the passphrase is set, that is with a new store. The passphrase itself is never stored.
@@ -10,7 +10,7 @@ import secrets
 
 from qkms.crypto.passphrase import CHECK_BYTES, ENCODED_BYTES, SALT_BYTES, Argon2Parameters, passphrase_keys
 from qkms.errors import InvalidInput, PassphraseRejected
-from qkms_node.keys.local import LocalSealRejected, seal_local, unseal_local
+from qkms_node.keys.hierarchy.local import LocalSealRejected, seal_local, unseal_local
 from qkms_node.keys.secret import LocalSealKey
 from qkms_node.service.root_store.seals.seal import SealError, SealRejected
 

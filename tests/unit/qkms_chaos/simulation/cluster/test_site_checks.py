@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from qkms_chaos.simulation.cluster.sites import Sites
-from qkms_node.keys import root_envelope
+from qkms_node.keys.hierarchy import root_envelope
 from qkms_node.keys.secret import RootSecret
 from qkms_node.ledger.commands import ReplaceEnvelope
 from qkms_node.ledger.roots import path

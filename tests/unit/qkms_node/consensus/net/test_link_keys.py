@@ -15,7 +15,7 @@ from qkms_node.consensus.model.messages import Forward, Hello, KeyOffer, KeyResp
 from qkms_node.consensus.model.settings import Limits, LinkEncryption
 from qkms_node.consensus.net.encrypted_frames import FrameDecryptor, FrameEncryptor
 from qkms_node.consensus.net.frames import ENCRYPTED, FrameReader, FrameRejected, frame, framed
-from qkms_node.keys.node_link import LinkCipher
+from qkms_node.keys.hierarchy.node_link import LinkCipher
 from qkms_node.keys.secret import QkdSecret
 
 

@@ -29,8 +29,8 @@ from qkms_node.frontends.kmip.enumerations import (
 )
 from qkms_node.frontends.kmip.tags import Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type
-from qkms_node.keys.data import context_hash
-from qkms_node.keys.version import CHECK_KEY_INPUT
+from qkms_node.keys.hierarchy.version import CHECK_KEY_INPUT
+from qkms_node.keys.schemes.data import context_hash
 from qkms_node.ledger.kmip.records import Usage
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]

@@ -16,7 +16,7 @@ from protocols.vault_backups import make_backup
 from qkms_client import Rule, errors
 from qkms_dev.cluster.waits import patient
 from qkms_node.config import sections
-from qkms_node.keys.version import CHECK_KEY_INPUT
+from qkms_node.keys.hierarchy.version import CHECK_KEY_INPUT
 from qkms_node.ledger.members.cluster_version import RECOVERY
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]

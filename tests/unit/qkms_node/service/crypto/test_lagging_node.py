@@ -12,7 +12,7 @@ from qkms_node.config.sections import Rule, SealSection
 from qkms_node.consensus.memory_replica import LocalReplica
 from qkms_node.errors import QkmsError
 from qkms_node.keys.grade import Grade
-from qkms_node.keys.root import commitment
+from qkms_node.keys.hierarchy.root import commitment
 from qkms_node.keys.secret import RootSecret
 from qkms_node.ledger import commands as c
 from qkms_node.service.crypto.encryption import Encryption

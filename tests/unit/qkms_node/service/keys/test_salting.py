@@ -15,10 +15,10 @@ from qkms.v1 import crypto_pb2, crypto_pb2_grpc
 from qkms_client import errors
 from qkms_node.frontends.kmip.enumerations import ObjectType
 from qkms_node.keys.errors import WrapRejected
-from qkms_node.keys.importing import decode_material
+from qkms_node.keys.hierarchy.importing import decode_material
+from qkms_node.keys.hierarchy.version import check_value
 from qkms_node.keys.origin import unwrap_hmac_key
 from qkms_node.keys.secret import VersionSecret
-from qkms_node.keys.version import check_value
 from qkms_node.ledger.members.cluster_version import RELEASE_0_4, RELEASE_0_5, cluster_version
 from qkms_node.service.cluster import versions
 

@@ -18,9 +18,9 @@ from qkms_node.errors import QkmsError
 from qkms_node.keys.algorithms import ALGORITHMS, MACS, SIGNATURES
 from qkms_node.keys.errors import SecretWiped
 from qkms_node.keys.grade import Grade
-from qkms_node.keys.root import commitment
+from qkms_node.keys.hierarchy.root import commitment
+from qkms_node.keys.hierarchy.version import CheckValueMismatch
 from qkms_node.keys.secret import RootSecret, VersionSecret
-from qkms_node.keys.version import CheckValueMismatch
 from qkms_node.ledger import commands as c
 from qkms_node.service.keys import versions as module
 from qkms_node.service.keys.key_material import Materials

@@ -20,8 +20,8 @@ from basics.eventually import eventually
 from qkms_node.errors import QkmsError
 from qkms_node.keys.algorithms import ALGORITHMS, MACS, SIGNATURES
 from qkms_node.keys.errors import MaterialRejected, SecretWiped
-from qkms_node.keys.importing import decode_material
-from qkms_node.keys.scheme import SignatureOptions
+from qkms_node.keys.hierarchy.importing import decode_material
+from qkms_node.keys.schemes.scheme import SignatureOptions
 from qkms_node.service.work.fair_queue import BUDGETS_IN_TOTAL, FairQueue
 from qkms_node.service.work.messages import decode_result
 from qkms_node.service.work.queue import LONG_BUDGET_MS, SHORT_BUDGET_MS, WorkQueue, usable_cores

@@ -2,7 +2,7 @@
 
     wrapped = nonce (12) || AES-256-GCM(KEK_e, nonce, K_v, AAD = LP(label, key, version, algorithm, e))
 
-A version with a salt (`keys.salt`) has the wrapped salt after both its AAD and its wrapped form.
+A version with a salt (`keys.hierarchy.salt`) has the wrapped salt after both its AAD and its wrapped form.
 
 K_v is random and not derived, so that erasing a version's wrapped bytes destroys it,
 and a new epoch only requires rewrapping. For an asymmetric algorithm it is the private
@@ -22,7 +22,7 @@ from qkms.crypto import labels
 from qkms.crypto.hkdf import expand
 from qkms.errors import InvalidInput
 from qkms_node.keys.errors import CheckValueMismatch, WrapRejected
-from qkms_node.keys.salt import CHECK_BYTES, WRAPPED_SALT_BYTES, salt_check_value, unwrap_salt, wrap_salt
+from qkms_node.keys.hierarchy.salt import CHECK_BYTES, WRAPPED_SALT_BYTES, salt_check_value, unwrap_salt, wrap_salt
 from qkms_node.keys.secret import KeyEncryptionKey, VersionSecret
 
 __all__ = [

@@ -19,7 +19,7 @@ import math
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateNumbers
 
 from qkms_node.keys.errors import MaterialRejected
-from qkms_node.keys.scheme import RandomBytes
+from qkms_node.keys.schemes.scheme import RandomBytes
 
 EXPONENT = 65537
 ANY_EXPONENT = range(3, 1 << 32, 2)

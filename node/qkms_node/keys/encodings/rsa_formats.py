@@ -12,9 +12,9 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from qkms.crypto.unreadable import UNREADABLE
-from qkms_node.keys import identifiers
+from qkms_node.keys.encodings import identifiers
+from qkms_node.keys.encodings.pkcs8 import PrivateKeyInfo, subject_public_key
 from qkms_node.keys.errors import MaterialRejected
-from qkms_node.keys.pkcs8 import PrivateKeyInfo, subject_public_key
 from qkms_node.keys.secret import MAX_MATERIAL_BYTES
 
 BITS = (2048, 3072, 4096)

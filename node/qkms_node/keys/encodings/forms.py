@@ -5,13 +5,13 @@ from typing import cast
 
 from qkms.crypto import der
 from qkms.errors import InvalidInput
+from qkms_node.keys.encodings.expanded import Agrees
+from qkms_node.keys.encodings.identifiers import NAMES
+from qkms_node.keys.encodings.pkcs8 import PrivateKeyInfo, subject_public_key
+from qkms_node.keys.encodings.spellings import describe
 from qkms_node.keys.errors import MaterialRejected
-from qkms_node.keys.expanded import Agrees
-from qkms_node.keys.identifiers import NAMES
-from qkms_node.keys.pkcs8 import PrivateKeyInfo, subject_public_key
-from qkms_node.keys.scheme import RandomBytes, Scheme, SignatureOptions, SignatureScheme
+from qkms_node.keys.schemes.scheme import RandomBytes, Scheme, SignatureOptions, SignatureScheme
 from qkms_node.keys.secret import MAX_MATERIAL_BYTES, SECRET_BYTES, VersionSecret
-from qkms_node.keys.spellings import describe
 
 _SEED = 0x80
 

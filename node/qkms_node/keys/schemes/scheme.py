@@ -13,7 +13,7 @@ from typing import Any, ClassVar, TypeVar
 from cryptography.hazmat.primitives.serialization import load_der_public_key
 
 from qkms_node.keys.errors import InputRefused
-from qkms_node.keys.hashes import HASHES, NO_HASH
+from qkms_node.keys.schemes.hashes import HASHES, NO_HASH
 from qkms_node.keys.secret import SECRET_BYTES, VersionSecret
 
 RandomBytes = Callable[[int], bytes]
@@ -62,7 +62,7 @@ class Scheme(ABC):
 
 
 class SymmetricScheme(Scheme):
-    """Symmetric encryption and key derivation (see `keys.data`)."""
+    """Symmetric encryption and key derivation (see `keys.schemes.data`)."""
 
     operations = ("encrypt", "decrypt", "rewrap", "generate data key", "derive")
 

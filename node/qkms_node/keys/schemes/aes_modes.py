@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives.padding import ANSIX923, PKCS7
 from qkms.crypto.hkdf import Octets
 from qkms.errors import CiphertextRejected
 from qkms_node.keys.errors import InputRefused
-from qkms_node.keys.scheme import RandomBytes
+from qkms_node.keys.schemes.scheme import RandomBytes
 
 BLOCK_BYTES = 16
 NONCE_BYTES = 12

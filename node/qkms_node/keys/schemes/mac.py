@@ -14,10 +14,10 @@ from cryptography.hazmat.primitives.hmac import HMAC
 from qkms.crypto import labels
 from qkms.crypto.hkdf import HASH_BYTES, Octets
 from qkms_node.keys.errors import InputRefused
-from qkms_node.keys.hashes import HASHES
-from qkms_node.keys.scheme import MacScheme, RandomBytes
+from qkms_node.keys.hierarchy.version import CHECK_KEY_INPUT
+from qkms_node.keys.schemes.hashes import HASHES
+from qkms_node.keys.schemes.scheme import MacScheme, RandomBytes
 from qkms_node.keys.secret import VersionSecret
-from qkms_node.keys.version import CHECK_KEY_INPUT
 
 _LABEL = labels.CHECK_VALUE.partition(b"/")[0] + b"/"
 """Begins every label."""

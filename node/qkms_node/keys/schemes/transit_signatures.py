@@ -14,10 +14,10 @@ from dataclasses import dataclass, replace
 from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
 
 from qkms_node.keys.errors import InputRefused
-from qkms_node.keys.hashes import HASHES, NO_HASH
-from qkms_node.keys.rsa import RsaGeneral, RsaPss
-from qkms_node.keys.scheme import AUTO_SALT, PKCS1V15, PSS, SignatureOptions, SignatureScheme
-from qkms_node.keys.signing import Ecdsa, Ed25519
+from qkms_node.keys.schemes.hashes import HASHES, NO_HASH
+from qkms_node.keys.schemes.rsa import RsaGeneral, RsaPss
+from qkms_node.keys.schemes.scheme import AUTO_SALT, PKCS1V15, PSS, SignatureOptions, SignatureScheme
+from qkms_node.keys.schemes.signing import Ecdsa, Ed25519
 
 DEFAULT_HASH = "sha2-256"
 SALT_AUTO, SALT_HASH = 0, -1

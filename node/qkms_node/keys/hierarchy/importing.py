@@ -17,7 +17,7 @@ from qkms.crypto.hkdf import expand
 from qkms.crypto.wrapping import Method, WrappingPrivateKey
 from qkms_node.keys.algorithms import ALGORITHMS, ENCODINGS
 from qkms_node.keys.errors import MaterialRejected, WrapRejected
-from qkms_node.keys.scheme import RandomBytes, holds_gil
+from qkms_node.keys.schemes.scheme import RandomBytes, holds_gil
 from qkms_node.keys.secret import KeyEncryptionKey, VersionSecret
 
 _NONCE = bytes(12)

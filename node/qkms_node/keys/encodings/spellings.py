@@ -14,9 +14,9 @@ from cryptography.hazmat.primitives.serialization import (
 from qkms.crypto import der
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.errors import InvalidInput
+from qkms_node.keys.encodings.identifiers import NAMES, RSA
+from qkms_node.keys.encodings.pkcs8 import PrivateKeyInfo
 from qkms_node.keys.errors import MaterialRejected
-from qkms_node.keys.identifiers import NAMES, RSA
-from qkms_node.keys.pkcs8 import PrivateKeyInfo
 
 _ELLIPTIC = bytes.fromhex("2a8648ce3d0201")
 _RSASSA_PSS = bytes.fromhex("2a864886f70d01010a")

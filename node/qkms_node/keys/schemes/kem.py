@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from qkms.crypto.hybrid import CIPHERTEXT_BYTES, hybrid_decapsulate, hybrid_encapsulate, hybrid_public_bytes
 from qkms.crypto.kem import MLKEM_SEED_BYTES, X25519_BYTES, HybridPrivateKey
 from qkms.errors import CiphertextMalformed, CiphertextRejected, KemRejected
-from qkms_node.keys.scheme import KemScheme, RandomBytes, load_public
+from qkms_node.keys.schemes.scheme import KemScheme, RandomBytes, load_public
 from qkms_node.keys.secret import VersionSecret
 
 

@@ -17,8 +17,8 @@ from cryptography.exceptions import InvalidTag
 from qkms.crypto.hkdf import expand, extract
 from qkms.errors import CiphertextMalformed, CiphertextRejected
 from qkms_node.keys.algorithms import SYMMETRIC
-from qkms_node.keys.data import AEADS
 from qkms_node.keys.errors import InputRefused
+from qkms_node.keys.schemes.data import AEADS
 from qkms_node.keys.secret import VersionSecret
 
 NONCE_BYTES = 12

@@ -12,12 +12,12 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from qkms.crypto.unreadable import UNREADABLE
+from qkms_node.keys.encodings.forms import Pkcs8
+from qkms_node.keys.encodings.pkcs8 import PrivateKeyInfo
+from qkms_node.keys.encodings.rsa_soundness import check_rsa
+from qkms_node.keys.encodings.spellings import named_curve, signing_rsa
 from qkms_node.keys.errors import MaterialRejected
-from qkms_node.keys.forms import Pkcs8
-from qkms_node.keys.pkcs8 import PrivateKeyInfo
-from qkms_node.keys.rsa_soundness import check_rsa
-from qkms_node.keys.scheme import RandomBytes, Scheme
-from qkms_node.keys.spellings import named_curve, signing_rsa
+from qkms_node.keys.schemes.scheme import RandomBytes, Scheme
 
 
 class ByLibrary(Pkcs8):

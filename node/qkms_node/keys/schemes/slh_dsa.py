@@ -14,8 +14,8 @@ from pqcrypto import InvalidSignatureError
 from pqcrypto.sign import slh_dsa_sha2_128f, slh_dsa_sha2_192f
 
 from qkms.crypto import der
-from qkms_node.keys import identifiers
-from qkms_node.keys.scheme import RandomBytes, SignatureOptions, SignatureScheme, holds_gil
+from qkms_node.keys.encodings import identifiers
+from qkms_node.keys.schemes.scheme import RandomBytes, SignatureOptions, SignatureScheme, holds_gil
 from qkms_node.keys.secret import VersionSecret
 
 __all__ = ["SLH_DSA_SHA2_128F", "SLH_DSA_SHA2_192F", "SlhDsa"]

@@ -32,8 +32,8 @@ from cryptography.hazmat.primitives.serialization import (
 
 from qkms.crypto.hkdf import expand, extract
 from qkms_node.keys.errors import InputRefused
-from qkms_node.keys.hashes import HASHES, NO_HASH
-from qkms_node.keys.scheme import RandomBytes, SignatureOptions, SignatureScheme, load_public
+from qkms_node.keys.schemes.hashes import HASHES, NO_HASH
+from qkms_node.keys.schemes.scheme import RandomBytes, SignatureOptions, SignatureScheme, load_public
 from qkms_node.keys.secret import VersionSecret
 
 SEED_BYTES = 32
