@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.serialization import load_der_public_key, lo
 
 from qkms.crypto import clouds
 from qkms.crypto.clouds import MIN_RSA_BITS, Cloud
-from qkms.crypto.wrapping import OAEP_HASHES, Method, WrappingRejected
+from qkms.crypto.wrapping import Method, WrappingRejected
 from qkms.fs.pem import is_pem, normalize_pem
 from qkms_client.errors import InvalidField
 from qkms_client.formats.private_keys import is_der
@@ -22,7 +22,6 @@ from qkms_client.types.frozen import frozen
 
 __all__ = ["MIN_RSA_BITS", "Cloud", "CloudExport", "list_methods", "wrap_for"]
 
-AZURE_HASH = OAEP_HASHES["SHA1"]
 SYMMETRIC_BYTES = frozenset({32, 64})
 
 

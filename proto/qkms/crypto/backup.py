@@ -115,11 +115,6 @@ def _nonce(counter: int, last: bool) -> bytes:
     return counter.to_bytes(11, "big") + bytes([last])
 
 
-def passphrase_backup_key(passphrase: bytes, parameters: Argon2Parameters) -> HybridPrivateKey:
-    """Like `derive_key_and_secret`, without the secret."""
-    return derive_key_and_secret(passphrase, parameters)[0]
-
-
 def derive_key_and_secret(passphrase: bytes, parameters: Argon2Parameters) -> tuple[HybridPrivateKey, bytes]:
     """Derives the backup key and its secret from a passphrase, with the time and memory cost of `parameters`.
 
