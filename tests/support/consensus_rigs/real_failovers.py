@@ -1,6 +1,7 @@
 """Measures failovers as `failovers` does, with three real nodes behind Toxiproxy.
 
-`python -m tests.support.consensus_rigs.real_failovers ROUND_TRIP_MS COUNT`. A crash is SIGKILL, and silence is SIGSTOP.
+`python -m tests.support.consensus_rigs.real_failovers ROUND_TRIP_MS COUNT`. A crash is SIGKILL, and silence is
+SIGSTOP.
 """
 
 import sys

@@ -204,8 +204,8 @@ class KnownMembers(_Message, tag=19, frozen=True):
 class KeyOffer(_Message, tag=20, frozen=True):
     """From the dialing end: the QKD key with which it wants to encrypt its traffic.
 
-    `nonce`: the sender's nonce (32 bytes). `proof`: shows that the sender holds the key (`keys.hierarchy.node_link`, 32
-    bytes).
+    `nonce`: the sender's nonce (32 bytes). `proof`: shows that the sender holds the key
+    (`keys.hierarchy.node_link`, 32 bytes).
     """
 
     key_id: str

@@ -1,8 +1,8 @@
 """Frames encrypted under QKD keys: the dialing end encrypts them, the accepting end decrypts them.
 
 The key can change between two frames. The body of an encrypted frame is the number of its key on this connection
-(4 bytes, big-endian, from 1) and a record (`keys.hierarchy.node_link`) that contains complete plain frames. A key is in use
-from the first frame that names it; the previous one is never used again.
+(4 bytes, big-endian, from 1) and a record (`keys.hierarchy.node_link`) that contains complete plain frames. A key
+is in use from the first frame that names it; the previous one is never used again.
 """
 
 from qkms.errors import InvalidInput

@@ -4,8 +4,9 @@
     check    = HMAC-SHA-256(K_check, LP(label, key, algorithm, version, key_ID))[:16]
     checksum = SHA-256(LP(label, key, algorithm, version, key_ID, check))[:4]
 
-K_check is the key of the version's check value (`keys.hierarchy.version`), which no caller of `mac` can compute. The check
-proves that the ticket's author has the same QKD key. The checksum finds mistakes before that key is fetched.
+K_check is the key of the version's check value (`keys.hierarchy.version`), which no caller of `mac` can compute.
+The check proves that the ticket's author has the same QKD key. The checksum finds mistakes before that key is
+fetched.
 """
 
 import hashlib

@@ -169,9 +169,9 @@ class WorkQueue:
     ) -> T | asyncio.Future[T]:
         """Returns `function(*args)` if it is cheap, otherwise a future. Cancelling that drops a waiting job.
 
-        A function marked with `keys.schemes.scheme.holds_gil` runs in a worker process, so it must be passed unwrapped.
-        If a secret among `args` is wiped meanwhile, the future fails with a QkmsError that permits a retry.
-        Raises QkmsError RESOURCE_EXHAUSTED beyond the principal's budget.
+        A function marked with `keys.schemes.scheme.holds_gil` runs in a worker process, so it must be passed
+        unwrapped. If a secret among `args` is wiped meanwhile, the future fails with a QkmsError that permits a
+        retry. Raises QkmsError RESOURCE_EXHAUSTED beyond the principal's budget.
         """
         if cost_ms < INLINE_MS:
             return function(*args)
