@@ -60,6 +60,7 @@ def pytest_collection() -> Generator[None, object, object]:
         return (yield)
     finally:
         gc.freeze()
+        gc.set_threshold(25_000)  # as in a node
         gc.enable()
 
 

@@ -30,8 +30,8 @@ def require_history(kms, earlier):
 
 
 @pytest.mark.parametrize("rounds", [[LOST], [LOST[:1], LOST[1:]]], ids=["together", "one after the other"])
-def test_services_continue_in_the_new_history(tmp_path, tmp_path_factory, rounds):
-    old_python = released.install(tmp_path_factory.mktemp("released"), "a0bb15a")
+def test_services_continue_in_the_new_history(tmp_path, rounds):
+    old_python = released.install("a0bb15a")
     with open_runbook_cluster(tmp_path) as cluster:
         kms = cluster.operator
         services = (cluster.attach(), cluster.attach(old_python))

@@ -49,7 +49,7 @@ FEATURES = {
 @pytest.fixture(scope="module")
 def kms(tmp_path_factory):
     folder = tmp_path_factory.mktemp("released")
-    command = [released.install(folder, "a0bb15a"), "-c", SERVER]
+    command = [released.install("a0bb15a"), "-c", SERVER]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd=folder, text=True) as server:
         address, *files = server.stdout.readline().rstrip("\n").split("\t")
         times = {"timeout_s": patient(30), "attempt_timeout_s": patient(30)}

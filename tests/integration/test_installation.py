@@ -56,10 +56,11 @@ def test_the_base_installs_the_sdk_and_names_missing_extras(tmp_path: Path) -> N
     assert "pip install '.[dev]'" in environment.run("qkms", "dev").stderr
     assert "pip install '.[testing]'" in environment.run("python", "-c", USE).stderr
 
+    if sys.platform == "linux":
+        require_node_without_what_only_simulations_need(environment)
 
-@pytest.mark.skipif(sys.platform != "linux", reason="nodes run on Linux")
-def test_a_node_installs_without_what_only_simulations_need(tmp_path: Path) -> None:
-    environment = Environment(tmp_path)
+
+def require_node_without_what_only_simulations_need(environment: Environment) -> None:
     environment.install(f"qkms[node] @ {SOURCE}")
     assert environment.run("qkms-node", "--version").stdout.startswith("qkms-node ")
     done = environment.run("python", "-c", USE)

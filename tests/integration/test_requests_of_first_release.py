@@ -59,9 +59,9 @@ HTTP_CORRECTIONS = {
 
 
 @pytest.fixture(scope="module")
-def both(make_world, tmp_path_factory):
+def both(make_world):
     """The endpoints of the released node and of today's, each a cluster of its own."""
-    python = released.install(tmp_path_factory.mktemp("released"), "a0bb15a")
+    python = released.install("a0bb15a")
 
     def use_release(cluster):
         for process in cluster.nodes.values():

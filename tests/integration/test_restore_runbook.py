@@ -121,8 +121,8 @@ def test_what_is_ten_seconds_old_survives_the_loss_of_every_node(tmp_path):
             vault.start({"sealed": False})
 
 
-def test_services_continue_after_the_loss_of_every_node(tmp_path, tmp_path_factory):
-    old_python = released.install(tmp_path_factory.mktemp("released"), "a0bb15a")
+def test_services_continue_after_the_loss_of_every_node(tmp_path):
+    old_python = released.install("a0bb15a")
     backups = tmp_path / "backups"
     backups.mkdir()
     section = f'\n[backup]\ndir = "{backups}"\n'
@@ -196,8 +196,8 @@ def test_services_continue_after_the_loss_of_every_node(tmp_path, tmp_path_facto
             vault.start({"sealed": False})
 
 
-def test_backup_of_the_last_release_is_restored_into_sites_with_qkd(tmp_path, tmp_path_factory):
-    old = released.install(tmp_path_factory.mktemp("released"), "a0bb15a").parent
+def test_backup_of_the_last_release_is_restored_into_sites_with_qkd(tmp_path):
+    old = released.install("a0bb15a").parent
     with closing(Shell(tmp_path, Path(sys.executable).parent)) as shell:
         shell.run(f"{old}/qkms-node init --cluster witness --node node-1=10.0.0.2 --dir old")
         shell.run(f"export QKMS_PROFILE={tmp_path}/old/operator/profile.toml")

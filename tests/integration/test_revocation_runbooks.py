@@ -50,8 +50,8 @@ def wait_until_refused(clients):
         assert "was revoked" in wait_for("a refusal", probe, 30)
 
 
-def test_stolen_and_lost_certificates(tmp_path, tmp_path_factory):
-    old_python = released.install(tmp_path_factory.mktemp("released"), "a0bb15a")
+def test_stolen_and_lost_certificates(tmp_path):
+    old_python = released.install("a0bb15a")
     with open_runbook_cluster(tmp_path) as cluster, ExitStack() as cleanup:
         shell = cluster.shell
         services = (cluster.attach(), cluster.attach(old_python))

@@ -73,8 +73,8 @@ def wait_version(world):
     wait_for("the cluster version to rise", raised, 20)
 
 
-def test_a_cluster_is_upgraded_under_load(make_world: MakeWorld, tmp_path: Path) -> None:
-    release = Release(released.install(tmp_path))
+def test_a_cluster_is_upgraded_under_load(make_world: MakeWorld) -> None:
+    release = Release(released.install())
     # The configuration has only what the older release knows.
     known = {"integrations": None, "rpc": {"crypto_listen": None}}
     with make_world(prepared=release.prepare, overrides={"node": known}) as world:
@@ -106,8 +106,8 @@ def test_a_cluster_is_upgraded_under_load(make_world: MakeWorld, tmp_path: Path)
     "commit",
     [released.LAST, *(pytest.param(each, marks=pytest.mark.soak) for each in ("163f2b6", "d45fc42", "58ca61e"))],
 )
-def test_a_recent_release_is_upgraded_under_load(make_world, tmp_path, commit):
-    release = Release(released.install(tmp_path, commit))
+def test_a_recent_release_is_upgraded_under_load(make_world, commit):
+    release = Release(released.install(commit))
     with make_world(prepared=release.prepare) as world:
         kms = world.payments
         request = uuid4()
@@ -154,8 +154,8 @@ def trust_witness(world, node, *, confirmed):
     "order",
     [("west-1", "cloud-1", "east-1"), pytest.param(("cloud-1", "east-1", "west-1"), marks=pytest.mark.soak)],
 )
-def test_a_cluster_with_a_witness_outlives_a_site_during_its_upgrade(make_world, tmp_path, order):
-    release = Release(released.install(tmp_path, "d45fc42"))  # the last release that did not mark witnesses
+def test_a_cluster_with_a_witness_outlives_a_site_during_its_upgrade(make_world, order):
+    release = Release(released.install("d45fc42"))  # the last release that did not mark witnesses
     small_logs = {"node": {"raft": {"snapshot_after_entries": 5, "keep_entries": 0}}}
     topology = parse_topology(read_example("witness"))
     with make_world(prepared=release.prepare, topology=topology, overrides=small_logs) as world:
@@ -200,8 +200,8 @@ def test_a_cluster_with_a_witness_outlives_a_site_during_its_upgrade(make_world,
 
 
 @pytest.fixture(scope="module")
-def before_sites(tmp_path_factory):
-    return released.install(tmp_path_factory.mktemp("released"), "a0bb15a")
+def before_sites():
+    return released.install("a0bb15a")
 
 
 def rotate_under(world, leader):

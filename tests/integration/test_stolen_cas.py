@@ -24,9 +24,9 @@ OWNERS = (*(f"example/{node}" for node in NODES), "example/operator", "shop")
 
 
 @pytest.fixture(scope="module")
-def old(tmp_path_factory):
+def old():
     """The folder with the programs of the last release."""
-    return released.install(tmp_path_factory.mktemp("released"), "a0bb15a").parent
+    return released.install("a0bb15a").parent
 
 
 def forge(cluster, name, principal="spiffe://example/operator/operator"):

@@ -122,7 +122,7 @@ def check_decryption_over_kmip(kmip, responses):
 
 
 def test_tokens_and_revoke_work_throughout_an_upgrade(make_world: MakeWorld, tmp_path: Path) -> None:
-    python = released.install(tmp_path, "a0bb15a")
+    python = released.install("a0bb15a")
     commands = {}
 
     def with_one_old_node(cluster: Cluster) -> None:

@@ -161,6 +161,7 @@ TOOLS = (
 )
 
 
+@pytest.fixture(scope="module")
 def modules() -> dict[str, ast.Module]:
     found = {}
     for distribution in DISTRIBUTIONS:
@@ -196,19 +197,18 @@ def _of_a_decoder(value: ast.expr) -> bool:
     )
 
 
-MODULES = modules()
 IN_ROWS = {module for decoder in DECODERS for module in decoder.modules}
 
 
-def test_every_decoding_module_is_in_the_table_or_listed_here() -> None:
+def test_every_decoding_module_is_in_the_table_or_listed_here(modules) -> None:
     known = IN_ROWS.union(*ELSEWHERE.values())
-    missing = {name for name, tree in MODULES.items() if decodes(tree)} - known
+    missing = {name for name, tree in modules.items() if decodes(tree)} - known
     assert not sorted(name for name in missing if not name.startswith(TOOLS))
 
 
-def test_all_listed_modules_exist_and_decode() -> None:
-    assert not IN_ROWS.union(*ELSEWHERE.values()) - set(MODULES)
-    assert not sorted(name for names in ELSEWHERE.values() for name in names if not decodes(MODULES[name]))
+def test_all_listed_modules_exist_and_decode(modules) -> None:
+    assert not IN_ROWS.union(*ELSEWHERE.values()) - set(modules)
+    assert not sorted(name for names in ELSEWHERE.values() for name in names if not decodes(modules[name]))
 
 
 @pytest.mark.parametrize("decoder", DECODERS, ids=lambda decoder: decoder.name)

@@ -48,11 +48,13 @@ def wait_for(
 ) -> T:
     """Polls `probe` until it returns instead of raising NotYet. Raises WaitExpired.
 
-    `timeout_s` is for an idle machine; see `patient`. `on_progress` receives what each attempt saw. A probe
-    that runs programs is repeated less often, so that it leaves the processor to what it waits for.
+    `timeout_s` is for an idle machine; see `patient`. `on_progress` receives what each attempt saw. Probes
+    must leave the processor to what they wait for. So one that runs programs is repeated less often, and on a busy
+    machine, so is any probe of a long wait.
     """
     allowed = patient(timeout_s)
-    deadline = time.monotonic() + allowed
+    began = time.monotonic()
+    deadline = began + allowed
     while True:
         used_s = _measure_children()
         try:
@@ -61,7 +63,9 @@ def wait_for(
             on_progress(str(seen))
             if time.monotonic() >= deadline:
                 raise WaitExpired(f"waited {allowed:g} s for {what}; last seen: {seen}") from None
-        time.sleep(max(poll_s, min(2 * (_measure_children() - used_s), MAX_PAUSE_S)))
+        after_programs_s = min(2 * (_measure_children() - used_s), MAX_PAUSE_S)
+        after_waiting_s = min((time.monotonic() - began) / 10, patient(poll_s), 5 * POLL_S)
+        time.sleep(max(poll_s, after_programs_s, after_waiting_s))
 
 
 def _measure_children() -> float:

@@ -1,8 +1,10 @@
 """A released commit in its own environment, for tests that run its nodes and clients."""
 
+import fcntl
 import io
 import shutil
 import subprocess
+import sys
 import tarfile
 from pathlib import Path
 
@@ -13,15 +15,30 @@ LAST = "7989696"
 """The commit of the last release, 0.5.0."""
 
 
-def install(folder: Path, commit: str = "c338fb7") -> Path:
-    """Installs the released packages into `folder`, with the dependencies of that commit; returns their Python."""
+def install(commit: str = "c338fb7") -> Path:
+    """Returns a Python that has the released packages, with the dependencies of that commit.
+
+    All tests share one installation in .tools, because compiling its modules takes longer than most tests.
+    """
+    folder = ROOT / ".tools/released" / f"{commit}-{sys.implementation.cache_tag}"
+    folder.mkdir(parents=True, exist_ok=True)
+    python = folder / ".venv/bin/python"
+    stamp = folder / ".installed"
+    with (folder / ".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (stamp.exists() and python.exists()):
+            _install_into(folder, commit)
+            stamp.touch()
+    return python
+
+
+def _install_into(folder: Path, commit: str) -> None:
     source = subprocess.run(["git", "-C", ROOT, "archive", commit], capture_output=True, check=True).stdout
     with tarfile.open(fileobj=io.BytesIO(source)) as archive:
         archive.extractall(folder, filter="data")
     uv = shutil.which("uv") or ROOT / ".tools/bin/uv"
     parts = "--all-packages" if commit == "c338fb7" else "--extra=node"
     subprocess.run([uv, "sync", "--quiet", "--locked", "--no-dev", parts], cwd=folder, check=True)
-    return folder / ".venv/bin/python"
 
 
 def command_of(python: Path, process: Process) -> tuple[str, ...]:
