@@ -11,7 +11,8 @@ from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client import Grade, RootPolicy
 from qkms_node.ledger.members.cluster_version import RELEASE_0_4, RELEASE_0_5
 from qkms_node.service.cluster import versions
-from simulations.directed import simulated, wait_for_root
+from simulations.directed import list_followers, simulated, wait_for_root
+from simulations.outages import wait_for_rest
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -82,3 +83,26 @@ async def test_an_earlier_import_is_salted_under_its_own_root(sim, before_the_up
     assert await read_imports(sim, "db") == (1, Grade.QKD_PQC)
     await change_root(sim, "require_qkd")
     assert await read_imports(sim, "db") == (3, Grade.QKD_PQC)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@simulated(policy="pqc_only")
+async def test_a_new_disk_gets_no_unsalted_check_value(sim, before_the_upgrade, restarts):
+    await sim.operator.create_key("db")
+    await sim.operator.import_version("db", DICTIONARY[0])
+    unsalted = sim.truth.latest.versions["db", 2].check_value
+
+    def is_on_disk(host):
+        return any(unsalted in data or unsalted.hex().encode() in data for data in host.disk.image().values())
+
+    assert is_on_disk(sim.leader)
+    versions.SUPPORTED = RELEASE_0_5
+    assert await sim.wait_until(lambda: not sim.truth.latest.versions["db", 2].confirms_guesses)
+    await asyncio.sleep(2)
+    for host in sim.members if restarts else ():
+        host.kill()
+    await wait_for_rest(sim)
+    rebuilt = sim.hosts[list_followers(sim)[0]]
+    rebuilt.replace_disk()
+    await wait_for_root(sim)
+    assert not is_on_disk(rebuilt)

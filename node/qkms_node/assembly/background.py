@@ -45,6 +45,7 @@ from qkms_node.service.maintenance.tasks import (
     MemberMaintenance,
     RootMaintenance,
     SettingsMaintenance,
+    SnapshotAfterSalting,
     record_loss,
     salt_versions,
     search_exposed_keys,
@@ -166,6 +167,7 @@ class Background:
         tasks = (
             # A step that lacks the quorum ends the pass, so those that propose nothing come first.
             keys.sweep,
+            SnapshotAfterSalting(store, replica, time.monotonic).step,
             self.issuer_keys.step,
             members.reset,
             epochs.reset,

@@ -241,6 +241,12 @@ class SyncObjReplica:
             self._no_successors = ids
             self._thread.submit(exclude)
 
+    def request_snapshot(self, index: int) -> None:
+        """Starts a snapshot, unless the newest one covers the applied entry `index`."""
+        if self._running:
+            assert self._thread is not None
+            self._thread.submit(lambda raft: raft.snapshots.request(index))
+
     def trust_witness(self, witness: str) -> None:
         """See Replica.trust_witness."""
         if self._running:

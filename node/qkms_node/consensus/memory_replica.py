@@ -72,6 +72,9 @@ class LocalReplica:
     def exclude_successors(self, ids: frozenset[str]) -> None:
         """Does nothing: there is no other member."""
 
+    def request_snapshot(self, index: int) -> None:
+        """Does nothing: there is no log."""
+
     def trust_witness(self, witness: str) -> None:
         """Does nothing: there is no other member."""
 

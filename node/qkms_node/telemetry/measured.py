@@ -65,6 +65,10 @@ class MeasuredReplica:
         """See Replica.exclude_successors."""
         self._inner.exclude_successors(ids)
 
+    def request_snapshot(self, index: int) -> None:
+        """See Replica.request_snapshot."""
+        self._inner.request_snapshot(index)
+
     def trust_witness(self, witness: str) -> None:
         """See Replica.trust_witness."""
         self._inner.trust_witness(witness)

@@ -180,6 +180,13 @@ class Replica(Protocol):
         """Names the members that get leadership only as an explicit `target`. They can still win an election."""
         ...
 
+    def request_snapshot(self, index: int) -> None:
+        """Starts a snapshot, unless the newest one covers the applied entry `index`.
+
+        The request is dropped if the engine is busy with a snapshot or the disk is full, so callers repeat it.
+        """
+        ...
+
     def trust_witness(self, witness: str) -> None:
         """Lets `witness_ahead` of the status lead once. Does nothing if this is not that witness any more."""
         ...

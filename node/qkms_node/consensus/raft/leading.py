@@ -182,13 +182,13 @@ class Leading:
         core = self._core
         if peer not in core.connected:
             return
-        if progress.mode is not Mode.SNAPSHOT and progress.next <= core.base_index:
+        if progress.mode is not Mode.SNAPSHOT and progress.next <= self._snapshots.covered_index:
             progress.mode = Mode.SNAPSHOT
         if progress.mode is Mode.SNAPSHOT:
             self._snapshots.send(peer)
             if heartbeat:
-                # The log before the base is gone, so this cannot match; it only serves as a heartbeat.
-                self._append(peer, progress, core.base_index, 0)
+                # The follower lacks this entry, so the message only serves as a heartbeat.
+                self._append(peer, progress, self._snapshots.covered_index, 0)
         elif progress.mode is Mode.PROBE:
             if heartbeat or not progress.probing:
                 progress.probed(self._append(peer, progress, progress.next - 1, 0))

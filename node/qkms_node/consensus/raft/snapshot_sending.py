@@ -16,6 +16,8 @@ from qkms_node.consensus.snapshot.snapshot_store import SnapshotStore
 
 RESEND_HEARTBEATS = 5
 MAX_DOUBLINGS = 4
+FIRST_ENTRY = 2
+"""An empty log has only PySyncObj's placeholder, at index 1."""
 
 
 @dataclass
@@ -39,6 +41,17 @@ class SnapshotSending:
     def active(self) -> bool:
         """True while any follower is being sent a snapshot."""
         return bool(self._transfers)
+
+    @property
+    def covered_index(self) -> int:
+        """A follower that lacks this entry gets the snapshot instead of the log.
+
+        A follower with an empty log gets it even while the leader's log is complete. Old entries may hold what the
+        state has since erased, and that must not spread to new disks.
+        """
+        if self._store.newest is None:
+            return self._core.base_index
+        return max(self._core.base_index, FIRST_ENTRY)
 
     def send(self, peer: str) -> None:
         """Sends the next chunk to `peer`, unless one is outstanding."""

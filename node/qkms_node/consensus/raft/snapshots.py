@@ -66,6 +66,7 @@ class Snapshots:
         self._background = background
         self._cluster_id = cluster_id
         self._busy = False
+        self._is_requested = False
         self._failed: BaseException | None = None
 
     @property
@@ -97,21 +98,20 @@ class Snapshots:
             core.reset(index, term)
         core.commit_to(index)
 
+    def request(self, index: int) -> None:
+        """Makes the next step take a snapshot, unless the newest one covers the applied entry `index`."""
+        newest = self._store.newest
+        self._is_requested = not self._busy and (newest is None or newest.meta.index < index)
+
     def step(self) -> None:
-        """Takes a snapshot when enough entries were applied. Re-raises the error of a failed job."""
+        """Takes a snapshot if one is due or requested. Re-raises the error of a failed job."""
         if self._failed is not None:
             raise self._failed
-        core = self._core
-        limits = self._core.limits
-        application = self._application
-        entries = application.entries_since_snapshot
-        size = application.bytes_since_snapshot
-        enough = max(entries / limits.snapshot_after_entries, size / limits.snapshot_after_bytes)
-        if self._store.newest is not None and size < self._store.newest.size * SHARE:
-            return  # otherwise small changes would cause a large state to be rewritten
-        # A follower that is receiving a snapshot needs the log behind it: wait for it, up to a limit.
-        if self._busy or enough < (4 if self._sending.active else 1):
+        if self._busy or not (self._is_requested or self._is_due()):
             return
+        self._is_requested = False
+        core = self._core
+        application = self._application
         index = core.applied_index
         term = core.term_at(index)
         assert term is not None
@@ -125,6 +125,16 @@ class Snapshots:
         chunks = self._machine.snapshot()
         application.entries_since_snapshot = application.bytes_since_snapshot = 0
         self._run(lambda pause: self._store.write(meta, _paced(chunks, pause)), self._written)
+
+    def _is_due(self) -> bool:
+        limits = self._core.limits
+        entries = self._application.entries_since_snapshot
+        size = self._application.bytes_since_snapshot
+        if self._store.newest is not None and size < self._store.newest.size * SHARE:
+            return False  # otherwise small changes would cause a large state to be rewritten
+        growth = max(entries / limits.snapshot_after_entries, size / limits.snapshot_after_bytes)
+        # A follower that is receiving a snapshot needs the log behind it: wait for it, up to a limit.
+        return growth >= (4 if self._sending.active else 1)
 
     def on_chunk(self, peer: str, message: SnapshotChunk) -> None:
         """Takes a part of the leader's snapshot; installs the snapshot when complete and newer than this state."""
@@ -196,6 +206,7 @@ class Snapshots:
     def _put_in_place(self, file: SnapshotFile, install: Install) -> Iterable[object]:
         replaced = install()
         self._store.adopt(file)
+        self._is_requested = False
         self._application.time_ms = file.meta.time_ms
         self._application.entries_since_snapshot = self._application.bytes_since_snapshot = 0
         self._core.applied(file.meta.index)

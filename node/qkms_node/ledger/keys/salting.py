@@ -17,6 +17,11 @@ REPLACED_BYTES = 12
 """How much of the old wrapped form a command names. That much of it is random."""
 
 
+def count_unsalted(state: State) -> int:
+    """Counts the versions and the marks of compromises that still confirm a guess of their material."""
+    return state.versions.counts["unsalted"].total() + state.compromises.counts["unsalted"].total()
+
+
 @applies(SaltVersions)
 def salt_versions(state: State, command: SaltVersions) -> Outcome:
     """Replaces all versions and marks or none, so that copies keep equal check values."""

@@ -28,6 +28,7 @@ from qkms_node.ledger.commands import (
     decode_command,
     encode_outcome,
 )
+from qkms_node.ledger.keys.salting import count_unsalted
 from qkms_node.ledger.records import RequestRecord
 from qkms_node.ledger.state import REQUEST_MEMORY_MS, Refusal, State
 from qkms_node.ledger.store.queues import Keep, Queue, in_memory
@@ -109,6 +110,8 @@ class LedgerStore:
         # What each principal holds; read them within a view.
         self.requests = PrincipalUsage()
         self.scheduled = PrincipalUsage()
+        self.salted_index = 0
+        """The last entry that has removed an unsalted check value, of those that this process has applied."""
 
     def apply(self, index: int, time_ms: int, command: bytes) -> bytes:
         """Applies one committed command and returns the encoded outcome. Raises EntryUnreadable."""
@@ -119,7 +122,10 @@ class LedgerStore:
 
     def _apply(self, index: int, time_ms: int, decoded: AnyCommand) -> bytes:
         with self._lock:
+            unsalted = count_unsalted(self._state)
             outcome = apply(self._state, decoded, time_ms)
+            if unsalted and count_unsalted(self._state) < unsalted:
+                self.salted_index = index
             self._count(decoded, outcome)
             if self._spool is not None:
                 self._spool.follow(self._state)

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable, Sequence
 
+from qkms_node.consensus.model.replica import Replica
 from qkms_node.ledger.clock.rules import is_ahead
 from qkms_node.ledger.commands import AdvanceTime
 from qkms_node.service.cluster.exposure_report import ExposureReport
@@ -192,6 +193,29 @@ async def salt_versions(roots: RootStore, salter: Salter, current: Pass) -> None
     """Salts imported versions, on the leader."""
     if current.leads and current.is_member and not current.is_witness and not roots.sealed:
         await current.attempt("salting imported keys", salter.step())
+
+
+class SnapshotAfterSalting:
+    """Takes a snapshot once imported versions are salted, on every node.
+
+    The log and the last snapshot still have the unsalted check values. A node with a new disk starts from the
+    newest snapshot of its leader, so from then on it receives none of them.
+    """
+
+    PERIOD_S = 10.0
+    """Salting takes many entries, and a large ledger must not be written after each of them."""
+
+    def __init__(self, store: LedgerStore, replica: Replica, now_s: Callable[[], float]) -> None:
+        self._store = store
+        self._replica = replica
+        self._now_s = now_s
+        self._next_s = float("-inf")
+
+    async def step(self, _: Pass) -> None:
+        """Repeats the request, which does nothing once the snapshot exists."""
+        if self._store.salted_index and self._now_s() >= self._next_s:
+            self._next_s = self._now_s() + self.PERIOD_S
+            self._replica.request_snapshot(self._store.salted_index)
 
 
 class LedgerClock:
