@@ -236,6 +236,8 @@ _KINDS = (
          "Keep these secrets on another device", _SEALS),
     Kind("secret-readable", _WARNING, "other users can read a node's TLS key",
          "Correct the file's mode; if somebody may have read it, revoke the certificate", _SEALS),
+    Kind("file-unusable", _WARNING, "a node cannot reload credentials or certificates, and keeps the earlier ones",
+         "Correct the file that the message names; the node needs no restart", _CERTIFICATES),
     Kind("ca-key-on-node", _WARNING, "a node has the root CA's key, or a CA's key that it no longer uses",
          "", _CERTIFICATES),
     Kind("no-administrator", _WARNING, "a policy could lock everybody out", "", "operate/access.md"),

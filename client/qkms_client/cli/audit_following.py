@@ -5,6 +5,7 @@ again. If the node has another one under its number, the chain is new, as after 
 start.
 """
 
+import errno
 import hashlib
 import json
 import os
@@ -58,6 +59,16 @@ def follow(client: Client, chain: AuditChain, node: str | None, file: Path | Non
     _end_torn_line()
     while not stop.wait(0 if follower.poll() else POLL_S):
         pass
+
+
+def _sync_output() -> None:
+    """Raises OSError if the records did not reach the disk, so that the cursor does not pass them."""
+    try:
+        os.fsync(sys.stdout.fileno())
+    except OSError as error:
+        # Pipes, terminals and some file systems cannot be synchronized at all.
+        if error.errno not in (None, errno.EINVAL, errno.ENOTSUP, errno.ENOSYS, errno.EROFS):
+            raise
 
 
 def _end_torn_line() -> None:
@@ -173,8 +184,7 @@ class Follower:
     def _print(self, name: str, records: list[AuditRecord]) -> None:
         sys.stdout.buffer.write(b"".join(record.line + b"\n" for record in records))
         sys.stdout.buffer.flush()
-        with suppress(OSError):  # a pipe or terminal
-            os.fsync(sys.stdout.fileno())
+        _sync_output()
         for record in records:
             if record.damage:
                 _warn(f"damaged audit: {name or self._cursor.chain}: {record.damage}")

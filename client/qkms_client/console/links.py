@@ -118,6 +118,7 @@ def _show_link(monitor: Monitor, pair: Pair) -> None:
         link = monitor.links.get(pair)
         alarms = [alarm for each, alarm in monitor.alarms if to_pair(each) == pair]
         errors = [error for error in (link.error, link.telemetry_error) if error] if link else []
+        errors += [f"The current alarms of {node} are unknown." for node in pair if node in monitor.link_errors]
         return errors, [(alarm.severity.name.lower(), alarm.cause, alarm.raise_time) for alarm in alarms]
 
     def draw_troubles(troubles: tuple[list[str], list[tuple[object, ...]]]) -> None:

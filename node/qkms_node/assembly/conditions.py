@@ -9,6 +9,7 @@ from heapq import nsmallest
 from qkms.findings import Report, report_all
 from qkms.pki.development import is_development_ca
 from qkms_node.access.rule_warnings import MAX_WARNINGS, RuleWarnings
+from qkms_node.assembly.unusable_files import list_unusable_files
 from qkms_node.config.disk_secrets import check_secret_files
 from qkms_node.config.node import Config
 from qkms_node.config.safeguards import check_safeguards
@@ -35,6 +36,7 @@ class Conditions:
         if self._is_development:
             return
         yield from check_secret_files(self._config)
+        yield from list_unusable_files(self._config)
         yield from check_safeguards(self._config)
         yield from report_all("ca-key-on-node", self._certificates.describe_root_key())
         foreign = tuple(f"spiffe://{domain.name}/" for domain in self._config.tls.trust_domains)

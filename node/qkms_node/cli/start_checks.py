@@ -37,8 +37,10 @@ def find_start_errors(config: Config) -> Iterator[str]:
         yield f"cluster.members: {error}"
     except DataMissing as error:
         yield f"node.data_dir: {error}"
-    except OSError:
-        pass  # the folder belongs to the node's user
+    except PermissionError:
+        pass  # the folder belongs to the node's user, and `find_start_warnings` says so
+    except OSError as error:
+        yield f"node.data_dir: {error.filename} cannot be read: {error.strerror}"
     yield from _seal_errors(config)
 
 

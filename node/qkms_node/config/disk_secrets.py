@@ -62,6 +62,7 @@ def _list_secrets(config: Config) -> Iterator[tuple[Path, str]]:
     if section is not None and section.key_file and section.passphrase_file:
         cas.add(CaFiles(section.key_file, section.passphrase_file))
     for files in sorted(cas):
-        with suppress(OSError):
-            if lookup.exists(files.key):
-                yield files.passphrase, f"{files.passphrase.name}, which opens the key of a CA"
+        with suppress(OSError):  # a key that cannot be looked up may be there
+            if not lookup.exists(files.key):
+                continue
+        yield files.passphrase, f"{files.passphrase.name}, which opens the key of a CA"

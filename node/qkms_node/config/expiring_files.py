@@ -18,7 +18,10 @@ def list_expiring_files(config: Config, now: datetime) -> Iterator[Report]:
     for path, use in files.items():
         if path in (config.tls.certificate, config.tls.ca):
             continue
-        validities = read_validities(path, stamp(path))
+        try:
+            validities = read_validities(path, stamp(path))
+        except OSError:  # the findings `file-unusable` and `trust-domain` say so
+            continue
         is_ca = use.endswith("ca")
         # A bundle may keep CAs that expired long ago.
         current = [each for each in validities if each[1] > now] if is_ca else []

@@ -23,7 +23,7 @@ def describe_end(what: str, end: datetime, now: datetime) -> str:
 
 @lru_cache(maxsize=64)
 def read_validities(path: Path, _: Stamp) -> list[Validity]:
-    """Whoever uses an unreadable file reports that."""
+    """Raises OSError, so that a passing fault is not cached. Whoever uses a damaged file reports that."""
     try:
         found = x509.load_pem_x509_certificates(read_pem(read_ca(path)))
         return [
@@ -31,7 +31,7 @@ def read_validities(path: Path, _: Stamp) -> list[Validity]:
             for each in found
             if not is_node_intermediate(each)
         ]
-    except (OSError, *UNREADABLE):
+    except UNREADABLE:
         return []
 
 

@@ -98,10 +98,12 @@ def recover_replacement(paths: PairPaths) -> None:
     temporary = _temporary_path(certificate_file)
     try:
         pem_pair.check_pair(temporary.read_bytes(), key_file.read_bytes())
-    except (OSError, pem_pair.PairInvalid):
+    except (FileNotFoundError, pem_pair.PairInvalid):
         for unused in (temporary, _temporary_path(key_file)):
             with suppress(OSError):  # missing, or on a read-only mount; the installed pair does not need it
                 unused.unlink()
+        return
+    except OSError:  # the temporary file may be the only certificate of the installed key
         return
     temporary.rename(certificate_file)
     sync_folder(certificate_file.parent)

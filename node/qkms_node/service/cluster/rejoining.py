@@ -33,14 +33,16 @@ class Rejoining:
         self._saved = members.remembered
         self._saved_sites = members.sites
         self._is_marked = False
+        self._mark_problem = ""
         waits = not (config.cluster.joining or may_bootstrap(config))
+        self._needs_mark = not (waits or config.cluster.joining)
         self._missing_data = explain_missing_data(config) if waits else ""
         self.warning = ""
 
     async def run(self) -> None:
         """Runs forever."""
         while True:
-            warning = await self._step()
+            warning = await self._step() or self._mark_problem
             if warning and warning != self.warning:
                 log.warning("membership.rejoining", problem=warning)
             self.warning = warning
@@ -77,15 +79,20 @@ class Rejoining:
         return await self._save_sites() if current and not empty else ""
 
     async def _save_mark(self) -> None:
-        self._is_marked = True
         try:
             await asyncio.to_thread(save_mark, self._config)
         except OSError as error:
-            log.warning(
-                "membership.mark_not_saved",
-                problem=f"{error.filename}: {error.strerror}; if data_dir is ever empty at a start, this node may "
-                "bootstrap a new cluster. Let it write beside data_dir, or set cluster.joining = true",
+            problem = (
+                f"{error.filename}: {error.strerror}; if data_dir is ever empty at a start, this node may "
+                "bootstrap a new cluster. Let it write beside data_dir, or set cluster.joining = true"
             )
+            if not self._mark_problem:
+                log.warning("membership.mark_not_saved", problem=problem)
+            if self._needs_mark:
+                self._mark_problem = problem
+                return
+        self._is_marked = True
+        self._mark_problem = ""
 
     async def _save_sites(self) -> str:
         with self._store.view() as state:

@@ -1,6 +1,10 @@
-"""A command that speaks for the whole cluster says so when a part of its evidence is missing."""
+"""No command and no check of a node gives the good answer when a part of its evidence is missing."""
 
 import asyncio
+import errno
+import os
+import shutil
+import sys
 from dataclasses import replace
 from datetime import UTC, datetime
 
@@ -8,9 +12,22 @@ import grpc
 import pytest
 from click.testing import CliRunner
 
-from qkms.v1 import audit_pb2, cluster_pb2, qkd_pb2
+from basics.eventually import eventually
+from one_node.local_node import local_node
+from qkms.tls import pair_files
+from qkms.v1 import audit_pb2, cluster_pb2, key_pb2, qkd_pb2
+from qkms_client import AuditChain
+from qkms_client.cli.audit_following import Follower
 from qkms_client.cli.main import main
+from qkms_client.testing import MemoryServer
+from qkms_dev.cluster.config import overlay_file
 from qkms_dev.cluster.waits import patient
+from qkms_node.assembly.unusable_files import list_unusable_files
+from qkms_node.cli.check import errors
+from qkms_node.config.disk_secrets import check_secret_files
+from qkms_node.config.node import load
+from qkms_node.service.cluster import rejoining
+from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
 from sdk_rigs.profile_files import write_profile
 from sdk_rigs.scripted_nodes import Refuse, header, name_members
 
@@ -42,6 +59,7 @@ CASES = [
     ("seal --all", "pinned", 0, "node-3 is left out"),
     ("seal --all", "unnamed", 0, "members may be left out"),
     ("cluster remove node-3 --no-wait", "unnamed", 0, "unknown whether the removal loses a root"),
+    ("keys update k --deletion-protection --yes", "unnamed", 0, "unknown whether a version of keys/k will"),
 ]
 
 
@@ -63,12 +81,15 @@ def script(name, node, fault):
         (qkd_pb2, "QkdService/ListLinkAlarms", {}),
         (cluster_pb2, "ClusterService/Seal", {"seal": {"sealed": True}}),
         (cluster_pb2, "ClusterService/RemoveMember", {}),
+        (key_pb2, "KeyService/UpdateKey", {"key": {"name": "keys/k", "deletion_protection": True}}),
     ):
         rpc = method.partition("/")[2]
         response = getattr(module, f"{rpc}Response")(header=header(node=name), **fields)
         node.on(method, getattr(module, f"{rpc}Request"), lambda *_, made=response: made)
     node.on("ClusterService/GetStatus", cluster_pb2.GetStatusRequest, deny)
     node.on("ClusterService/ListMembers", cluster_pb2.ListMembersRequest, deny)
+    node.on("KeyService/ListVersions", key_pb2.ListVersionsRequest, deny)
+    node.on("KeyService/GetKey", key_pb2.GetKeyRequest, deny)
     if fault == "unnamed":
         node.on("ClusterService/ListEndpoints", cluster_pb2.ListEndpointsRequest, deny)
 
@@ -89,3 +110,103 @@ async def test_missing_evidence_is_reported(cluster, tmp_path, line, fault, code
     path.write_text("pin_endpoints = true\n" * (fault == "pinned") + path.read_text())
     done = await asyncio.to_thread(CliRunner().invoke, main, ["--profile", str(path), *line.split()])
     assert (done.exit_code, text in done.output, bool(done.stderr)) == (code, True, fault != "none"), done.output
+
+
+def fail_to_read(path):
+    """A link to itself gives an error even to root."""
+    path.unlink(missing_ok=True)
+    path.symlink_to(path.name)
+
+
+def mistype(path):
+    path.write_text("[[credentials]\n")
+
+
+def inflate(path):
+    os.truncate(path, 5 << 30)
+
+
+NODE_CASES = [
+    # The check, the file, its fault, and a part of what the check says.
+    (list_unusable_files, "xks.toml", mistype, "earlier credentials are still accepted"),
+    (list_unusable_files, "xks.toml", fail_to_read, "earlier credentials are still accepted"),
+    (list_unusable_files, "psks.txt", mistype, "earlier keys are still accepted"),
+    (list_unusable_files, "psks.txt", fail_to_read, "earlier keys are still accepted"),
+    (list_unusable_files, "partner.pem", fail_to_read, "unknown when it expires"),
+    (errors, "partner.pem", fail_to_read, "partner.pem: cannot be read"),
+    (errors, "partner.pem", inflate, "partner.pem: cannot be read"),
+    (errors, "data", fail_to_read, "node.data_dir"),
+    (check_secret_files, "seal.key", fail_to_read, "cannot tell whether its disk also holds seal.key_file"),
+]
+
+
+@pytest.fixture
+def home(tmp_path):
+    bootstrap_cluster(tmp_path / "example", ClusterSpec("example", [InitialNode("n", "127.0.0.1")], "example"))
+    return tmp_path / "example/n"
+
+
+@pytest.mark.parametrize(("check", "file", "spoil", "text"), NODE_CASES)
+def test_a_node_reports_what_it_cannot_read(home, check, file, spoil, text):
+    for name in ("xks.toml", "psks.txt"):
+        (home / name).touch(0o600)
+    shutil.copy(home / "ca.pem", home / "partner.pem")
+    partner = {"kme_url": "https://127.0.0.1:9301", "kme_id": "k", "sae_id": "b", "local_sae_id": "a"}
+    sections = {
+        "integrations": {"xks": {"listen": "127.0.0.1:8443", "credentials_file": "xks.toml"}},
+        "northbound": {"saes": ["router"], "psk_file": "psks.txt", "skip": {"listen": "127.0.0.1:8444"}},
+        "partners": [
+            partner | {"id": "bank", "ca": "ca.pem", "certificate": "partner.pem", "private_key": "node.key"}
+        ],
+    }
+    overlay_file(home / "node.toml", {"node": sections}, "node")
+    config = load(home / "node.toml")
+    assert text not in "\n".join(check(config))
+    spoil(home / file)
+    assert text in "\n".join(check(config))
+
+
+def test_a_read_error_does_not_discard_the_certificate_of_an_interrupted_renewal(home):
+    tls = load(home / "node.toml").tls
+    certificate = tls.certificate.read_bytes()
+    tls.certificate.rename(pair_files._temporary_path(tls.certificate))
+    key = tls.private_key.rename(home / "away")
+    tls.private_key.mkdir()
+    pair_files.recover_replacement(tls)
+    tls.private_key.rmdir()
+    key.rename(tls.private_key)
+    pair_files.recover_replacement(tls)
+    assert tls.certificate.read_bytes() == certificate
+
+
+def fail_like_a_disk(*_):
+    raise OSError(errno.EIO, "Input/output error")
+
+
+@pytest.mark.node
+async def test_status_warns_until_the_node_has_marked_its_bootstrap(tmp_path, monkeypatch):
+    async def read_warning():
+        return node.node.base.rejoining.warning
+
+    async def is_quiet():
+        return not await read_warning()
+
+    monkeypatch.setattr(rejoining, "save_mark", fail_like_a_disk)
+    async with local_node(tmp_path) as node:
+        assert "may bootstrap a new cluster" in await eventually(read_warning)
+        monkeypatch.undo()
+        await eventually(is_quiet)
+
+
+@pytest.mark.node
+def test_the_cursor_does_not_pass_audit_records_that_missed_the_disk(tmp_path, monkeypatch, capfd):
+    fsync = os.fsync
+    monkeypatch.setattr(os, "fsync", lambda fd: fail_like_a_disk() if fd == sys.stdout.fileno() else fsync(fd))
+    with MemoryServer() as server, server.client("payments") as kms:
+        kms.create_key("k")
+        with pytest.raises(OSError, match="Input/output"):
+            Follower(kms, AuditChain.MUTATIONS, None, tmp_path / "cursor").poll()
+        printed = capfd.readouterr().out.splitlines()
+        monkeypatch.undo()
+        Follower(kms, AuditChain.MUTATIONS, None, tmp_path / "cursor").poll()
+    assert next(line for line in printed if line.startswith('{"n"')) in capfd.readouterr().out

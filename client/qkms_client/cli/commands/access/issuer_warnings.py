@@ -18,8 +18,12 @@ from qkms_client.types.issuers import Issuer
 def warn_about_issuer(client: Client, issuer: Issuer) -> None:
     """Warns if the issuer admits jobs that were probably not meant, or can name the services of others."""
     _warn_about_settings(issuer)
-    with suppress(QkmsError):  # the caller may lack issuers.list
-        _warn_about_overlap(issuer, [each for each in client.list_issuers() if each.name != issuer.name])
+    try:
+        others = [each for each in client.list_issuers() if each.name != issuer.name]
+    except QkmsError as error:
+        warn(f"it is unknown whether {issuer.name} can name the services of another issuer: {error}")
+        return
+    _warn_about_overlap(issuer, others)
 
 
 def warn_about_issuers(issuers: Sequence[Issuer]) -> None:

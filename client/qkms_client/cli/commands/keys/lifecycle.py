@@ -1,6 +1,5 @@
 """`qkms keys update`, `delete`, `stage`, `validate`, `activate`, `abort`, `compromise`: the lifecycle of keys."""
 
-from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
@@ -73,11 +72,14 @@ def update(settings: Settings, key: str, etag: str, yes: bool, request_id: UUID 
 
 def _warn_of_destructions(client: "Client", key: str) -> None:
     """A lock cancels none: whoever destroys one version of a locked key locks it again at once."""
-    with suppress(QkmsError):
-        for each in client.list_versions(key):
-            if each.state.name == "DESTROY_SCHEDULED":
-                command = f"qkms keys restore {key} {each.version}"
-                warn(f"{each.name} will still be destroyed; to keep it, run: {command}")
+    try:
+        versions = client.list_versions(key)
+    except QkmsError as error:
+        warn(f"it is unknown whether a version of {key} will still be destroyed: {error}")
+        return
+    for each in versions:
+        if each.state.name == "DESTROY_SCHEDULED":
+            warn(f"{each.name} will still be destroyed; to keep it, run: qkms keys restore {key} {each.version}")
 
 
 @click.command()

@@ -1,0 +1,41 @@
+"""Reports the files that a running node should reload, but cannot.
+
+The node then keeps their earlier content, so that a typing error causes no outage. But a credential that the edit
+was meant to withdraw still works, and nobody sees when the certificate in use expires.
+"""
+
+from collections.abc import Iterator
+
+from qkms.findings import Report
+from qkms.fs.pem import read_pem
+from qkms.tls import TlsFilesError
+from qkms.tls.psk import read_psks
+from qkms_node.config.certificate_files import list_certificate_files
+from qkms_node.config.node import Config
+from qkms_node.errors import QkmsError
+from qkms_node.frontends.xks.credentials import Credentials
+
+_CODE = "file-unusable"
+
+
+def list_unusable_files(config: Config) -> Iterator[Report]:
+    """A missing file is no fault here, because deleting one is a way to withdraw all that it admits."""
+    xks = config.integrations.xks
+    if xks is not None:
+        try:
+            Credentials(xks.credentials_file)
+        except QkmsError as error:
+            if not isinstance(error.__cause__, FileNotFoundError):
+                yield Report(_CODE, f"{error.message}; its earlier credentials are still accepted")
+    if config.northbound is not None and config.northbound.psk_file is not None:
+        try:
+            read_psks(config.northbound.psk_file)
+        except TlsFilesError as error:
+            yield Report(_CODE, f"{error}; its earlier keys are still accepted")
+    for path in sorted(set(list_certificate_files(config).values())):
+        try:
+            read_pem(path)
+        except FileNotFoundError:
+            continue
+        except OSError as error:
+            yield Report(_CODE, f"{path} cannot be read: {error.strerror}; it is unknown when it expires")
