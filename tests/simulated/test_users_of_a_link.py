@@ -7,13 +7,24 @@ import pytest
 
 from qkms_chaos.simulation.cluster.episodes.partners import name_partner
 from qkms_chaos.simulation.cluster.plan import Plan
-from qkms_chaos.simulation.cluster.qkd.defects import DRAWS_FAIL, ERROR_500, HTML, OLD_KEYS, WRONG_LENGTH
+from qkms_chaos.simulation.cluster.qkd.defects import (
+    DRAWS_FAIL,
+    ERROR_500,
+    HTML,
+    LATE_KEYS,
+    OLD_KEYS,
+    WRONG_KEY,
+    WRONG_LENGTH,
+)
 from qkms_chaos.simulation.cluster.qkd.plan import PARTNER, QkdPlan
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_chaos.simulation.cluster.workload.encryptors import Encryptors, serve_encryptors
+from qkms_client import errors
 from qkms_client.errors import LinkUnusable
 from qkms_node.errors import QkmsError
-from simulations.directed import simulated
+from qkms_node.keys.hierarchy.ticket import write_ticket
+from qkms_node.keys.secret import VersionSecret
+from simulations.directed import simulated, wait_for_root
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -24,7 +35,7 @@ with_all_users = partial(
 
 
 class Users:
-    """Each method draws at node-1."""
+    """The cluster draws at node-1, and collects in the east. Its end of the partner's link is at node-1."""
 
     def __init__(self, sim):
         self.sim = sim
@@ -44,6 +55,15 @@ class Users:
 
     async def share(self):
         staged = await self.sim.operator.stage_partner_version("shared", PARTNER, timeout=10)
+        await self.sim.operator.abort_version(staged.version)
+
+    async def receive(self):
+        """Stages a version from a key that the partner has drawn."""
+        [key] = await self.partners_link.draw(1, 256)
+        await asyncio.sleep(1)
+        number = len(await self.sim.operator.list_versions("shared")) + 1
+        ticket = write_ticket(VersionSecret(key.key), "shared", "AES_256_GCM", number, key.key_id)
+        staged = await self.sim.operator.stage_partner_version("shared", PARTNER, ticket=ticket, timeout=30)
         await self.sim.operator.abort_version(staged.version)
 
     async def rotate_root(self, within_s):
@@ -98,3 +118,65 @@ async def test_none_gets_a_key_from_a_defective_kme_and_each_learns_why(sim, def
     await asyncio.sleep(10)
     await users.rekey()
     await users.share()
+
+
+@pytest.mark.parametrize("fault", ["silent", "unreachable"])
+@with_all_users()
+async def test_all_name_a_kme_that_does_not_respond_and_recover_with_it(sim, fault):
+    users = Users(sim)
+    await users.start()
+    async with sim.qkd.hold((fault, "node-1"), "west"), sim.qkd.hold_partners_link((fault, "ours")):
+        with pytest.raises(QkmsError, match="kme-west"):
+            await users.rekey()
+        with pytest.raises(LinkUnusable, match="kme-ours"):
+            await users.share()
+        assert not await users.rotate_root(5)
+    await wait_for_root(sim, 2)
+    await asyncio.sleep(10)
+    await users.rekey()
+    await users.share()
+
+
+@pytest.mark.parametrize(
+    ("defect", "complaint"), [(WRONG_LENGTH, "248 bits"), (WRONG_KEY, "differ"), (OLD_KEYS, "key")], ids=str
+)
+@with_all_users()
+async def test_none_uses_a_key_that_the_collecting_kme_has_spoiled(sim, defect, complaint, monkeypatch):
+    users = Users(sim)
+    await users.start()
+    await users.rekey()
+    await users.receive()
+    breaches = set()
+    monkeypatch.setattr(sim.runtime, "breach", lambda invariant, _: breaches.add(invariant))
+    async with sim.qkd.hold(defect, "east"), sim.qkd.hold_partners_link(defect):
+        with pytest.raises(QkmsError, match=complaint):
+            await users.rekey()
+        with pytest.raises(errors.QkmsError, match=complaint):
+            await users.receive()
+        assert not await users.rotate_root(5)
+    assert breaches <= {"qkd-key-once"}, "only the invariant that assumes honest KMEs"
+
+
+@with_all_users()
+async def test_all_wait_for_a_key_that_reaches_the_collecting_kme_late(sim):
+    users = Users(sim)
+    await users.start()
+    async with sim.qkd.hold(LATE_KEYS, "east"), sim.qkd.hold_partners_link(LATE_KEYS):
+        await users.rekey()
+        await users.receive()
+        assert await users.rotate_root(30)
+
+
+@with_all_users()
+async def test_a_lost_response_to_a_collection_costs_only_that_key(sim):
+    users = Users(sim)
+    await users.start()
+    sim.qkd.lose_next_response("node-2", "collect")
+    sim.qkd.lose_next_response("node-3", "collect")
+    with pytest.raises(QkmsError, match="lacks the QKD key"):
+        await users.rekey()
+    sim.qkd.lose_partners_next_response("collect")
+    with pytest.raises(errors.QkmsError, match="kme-ours"):
+        await users.receive()
+    await users.rekey()
+    await users.receive()

@@ -28,7 +28,8 @@ log = structlog.get_logger(__name__)
 
 SCAN_S = 10.0
 """The time between two looks at all fresh keys. In between, only changed ones are read."""
-FIRST_RETRY_S = 0.05
+FIRST_RETRIES_S = (0.05, 0.1, 0.2, 0.4, 0.8, 1.0, 1.0, 1.0, 2.0, 4.0, 8.0, 16.0)
+"""The pauses stay short during the five seconds for which an encryptor's request waits for a late key."""
 LAST_RETRY_S = 30.0
 AT_ONCE = 32
 
@@ -148,10 +149,9 @@ class Collector:
             holding.wipe("the key has been erased")
 
     async def _collect(self, holding: _Holding, drawer: str, qkd_key_id: str) -> None:
-        pause_s = FIRST_RETRY_S
+        pauses_s = iter(FIRST_RETRIES_S)
         while await self._attempt(holding, drawer, qkd_key_id):
-            await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, LAST_RETRY_S)
+            await asyncio.sleep(next(pauses_s, LAST_RETRY_S))
         holding.settled.set()
         if holding.kme is not None:
             await self.erasure.check_if_due(drawer, holding.kme, qkd_key_id)

@@ -135,7 +135,7 @@ NODE_CASES = [
     (list_unusable_files, "partner.pem", fail_to_read, "unknown when it expires"),
     (errors, "partner.pem", fail_to_read, "partner.pem: cannot be read"),
     (errors, "partner.pem", inflate, "partner.pem: cannot be read"),
-    (errors, "data", fail_to_read, "node.data_dir"),
+    (errors, "data", fail_to_read, "Too many levels of symbolic links"),
     (check_secret_files, "seal.key", fail_to_read, "cannot tell whether its disk also holds seal.key_file"),
 ]
 

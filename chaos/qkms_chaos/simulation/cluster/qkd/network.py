@@ -105,6 +105,10 @@ class QkdNetwork:
             await asyncio.sleep(BLOCK_S / 4)
         return self._open(name_kme(PARTNERS_SITES, "theirs"), "theirs", "ours")
 
+    def lose_partners_next_response(self, operation: str) -> None:
+        """Like `lose_next_response`, for the cluster's KME on the partner's link."""
+        self._wire.doomed.append((self._sites[name_kme(PARTNERS_SITES, "ours")], operation))
+
     def hold_partners_link(self, condition: Condition) -> AbstractAsyncContextManager[None]:
         """Like `hold`, for the cluster's KME on the partner's link."""
         return self._faults.hold([(self._sites[name_kme(PARTNERS_SITES, "ours")], condition)])
