@@ -57,12 +57,15 @@ class Users:
         staged = await self.sim.operator.stage_partner_version("shared", PARTNER, timeout=10)
         await self.sim.operator.abort_version(staged.version)
 
-    async def receive(self):
-        """Stages a version from a key that the partner has drawn."""
+    async def draw_ticket(self):
         [key] = await self.partners_link.draw(1, 256)
         await asyncio.sleep(1)
         number = len(await self.sim.operator.list_versions("shared")) + 1
-        ticket = write_ticket(VersionSecret(key.key), "shared", "AES_256_GCM", number, key.key_id)
+        return write_ticket(VersionSecret(key.key), "shared", "AES_256_GCM", number, key.key_id)
+
+    async def receive(self, ticket=None):
+        """Stages a version from a key that the partner has drawn."""
+        ticket = ticket or await self.draw_ticket()
         staged = await self.sim.operator.stage_partner_version("shared", PARTNER, ticket=ticket, timeout=30)
         await self.sim.operator.abort_version(staged.version)
 
@@ -158,13 +161,16 @@ async def test_none_uses_a_key_that_the_collecting_kme_has_spoiled(sim, defect, 
 
 
 @with_all_users()
-async def test_all_wait_for_a_key_that_reaches_the_collecting_kme_late(sim):
+async def test_all_get_a_key_that_reaches_the_collecting_kme_late(sim):
     users = Users(sim)
     await users.start()
     async with sim.qkd.hold(LATE_KEYS, "east"), sim.qkd.hold_partners_link(LATE_KEYS):
         await users.rekey()
-        await users.receive()
+        ticket = await users.draw_ticket()
+        with pytest.raises(errors.TicketRejected, match="drawn a moment ago, retry"):
+            await users.receive(ticket)
         assert await users.rotate_root(30)
+        await users.receive(ticket)
 
 
 @with_all_users()
@@ -176,7 +182,7 @@ async def test_a_lost_response_to_a_collection_costs_only_that_key(sim):
     with pytest.raises(QkmsError, match="lacks the QKD key"):
         await users.rekey()
     sim.qkd.lose_partners_next_response("collect")
-    with pytest.raises(errors.QkmsError, match="kme-ours"):
+    with pytest.raises(errors.QkmsError, match="partners/bank"):
         await users.receive()
     await users.rekey()
     await users.receive()

@@ -243,7 +243,7 @@ def _list_outages(found: Survey, voters: set[str], voting: set[str]) -> Iterator
             yield build_finding("no-keys", attempt, "See the nodes' notes, and qkms links")
         elif awaits_restore(found.reference):
             yield build_finding(
-                "no-keys", "the cluster waits for its backup", "Restore it (docs/operate/backup.md)"
+                "no-keys", "the cluster waits for its backup", "Restore it (docs/operate/restore.md)"
             )
         else:
             yield build_finding("no-keys", "every node is down, hung, sealed, without the root or unable to audit")

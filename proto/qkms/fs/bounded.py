@@ -20,7 +20,7 @@ def read_bounded(file: BinaryIO, limit: int = MAX_INPUT_BYTES) -> bytes:
     while chunk := file.read(asked := min(left, _CHUNK_BYTES)):
         chunks.append(chunk)
         if not (left := left - len(chunk)):
-            raise InputTooLarge(errno.EFBIG, f"it has more than {limit} bytes")
+            raise InputTooLarge(errno.EFBIG, f"it has more than {limit} bytes", getattr(file, "name", None))
         if len(chunk) < asked and file.isatty():  # another read would wait for a second Ctrl-D
             break
     return b"".join(chunks)

@@ -150,7 +150,7 @@ class Collector:
 
     async def _collect(self, holding: _Holding, drawer: str, qkd_key_id: str) -> None:
         pauses_s = iter(FIRST_RETRIES_S)
-        while await self._attempt(holding, drawer, qkd_key_id):
+        while await self._attempt(holding, drawer, qkd_key_id):  # noqa: ASYNC110
             await asyncio.sleep(next(pauses_s, LAST_RETRY_S))
         holding.settled.set()
         if holding.kme is not None:
