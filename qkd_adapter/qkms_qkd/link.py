@@ -1,9 +1,16 @@
-"""Interface of a link to a QKD device, whatever protocol it speaks.
+"""The interface to a QKD device, whatever protocol it speaks.
 
-A link connects this node's SAE to one peer SAE. As master it draws keys that its KME then also holds for the peer;
-as slave it collects keys that the peer drew, by key_ID. The protocols are in `etsi014`, `skip` and `keyfiles`, the
-admission rules in `admission`. `failover` makes one link of several KMEs, and `prefetch` prefetches keys; both
-are links as well.
+A KME is the key store at one end of a fibre, and an SAE is a program that fetches keys from it. A link connects
+this node's SAE to one peer's SAE. The end that draws a key is called master, and the other end slave:
+
+    [key] = await west.draw()
+    [same] = await east.collect([key.key_id])
+
+Only the key_ID travels between the two nodes, and it is public. A sound KME delivers each key once at each end.
+
+`etsi014`, `skip` and `keyfiles` implement the protocols. `links.failover` joins several KMEs into one link, and
+`prefetch` keeps a local stock; both have this interface too. A link only fetches keys, and `admission` decides
+whether one may be used.
 """
 
 from collections.abc import Sequence
@@ -18,12 +25,17 @@ _NOISE_QBER = 0.35
 
 @dataclass(frozen=True, slots=True, eq=False, repr=False)
 class QkdKey:
-    """One key as a KME delivered it. `age_s`: seconds since it was distilled, if the KME reports them.
+    """One key as a KME delivered it. It cannot be printed, compared with == or pickled by accident.
 
-    `relays`: the nodes between the two ends that have seen the key in clear, as far as the KME reports them.
-    `kme`: the KME that delivered it, if a link has several. `prefetched`: the key was prefetched and may be
-    `age_slack_s` older than `age_s`, the time its KME took to respond. `grade`: see `grades`; empty if none is
-    reported.
+    Attributes:
+        age_s: The seconds since the key was distilled, if the KME reports them.
+        relays: The trusted nodes between the two ends that have seen the key in clear, as far as the KME reports
+            them.
+        kme: The KME that delivered the key, if the link has several.
+        prefetched: Whether the key comes from the local stock.
+        age_slack_s: How much older than `age_s` a prefetched key may be. It is the time that its KME took to
+            respond.
+        grade: The source of the key's secrecy according to the KME (see `grades`), or empty.
     """
 
     key_id: str
@@ -50,8 +62,14 @@ class QkdKey:
 
 @dataclass(frozen=True, slots=True)
 class KmeCondition:
-    """State of one KME of a link. `status`: its last status. `problem`: why no key is drawn from it now, empty if
-    there is no reason. `serves`: keys are drawn from this KME. `error_code`: that of `problem`."""
+    """The state of one KME, in a link that has several.
+
+    Attributes:
+        status: The last status that this KME gave.
+        problem: Why no key can be drawn from it now, or empty.
+        serves: Whether it is the KME from which keys are drawn now.
+        error_code: The code of the LinkError behind `problem`.
+    """
 
     kme_id: str
     priority: int
@@ -63,15 +81,23 @@ class KmeCondition:
 
 @dataclass(frozen=True, slots=True)
 class LinkStatus:
-    """A link as the KME describes it (ETSI GS QKD 014 clause 6.1); sizes in bits, QBER as a fraction.
+    """A link as its KME describes it (ETSI GS QKD 014, clause 6.1). None means that a value is not reported.
 
-    None means that the KME does not report the value. `skr_bps` is in secret bits per second. `untried`: the store
-    is reported as empty but may still deliver a key (see `zero_count`). `prefetched`: the number of keys that were
-    prefetched and wait here. `failure`: why the KME gave no status, if such keys exist. `kmes`: the state of each
-    KME, if a link has several; `kme` is then the configured name of the KME that the other fields describe.
-    `certificate`: SHA-256 of the certificate that the KME presented, in hexadecimal; empty if unknown.
-    `grade`: that of a key drawn now, as in QkdKey. `document`: the KME's response. `telemetry_error`: why
-    figures with a configured source are unknown (see `telemetry`); `qber_lost`: the QBER is one of them.
+    Attributes:
+        key_size: The default size of a key in bits.
+        qber: The quantum bit error rate, as a fraction. An eavesdropper raises it.
+        skr_bps: The secret key rate, in bits per second.
+        prefetched: How many keys wait in this node's local stock.
+        failure: Why the KME gave no status. It is set instead of being raised while the local stock still has
+            keys.
+        kme: In a link with several KMEs, the configured name of the one that the other fields describe.
+        kmes: In such a link, the state of each KME.
+        untried: The KME reports an empty store, but may still deliver a key (see `zero_count`).
+        certificate: The SHA-256 of the KME's certificate in hexadecimal, or empty if it is unknown.
+        grade: The grade that a key would have if it were drawn now.
+        document: The KME's response as it arrived.
+        telemetry_error: Why figures that are configured to come from another source are missing (see `telemetry`).
+        qber_lost: Whether the QBER is among those missing figures.
     """
 
     peer_sae: str
@@ -107,17 +133,18 @@ class LinkStatus:
 
     @property
     def measured_qber(self) -> float | None:
-        """The QBER, unless it is no measurement.
+        """The QBER, or None if the reported value is not a real measurement.
 
-        Gauges show 0 until the first block. Behind a cut fibre they show the detectors' noise. A lower value
-        counts even while the link is down: the device may have stopped because of an eavesdropper.
+        Devices show 0 until they have distilled their first block. Behind a cut fibre they show about 50%, the
+        noise of their detectors. But 20% on a link that is down does count, because the device may have stopped on
+        seeing an eavesdropper.
         """
         is_noise = self.up is False and self.qber is not None and not self.qber <= _NOISE_QBER
         return None if is_noise or self.qber == 0 else self.qber
 
     @property
     def lacks_qber(self) -> bool:
-        """Whether the source of the QBER fails although there is something to measure."""
+        """Whether the configured source of the QBER is failing, while the link is not known to be down."""
         return self.qber_lost and self.up is not False
 
 
@@ -134,11 +161,11 @@ class Link(Protocol):
         ...
 
     async def draw(self, number: int = 1, size_bits: int = 256) -> list[QkdKey]:
-        """Exactly `number` fresh keys of exactly `size_bits`, as master."""
+        """Fetches exactly `number` new keys of `size_bits`. The peer's KME keeps its copies for the peer."""
         ...
 
     async def collect(self, key_ids: Sequence[str], size_bits: int = 256) -> list[QkdKey]:
-        """The keys of these ids, in this order, each of exactly `size_bits`, as slave."""
+        """Fetches the keys that the peer has drawn, in the order of `key_ids`, each of exactly `size_bits`."""
         ...
 
     async def close(self) -> None:

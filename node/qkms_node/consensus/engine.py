@@ -1,8 +1,11 @@
-"""`SyncObjReplica`: the `Replica` of a real node, for use from an asyncio event loop.
+"""Connects the node's event loop to Raft, which runs on a thread of its own (`tick_thread`).
 
-The engine runs on its own thread (`tick_thread`). This module turns calls into futures of the caller's loop. If
-the engine does not end a call in time, for example because its thread is blocked on a disk, this module ends it:
-no caller waits longer than its timeout.
+Only that thread touches Raft's state, so Raft needs no locks. The event loop queues work for it, gets results back
+as futures, and reads the status from a view that the thread replaces after each tick.
+
+No caller waits longer than its timeout. Suppose that a proposal has five seconds. The engine gives up 50 ms
+earlier, and can then say whether the command may still commit. If its thread hangs on a disk, a timer of the event
+loop fires instead, and the caller gets OutcomeUnknown.
 """
 
 import asyncio
@@ -47,22 +50,27 @@ _HAND_OVER_S = 1.0
 _JOIN_S = 15.0
 
 STATUS_S = 0.001
-"""Every call reads the status, so one is kept this long. It has the staleness of the end of that time."""
+"""Every request reads the status, so it is cached this long. Its staleness is rounded up to the end of that
+time."""
 
 
 class SyncObjReplica:
-    """One member of the cluster.
+    """One member of the cluster. `Replica` describes the guarantees of its methods.
 
-    `members` maps ids to the host:port that peers dial: the voters that bootstrap the cluster, including this one.
-    A `joining` member waits to be admitted instead, and `members` lists the nodes that may admit it. Once the log
-    contains a configuration, the log decides and `members` is ignored. `dial` overrides the address at which
-    this member dials some peers (id -> host:port), for example through a proxy. `keys` supplies the QKD keys
-    that encrypt the traffic between members inside TLS, as set by `encryption`. `remembered`: members that this
-    one knew before it lost its log. For these and `may_bootstrap`, see `raft.bootstrap`. `witnesses`: those
-    that it knows of without a log. `is_report`: see `raft.witnesses`.
-
-    `cluster_id` keeps clusters that share a CA apart, on the wire and on disk. `data_dir` holds the journal and
-    snapshots and belongs to one process at a time.
+    Args:
+        members: The host:port of each voter that bootstraps the cluster, by id, including this one. It is ignored
+            once the log contains a configuration.
+        data_dir: The folder of the journal and the snapshots. Only one process can use it at a time.
+        cluster_id: Keeps clusters that share a CA apart, on the wire and on disk.
+        joining: If true, this member waits to be admitted by one of `members`, and bootstraps nothing.
+        dial: Other addresses at which this member dials some peers, for example through a proxy.
+        keys: Supplies the QKD keys that encrypt the traffic between members inside TLS.
+        encryption: Says whether and how those keys are used.
+        remembered: The members that this one knew before it lost its log (see `raft.bootstrap`).
+        may_bootstrap: False if this member has had data before, so that it must not start an empty cluster.
+        witnesses: The members that are known as witnesses even without a log.
+        is_report: Tells whether a command from a witness is a report about itself, the only kind that it may
+            propose.
     """
 
     def __init__(
@@ -95,7 +103,7 @@ class SyncObjReplica:
             level(event, node=node_id, **fields)
 
         timing = timing or Timing()
-        watch = LoopWatch(self._post, timing)
+        watch = LoopWatch(self._call_on_loop, timing)
         self._member = Member(
             node_id,
             cluster_id,
@@ -113,7 +121,7 @@ class SyncObjReplica:
             encryption or LinkEncryption(),
             remembered or {},
             may_bootstrap,
-            self._noted,
+            self._on_note,
             lambda: self.exempt,
             lambda: watch.step(Core.now()),
             witnesses,
@@ -139,9 +147,9 @@ class SyncObjReplica:
         started: asyncio.Future[None] = loop.create_future()
 
         def report_started(error: BaseException | None) -> None:
-            loop.call_soon_threadsafe(_finish, started, None, error)
+            loop.call_soon_threadsafe(_resolve, started, None, error)
 
-        self._thread = TickThread(self._member, report_started, self._ended, self._stopped)
+        self._thread = TickThread(self._member, report_started, self._on_calls_ended, self._on_stopped)
         self._thread.start()
         await started
         self._running = True
@@ -185,7 +193,11 @@ class SyncObjReplica:
         future: asyncio.Future[bytes] = self._loop.create_future()
         deadline = Core.now() + timeout_s - min(_MARGIN_S, timeout_s / 10)
         timer = self._loop.call_later(
-            timeout_s, _finish, future, None, OutcomeUnknown("this node's consensus engine did not answer in time")
+            timeout_s,
+            _resolve,
+            future,
+            None,
+            OutcomeUnknown("this node's consensus engine did not answer in time"),
         )
         self._thread.submit(Proposal(command, deadline, future, change))
         try:
@@ -201,7 +213,7 @@ class SyncObjReplica:
         assert self._loop is not None
         future: asyncio.Future[int] = self._loop.create_future()
         timer = self._loop.call_later(
-            timeout_s, _finish, future, None, NoQuorum("no majority confirmed the leader in time")
+            timeout_s, _resolve, future, None, NoQuorum("no majority confirmed the leader in time")
         )
         self._thread.submit(Waiter(Core.now() + timeout_s, future))
         try:
@@ -231,7 +243,7 @@ class SyncObjReplica:
         return thread.ticker.view.role is not Role.LEADER
 
     def exclude_successors(self, ids: frozenset[str]) -> None:
-        """See Replica.exclude_successors."""
+        """Names the members that a leader hands over to only when it is explicitly asked to."""
 
         def exclude(raft: Raft) -> None:
             raft.core.no_successors = ids
@@ -248,27 +260,27 @@ class SyncObjReplica:
             self._thread.submit(lambda raft: raft.snapshots.request(index))
 
     def trust_witness(self, witness: str) -> None:
-        """See Replica.trust_witness."""
+        """Lets a witness that alone has the newest entries lead once, so that it can pass them on."""
         if self._running:
             assert self._thread is not None
             self._thread.submit(lambda raft: raft.witnesses.trust(witness))
 
     def exempt_from_link_keys(self, peers: frozenset[str]) -> None:
-        """See Replica.exempt_from_link_keys. The engine's thread reads them before each tick."""
+        """Names the peers for which TLS without QKD keys is enough. It takes effect with the next tick."""
         self.exempt = peers
 
     def send_note(self, peer: str, data: bytes) -> None:
-        """See Replica.send_note."""
+        """Sends bytes to one member, outside the log. They are lost if that member is not connected."""
         if self._running:
             assert self._thread is not None
             self._thread.submit(lambda raft: raft.core.send(peer, Note(data)))
 
     def listen_for_notes(self, listener: NoteListener) -> None:
-        """See Replica.listen_for_notes."""
+        """Sets the function that receives other members' notes on the event loop. Call it before `start`."""
         self._note_listener = listener
 
     def set_fence(self, fence: Fence) -> None:
-        """See Replica.set_fence."""
+        """Sets the object that stops this member once its cluster has been replaced. Call it before `start`."""
         self._member = replace(self._member, fence=fence)
 
     def status(self) -> ReplicaStatus:
@@ -309,38 +321,39 @@ class SyncObjReplica:
 
     # Called on the engine's thread.
 
-    def _post(self, callback: Callable[[], None]) -> None:
+    def _call_on_loop(self, callback: Callable[[], None]) -> None:
         assert self._loop is not None
         if not self._loop.is_closed():
             self._loop.call_soon_threadsafe(callback)
 
-    def _ended(self, ended: list[Proposal | Waiter]) -> None:
+    def _on_calls_ended(self, ended: list[Proposal | Waiter]) -> None:
         assert self._loop is not None
         if not self._loop.is_closed():
-            self._loop.call_soon_threadsafe(_hand_back, ended)
+            self._loop.call_soon_threadsafe(_resolve_futures, ended)
 
-    def _noted(self, peer: str, data: bytes | None) -> None:
+    def _on_note(self, peer: str, data: bytes | None) -> None:
         assert self._loop is not None
         if self._note_listener is not None and not self._loop.is_closed():
             self._loop.call_soon_threadsafe(self._note_listener, peer, data)
 
-    def _stopped(self, fault: BaseException | None) -> None:
+    def _on_stopped(self, fault: BaseException | None) -> None:
         assert self._loop is not None
         self._running = False
         if fault is not None and not self._loop.is_closed():
-            self._loop.call_soon_threadsafe(_finish, self._fatal, fault, None)
+            self._loop.call_soon_threadsafe(_resolve, self._fatal, fault, None)
 
 
-def _hand_back(ended: list[Proposal | Waiter]) -> None:
+def _resolve_futures(ended: list[Proposal | Waiter]) -> None:
+    """Gives each caller the result of its proposal or read barrier. It runs on the event loop."""
     for item in ended:
         result = item.result
         if isinstance(result, Exception):
-            _finish(item.ticket, None, result)
+            _resolve(item.ticket, None, result)
         else:
-            _finish(item.ticket, result, None)
+            _resolve(item.ticket, result, None)
 
 
-def _finish(future: Any, result: Any, error: BaseException | None) -> None:
+def _resolve(future: Any, result: Any, error: BaseException | None) -> None:
     """Completes a future, unless its caller has given up."""
     if future.done():
         return

@@ -1,11 +1,17 @@
-"""Applies one command: time, deduplication, dispatch.
+"""Applies one committed command to the ledger. This is where a repeated request loses its second effect.
 
-The order is guaranteed: (1) the ledger's time advances, and a bounded number of
-the actions that are due happen; (2) a retried request is answered from memory
-before any precondition is checked; (3) the rule runs; (4) its outcome is
-remembered in the same log entry as its effect, so that no crash can separate the
-two. Refusals are not remembered: they changed nothing, and the same request may
-succeed later.
+Every node takes the same steps in the same order:
+
+1. The ledger's time advances to the leader's timestamp, and some of the scheduled actions that are due run.
+2. If the request id is known, its first outcome is returned. No precondition is checked before that.
+3. The command's rule runs.
+4. The outcome is remembered in the same log entry as its effect, so no crash can separate the two.
+
+For example, a client asks to rotate a key whose primary version is 3. The rotation commits, but the response is
+lost, and the client sends the request again. The rule would now refuse it, because the primary version is 4. Step
+2 comes first, so the client gets version 4 as if this were the first response, and no version 5 is made.
+
+A refusal is not remembered. It has changed nothing, and the same request may succeed later.
 """
 
 from itertools import count
@@ -47,7 +53,7 @@ from qkms_node.ledger.sessions import sae_keys
 from qkms_node.ledger.sites import rules as site_rules  # noqa: F401
 from qkms_node.ledger.state import Refusal, State
 
-# Each takes about 15 ms.
+# The scheduled actions, and the old requests, that one command deals with. Each limit amounts to about 15 ms.
 DUE_AT_ONCE = 100
 FORGOTTEN_AT_ONCE = 1_000
 
@@ -83,29 +89,31 @@ def apply(state: State, command: c.AnyCommand, time_ms: int) -> c.Outcome:
 
 
 def advance(state: State, time_ms: int) -> None:
-    """Sets the ledger's time, and runs scheduled actions that are due, the oldest first.
+    """Sets the ledger's time, runs the scheduled actions that are due, and forgets old requests.
 
-    The rest follows with the next commands: after a long outage, a single one would otherwise block all nodes for
-    so long that the leader falls.
+    One call does a limited amount of this work, the oldest first, and leaves the rest to the next commands. After
+    a long outage, a single command would otherwise block every node until the leader lost its office. Clusters
+    before version 3 had no such limit, and their logs must still replay to the same state.
     """
     clock.set_time(state, time_ms)
-    bounded = cluster_version.cluster_version(state) >= 3
-    for _ in range(DUE_AT_ONCE) if bounded else count():
+    is_bounded = cluster_version.cluster_version(state) >= 3
+    for _ in range(DUE_AT_ONCE) if is_bounded else count():
         due = state.take_due() or tokens.first_expired(state)
         if due is None:
             break
         due_ms, kind, name, number = due
-        if _do_due(state, kind, name, number, due_ms):
+        if _run_scheduled_action(state, kind, name, number, due_ms):
             audit.record_due(state, kind, name, number)
             state.revision += 1
-    for _ in range(FORGOTTEN_AT_ONCE) if bounded else count():
+    for _ in range(FORGOTTEN_AT_ONCE) if is_bounded else count():
         oldest = state.requests.oldest()
         if oldest is None or not clock.has_aged(state, oldest):
             break
         state.requests.drop_oldest()
 
 
-def _do_due(state: State, kind: str, name: str, number: int, due_ms: int) -> bool:
+def _run_scheduled_action(state: State, kind: str, name: str, number: int, due_ms: int) -> bool:
+    """Runs one scheduled action, and returns whether it has changed the ledger."""
     match kind:
         case versions.DESTROY:
             return versions.erase_due(state, name, number, due_ms)
@@ -139,11 +147,16 @@ def _do_due(state: State, kind: str, name: str, number: int, due_ms: int) -> boo
 
 @applies(c.AdvanceTime)
 def _advance_time(state: State, _: c.AdvanceTime) -> c.Outcome:
+    """Does nothing more than `apply` does for every command. It moves the time of an idle ledger."""
     return c.Outcome(state.revision)
 
 
 def replay(state: State, request: c.Request) -> c.Outcome | None:
-    """Returns the remembered outcome of a request, or None. Refuses an id that another request has used."""
+    """Returns the remembered outcome of a request, or None if its id is unknown.
+
+    Raises:
+        Refusal: The id belongs to a request with other arguments or another caller, or its outcome is unreadable.
+    """
     known = state.requests.get(request.request_id)
     if known is None:
         return None

@@ -1,10 +1,12 @@
-"""The ledger's tables, and the methods with which rules change them.
+"""The replicated state: its tables, and the methods with which rules read and change them.
 
-A mutable container of frozen records. `revision` grows by one with every
-command that changes something, and jumps when a history starts. `time_ms` is the latest time that a leader
-stamped (`clock`). `index` is that of the last log entry with a
-command. `total` is the sum over all records (see tables). The container does no
-locking: callers apply commands one after another.
+The tables are mutable, but their records are frozen. A rule changes a record by storing a new one, so a snapshot
+that another thread is writing never sees half a change. Nothing here locks: `LedgerStore` applies one command at a
+time.
+
+Every change also updates `State.total`, a running sum of the hashes of all records (`store.tables`). Two nodes can
+therefore compare their whole states without reading them. Tables update that sum by themselves. The events and the
+schedule are no tables, so change them only through the methods below.
 """
 
 from collections import deque
@@ -77,11 +79,11 @@ EVENTS = prefix_of("events")
 DUE = prefix_of("due")
 OMITTED = "sae_keys"
 """The table that continuous backups omit, like the events."""
-_LOSS = "this cluster was recovered without its last changes, and `qkms status` says when"
+_LOSS_EXPLANATION = "this cluster was recovered without its last changes, and `qkms status` says when"
 
 
 class Refusal(Exception):
-    """Refuses a command; nothing has changed. Raised by rules, caught by `apply`."""
+    """Raised by a rule before it has changed anything. `apply` turns it into the command's outcome."""
 
     def __init__(self, code: str, message: str, **metadata: object) -> None:
         super().__init__(message)
@@ -92,7 +94,20 @@ class Refusal(Exception):
 
 @dataclass
 class State:
-    """The complete replicated state."""
+    """The complete replicated state.
+
+    Attributes:
+        revision: Grows by one with every change, and jumps ahead when a new history starts after a loss.
+        index: The last Raft log entry that carried a command. An entry with three effective commands adds one to
+            `index` and three to `revision`; a refused command adds nothing to `revision`.
+        time_ms: The time that the leader stamped on the latest command. Rules have no other clock.
+        active_epoch: The root epoch that wraps new key versions, or 0 before the first one.
+        staged_epoch: The root epoch that is being distributed, or 0.
+        last_epoch: The highest number that any epoch has had, including aborted ones.
+        first_event: The oldest revision from which a watch still gets every event.
+        requests: The outcomes of recent requests by request id, for answering retries.
+        qkd_key_epochs: The root epoch that each QKD key was used for, by key_ID, so that no key is used twice.
+    """
 
     revision: int = 0
     index: int = 0
@@ -193,7 +208,11 @@ class State:
                 value.attach(name, self.total, self.changes)
 
     def tables(self) -> Iterator[tuple[str, Table[Any, Any]]]:
-        """The tables by name. Raises TypeError for a dict, whose changes snapshots and digests would miss."""
+        """Yields each table with its name.
+
+        Raises:
+            TypeError: A field is a plain dict, whose changes snapshots and digests would miss.
+        """
         for one in fields(self):
             value = getattr(self, one.name)
             if isinstance(value, dict):
@@ -203,7 +222,7 @@ class State:
 
     @property
     def history(self) -> HistoryRecord | None:
-        """The current history, unless it is the first."""
+        """The history that began with the latest restore or accepted loss, or None if there was none."""
         return self.histories[max(self.histories)] if self.histories else None
 
     @property
@@ -213,7 +232,11 @@ class State:
 
     @property
     def first_version(self) -> int:
-        """The lowest number that a new key version can have."""
+        """The lowest number that a new key version can have.
+
+        After a loss, clients may hold ciphertexts of versions that this ledger has never seen. New versions skip
+        those numbers, so that one number never stands for two keys.
+        """
         history = self.history
         return 1 if history is None else history.first_version
 
@@ -224,7 +247,7 @@ class State:
             if key_id in self.tombstones:
                 raise Refusal("KEY_DELETED", f"keys/{key_id} was deleted", name=f"keys/{key_id}")
             advice = "check the name, and try `qkms backup recover` before you create it"
-            lost = f"; it may be lost: {_LOSS}; {advice}" if self.histories else ""
+            lost = f"; it may be lost: {_LOSS_EXPLANATION}; {advice}" if self.histories else ""
             raise Refusal("KEY_NOT_FOUND", f"there is no key keys/{key_id}{lost}", name=f"keys/{key_id}")
         return key
 
@@ -239,7 +262,9 @@ class State:
         if record is None:
             name = f"keys/{key_id}/versions/{version}"
             if 0 < version < self.first_version:
-                raise Refusal("VERSION_LOST", f"{name} is lost, if it ever existed: {_LOSS}", name=name)
+                raise Refusal(
+                    "VERSION_LOST", f"{name} is lost, if it ever existed: {_LOSS_EXPLANATION}", name=name
+                )
             raise Refusal("VERSION_NOT_FOUND", f"there is no key version {name}", name=name)
         return record
 
@@ -264,7 +289,10 @@ class State:
     def emit(
         self, kind: EventType, name: str, version: int = 0, state: int = 0, suspect_ms: int | UnsetType = UNSET
     ) -> None:
-        """Adds an event at the revision that the current command will have."""
+        """Adds an event for watchers, at the revision that the current command will have.
+
+        Drops the oldest events beyond EVENT_HISTORY.
+        """
         collection, _, key_id = name.partition("/")
         key = self.keys.get(key_id) or self.tombstones.get(key_id) if collection == "keys" else None
         creator = key.creator if key else UNSET
@@ -280,17 +308,19 @@ class State:
         """Schedules an action for when the leader's time reaches `time_ms`."""
         due = (time_ms, kind, name, number)
         self.due.add(due)
-        self._count_due(due, +1)
+        self._record_schedule_change(due, +1)
         self.just_scheduled.append(time_ms)
 
     def set_due_count(self, due: Due, count: int) -> None:
-        """Sets how many times an action is scheduled."""
+        """Adds or removes copies of a scheduled action until there are `count`, as a backup's segment records
+        it."""
         change = count - self.due.count(due)
         for _ in range(abs(change)):
             (self.due.add if change > 0 else self.due.remove)(due)
-        self._count_due(due, change)
+        self._record_schedule_change(due, change)
 
-    def _count_due(self, due: Due, change: int) -> None:
+    def _record_schedule_change(self, due: Due, change: int) -> None:
+        """Keeps the state's digest and the continuous backup in step with a change of the schedule."""
         self.total.add(DUE, due, change)
         if self.changes.start is not None:
             self.changes.note("due", encode(due), encode(self.due.count(due)))
@@ -300,7 +330,7 @@ class State:
         if not self.due or self.due[0][0] > self.time_ms:
             return None
         due = self.due.pop(0)
-        self._count_due(due, -1)
+        self._record_schedule_change(due, -1)
         return due
 
     def forget_events(self) -> None:
@@ -313,14 +343,17 @@ class State:
     def forget_schedule(self) -> None:
         """Deletes all scheduled actions."""
         while self.due:
-            self._count_due(self.due.pop(), -1)
+            self._record_schedule_change(self.due.pop(), -1)
 
     def next_due_ms(self) -> int | None:
         """The time of the next scheduled action or token expiry, or None."""
         return min((entries[0][0] for entries in (self.due, self.tokens.by_expiry) if entries), default=None)
 
     def dismantle(self) -> Iterator[None]:
-        """Frees a state that is no longer used, in small steps."""
+        """Frees a state that a snapshot has replaced.
+
+        It yields after each small step, so that other threads can run.
+        """
         for _, table in self.tables():
             yield from table.dismantle()
         while self.due:

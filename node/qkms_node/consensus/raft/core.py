@@ -1,8 +1,11 @@
-"""Typed access to PySyncObj's private state.
+"""Gives the parts of the engine typed access to Raft's state, which PySyncObj keeps in private attributes.
 
-Role, term, vote, log, commit index and election deadline are private attributes of the library's object; the
-parts of the engine read and change them through this module. Time is the library's own monotonic clock, looked
-up at every call, so that a simulation can replace it for all parts at once.
+Role, term, vote, log, commit index and election deadline exist only once, in the library's object, so the library
+and our parts cannot disagree about them. Time comes from the library's monotonic clock. It is looked up at every
+call, so that a simulation can replace it everywhere at once.
+
+Log indexes differ from positions in the journal. After the log was trimmed to entry 100, `base_index` is 100,
+position 0 keeps only that entry's term, and entry 103 is at position 3. The methods here all take indexes.
 """
 
 import random
@@ -36,10 +39,12 @@ class ProtocolBroken(Exception):
 
 
 class Core:
-    """Reads and changes the library's state on behalf of one member's engine.
+    """Reads and changes the Raft state of one member, on the engine's thread.
 
-    `timing` fits the farthest voter, which may take part in an election. `near_timing` fits the nearest majority,
-    and decides how long a leader may be silent. Both start as configured, and follow `round_trips`.
+    Attributes:
+        timing: Timers that allow for the round trip to the farthest voter, which may take part in an election.
+        near_timing: Timers that allow only for the nearest majority. They decide how long a leader may be silent.
+            Both start as configured, and `round_trips` adapts them.
     """
 
     def __init__(
@@ -122,7 +127,10 @@ class Core:
         self._engine._SyncObj__setState(_STATES[Role.FOLLOWER])
 
     def set_term(self, term: int, vote: str | None) -> None:
-        """Adopts `term` with `vote` in it; both are durable before any message is sent."""
+        """Adopts a term, and records whom this member has voted for in it.
+
+        Both reach the disk before any message is sent.
+        """
         self._engine._SyncObj__setCurrentTerm(term, vote)
 
     @property
@@ -164,15 +172,16 @@ class Core:
         return int(self._engine._SyncObj__noopIDx)
 
     def acknowledged(self, peer: str, match: int) -> None:
-        """Tells the library's commit rule and check-quorum how much of the log `peer` holds durably."""
+        """Records that `peer` has the log up to entry `match` on disk. The library commits what a majority has."""
         self._engine._SyncObj__raftMatchIndex[node_of(peer)] = match
         self.responded(peer)
 
     def responded(self, peer: str) -> None:
-        """Tells check-quorum that `peer` answered in this term."""
+        """Records that `peer` has answered in this term. A leader that no majority answers steps down."""
         self._engine._SyncObj__lastResponseTime[node_of(peer)] = self.now()
 
     def next_heartbeat(self) -> float:
+        """Returns when the leader's next heartbeat is due, on the engine's clock."""
         return float(self._engine._SyncObj__newAppendEntriesTime)
 
     def heartbeat_sent(self) -> None:
@@ -194,7 +203,7 @@ class Core:
         return int(self.journal[0][1])
 
     def term_at(self, index: int) -> int | None:
-        """The term of entry `index`, including the base; None if it is not in the log."""
+        """Returns the term of an entry from `base_index` on, or None if the log does not reach it."""
         position = index - self.base_index
         return int(self.journal[position][2]) if 0 <= position < len(self.journal) else None
 
@@ -218,12 +227,15 @@ class Core:
         self.members.appended(fresh)
 
     def cut(self, index: int) -> None:
-        """Truncates the log from `index` on, including its configurations."""
+        """Deletes the entries from `index` on, and undoes the membership changes among them."""
         self.journal.deleteEntriesFrom(index - self.base_index)
         self.members.cut(index)
 
     def reset(self, index: int, term: int) -> None:
-        """Discards the whole log, which continues after (`index`, `term`); a snapshot covers that entry."""
+        """Discards the whole log for a snapshot that ends with entry `index` of `term`.
+
+        The next entry follows that.
+        """
         self.journal.reset(index, term)
         self.members.cut(index + 1)
 
@@ -242,4 +254,5 @@ class Core:
         return int(self._engine._SyncObj__raftLastApplied)
 
     def applied(self, index: int) -> None:
+        """Records that the state machine has applied every entry up to `index`."""
         self._engine._SyncObj__raftLastApplied = index

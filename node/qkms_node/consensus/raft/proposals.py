@@ -1,12 +1,16 @@
-"""Tracks proposals into the log and back; each gets exactly one outcome.
+"""Follows each proposal from its caller to its log entry, and gives it exactly one truthful outcome.
 
-Fixes defect K of PySyncObj: some callbacks never fire, and some outcomes are reported as definite although they
-are not. A proposal certainly has no effect while it waits in this node's queue, when the leader reports that it
-did not append it, or when another entry was committed at its index. In all other cases without an answer, its
-outcome is unknown.
+"Not committed" tells a caller that nothing has happened, so it must be certain. It is certain only in three cases:
+the proposal never left this node's queue, the leader has said that it did not append it, or its place in the log
+went to another entry. In every other case without an answer, the outcome is unknown. PySyncObj confuses the two,
+and loses some callbacks altogether (defect K).
 
-Proposals are combined: the leader forms one entry from all that are waiting, and a follower forwards all that
-are waiting in one message. Both hold back while enough is in transit, so that the next entry carries more.
+For example, a follower forwards a command, and the leader of term 3 answers that it is in entry 8. If entry 8
+commits with term 3, the caller gets its result. If it commits with term 4, the command can never commit there, and
+is queued again. If the connection breaks before the leader's answer, the caller gets OutcomeUnknown.
+
+The leader makes one entry of all waiting proposals, and a follower forwards all of its own in one message. Both
+hold back while enough is in transit, so that under load each disk write carries many commands.
 """
 
 import heapq
@@ -33,7 +37,13 @@ _REFUSALS = {
 
 @dataclass(eq=False, slots=True)
 class Proposal:
-    """A command or a membership change from a caller of this node. `result` is set when it has ended."""
+    """A command or a membership change from a caller of this node.
+
+    Attributes:
+        ticket: The caller's own object, such as a future. The engine only hands it back.
+        left_queue: Whether the proposal may be in a log, so that a timeout leaves its outcome unknown.
+        result: The answer or the error, once the proposal has ended.
+    """
 
     command: bytes
     deadline: float
@@ -45,7 +55,12 @@ class Proposal:
 
 @dataclass(frozen=True, slots=True)
 class Group:
-    """Commands that enter the log together. `origin`: follower and sequence number; None for this node's own."""
+    """Commands from one node that enter the log together.
+
+    Attributes:
+        own: The proposals of these commands, if their callers are at this node.
+        origin: The follower that forwarded them and the number of its message, or None for this node's own.
+    """
 
     commands: list[bytes]
     own: list[Proposal]
@@ -53,8 +68,15 @@ class Group:
 
 
 @dataclass
-class Book:
-    """Pending proposals: queued, forwarded (by sequence number), or in the log (by index)."""
+class Pending:
+    """The proposals that have no outcome yet, by how far they have come.
+
+    Attributes:
+        queue: Those of this node's callers that are neither forwarded nor in the log.
+        received: On the leader, the groups from followers that are not in the log yet.
+        forwarded: On a follower, the leader and the proposals of each unanswered message, by its number.
+        logged: By log index, the entry's term, the position of the first command in it, and the proposals.
+    """
 
     queue: deque[Proposal] = field(default_factory=deque)
     queued_bytes: int = 0
@@ -68,7 +90,7 @@ class Proposals:
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self._book = Book()
+        self._pending = Pending()
         self._deadlines: list[tuple[float, int, Proposal]] = []
         self._numbers = count(1)
         self.ended: list[Proposal] = []
@@ -78,21 +100,24 @@ class Proposals:
         self._leader: tuple[str | None, float] = (None, 0.0)
 
     def add(self, proposal: Proposal) -> None:
-        """Takes a proposal from a caller of this node."""
+        """Queues a caller's proposal.
+
+        It ends at once if it is too large, the queue is full, or this leader's disk is.
+        """
         limits = self._core.limits
-        book = self._book
+        pending = self._pending
         size = len(proposal.command)
         if size > limits.command_bytes:
             self.end(
                 proposal, NotCommitted(f"the command has {size} bytes; the maximum is {limits.command_bytes}")
             )
-        elif len(book.queue) >= limits.queued_commands or book.queued_bytes + size > limits.queued_bytes:
+        elif len(pending.queue) >= limits.queued_commands or pending.queued_bytes + size > limits.queued_bytes:
             self.end(proposal, NotCommitted("this node has too many waiting proposals; try again later"))
         elif self.disk_full and self._core.role is Role.LEADER:
             self.end(proposal, NotCommitted(_REFUSALS[DISK_FULL]))
         else:
-            book.queue.append(proposal)
-            book.queued_bytes += size
+            pending.queue.append(proposal)
+            pending.queued_bytes += size
             self.watch(proposal)
 
     def watch(self, proposal: Proposal) -> None:
@@ -100,61 +125,63 @@ class Proposals:
         heapq.heappush(self._deadlines, (proposal.deadline, next(self._numbers), proposal))
 
     def expect(self, proposal: Proposal, index: int, term: int) -> None:
-        """Records that the entry (`index`, `term`) carries only this proposal."""
+        """Makes a membership change wait for the entry (`index`, `term`), which carries nothing else."""
         proposal.left_queue = True
         self._await_entry(index, term, 0, [proposal])
 
     @property
     def any_queued(self) -> bool:
         """True while commands of this node's callers are neither in the log nor forwarded."""
-        return bool(self._book.queue)
+        return bool(self._pending.queue)
 
     def forward(self) -> None:
         """As a follower, forwards waiting proposals to the leader."""
         core = self._core
-        book = self._book
+        pending = self._pending
         leader = core.leader
-        if not book.queue or leader is None or leader not in core.connected:
+        if not pending.queue or leader is None or leader not in core.connected:
             return
         # Groups whose callers have all given up must not block others.
-        book.forwarded = {
+        pending.forwarded = {
             number: (target, own)
-            for number, (target, own) in book.forwarded.items()
+            for number, (target, own) in pending.forwarded.items()
             if any(proposal.result is None for proposal in own)
         }
-        under_way = sum(target == leader for target, _ in book.forwarded.values())
-        for _ in range(under_way, core.limits.forwards_in_flight):
-            own = list(self._take_own())
+        in_flight = sum(target == leader for target, _ in pending.forwarded.values())
+        for _ in range(in_flight, core.limits.forwards_in_flight):
+            own = list(self._take_from_queue())
             if not own:
                 return
             number = next(self._numbers)
-            book.forwarded[number] = leader, own
+            pending.forwarded[number] = leader, own
             core.send(leader, Forward(number, [p.command for p in own]))
 
     def take_groups(self, max_bytes: int) -> list[Group]:
         """As the leader, returns the groups for the next entry."""
-        book = self._book
+        pending = self._pending
         groups: list[Group] = []
         size = 0
-        while book.received:
-            more = sum(map(len, book.received[0].commands))
+        while pending.received:
+            more = sum(map(len, pending.received[0].commands))
             if groups and size + more > max_bytes:
                 return groups
             size += more
-            groups.append(book.received.popleft())
+            groups.append(pending.received.popleft())
         if self.disk_full:  # these came before this node led
-            self._end_all(list(self._take_own(book.queued_bytes)), NotCommitted(_REFUSALS[DISK_FULL]))
-        own = list(self._take_own(max_bytes - size)) if size < max_bytes else []
+            self._end_all(list(self._take_from_queue(pending.queued_bytes)), NotCommitted(_REFUSALS[DISK_FULL]))
+        own = list(self._take_from_queue(max_bytes - size)) if size < max_bytes else []
         if own:
             groups.append(Group([p.command for p in own], own, None))
         return groups
 
     def entered(self, index: int, term: int, groups: list[Group]) -> None:
-        """Records that the groups form, in this order, the entry (`index`, `term`)."""
+        """Records that the leader has appended the groups as one entry, and tells each follower where its commands
+        are.
+        """
         position = 0
         for group in groups:
             if group.origin is None:
-                self._book.logged.setdefault(index, []).append((term, position, group.own))
+                self._pending.logged.setdefault(index, []).append((term, position, group.own))
             else:
                 peer, number = group.origin
                 self.awaited[peer] = index
@@ -162,19 +189,21 @@ class Proposals:
             position += len(group.commands)
 
     def on_forward(self, peer: str, message: Forward) -> None:
+        """Queues a follower's commands for the next entry, or tells the follower why not."""
         core = self._core
-        book = self._book
+        pending = self._pending
         if core.role is not Role.LEADER:
             core.send(peer, ForwardResponse(message.seq, NOT_LEADER, 0, 0, 0))
         elif self.disk_full:
             core.send(peer, ForwardResponse(message.seq, DISK_FULL, 0, 0, 0))
-        elif sum(len(g.commands) for g in book.received) >= core.limits.queued_commands:
+        elif sum(len(g.commands) for g in pending.received) >= core.limits.queued_commands:
             core.send(peer, ForwardResponse(message.seq, QUEUE_FULL, 0, 0, 0))
         else:
-            book.received.append(Group(message.commands, [], (peer, message.seq)))
+            pending.received.append(Group(message.commands, [], (peer, message.seq)))
 
     def on_forward_answer(self, message: ForwardResponse) -> None:
-        _, own = self._book.forwarded.pop(message.seq, ("", []))
+        """Handles the leader's answer: waits for the entry that it names, or requeues or ends the proposals."""
+        _, own = self._pending.forwarded.pop(message.seq, ("", []))
         if message.refused == NOT_LEADER:
             self._requeue(own)
         elif message.refused:
@@ -184,7 +213,7 @@ class Proposals:
 
     def applied(self, index: int, term: int, answers: list[bytes]) -> None:
         """Ends the proposals in entry (`index`, `term`), which was committed and applied with these answers."""
-        for entry_term, position, own in self._book.logged.pop(index, ()):
+        for entry_term, position, own in self._pending.logged.pop(index, ()):
             if entry_term != term:
                 self._requeue(own)  # another leader's entry was committed at this index, so this one never will be
                 continue
@@ -194,8 +223,8 @@ class Proposals:
 
     def covered(self, index: int) -> None:
         """Ends the proposals in entries up to `index`: a snapshot replaced them, so their answers are lost."""
-        for at in [i for i in self._book.logged if i <= index]:
-            for _, _, own in self._book.logged.pop(at):
+        for at in [i for i in self._pending.logged if i <= index]:
+            for _, _, own in self._pending.logged.pop(at):
                 self._end_all(own, OutcomeUnknown("a snapshot replaced its log entry before it was answered"))
         term = self._core.term_at(index)
         assert term is not None
@@ -204,17 +233,19 @@ class Proposals:
     def stopped_leading(self) -> None:
         """Returns forwarded groups that are not in the log yet to the followers they came from."""
         self.awaited.clear()
-        while self._book.received:
-            origin = self._book.received.popleft().origin
+        while self._pending.received:
+            origin = self._pending.received.popleft().origin
             assert origin is not None
             self._core.send(origin[0], ForwardResponse(origin[1], NOT_LEADER, 0, 0, 0))
 
     def lost(self, peer: str) -> None:
         """Ends the proposals forwarded to `peer`, whose connection is lost: they may or may not be in its log."""
-        book = self._book
-        book.received = deque(g for g in book.received if g.origin is None or g.origin[0] != peer)
-        for number in [n for n, (target, _) in book.forwarded.items() if target == peer]:
-            self._end_all(book.forwarded.pop(number)[1], OutcomeUnknown(f"{peer} disconnected before it answered"))
+        pending = self._pending
+        pending.received = deque(g for g in pending.received if g.origin is None or g.origin[0] != peer)
+        for number in [n for n, (target, _) in pending.forwarded.items() if target == peer]:
+            self._end_all(
+                pending.forwarded.pop(number)[1], OutcomeUnknown(f"{peer} disconnected before it answered")
+            )
 
     def expire(self) -> None:
         """Ends proposals whose deadline has passed, and those forwarded to a deposed leader."""
@@ -234,9 +265,9 @@ class Proposals:
 
     def _drop_ended(self) -> None:
         """Makes room in the queue, which nothing else empties while there is no leader."""
-        book = self._book
-        while book.queue and book.queue[0].result is not None:
-            book.queued_bytes -= len(book.queue.popleft().command)
+        pending = self._pending
+        while pending.queue and pending.queue[0].result is not None:
+            pending.queued_bytes -= len(pending.queue.popleft().command)
 
     def _give_up_on_deposed(self) -> None:
         """Ends proposals that were forwarded to a deposed leader and are still unanswered.
@@ -245,7 +276,7 @@ class Proposals:
         can retry now, long before the silent connection counts as lost.
         """
         core = self._core
-        forwarded = self._book.forwarded
+        forwarded = self._pending.forwarded
         if core.leader != self._leader[0]:
             self._leader = core.leader, core.now()
         leader, since = self._leader
@@ -271,21 +302,23 @@ class Proposals:
         if index <= self._core.applied_index:
             self._end_all(own, OutcomeUnknown("its entry was applied before the leader's answer arrived"))
         else:
-            self._book.logged.setdefault(index, []).append((term, position, own))
+            self._pending.logged.setdefault(index, []).append((term, position, own))
 
-    def _take_own(self, max_bytes: int | None = None) -> Iterator[Proposal]:
-        book = self._book
-        disk_space = self._core.limits.entry_bytes if max_bytes is None else max_bytes
-        taken = False
-        while book.queue:
-            size = len(book.queue[0].command)
-            if taken and size > disk_space:
+    def _take_from_queue(self, max_bytes: int | None = None) -> Iterator[Proposal]:
+        """Removes proposals from the queue: at least one, and as many as fit into `max_bytes` or into one
+        entry."""
+        pending = self._pending
+        bytes_left = self._core.limits.entry_bytes if max_bytes is None else max_bytes
+        has_taken_any = False
+        while pending.queue:
+            size = len(pending.queue[0].command)
+            if has_taken_any and size > bytes_left:
                 return
-            proposal = book.queue.popleft()
-            book.queued_bytes -= size
+            proposal = pending.queue.popleft()
+            pending.queued_bytes -= size
             if proposal.result is None:
-                taken = proposal.left_queue = True
-                disk_space -= size
+                has_taken_any = proposal.left_queue = True
+                bytes_left -= size
                 yield proposal
 
     def _requeue_before(self, term: int) -> None:
@@ -298,7 +331,7 @@ class Proposals:
         if term <= self._committed_term:
             return
         self._committed_term = term
-        logged = self._book.logged
+        logged = self._pending.logged
         for index in sorted(logged, reverse=True):
             for entry_term, _, own in reversed(logged[index]):
                 if entry_term < term:
@@ -308,13 +341,17 @@ class Proposals:
                 del logged[index]
 
     def _requeue(self, own: list[Proposal]) -> None:
+        """Puts commands that certainly had no effect back at the head of the queue.
+
+        A membership change fails instead.
+        """
         for proposal in reversed(own):
             if proposal.change is not None:
                 self.end(proposal, NotCommitted("another leader's entry replaced it; try again"))
             elif proposal.result is None:
                 proposal.left_queue = False
-                self._book.queue.appendleft(proposal)
-                self._book.queued_bytes += len(proposal.command)
+                self._pending.queue.appendleft(proposal)
+                self._pending.queued_bytes += len(proposal.command)
 
     def _end_all(self, own: list[Proposal], result: ConsensusError) -> None:
         for proposal in own:

@@ -1,14 +1,16 @@
-"""PySyncObj's engine with its defects fixed by overrides; the library itself is not modified.
+"""One Raft member: PySyncObj's engine, with the methods that have defects overridden.
 
-The library still provides the tick, the start of an election, the commit rule and check-quorum. Each method
-below that overrides a library method (`_SyncObj__name` is its private `__name`) names the defects it fixes by
-the letters of docs/internals/decisions/pysyncobj.md. A test keeps digests of the originals, so
-that an upgrade forces a review.
+The library is not modified. It still provides the tick, the start of an election, the commit rule, and the check
+that makes a leader without a quorum step down. `_SyncObj__name` is how a subclass reaches its private `__name`.
+Each override names its defects by their letters in docs/internals/decisions/pysyncobj.md. A test keeps digests of
+the originals, so an upgrade of the library forces a review.
 
-All methods are called on one thread. In each tick, messages and proposals have already been taken in; the
-library ticks, one flush makes all changes durable, and only then are messages sent and callers answered. There
-is one exception: a leader whose term and vote are durable sends before the flush, because its messages do not
-depend on its own copy of an entry being durable (Raft dissertation, 10.2.1).
+Everything runs on one thread, and no message leaves before the state that it speaks of is on disk. For example, a
+follower receives entry 8, appends it in memory, and puts its acknowledgement into the outbox. `tick` flushes the
+journal, and only then releases the outbox. A power loss in between loses the entry, but also the acknowledgement.
+
+There is one exception. A leader whose term and vote are on disk sends new entries before its own flush, so that
+all disks write at the same time. It counts its own copy only afterwards (Raft dissertation, 10.2.1).
 """
 
 import random
@@ -74,11 +76,9 @@ class _NothingToPoll:
 
 
 class Raft(SyncObj):  # type: ignore[misc]  # the library is untyped
-    """The engine of one member. Construction loads the data on disk and raises if it cannot be trusted.
+    """The engine of one member. The constructor loads the data on disk, and raises if that cannot be trusted.
 
-    `members` (id -> host:port) are the voters that bootstrap the cluster or, if `joining`, the members that may
-    admit this one. A configuration in the log takes precedence. For `remembered` and `may_bootstrap`, see
-    the module `bootstrap`. `witnesses`: those that this member knows of without a log.
+    `SyncObjReplica` explains the arguments that the two have in common.
     """
 
     def __init__(
@@ -219,6 +219,7 @@ class Raft(SyncObj):  # type: ignore[misc]  # the library is untyped
         self.__dispatch.receive(peer, message)
 
     def __next_wait(self) -> float:
+        """Returns the seconds until the next heartbeat, election or deadline, or 0 if work is waiting."""
         core = self.core
         if self.application.behind:
             return 0.0
@@ -238,7 +239,8 @@ class Raft(SyncObj):  # type: ignore[misc]  # the library is untyped
         raise AssertionError(f"the library must not form {message['type']}")
 
     def __state_changed(self, old: int, new: int) -> None:
-        leader = 2
+        """Ends the leader's duties when the library makes this member step down."""
+        leader = 2  # the library's number for that role
         if old == leader and new != leader:
             self.core.report("consensus.stopped_leading", term=self.core.term)
             self.leading.end()
@@ -248,15 +250,21 @@ class Raft(SyncObj):  # type: ignore[misc]  # the library is untyped
     # Overridden library methods.
 
     def _SyncObj__onMessageReceived(self, node: Node, message: Message) -> None:  # noqa: N802
-        """Defects A, C, D, L, M, N: accepts only typed messages, with their term checked."""
+        """Accepts only typed messages, and checks their term (defects A, C, D, L, M, N)."""
         self.__dispatch.receive(node.id, message)
 
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802
-        """Defects C, N: does not resend the whole tail on a mismatch, nor pickle large entries."""
+        """Sends the leader's heartbeat.
+
+        The original resends the whole tail after a mismatch, and pickles large entries (defects C, N).
+        """
         self.leading.heartbeat()
 
     def _checkCommandsToApply(self) -> None:  # noqa: N802
-        """Defect K: appends or forwards proposals; each keeps its deadline and gets one outcome."""
+        """Appends the waiting proposals as leader, or forwards them as follower.
+
+        Each keeps its deadline, and gets exactly one outcome (defect K).
+        """
         if self.core.role is Role.LEADER:
             if not self.leading.transferring:
                 self.__batcher.step()
@@ -265,7 +273,10 @@ class Raft(SyncObj):  # type: ignore[misc]  # the library is untyped
             self.proposals.forward()
 
     def _SyncObj__applyLogEntries(self) -> bool:  # noqa: N802
-        """Defect O: an exception in `apply` stops the node instead of being retried forever."""
+        """Applies committed entries.
+
+        An exception stops the node, whereas the original retries for ever (defect O).
+        """
         self.application.step()
         if self.proposals.ended and not self.proposals.any_queued and not self.core.journal.awaits_flush:
             # A majority holds the applied entries and nothing waits for this disk: callers can be answered now.
@@ -276,11 +287,14 @@ class Raft(SyncObj):  # type: ignore[misc]  # the library is untyped
         return False
 
     def _SyncObj__tryLogCompaction(self) -> None:  # noqa: N802
-        """Defects B, H, P: snapshots are durable before the log is trimmed; no fork, no pickle."""
+        """Takes a snapshot if one is due.
+
+        It is on disk before the log is trimmed, and needs neither fork nor pickle (defects B, H, P).
+        """
         self.snapshots.step()
 
     def _SyncObj__onBecomeLeader(self) -> None:  # noqa: N802
-        """Defect C: tracks the progress of each follower. Timestamps continue from the log's."""
+        """Begins to lead: tracks each follower's progress (defect C), and continues the log's timestamps."""
         self.__batcher.begin(self.application.time_ms)
         super()._SyncObj__onBecomeLeader()
         self.changes.bootstrap()
@@ -288,20 +302,25 @@ class Raft(SyncObj):  # type: ignore[misc]  # the library is untyped
         self.leading.begin(self.elections.silent_leader)
 
     def _SyncObj__connectedToAnyone(self) -> bool:  # noqa: N802
-        """Defect M: the library starts an election only after a successful pre-vote."""
+        """Returns whether a pre-vote has succeeded.
+
+        The library asks this just before it starts an election, so a member that was cut off cannot depose a
+        working leader (defect M).
+        """
         return self.elections.approved
 
     def _SyncObj__setCurrentTerm(self, term: int, voted_for: str | None) -> None:  # noqa: N802
-        """Defect L: counts votes per term and voter; a new term resets the counts."""
+        """Adopts a term, and forgets the votes that were counted in the previous one (defect L)."""
         super()._SyncObj__setCurrentTerm(term, voted_for)
         self.elections.term_changed(voted_for)
 
     def _SyncObj__generateRaftTimeout(self) -> float:  # noqa: N802
-        """Takes randomness from the environment, so that a simulation can be replayed."""
+        """Draws an election timeout from the environment's generator, so that a simulation can be replayed."""
         configuration = self.conf
         rng = self.__environment.rng
         return rng.uniform(configuration.raftMinTimeout, configuration.raftMaxTimeout)
 
     def _applyCommand(self, command: Any, callback: Any, commandType: Any = None) -> None:  # noqa: N802, N803
-        """Defects E, N: disables the library's own entry point, which pickles commands and membership changes."""
+        """Disables the library's own way to propose, which pickles commands and membership changes (defects E,
+        N)."""
         raise NotImplementedError("propose through Proposals")

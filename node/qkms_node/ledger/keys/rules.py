@@ -1,8 +1,13 @@
-"""Rules for commands on whole keys: create, rotate, update, disable, delete.
+"""Rules for commands on whole keys: create, rotate, update, disable and delete.
 
-Every rule checks all its conditions before it changes anything, so that a
-refusal leaves the state untouched. Single versions are handled in
-`versions`, staged versions in `staging`.
+Every rule checks all its conditions before it changes anything, so a refusal leaves the state untouched. The node
+that proposes a command has already generated and wrapped any key material, so the rules need no randomness.
+
+`apply` recognizes a retry by its request id. But two different requests can also ask for the same rotation, for
+example from an old leader and its successor. So a rotation names the primary version that it replaces. If both
+name version 3, the first makes version 4, and the second is refused.
+
+`versions` has the rules for single versions, and `staging` those for a rotation in several steps.
 """
 
 from msgspec import UNSET
@@ -106,14 +111,18 @@ def create_key(state: State, command: CreateKey) -> Outcome:
     if version is not None:
         state.versions[key.key_id, number] = version
     key = state.keys[key.key_id] = with_next_rotation(state, key)
-    _note_lack_of_qkd(state, key)
+    _update_awaiting_qkd(state, key)
     state.emit(EventType.KEY_CREATED, name, number, VersionState.ACTIVE if number else 0)
     return Outcome(state.revision + 1, changed=True, key=key, version=version and public(version))
 
 
 @applies(RotateKey)
 def rotate_key(state: State, command: RotateKey) -> Outcome:
-    """Adds the next version and makes it primary; the old primary can still decrypt."""
+    """Adds the next version and makes it primary. The old primary version can still decrypt.
+
+    An automatic rotation also names its cause: the time at which it fell due, or the return of QKD. It is refused
+    if that cause has gone while the command was on its way.
+    """
     key = state.key(command.key_id)
     if command.due_ms and state.rotation_due.get(key.key_id) != command.due_ms:
         raise Refusal(PROPOSAL_STALE, f"no rotation of keys/{key.key_id} is due since {command.due_ms}")
@@ -137,7 +146,11 @@ def rotate_key(state: State, command: RotateKey) -> Outcome:
 
 @applies(BeginRotation)
 def begin_rotation(state: State, command: BeginRotation) -> Outcome:
-    """Makes the rotation of a key with a lead time due."""
+    """Asks the leader to start rotating a key that has a lead time.
+
+    Such a key publishes its next version for the lead time before it signs with it, so that verifiers can fetch
+    the public key. The leader stages and activates that version later (`lead_time`).
+    """
     key = state.key(command.key_id)
     require_primary(key, command.expected_primary or key.primary)
     require_enabled(key)
@@ -165,7 +178,7 @@ def make_primary(state: State, key: KeyRecord, version: VersionRecord) -> Outcom
     state.versions[key.key_id, version.version] = version
     key = replace(key, staged=0, staged_automatically=UNSET, requested_ms=UNSET, deactivate_ms=UNSET)
     key = with_next_rotation(state, replace(key, primary=version.version))
-    _note_lack_of_qkd(state, key)
+    _update_awaiting_qkd(state, key)
     key = state.keys[key.key_id] = replace(key, revision=state.revision + 1)
     state.emit(EventType.KEY_ROTATED, f"keys/{key.key_id}", version.version, VersionState.ACTIVE)
     return Outcome(state.revision + 1, changed=True, key=key, version=public(version))
@@ -187,19 +200,23 @@ def update_key(state: State, command: UpdateKey) -> Outcome:
         # A node that was cut off before it learned of the new bound still applies the old one.
         until = max(key.stale_until_ms, state.time_ms + key.max_staleness_ms)
         changed = replace(changed, stale_until_ms=until)
-    _note_lack_of_qkd(state, changed)
+    _update_awaiting_qkd(state, changed)
     return touch(state, with_next_rotation(state, changed))
 
 
 def with_changes(key: KeyRecord, changes: KeyChanges) -> KeyRecord:
-    """Returns the key with the given settings, unchecked."""
+    """Returns a copy of the key with the settings that `changes` names. `check_changes` validates them."""
     given = {f: v for f in changes.__struct_fields__ if (v := getattr(changes, f)) is not None}
     given |= {name: given[name] or UNSET for name in _OMITTED_IF_EMPTY if name in given}
     return replace(key, **given)
 
 
 def with_pin(key: KeyRecord, changes: KeyChanges) -> KeyRecord:
-    """Notes a deletion protection that was asked for by UpdateKey, as opposed to Vault's default."""
+    """Returns a copy of a transit key that records whether an operator has chosen its deletion protection.
+
+    Vault's keys are protected by default, and Vault's clients may lift that. They may not lift a protection that
+    UpdateKey has set.
+    """
     if not key.transit or changes.deletion_protection is None:
         return key
     return replace(key, transit=replace(key.transit, pinned=changes.deletion_protection))
@@ -254,20 +271,23 @@ def delete_key(state: State, command: DeleteKey) -> Outcome:
 
 
 def drop_pending(state: State, key: KeyRecord) -> None:
-    """Cancels the rotations and the import that a key waits for."""
+    """Cancels a key's scheduled rotation, its rotation at the return of QKD, and its open import."""
     _cancel_rotation(state, key)
     state.awaiting_qkd.pop(key.key_id, None)
     drop_wrapping(state, key.key_id)
 
 
 def resume_rotation(state: State, key: KeyRecord) -> KeyRecord:
-    """Returns the key with the automatic rotations that its settings and its primary version call for."""
-    _note_lack_of_qkd(state, key)
+    """Schedules the automatic rotations that the key's settings call for, and returns the key to store."""
+    _update_awaiting_qkd(state, key)
     return with_next_rotation(state, key)
 
 
 def rotation_falls_due(state: State, key_id: str, due_ms: int) -> bool:
-    """Marks the key for rotation by the leader; returns False if its rotation time has changed since."""
+    """Runs a scheduled rotation: marks the key, so that the leader generates and proposes its next version.
+
+    Returns False if the key is gone, is marked already, or was rescheduled since.
+    """
     key = state.keys.get(key_id)
     if key is None or _get_step_ms(key) != due_ms or state.rotation_due.get(key_id) == due_ms:
         return False
@@ -276,7 +296,11 @@ def rotation_falls_due(state: State, key_id: str, due_ms: int) -> bool:
 
 
 def with_next_rotation(state: State, key: KeyRecord) -> KeyRecord:
-    """Returns the key with the time of its next rotation, and schedules the next step towards it."""
+    """Schedules the next step of the key's automatic rotation, and returns the key to store.
+
+    Without a lead time, that step is the rotation itself. With a period of 30 days and a lead time of one day, it
+    is first the staging on day 29, and then the activation.
+    """
     rotation_ms, step_ms = plan_rotation(state, key)
     if step_ms != _get_step_ms(key):
         _cancel_rotation(state, key)
@@ -288,7 +312,10 @@ def with_next_rotation(state: State, key: KeyRecord) -> KeyRecord:
 
 
 def replan(state: State, key: KeyRecord) -> KeyRecord:
-    """Like `with_next_rotation`, after a change that concerns only a rotation in several steps."""
+    """Schedules the key's rotation again after it was enabled, or its staged version changed.
+
+    Clusters from before lead times did not do that, and their logs must still replay to the same state.
+    """
     may_have_steps = key.lead_time_ms or cluster_version(state) >= SERVICES
     return with_next_rotation(state, key) if may_have_steps and not key.delete_ms else key
 
@@ -299,7 +326,7 @@ def deactivate(state: State, key: KeyRecord) -> KeyRecord:
 
 
 def touch(state: State, key: KeyRecord) -> Outcome:
-    """Stores a key whose settings changed, at the next revision."""
+    """Stores a changed key at the next revision, tells watchers, and returns the command's outcome."""
     key = state.keys[key.key_id] = replace(key, revision=state.revision + 1)
     state.emit(EventType.KEY_UPDATED, f"keys/{key.key_id}")
     return Outcome(state.revision + 1, changed=True, key=key)
@@ -317,6 +344,7 @@ def _cancel_rotation(state: State, key: KeyRecord) -> None:
 
 
 def _get_step_ms(key: KeyRecord) -> int:
+    """Returns when the next step of the key's rotation is scheduled, or 0 if none is."""
     return key.step_ms or key.next_rotation_ms
 
 
@@ -325,11 +353,14 @@ def _rotatable_primary(state: State, key: KeyRecord) -> VersionRecord | None:
     return None if key.deactivate_ms else state.versions.get((key.key_id, key.primary))
 
 
-def _note_lack_of_qkd(state: State, key: KeyRecord) -> None:
-    """Marks or unmarks the key for rotation once the root has QKD. Imported material is never marked."""
+def _update_awaiting_qkd(state: State, key: KeyRecord) -> None:
+    """Records whether the key prefers QKD but has a primary version that was made without it.
+
+    The leader rotates such a key once the root has QKD again. It never replaces imported material.
+    """
     primary = _rotatable_primary(state, key)
-    lacks = key.prefer_qkd and primary is not None and primary.grade is Grade.PQC
-    if lacks:
+    lacks_qkd = key.prefer_qkd and primary is not None and primary.grade is Grade.PQC
+    if lacks_qkd:
         state.awaiting_qkd[key.key_id] = key.primary
     else:
         state.awaiting_qkd.pop(key.key_id, None)

@@ -1,13 +1,20 @@
-"""Rules for staged versions: stage or import, confirm by the voters, validate, activate, abort.
+"""Rules for a rotation in several steps, in which a version is activated only after validation.
 
-    stage ----> every voter unwraps it: ConfirmVersion  --quorum, validate--> activate: primary
-        \\                        \\--- RejectVersion: erased
-         \\--- abort: erased
+Take a key at version 3 in a cluster of three voters:
 
-At most one version of a key is staged. It is never used before activation.
-Activation waits until every cache from before the staging has expired, so that
-every serving node knows the version. A key without a primary version was never
-used and does not wait. `lead_time` says when the leader takes these steps by itself.
+1. StageVersion or ImportVersion adds version 4 as PRE_ACTIVATION. Services keep using version 3.
+2. Each voter unwraps version 4, and sends ConfirmVersion with the check value that it has computed. A voter that
+   fails sends RejectVersion, which erases the version.
+3. ValidateVersion succeeds once two voters have confirmed.
+4. ActivateVersion makes version 4 primary, but not before the key's `max_staleness` has passed since step 1. By
+   then, each node has either heard of the version or stopped serving the key, so none meets a ciphertext that it
+   cannot place.
+
+A key has at most one staged version. Steps 2 to 4 change nothing when they are repeated, and the number of an
+aborted version is never used again.
+
+A key without a primary version was never used, so its first version need not wait. `lead_time` says when the
+leader takes these steps by itself.
 """
 
 from msgspec import UNSET
@@ -98,7 +105,10 @@ def is_to_be_activated(state: State, key: KeyRecord) -> bool:
 
 @applies(OpenImport)
 def open_import(state: State, command: OpenImport) -> Outcome:
-    """Stores a wrapping key until it is used, replaced or expired."""
+    """Stores the key pair under which a caller will wrap material for import.
+
+    It is deleted when it is used, replaced or expired.
+    """
     key = state.key(command.key_id)
     require_enabled(key)
     root = usable_root(state, command.epoch)
@@ -155,7 +165,10 @@ def expire_import(state: State, key_id: str, due_ms: int) -> bool:
 
 @applies(ConfirmVersion)
 def confirm_version(state: State, command: ConfirmVersion) -> Outcome:
-    """Records a voter's confirmation, also after activation; repeating it changes nothing."""
+    """Records that a voter has unwrapped the version and found the right check value.
+
+    A late confirmation counts too, and a repeated one changes nothing.
+    """
     key, version, staging = _find_staging(state, command)
     if command.node_id in staging.confirmed or (key.key_id, version.version) not in state.unconfirmed:
         return Outcome(state.revision, note="already settled", key=key, version=public(version))
@@ -165,7 +178,7 @@ def confirm_version(state: State, command: ConfirmVersion) -> Outcome:
         raise Refusal("EVIDENCE_REFUSED", f"node {command.node_id} found another check value: it is to reject")
     # Sort by node id, so that the record does not depend on the order of arrival.
     confirmed = dict(sorted({**staging.confirmed, command.node_id: command.revision}.items()))
-    return _record(state, key, version, replace(staging, confirmed=confirmed))
+    return _store_evidence(state, key, version, replace(staging, confirmed=confirmed))
 
 
 @applies(RejectVersion)
@@ -180,16 +193,20 @@ def reject_version(state: State, command: RejectVersion) -> Outcome:
     if command.node_id in staging.rejected or (key.key_id, version.version) not in state.unconfirmed:
         return Outcome(state.revision, note="already settled", key=key, version=public(version))
     rejected = dict(sorted({**staging.rejected, command.node_id: command.reason}.items()))
-    return _record(state, key, version, replace(staging, rejected=rejected))
+    return _store_evidence(state, key, version, replace(staging, rejected=rejected))
 
 
 @applies(SettleVersion)
 def settle_version(state: State, command: SettleVersion) -> Outcome:
-    """Asks the present voters, or stops waiting for confirmations that can no longer arrive, if either is due."""
+    """Keeps a version from waiting for ever for the confirmations of members that have left.
+
+    If the version lacks its quorum, the present voters are asked instead. If it has its quorum, the ledger stops
+    waiting for the rest.
+    """
     if asked := find_present_voters(state, command.key_id, command.version):
         version = state.versions[command.key_id, command.version]
         assert version.staging is not None
-        _record(state, state.key(command.key_id), version, replace(version.staging, voters=asked))
+        _store_evidence(state, state.key(command.key_id), version, replace(version.staging, voters=asked))
         return Outcome(state.revision + 1, changed=True)
     if not awaits_only_removed_voters(state, command.key_id, command.version):
         return Outcome(state.revision, note="nothing to settle")
@@ -198,9 +215,10 @@ def settle_version(state: State, command: SettleVersion) -> Outcome:
 
 
 def find_present_voters(state: State, key_id: str, number: int) -> tuple[str, ...]:
-    """Whom to ask about a version that lacks its quorum, if the voters have changed since its staging; else ().
+    """Returns the new list of voters for a version that lacks its quorum, or () if its list needs no change.
 
-    Evidence of a former voter still counts: it has shown that the material can be unwrapped.
+    Suppose that a, b and c were asked, a has confirmed, and then d and e have replaced a and b. The new list is a,
+    c, d and e. The evidence of a still counts, because it has shown that the material can be unwrapped.
     """
     if (key_id, number) not in state.unconfirmed or cluster_version(state) < RELEASE_0_5:
         return ()
@@ -225,8 +243,10 @@ def awaits_only_removed_voters(state: State, key_id: str, number: int) -> bool:
 
 @applies(ValidateVersion)
 def validate_version(state: State, command: ValidateVersion) -> Outcome:
-    """Marks a staged version as valid if a quorum of its voters unwrapped it and it meets the key's
-    requirements. Repeating it changes nothing, also after the activation."""
+    """Marks a staged version as valid, if enough voters have unwrapped it and it meets the key's requirements.
+
+    Repeating the command changes nothing, even after the activation.
+    """
     key = state.key(command.key_id)
     version = state.version(key.key_id, command.version)
     was_validated = version.state in _ACTIVATED and version.staging is not None and version.staging.validate_ms
@@ -293,15 +313,17 @@ def quorum(staging: StagingRecord) -> int:
 
 
 def count_needed(state: State, staging: StagingRecord) -> int:
-    """The number of voters that must have unwrapped a version before it is valid.
+    """Returns how many voters must have unwrapped a version before it is valid.
 
-    Witnesses cannot, so it takes as many other voters as a Raft majority needs beside them, and at least one.
+    That is a Raft majority, less the witnesses, which hold no keys; and it is at least one. Of three ordinary
+    voters it takes two. Of two voters and a witness it takes one, so that keys can rotate while a site is down.
     """
     witnesses = len(voters(state).intersection(get_declaration(state).witnesses))
     return max(1, (len(staging.voters) + witnesses) // 2 + 1 - witnesses)
 
 
 def _require_ready(state: State, key: KeyRecord, name: str, staging: StagingRecord, *, waits: bool) -> None:
+    """Refuses to activate a version that is not validated or, if `waits`, whose waiting time has not passed."""
     if not staging.validate_ms:
         raise Refusal("VERSION_NOT_VALIDATED", f"{name} is not validated yet; validate it first")
     wait_ms = find_ready_ms(state, key, staging) - state.time_ms
@@ -321,6 +343,11 @@ def _stage(
     voters: tuple[str, ...],
     imported_under: RootRecord | None = None,
 ) -> Outcome:
+    """Checks a new version against the key's requirements, and stages it.
+
+    For imported material, `imported_under` is the root that protected the wrapping key. The version inherits that
+    root's relays and QBER, because whoever knew the root could have read the import.
+    """
     require_enabled(key)
     require_none_staged(key)
     name = f"keys/{key.key_id}"
@@ -359,7 +386,7 @@ def _abort(state: State, key: KeyRecord, version: VersionRecord, reason: str) ->
     )
 
 
-def _record(state: State, key: KeyRecord, version: VersionRecord, staging: StagingRecord) -> Outcome:
+def _store_evidence(state: State, key: KeyRecord, version: VersionRecord, staging: StagingRecord) -> Outcome:
     """Stores a confirmation or rejection; once every voter has reported, stops waiting for more."""
     if {*staging.confirmed, *staging.rejected} >= set(staging.voters):
         del state.unconfirmed[key.key_id, version.version]
@@ -370,6 +397,7 @@ def _record(state: State, key: KeyRecord, version: VersionRecord, staging: Stagi
 def _find_staging(
     state: State, command: ConfirmVersion | RejectVersion
 ) -> tuple[KeyRecord, VersionRecord, StagingRecord]:
+    """Returns the records that a voter's report is about. Refuses a node that was not asked."""
     key = state.key(command.key_id)
     version = state.version(key.key_id, command.version)
     if version.staging is None or command.node_id not in version.staging.voters:

@@ -1,10 +1,19 @@
-"""Rules for commands on root epochs: stage, confirm, activate and so on, each idempotent.
+"""Rules that take a root epoch from its staging to its activation. Repeating any command changes nothing.
 
-Epoch numbers are never reused: an aborted epoch leaves a gap. At most one epoch
-is staged at a time. A QKD key id is used only once in the whole cluster, so a KME
-that delivers a key again cannot seed a second epoch with it. The epoch records the
-relays that its QKD keys passed and the QBER of their links (`provenance`), and its
-hops between nodes (`path`).
+The ledger never sees a root. It holds a commitment to it, and envelopes: the root wrapped for one node each. In
+stored records, an envelope is called a share.
+
+For example, the leader stages epoch 5 with envelopes for its neighbours. Each node unwraps the root, stores it and
+confirms the commitment. Once a majority has confirmed, in two sites if there are several, the leader activates
+epoch 5, and epoch 4 is retired. If a voter rejects its envelope instead, the leader aborts epoch 5, epoch 4 stays
+active, and the next attempt is epoch 6.
+
+The rules do not rely on the leader being up to date, or on the KMEs being sound:
+
+- At most one epoch is staged, and its number is never used again.
+- A QKD key_ID is accepted once in the whole cluster, even if a KME delivers the key again.
+- In an epoch whose grade promises QKD, every envelope in the ledger names a QKD key.
+- The epoch records the relays and the QBER of its QKD keys (`provenance`), and its hops between nodes (`path`).
 """
 
 from msgspec.structs import replace
@@ -40,7 +49,7 @@ def quorum(root: RootRecord) -> int:
 
 
 def list_rejections(root: RootRecord) -> dict[str, str]:
-    """The rejections that abort a staged epoch: those of its voters."""
+    """Returns the reason of each voter that has rejected the epoch. A learner's rejection aborts nothing."""
     return {node: why for node, why in sorted(root.rejected.items()) if node in root.voters}
 
 
@@ -166,7 +175,7 @@ def stage_root(state: State, command: StageRoot) -> Outcome:
 @applies(ConfirmRoot)
 def confirm_root(state: State, command: ConfirmRoot) -> Outcome:
     """Records that a node holds the root; late confirmations of an active epoch count as well."""
-    root = _root(state, command.epoch)
+    root = _find_root(state, command.epoch)
     if root.state is EpochState.ABORTED:
         raise Refusal("EPOCH_ABORTED", f"root epoch {root.epoch} was aborted: {root.reason}")
     # Learners, and members that joined later, have an envelope although they are not voters of the epoch.
@@ -185,9 +194,12 @@ def confirm_root(state: State, command: ConfirmRoot) -> Outcome:
 
 @applies(RejectEnvelope)
 def reject_envelope(state: State, command: RejectEnvelope) -> Outcome:
-    """Records that a node cannot unwrap its envelope or has lost the root. In the latter case `sealed` is that of
-    the envelope it once had, or empty. If the envelope has been replaced since, nothing changes."""
-    root = _root(state, command.epoch)
+    """Records that a node cannot unwrap its envelope, or has lost the root, so that a holder sends another.
+
+    The command quotes the envelope's ciphertext, or nothing if the node never had one. A delayed rejection of an
+    envelope that was replaced since therefore changes nothing.
+    """
+    root = _find_root(state, command.epoch)
     share = root.shares.get(command.node_id)
     stale = (share.sealed if share else b"") != command.sealed
     if stale or root.state is EpochState.ABORTED or command.node_id in root.rejected:
@@ -201,9 +213,9 @@ def reject_envelope(state: State, command: RejectEnvelope) -> Outcome:
 @applies(ReplaceEnvelope)
 def replace_envelope(state: State, command: ReplaceEnvelope) -> Outcome:
     """Gives a node a new envelope, if it has none, could not unwrap it, or cannot collect its QKD key."""
-    root = _root(state, command.epoch)
+    root = _find_root(state, command.epoch)
     node_id = command.share.node_id
-    if not _is_wanted(state, root, command):
+    if not _needs_envelope(state, root, command):
         return Outcome(state.revision, note="no share is wanted", root=root)
     _check_envelope(root.grade, command.share)
     key_id = command.share.qkd_key_id
@@ -228,8 +240,12 @@ def replace_envelope(state: State, command: ReplaceEnvelope) -> Outcome:
 
 @applies(RecordDirectHop)
 def record_direct_hop(state: State, command: RecordDirectHop) -> Outcome:
-    """Allows and records a hop without QKD, which must stay within a site and lead to no witness."""
-    root = _root(state, command.epoch)
+    """Permits one node to pass a root to another without QKD, and adds that hop to the root's path.
+
+    The sender asks before it sends anything. Both nodes must be in one site, and the receiver must have registered
+    keys for envelopes, which a witness cannot do.
+    """
+    root = _find_root(state, command.epoch)
     topology = read_topology(state)
     if root.state not in NEEDED or (command.commitment and command.commitment != root.commitment):
         raise Refusal("EPOCH_NOT_FOUND", f"root epoch {root.epoch} has ended", epoch=root.epoch)
@@ -247,7 +263,7 @@ def record_direct_hop(state: State, command: RecordDirectHop) -> Outcome:
 @applies(ActivateRoot)
 def activate_root(state: State, command: ActivateRoot) -> Outcome:
     """Activates a staged epoch and retires the previous one."""
-    root = _root(state, command.epoch)
+    root = _find_root(state, command.epoch)
     if root.state in (EpochState.ACTIVE, EpochState.RETIRED, EpochState.DESTROYED):
         # A delayed command must not activate an epoch again after its end.
         return Outcome(state.revision, note=f"epoch {root.epoch} is already {root.state.name}", root=root)
@@ -270,7 +286,7 @@ def activate_root(state: State, command: ActivateRoot) -> Outcome:
     holders = {*root.voters, *(hop.receiver for hop in root.path or ())}
     state.root_needed = bool(state.members) and not state.members.keys() >= holders
     state.emit(EventType.ROOT_ACTIVATED, f"rootEpochs/{root.epoch}", 0, EpochState.ACTIVE)
-    change = _qkd_change(previous, root)
+    change = _choose_qkd_event(previous, root)
     if change is not None:
         state.emit(change, f"rootEpochs/{root.epoch}", 0, EpochState.ACTIVE)
     if root.relays:
@@ -281,7 +297,7 @@ def activate_root(state: State, command: ActivateRoot) -> Outcome:
 @applies(AbortRoot)
 def abort_root(state: State, command: AbortRoot) -> Outcome:
     """Aborts a staged epoch and deletes its envelopes."""
-    root = _root(state, command.epoch)
+    root = _find_root(state, command.epoch)
     if root.state is EpochState.ABORTED:
         return Outcome(state.revision, note="already aborted", root=root)
     if root.state is not EpochState.STAGED:
@@ -301,7 +317,11 @@ def forget_epochs(state: State, command: ForgetEpochs) -> Outcome:
     return Outcome(state.revision + bool(old), changed=bool(old), note=f"{len(old)} epochs forgotten")
 
 
-def _is_wanted(state: State, root: RootRecord, command: ReplaceEnvelope) -> bool:
+def _needs_envelope(state: State, root: RootRecord, command: ReplaceEnvelope) -> bool:
+    """Whether the node still needs this envelope.
+
+    Several holders may offer one at the same time, and only the first is stored.
+    """
     node_id = command.share.node_id
     known = root.shares.get(command.share.node_id)
     lacking = node_id not in root.confirmed and (known is None or known.sealed == command.replaces)
@@ -313,6 +333,7 @@ def _is_wanted(state: State, root: RootRecord, command: ReplaceEnvelope) -> bool
 
 
 def _check_envelope(grade: Grade, share: EnvelopeRecord) -> None:
+    """Refuses an envelope without a QKD key in an epoch whose grade promises one."""
     # A leader that lost QKD must not distribute a root with less protection than the epoch's grade promises.
     if grade is not Grade.PQC and not share.qkd_key_id:
         raise Refusal(
@@ -321,16 +342,17 @@ def _check_envelope(grade: Grade, share: EnvelopeRecord) -> None:
         )
 
 
-def _qkd_change(previous: RootRecord | None, root: RootRecord) -> EventType | None:
+def _choose_qkd_event(previous: RootRecord | None, root: RootRecord) -> EventType | None:
     """The event to emit if an activation makes the cluster fall back from QKD or resume it."""
-    had = previous is not None and previous.grade is not Grade.PQC
+    had_qkd = previous is not None and previous.grade is not Grade.PQC
     if root.grade is Grade.PQC:
-        fell = had or (root.fallback and not (previous is not None and previous.fallback))
-        return EventType.QKD_FELL_BACK if fell else None
-    return EventType.QKD_RESUMED if previous is not None and not had else None
+        has_fallen_back = had_qkd or (root.fallback and not (previous is not None and previous.fallback))
+        return EventType.QKD_FELL_BACK if has_fallen_back else None
+    return EventType.QKD_RESUMED if previous is not None and not had_qkd else None
 
 
-def _root(state: State, epoch: int) -> RootRecord:
+def _find_root(state: State, epoch: int) -> RootRecord:
+    """Returns the record of an epoch, or refuses with EPOCH_NOT_FOUND."""
     root = state.roots.get(epoch)
     if root is None:
         raise Refusal("EPOCH_NOT_FOUND", f"there is no root epoch {epoch}", epoch=epoch)

@@ -1,10 +1,16 @@
-"""Stops the nodes of a cluster that was given up, as soon as they reach its successor.
+"""Stops the nodes of a cluster that has been replaced, as soon as they reach its successor.
 
-After `continue-alone` or a restore, the old nodes still have each other, and nothing in their ledger says that
-they were replaced. A majority of them would serve callers that have been revoked since. But they keep dialing the
-survivor. It answers with a claim, and a node that believes it halts, and gives the same answer to its own peers.
+Suppose that nodes 1 and 2 lose power, and the operator lets node 3 continue alone and revokes a certificate there.
+When nodes 1 and 2 return, they are a majority of the old cluster. Nothing in their ledger says that they were
+replaced, so they would serve the revoked caller.
 
-Whoever is believed can stop the cluster. So that is only a member that has held a root, and could do worse anyway.
+But they keep dialing node 3. It answers with a claim, which says that it has started a later history. A node that
+believes a claim stores it in a file, the mark, and from then on neither votes nor serves keys. It gives the same
+claim to its own peers. Its data stays intact, and `qkms-node keep-history` overrules the claim. A restored cluster
+stops its predecessor in the same way.
+
+A false claim would stop the cluster. So a node believes only a member that has held a root, which could do worse
+anyway.
 """
 
 import asyncio
@@ -37,26 +43,39 @@ _REPLACING = (HistoryCause.CONTINUED_ALONE, HistoryCause.BACKUP_RESTORED)
 
 
 class Supersession(Fence):
-    """The engine's thread calls the methods of `Fence`, and the event loop the others. Raises ConfigError."""
+    """Makes and hears claims for one node. The engine's thread calls the methods of `Fence`, and the event loop
+    the others.
+
+    Attributes:
+        mark: The latest claim that this node has heard, with its effect on this node.
+        claim: The claim that has stopped this node, or None while it runs.
+
+    Raises:
+        ConfigError: The file of the mark cannot be read.
+    """
 
     def __init__(self, config: Config, store: LedgerStore) -> None:
         self._node_id = config.node.id
         self._data_dir = config.node.data_dir
         self._store = store
         self._start_ms = time.time_ns() // 1_000_000
-        self._tail: Sequence[LoggedCommand] = ()
+        self._unapplied_commands: Sequence[LoggedCommand] = ()
         self._callers: dict[str, tuple[float, int]] = {}  # the time of the last call, and the caller's version
         self._heard_s = float("-inf")
-        self._adopt(load_mark(self._data_dir))
+        self._set_mark(load_mark(self._data_dir))
 
-    def _adopt(self, mark: Mark | None) -> None:
+    def _set_mark(self, mark: Mark | None) -> None:
         self.mark = mark
         self.claim = mark.claim if mark and mark.effect == "stopped" else None
         if self.claim is not None:
             log.error("history.superseded", history=self.claim.history, advice=self._explain_stop(self.claim))
 
     def answer(self, visit: Visit) -> Claim | None:
-        """Tells the nodes that this cluster does not want, if it has replaced another."""
+        """Returns the claim with which to stop a peer that has connected, or None.
+
+        A stopped node passes its claim to everybody. A successor makes its claim only to nodes that are no longer
+        members or whose certificates are revoked. A rehearsal makes none.
+        """
         if self.claim is not None or (visit.is_admitted and not visit.is_revoked):
             # An old node may have been replaced under its id. If it still runs as well, it soon calls again.
             self._callers = {peer: call for peer, call in self._callers.items() if peer != visit.peer}
@@ -74,14 +93,19 @@ class Supersession(Fence):
             return None
 
     def hear(self, peer: str, claim: Claim, *, has_quorum: bool) -> None:
-        """Believes a claim that is newer than this node's history, and than one that it has overruled."""
+        """Stops this node, if the peer is credible and the claim is newer than this history and any overruled
+        claim.
+
+        A restore does not stop a node that has its quorum and was already running before it, because that was
+        probably a trial restore.
+        """
         with self._store.view() as state:
             if not _has_held_a_root(state, peer):
                 return
-            is_news = claim.history > max(state.history_id, self.mark.claim.history if self.mark else 0)
+            is_newer = claim.history > max(state.history_id, self.mark.claim.history if self.mark else 0)
         if peer == claim.survivor:
             self._heard_s = time.monotonic()
-        if not is_news or self.claim is not None:
+        if not is_newer or self.claim is not None:
             return
         # A working quorum is replaced only on request, and a restore has no way to make that request.
         has_outlived = claim.is_restore and has_quorum and self._start_ms < claim.start_ms
@@ -90,32 +114,36 @@ class Supersession(Fence):
             save_mark(self._data_dir, mark)
         except DiskFault as error:  # after a restart, it has to hear the claim again
             log.error("history.mark_not_saved", problem=str(error))
-        self._adopt(mark)
+        self._set_mark(mark)
 
     def keep_tail(self, commands: Sequence[LoggedCommand]) -> None:
-        """Keeps them for `complete_ledger`."""
-        self._tail = commands
+        """Keeps the commands that this stopped node has in its log but has not applied, for `complete_ledger`."""
+        self._unapplied_commands = commands
 
     def follow_mark(self) -> None:
         """Lets a stopped node go on once the operator has run `keep-history`. Raises ConfigError."""
         if self.claim is not None and load_mark(self._data_dir) == (mark := Mark(self.claim, "kept")):
             log.warning("history.kept", instead_of=mark.claim.history)
-            self._adopt(mark)
+            self._set_mark(mark)
 
     def require_current(self, advice: str = "ask a node of that history") -> None:
-        """Raises QkmsError with a code for which clients of every release ask another node."""
+        """Raises QkmsError if this node has been stopped.
+
+        Its code is ROOT_NOT_READY, because clients of every release then try another node.
+        """
         if (claim := self.claim) is not None:
             problem = f"node {self._node_id} serves no more: {describe_claim(claim)}; {advice}"
             raise QkmsError("ROOT_NOT_READY", problem, RETRY_AFTER_S, superseded_by=str(claim.history))
 
     async def complete_ledger(self) -> LedgerStore:
-        """Returns a copy of the ledger with all of the log applied, for a backup of a stopped node.
+        """Returns a copy of the ledger with the whole log applied, for a backup of a stopped node.
 
-        The last entries before a loss of power were acknowledged, but no leader will now say so.
+        The last entries before a power loss may have been acknowledged to clients, but no leader will ever tell
+        this node that they were committed. They may hold keys that are in use.
         """
         copy = LedgerStore(asyncio.get_running_loop())
         rows = self._store.snapshot()
-        tail = self._tail
+        tail = self._unapplied_commands
 
         def build() -> None:
             copy.restore(rows)()
@@ -126,7 +154,7 @@ class Supersession(Fence):
         return copy
 
     def list_warnings(self) -> list[Report]:
-        """For the node's status."""
+        """Reports that this node has been stopped, or that it has recently heard from nodes of another history."""
         if self.claim is not None:
             return [Report("superseded", self._explain_stop(self.claim), f"history {self.claim.history}")]
         found = [
@@ -169,6 +197,7 @@ def describe_claim(claim: Claim) -> str:
 
 
 def _make_claim(state: State, node_id: str) -> Claim | None:
+    """Returns the claim of this cluster's latest `continue-alone` or restore, or None if it has had neither."""
     replacing = [each for each in state.histories.values() if each.cause in _REPLACING]
     if (newest := max(replacing, key=lambda each: each.history_id, default=None)) is None:
         return None
@@ -176,7 +205,10 @@ def _make_claim(state: State, node_id: str) -> Claim | None:
 
 
 def _has_held_a_root(state: State, peer: str) -> bool:
-    """Any epoch counts: this side may have rotated its root while the survivor was cut off."""
+    """Whether a member has confirmed any root.
+
+    An old epoch counts too, because this side may have rotated its root while the survivor was cut off.
+    """
     if peer not in state.members or peer in get_declaration(state).witnesses:
         return False
     return any(peer in root.confirmed for root in state.roots.values())

@@ -1,9 +1,14 @@
-"""This node's QKD links, one to each peer in a linked site.
+"""This node's QKD links, one to each peer in a linked site. Every QKD key enters the node here.
 
-Polls the KME for the status of every link each `poll_s`, keeps the last status or error, and passes samples to the
-monitor (`monitoring`). Applies the admission rules to every key that is drawn or collected. Refuses to draw while
-a QBER alarm forbids it. A link may have several KMEs, each monitored separately, and may hold prefetched keys.
-Scarce keys go to the root first (`root_reserve`).
+Roots, the traffic between nodes, encryptors and partners all take this one path, so they all get the same checks.
+No key is drawn while an alarm suspects an eavesdropper. Each key is checked for its length and age, and a drawn
+key also for reuse (`link_policy`).
+
+QKD keys are scarce, and the root comes first (`root_reserve`). If the fibre is cut with 1,000 keys in store,
+`draw_spare` goes on supplying encryptors until only the root's reserve is left. `draw` can then still seed a root.
+
+The KME is polled for the status of each link, and the samples go to the monitor that raises alarms (`monitoring`).
+The methods that are not coroutines answer from the last poll.
 """
 
 import asyncio
@@ -49,20 +54,31 @@ class LastStatus:
 
 @dataclass(frozen=True)
 class Stock:
-    """The keys that a link which is down can spare, and for how long; None if the demand is not known yet."""
+    """How many stored keys a broken link can still give to encryptors.
+
+    `lasts_s` is None until their demand has been measured.
+    """
 
     keys: int
     lasts_s: float | None
 
 
 class Links:
-    """The links from this node, by peer node id.
+    """The links from this node, by the peer's node id.
 
-    `make` opens a link, given this node's SAE id and the peer's; without it the set of links is fixed.
-    `stamp` changes when the certificate used by the links has been renewed. `prefetched`: stores prefetched keys;
-    closed together with the links. `kme_id`: the preferred KME, or the only one.
+    Args:
+        kme_id: The preferred KME, or the only one.
+        make: Opens a link, given this node's SAE id, the peer's, and the link's policy. Without it, the set of
+            links is fixed.
+        stamp: Returns a value that changes when the links' certificate has been renewed.
+        prefetched: The local stock of keys, which is closed together with the links.
 
-    Other parts set `on_change`, `is_root_due`, and `get_far_qbers`, which gives a peer's `list_qbers`.
+    Attributes:
+        on_change: Is called when a link starts or stops responding, or being usable.
+        is_root_due: Tells whether the cluster needs keys for a root now.
+        get_far_qbers: Returns what a peer has reported as its `list_qbers`.
+
+    The node's assembly sets these three, because the parts that supply them are built later.
     """
 
     def __init__(
@@ -102,7 +118,11 @@ class Links:
         return cls("none", {}, AdmissionRules(), poll_s=3600)
 
     def follow(self, local_sae: str, peer_saes: Mapping[str, str], terms: Mapping[str, LinkTerms] = {}) -> None:
-        """Opens and closes links to match these peers (node id -> SAE id), using the current certificate."""
+        """Opens and closes links until there is one to each peer. `peer_saes` has the SAE id of each peer's node
+        id.
+
+        A link is reopened if an SAE id, the certificate or its declared KMEs have changed.
+        """
         if self._make is None:
             return
         for peer in [p for p in self._links if p not in peer_saes]:
@@ -174,27 +194,29 @@ class Links:
 
     def responds(self, peer: str) -> bool:
         """Whether the last request for the link's status succeeded."""
-        seen = self.last_statuses.get(peer)
-        return seen is not None and seen.status is not None
+        last = self.last_statuses.get(peer)
+        return last is not None and last.status is not None
 
     def usable(self, peer: str) -> bool:
         """Whether the last status allows keys to be drawn."""
-        seen = self.last_statuses.get(peer)
-        return seen is not None and seen.status is not None and self._find_hindrance(peer, seen.status) is None
+        last = self.last_statuses.get(peer)
+        return last is not None and last.status is not None and self._find_hindrance(peer, last.status) is None
 
     def is_exhausted(self, peer: str) -> bool:
         """Whether the only problem in the last status is that too few keys are in store."""
-        seen = self.last_statuses.get(peer)
-        why = self._find_hindrance(peer, seen.status) if seen is not None and seen.status is not None else None
+        last = self.last_statuses.get(peer)
+        why = self._find_hindrance(peer, last.status) if last is not None and last.status is not None else None
         return why is not None and why.code == "STORE_EXHAUSTED"
 
     def is_down(self, peer: str) -> bool:
         """Whether the last status reports the link as down."""
-        seen = self.last_statuses.get(peer)
-        return seen is not None and seen.status is not None and seen.status.up is False
+        last = self.last_statuses.get(peer)
+        return last is not None and last.status is not None and last.status.up is False
 
     def refuses(self, peer: str) -> bool:
-        """Whether alarms or `allow_shared_kme` forbid the keys of every KME of a link for a root."""
+        """Whether no KME of the link may supply a root: each has an alarm, or is shared without
+        `allow_shared_kme`.
+        """
         if not (kmes := self.list_answers(peer)):
             return False
         policy = self._policies[peer]
@@ -202,7 +224,7 @@ class Links:
         return all(kme in shared or policy.view(kme).refusal is not None for kme in kmes)
 
     def list_shared_kmes(self, peer: str) -> list[str]:
-        """The KMEs of a declared link that are also those of the peer."""
+        """Returns the KMEs that serve both ends of a declared link. Their keys have crossed no fibre."""
         policy = self._policies.get(peer)
         answers = self.list_answers(peer)
         is_declared = policy is not None and policy.terms.declared is not None
@@ -216,7 +238,10 @@ class Links:
         }
 
     def is_relayed(self, peer: str) -> bool:
-        """Whether the next key is likely to pass a relay: all declared links have some, or the last key did."""
+        """Whether the next key will probably pass a trusted relay.
+
+        That is assumed if the last key did, or if every declared route has a relay.
+        """
         declared = self._policies[peer].terms.declared if peer in self._policies else None
         return peer in self._relayed or bool(declared and all(declared.values()))
 
@@ -224,38 +249,45 @@ class Links:
         """Why a link is not usable, as a message; empty when it is usable."""
         if peer not in self._links:
             return f"there is no QKD link to {peer}"
-        seen = self.last_statuses.get(peer)
-        if seen is None:
+        last = self.last_statuses.get(peer)
+        if last is None:
             return f"KME {self.kme_id} has not answered yet about the link to {peer}"
-        if seen.status is None:
-            return seen.error
-        why = self._find_hindrance(peer, seen.status)
+        if last.status is None:
+            return last.error
+        why = self._find_hindrance(peer, last.status)
         return str(why) if why is not None else ""
 
     def view(self, peer: str) -> LinkView:
         """The monitor's view of the link to `peer`, for the serving KME if there are several."""
-        seen = self.last_statuses.get(peer)
-        kme = seen.status.kme if seen is not None and seen.status is not None else ""
+        last = self.last_statuses.get(peer)
+        kme = last.status.kme if last is not None and last.status is not None else ""
         return self._policies[peer].view(kme) if peer in self._policies else self.monitor.view(peer, kme)
 
     def list_answers(self, peer: str) -> dict[str, LinkStatus]:
         """The last status from each KME of a link that gave one, by the KME's configured name."""
-        seen = self.last_statuses.get(peer)
-        if seen is None or seen.status is None or peer not in self._policies:
+        last = self.last_statuses.get(peer)
+        if last is None or last.status is None or peer not in self._policies:
             return {}
-        found = {kme.kme_id: kme.status for kme in seen.status.kmes} or {self._policies[peer].kme_id: seen.status}
+        found = {kme.kme_id: kme.status for kme in last.status.kmes} or {self._policies[peer].kme_id: last.status}
         return {kme: status for kme, status in found.items() if status is not None and status.failure is None}
 
     def _find_hindrance(self, peer: str, status: LinkStatus) -> LinkError | None:
-        """Why no key for a root can be expected. Failed draws do not forbid another one."""
+        """Returns why a draw for a root would probably fail, or None.
+
+        Unlike `_check_draw`, it also counts the failure of the last draws. That makes a link a poor choice for a
+        route, but does not forbid another attempt.
+        """
         policy = self._policies.get(peer)
-        why = self._refusal(peer, status)
+        why = self._check_draw(peer, status)
         if why or status.prefetched or status.draw_failure is None or (policy and policy.get_kept_key()):
             return why
         return blame_down_link(status.draw_failure, status)
 
-    def _refusal(self, peer: str, status: LinkStatus, for_root: bool = True) -> LinkError | None:
-        """Why no key may be drawn: from the serving KME, or from any of them when none serves."""
+    def _check_draw(self, peer: str, status: LinkStatus, for_root: bool = True) -> LinkError | None:
+        """Returns the error that forbids a draw, or None.
+
+        Its message includes the problems of the link's other KMEs.
+        """
         policy = self._policies.get(peer)
         if policy is None:
             return LinkError("-", "LINK_DOWN", f"this node has no QKD link to {peer}")
@@ -266,9 +298,9 @@ class Links:
         return why and LinkError(why.kme, why.code, "; and ".join((why.message, *filter(None, others))))
 
     def describe_kmes(self, peer: str) -> str:
-        """Names the KMEs at both ends of a link, as last seen, for messages that must not blame one of them."""
-        seen = self.last_statuses.get(peer)
-        status = seen.status if seen is not None else None
+        """Names the KMEs at both ends of a link. If their keys differ, nobody can tell which one is at fault."""
+        last = self.last_statuses.get(peer)
+        status = last.status if last is not None else None
         return f"KMEs {status.source_kme} and {status.target_kme}" if status is not None else f"KME {self.kme_id}"
 
     async def draw(
@@ -279,17 +311,23 @@ class Links:
         for_root: bool = True,
         can_wait: bool = False,
     ) -> AdmittedKey:
-        """A fresh key shared with `peer`, as master. Raises LinkError.
+        """Draws one key that `peer` can then collect. Keys that are too old or suspect are discarded.
 
-        Refuses a key_ID that was drawn here recently, whatever it was used for: if a KME delivered a key twice,
-        link traffic and a root epoch could share it. `used` reports further key_IDs known to the caller. Discards
-        keys that are too old or suspect, and the keys drawn with them. A key that is not `for_root` only adds to
-        TLS and decides no grade, so it need not have crossed a QKD link. One that `can_wait` is refused while
-        the root has a claim on it.
+        A key_ID that this node has drawn recently is refused, whatever it was used for. Otherwise a KME that
+        repeats a key could make the traffic between nodes and a root share it.
+
+        Args:
+            used: Tells whether the caller knows a key_ID as used, for example from the ledger.
+            for_root: False for a key that only adds to TLS. Such a key decides no grade, so it need not have
+                crossed a fibre.
+            can_wait: If true, the draw is refused while the root needs the remaining keys.
+
+        Raises:
+            LinkError: The link cannot or may not supply a key.
         """
-        link, policy = self._link(peer)
-        status = self._get_prefetched_status(peer) or await self._fetch(peer, link)
-        if why := self._refusal(peer, status, for_root) or (can_wait and policy.check_reserve(status)):
+        link, policy = self._get_link(peer)
+        status = self._get_prefetched_status(peer) or await self._fetch_status(peer, link)
+        if why := self._check_draw(peer, status, for_root) or (can_wait and policy.check_reserve(status)):
             raise why
         if for_root and (kept := policy.get_kept_key()):
             policy.reserve.keep(None)
@@ -307,24 +345,29 @@ class Links:
         self._drawn_ids.append(key.key_id)
         self._relayed = self._relayed | {peer} if key.relays else self._relayed - {peer}
         # Another KME may have taken over since the status.
-        told = next((k.status for k in status.kmes if k.kme_id == key.kme), None) or status
-        if for_root and (why := policy.check_quantum(told)):
+        delivering = next((k.status for k in status.kmes if k.kme_id == key.kme), None) or status
+        if for_root and (why := policy.check_quantum(delivering)):
             raise why
-        ends = LinkEnds(told.source_kme, told.target_kme, key.ends.declared_relays)
-        far = self._find_far_qber(peer, told.target_kme)
-        return key._replace(ends=ends, qber=combine_qbers(key.qber, told, far))
+        ends = LinkEnds(delivering.source_kme, delivering.target_kme, key.ends.declared_relays)
+        far = self._find_far_qber(peer, delivering.target_kme)
+        return key._replace(ends=ends, qber=combine_qbers(key.qber, delivering, far))
 
     async def draw_spare(
         self, peer: str, number: int, used: Callable[[str], bool], peers: int
     ) -> list[AdmittedKey]:
-        """QKD keys for encryptors, as master: only those that the cluster itself can spare. Raises LinkError.
+        """Draws `number` keys for encryptors, unless that would use up the root's reserve.
 
-        `peers` is the number of nodes for which as many keys are drawn at once, perhaps from the same store.
+        Args:
+            used: Tells whether the caller knows a key_ID as used.
+            peers: For how many nodes the caller draws this many keys at once. Their links may share one store.
+
+        Raises:
+            LinkError: The link cannot or may not supply that many keys.
         """
-        link, policy = self._link(peer)
+        link, policy = self._get_link(peer)
         status = self._get_prefetched_status(peer)
         if status is None or status.prefetched < number:
-            status = await self._fetch(peer, link)
+            status = await self._fetch_status(peer, link)
         if why := self._refuse_spare(peer, status, number, peers):
             raise why
         policy.reserve.promised += number
@@ -337,9 +380,9 @@ class Links:
         finally:
             policy.reserve.promised -= number
         self._drawn_ids.extend(key.key_id for key in keys)
-        if (seen := self.last_statuses.get(peer)) and seen.status and seen.status.prefetched:
-            left = replace(seen.status, prefetched=max(0, seen.status.prefetched - number))
-            self.last_statuses[peer] = replace(seen, status=left)
+        if (last := self.last_statuses.get(peer)) and last.status and last.status.prefetched:
+            left = replace(last.status, prefetched=max(0, last.status.prefetched - number))
+            self.last_statuses[peer] = replace(last, status=left)
         for kme in status.kmes:  # another KME may have taken over since the status
             if (
                 kme.status
@@ -351,22 +394,23 @@ class Links:
 
     def explain_no_spare(self, peer: str, peers: int) -> str:
         """Why `draw_spare` would fail by the last status; empty if it would not."""
-        seen = self.last_statuses.get(peer)
-        if seen is None or seen.status is None:
+        last = self.last_statuses.get(peer)
+        if last is None or last.status is None:
             return self.problem(peer)
-        return str(self._refuse_spare(peer, seen.status, 1, peers) or "")
+        return str(self._refuse_spare(peer, last.status, 1, peers) or "")
 
     def estimate_stock(self, peer: str) -> Stock | None:
         """Returns what is left for encryptors; None unless the link is down and still supplies them."""
-        seen = self.last_statuses.get(peer)
-        if seen is None or seen.status is None or seen.status.up is not False or self.explain_no_spare(peer, 1):
+        last = self.last_statuses.get(peer)
+        if last is None or last.status is None or last.status.up is not False or self.explain_no_spare(peer, 1):
             return None
-        keys = self._policies[peer].reserve.count_spare(seen.status) or 0
+        keys = self._policies[peer].reserve.count_spare(last.status) or 0
         per_second = measure_drain(list(self.view(peer).samples()))
         return Stock(keys, keys / per_second if per_second else None)
 
     def _refuse_spare(self, peer: str, status: LinkStatus, number: int, peers: int) -> LinkError | None:
-        if why := self._refusal(peer, status, for_root=False) or self._policies[peer].check_quantum(status):
+        """Returns the error that forbids a draw for encryptors, or None."""
+        if why := self._check_draw(peer, status, for_root=False) or self._policies[peer].check_quantum(status):
             return why
         if self.monitor.awaits_ledger:
             return LinkError(status.source_kme, "QBER_UNKNOWN", "this node has not read its earlier alarms yet")
@@ -380,7 +424,10 @@ class Links:
         return None
 
     def keep(self, peer: str, key: AdmittedKey) -> None:
-        """Takes back a key that was drawn for a root and has protected nothing. The next such draw returns it."""
+        """Takes back an unused key that was drawn for a root, so that the next draw for a root returns it.
+
+        A seeding that fails on one link then wastes no key of the others.
+        """
         if peer in self._policies:
             self._policies[peer].reserve.keep(key)
 
@@ -390,20 +437,26 @@ class Links:
             policy.reserve.keep(None)
 
     def _find_far_qber(self, peer: str, kme: str) -> EndQber | None:
-        """The QBER at the peer's `kme`. With one KME at each end, their names do not matter."""
+        """Returns the QBER that the peer has reported for its KME `kme`.
+
+        If each end has only one KME, the name need not match.
+        """
         far = self.get_far_qbers(peer)
         return next(iter(far.values())) if len(far) == len(self.list_answers(peer)) == 1 else far.get(kme)
 
     def _get_prefetched_status(self, peer: str) -> LinkStatus | None:
-        """The last status, if it is recent and prefetched keys are available: these need no KME."""
-        seen = self.last_statuses.get(peer)
-        if seen is None or seen.status is None or not seen.status.prefetched:
+        """Returns the last status, if it is recent and the local stock has keys.
+
+        A draw then need not wait for the KME.
+        """
+        last = self.last_statuses.get(peer)
+        if last is None or last.status is None or not last.status.prefetched:
             return None
-        return seen.status if 0 <= time.time() - seen.time_s <= 2 * self._poll_s else None
+        return last.status if 0 <= time.time() - last.time_s <= 2 * self._poll_s else None
 
     async def collect(self, peer: str, key_id: str, *, for_root: bool = True) -> AdmittedKey:
         """Collects the key that `peer` drew as master, by its key_ID. Raises LinkError."""
-        link, policy = self._link(peer)
+        link, policy = self._get_link(peer)
         if any(policy.view(kme).is_down for kme in self.list_answers(peer)):
             await self._sample(peer, link)  # a new key is suspect unless the link has come up
         asked_s = time.time()
@@ -413,7 +466,7 @@ class Links:
 
     async def delivers_again(self, peer: str, kme: str, key_id: str) -> bool:
         """Whether `kme` still delivers a key that was collected from it. Raises LinkError if that is unknown."""
-        link, _ = self._link(peer)
+        link, _ = self._get_link(peer)
         try:
             await link.collect([key_id], KEY_BITS)
         except LinkError as error:
@@ -447,32 +500,34 @@ class Links:
                 log.warning("prefetch.not_closed", error=str(error))
         self.monitor.save(time.time())
 
-    def _link(self, peer: str) -> tuple[Link, LinkPolicy]:
+    def _get_link(self, peer: str) -> tuple[Link, LinkPolicy]:
         link = self._links.get(peer)
         if link is None:
             raise LinkError("-", "LINK_DOWN", f"this node has no QKD link to {peer}")
         return link, self._policies[peer]
 
     async def _sample(self, peer: str, link: Link) -> None:
+        """Polls one link, and records its status or its error."""
         try:
-            await self._fetch(peer, link)
+            await self._fetch_status(peer, link)
         except LinkError as error:
             known = self.last_statuses.get(peer)
             if known is None or known.error != str(error):
                 log.warning("link.failed", peer=peer, code=error.code, error=str(error))
-            self._keep(peer, link, LastStatus(None, str(error), time.time()))
-            self._note(peer, link, error)
+            self._store_status(peer, link, LastStatus(None, str(error), time.time()))
+            self._report_to_monitor(peer, link, error)
 
-    async def _fetch(self, peer: str, link: Link) -> LinkStatus:
+    async def _fetch_status(self, peer: str, link: Link) -> LinkStatus:
+        """Asks the KME for a link's status, and records it. Raises LinkError."""
         status = await link.status()
         known = self.last_statuses.get(peer)
         if known is not None and known.status is None:
             log.info("link.recovered", peer=peer)
-        self._keep(peer, link, LastStatus(status, "", time.time()))
-        self._note(peer, link, status)
+        self._store_status(peer, link, LastStatus(status, "", time.time()))
+        self._report_to_monitor(peer, link, status)
         return status
 
-    def _keep(self, peer: str, link: Link, seen: LastStatus) -> None:
+    def _store_status(self, peer: str, link: Link, seen: LastStatus) -> None:
         """Keeps a status unless its link was replaced meanwhile, and reports if the link's condition changed."""
         if self._links.get(peer) is link:
             before = self.responds(peer), self.usable(peer)
@@ -480,7 +535,7 @@ class Links:
             if before != (self.responds(peer), self.usable(peer)):
                 self.on_change()
 
-    def _note(self, peer: str, link: Link, seen: LinkStatus | LinkError) -> None:
+    def _report_to_monitor(self, peer: str, link: Link, seen: LinkStatus | LinkError) -> None:
         """Passes a sample to the monitor. A link of several KMEs reports its samples itself."""
         if self._links.get(peer) is not link:
             return

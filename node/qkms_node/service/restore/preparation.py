@@ -1,7 +1,18 @@
-"""Prepares a restore in this node's memory: takes the backup, its segments and later audit records, and reports.
+"""Builds, in this node's memory, the ledger that a restore would commit, and reports what it contains.
 
-Nothing is proposed or stored, so a dry run is a preparation that is never committed. A destroyed version's
-material is gone before the first log entry.
+The client sends its input in many requests, in this order:
+
+1. The backup, say from midnight.
+2. Its segments, which bring the ledger forward to the last change that reached the folder, say at 09:00.
+3. The audit records after that. A revocation at 09:01 is replayed from its record.
+4. The last state of each history in the folder, one at a time, to find withdrawals that the audit lacks.
+5. The options. The response to them is the report.
+
+Nothing is proposed or stored here, so a failure changes nothing, and a dry run is a preparation that is never
+committed. The material of a version that was destroyed after the backup is gone before the first log entry.
+
+Slow steps run in a thread, as tasks that outlive a request. A client that times out repeats its request, and waits
+for the same task.
 """
 
 import asyncio
@@ -59,9 +70,13 @@ _ANY_RESTORE = FinishRestore(Request("", b"", ""), "", 0, "", (), same_cluster=F
 
 @dataclass(frozen=True)
 class OpenedLedger:
-    """A backup's ledger with its frames, its roots by epoch, and the audit records after it.
+    """A backup that was opened to recover single versions from it.
 
-    The records include the withdrawals in the folder's other states. Those of a clone are in `of_clones`.
+    Attributes:
+        state: The backup's ledger, brought forward by its segments.
+        roots: The backup's roots, by epoch.
+        records: The later audit records, and the withdrawals found in the folder's other states.
+        of_clones: The withdrawals that only a clone of the cluster has made.
     """
 
     state: State
@@ -72,6 +87,8 @@ class OpenedLedger:
 
 @dataclass
 class _Pending:
+    """What has arrived of one restore, and the tasks that work on it."""
+
     upload: Upload
     principal: str
     tail: Tail | None = None
@@ -87,7 +104,8 @@ class _Pending:
     other: "_Pending | None" = None
     other_number: int = 0
     comparing: asyncio.Task[None] | None = None
-    # A restore compares with its draft. A recovery only collects, apart by whether a clone has the withdrawal.
+    # A restore applies the comparisons to its draft. A recovery only collects withdrawals; those of clones under
+    # True.
     draft: Draft | None = None
     withdrawals: dict[bool, list[Mutation]] = field(default_factory=lambda: {False: [], True: []})
 
@@ -98,7 +116,7 @@ class _Pending:
 
 
 class Preparation:
-    """Holds one restore and one dry run at a time."""
+    """Holds at most one real restore and one dry run. A new one replaces its predecessor of the same kind."""
 
     def __init__(
         self,
@@ -122,14 +140,19 @@ class Preparation:
     async def prepare(
         self, principal: str, certificate: CertificateId | None, restore_id: str, request: pb.PrepareRestoreRequest
     ) -> pb.PrepareRestoreResponse:
-        """Takes the next step. Raises QkmsError, such as RESTORE_CONFLICT, BACKUP_REJECTED or AUDIT_BROKEN."""
+        """Takes the next part of the input, and says how far the ledger has come.
+
+        Raises:
+            QkmsError: RESTORE_CONFLICT for a part out of order, and BACKUP_REJECTED or AUDIT_BROKEN for damaged
+                input.
+        """
         self._guard.require(principal, "backup.restore")
-        pending = self._find(principal, restore_id, request)
+        pending = self._find_or_begin(principal, restore_id, request)
         if pending.opening is not None:
             raise conflict(f"versions are being recovered from {restore_id}")
         try:
             if request.HasField("compared"):
-                return await self._take_other(pending, request)
+                return await self._receive_compared_state(pending, request)
             if pending.other_number and (request.audit_records or request.HasField("segment") or pending.is_busy):
                 raise conflict("only the options may follow the comparison, once it has ended")
             response = await self._receive(pending, request)
@@ -145,8 +168,13 @@ class Preparation:
             raise QkmsError("AUDIT_BROKEN", f"in the audit log, {broken}; nothing has changed") from None
         return response
 
-    async def _take_other(self, pending: _Pending, request: pb.PrepareRestoreRequest) -> pb.PrepareRestoreResponse:
-        """Holds one other state at a time, and none of its roots."""
+    async def _receive_compared_state(
+        self, pending: _Pending, request: pb.PrepareRestoreRequest
+    ) -> pb.PrepareRestoreResponse:
+        """Takes a part of a state to compare with, and compares once it is complete.
+
+        To bound memory, only one such state is held at a time. Its roots are dropped.
+        """
         step = request.compared
         if step.number > pending.other_number and pending.tail and not (pending.is_busy or pending.planning):
             upload = Upload(self._config, self._roots, request.part, pending.upload.restore_id)
@@ -214,7 +242,10 @@ class Preparation:
         return pending.upload
 
     async def open_ledger(self, principal: str, restore_id: str) -> OpenedLedger:
-        """Returns what has arrived, for a caller that wants only some keys of it. Raises QkmsError."""
+        """Returns the uploaded backup to `backup recover`, which takes only some versions from it.
+
+        Raises QkmsError.
+        """
         pending = self._pending.get(False)
         is_own = pending is not None and (pending.upload.restore_id, pending.principal) == (restore_id, principal)
         if pending is None or not is_own or pending.tail is None or pending.planning is not None:
@@ -223,7 +254,7 @@ class Preparation:
             await wait_shared(pending.merging)
         if pending.draft is not None or pending.is_busy:
             raise conflict(f"{restore_id} is being prepared for a restore")
-        pending.opening = pending.opening or asyncio.create_task(asyncio.to_thread(_open, pending))
+        pending.opening = pending.opening or asyncio.create_task(asyncio.to_thread(_open_ledger, pending))
         return await wait_shared(pending.opening)
 
     def release(self, restore_id: str) -> None:
@@ -231,7 +262,8 @@ class Preparation:
         if (pending := self._pending.get(False)) is not None and pending.upload.restore_id == restore_id:
             self._drop(dry_run=False)
 
-    def _find(self, principal: str, restore_id: str, request: pb.PrepareRestoreRequest) -> _Pending:
+    def _find_or_begin(self, principal: str, restore_id: str, request: pb.PrepareRestoreRequest) -> _Pending:
+        """Returns the caller's preparation, or begins a new one, and postpones its expiry."""
         dry_run = request.dry_run
         pending = self._pending.get(request.dry_run)
         if pending is None or (pending.upload.restore_id, pending.principal) != (restore_id, principal):
@@ -244,6 +276,7 @@ class Preparation:
         return pending
 
     def _begin_merge(self, pending: _Pending, part: pb.SegmentPart) -> None:
+        """Starts to apply the next part of the segments in a thread. A repeated part is ignored."""
         if 0 < part.number <= pending.segment_parts:
             return
         if part.number != pending.segment_parts + 1 or (pending.merging and not pending.merging.done()):
@@ -262,6 +295,7 @@ class Preparation:
     async def _report(
         self, pending: _Pending, certificate: CertificateId | None, request: pb.PrepareRestoreRequest
     ) -> pb.RestoreReport:
+        """Plans the restore against the cluster as it is now. A repeated request gets the same report."""
         if pending.planning is None:
             await self._freshness.ensure(LINEARIZABLE)
             self._versions.check(_ANY_RESTORE)  # a new cluster has its version once all members are connected
@@ -281,6 +315,7 @@ class Preparation:
     def _inspect_cluster(
         self, pending: _Pending, certificate: CertificateId | None, options: pb.RestoreOptions
     ) -> tuple[Target, Refusal | None]:
+        """Returns what the plan needs to know about this cluster, and the reason if it cannot take a restore."""
         with self._store.view() as state:
             own = len(state.policies) + len(state.roles) + len(state.tenants) + len(state.issuers)
             members = filter(None, (find_member_certificate(state, node_id) for node_id in state.members))
@@ -307,7 +342,11 @@ class Preparation:
 
 
 def _have_members_reported(state: State) -> bool:
-    """A member's certificate tells it from the lost node of its id, and its attachment which policy fits."""
+    """Whether each member of an empty cluster has recorded its certificate and its attachment to KMEs.
+
+    The plan needs the certificate to tell a member from the lost node with the same id, and the attachment to know
+    which root policy can work.
+    """
     if cluster_version(state) < RECOVERY or count_keys(state):
         return True
     return all(node in state.attachments and find_member_certificate(state, node) for node in state.members)
@@ -328,6 +367,10 @@ def _merge(pending: _Pending, part: pb.SegmentPart, file_key: bytes) -> None:
 
 
 def _read_state(pending: _Pending) -> State:
+    """Returns the uploaded ledger with its segments.
+
+    Raises QkmsError if a record refers to one that is missing.
+    """
     pending.merger = pending.merger or Merger(pending.upload, _decode_ledger(pending.upload.rows))
     if missing := missing_record(pending.merger.state):
         raise rejected(f"the backup lacks {missing}")
@@ -335,6 +378,7 @@ def _read_state(pending: _Pending) -> State:
 
 
 def _compare(pending: _Pending, other: _Pending, step: pb.ComparedState, now_ms: int) -> None:
+    """Looks for what `other` has withdrawn and the ledger to restore still allows. It runs in a thread."""
     end = _read_state(other)
     other.upload.rows = []
     if step.HasField("options"):
@@ -345,7 +389,7 @@ def _compare(pending: _Pending, other: _Pending, step: pb.ComparedState, now_ms:
         pending.withdrawals[step.is_clone] += (build_record(each, end) for each in found)
 
 
-def _open(pending: _Pending) -> OpenedLedger:
+def _open_ledger(pending: _Pending) -> OpenedLedger:
     state = _read_state(pending)
     roots = {epoch: root for (epoch, _), root in (pending.upload.roots or {}).items()}
     records = [*(pending.tail.kept if pending.tail else ()), *pending.withdrawals[False]]

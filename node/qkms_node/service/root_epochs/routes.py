@@ -1,7 +1,12 @@
-"""Finds the routes of a root from node to node, and whose turn it is to pass it on. Pure.
+"""Finds the routes of a root from node to node, and decides whose turn it is to pass it on. Pure.
 
-Routes follow the nodes' reports, which may be outdated. They only decide who tries first: the ledger records a hop
-without QKD only within a site, before the envelope is made.
+Take three sites in a chain, west - middle - east, with the leader in the west. It can wrap the root under a QKD
+key only for the middle. A node there becomes a holder, and wraps the root for the east under a key of its own
+link. Within a site, a holder sends the root directly, without QKD.
+
+Every node computes the routes for itself, from the other nodes' reports. Those may be outdated, but a wrong route
+costs only time or a QKD key. It cannot leak the root: a sender must first have the ledger record a hop without
+QKD, and the ledger refuses one between sites.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -18,24 +23,31 @@ from qkms_node.service.sites.notes import LinkCondition, Report
 
 
 class Hop(IntEnum):
-    """How one node can pass a QKD root to another; the best first."""
+    """How one node can pass a root with QKD to another. A lower value is better."""
 
     DIRECT = 1
+    """Within one site, without a QKD key."""
     LINK = 2
     STOCK = 3
     """The link is down, and still has keys. A detour saves them for the time when there is none."""
     RELAYED_LINK = 4
+    """The link's keys pass a trusted relay, which sees them."""
     DOUBTFUL_LINK = 5
     """The sender can draw a key, but the receiver's KME does not answer."""
     EXHAUSTED_LINK = 6
+    """The link works, but has no key in store now."""
 
 
 @dataclass(frozen=True)
 class Routes:
     """The cluster as the node `me` sees it at one moment.
 
-    `receivers`: the members for which a root can be wrapped. `connected`: to `me`, or `me` itself. `has_sites`: if
-    not, a staged root goes from its seeder to each voter, and every hop needs a QKD key.
+    Attributes:
+        has_sites: False while the cluster's version predates sites. A staged root then goes from the leader
+            straight to each voter, and every hop needs a QKD key.
+        receivers: The members that have registered public keys for envelopes. Witnesses never do.
+        connected: This node, and those that it has a connection to.
+        reports: What each node has last said about its seal, its roots and its links.
     """
 
     me: str
@@ -82,7 +94,10 @@ class Routes:
         return self.has_sites and self.topology.share_site(one, other)
 
     def can_collect(self, receiver: str, sender: str) -> bool:
-        """False if a running node has reported that it gets no answer from its KME about `sender`."""
+        """Whether `receiver` can probably collect a key from `sender`.
+
+        That is assumed unless it runs, and reports that its KME does not respond.
+        """
         return not self.is_running(receiver) or self._get_far_end(sender, receiver).responds
 
     def find_hop(self, sender: str, receiver: str) -> Hop | None:
@@ -101,7 +116,8 @@ class Routes:
         return Hop.STOCK if link.down else Hop.LINK
 
     def reach(self, holders: Iterable[str], worst: Hop, among: Collection[str]) -> set[str]:
-        """The nodes of `among` to which a root can travel from `holders`, over no hop worse than `worst`."""
+        """Returns the holders, and the nodes of `among` that a root can travel to over no hop worse than
+        `worst`."""
         reached = set(holders)
         senders = sorted(holders)
         while senders:
@@ -114,7 +130,11 @@ class Routes:
         return reached
 
     def list_unserved(self, served: Collection[str], voters: Iterable[str]) -> list[str]:
-        """The voters that are not served. One that is down gets the root later, if its site is served."""
+        """Returns the voters that still need a route, if the nodes in `served` get the root.
+
+        A voter that is down needs none if another node of its site is served, because that node passes the root on
+        later.
+        """
         return [
             voter
             for voter in voters
@@ -129,9 +149,9 @@ class Routes:
         return {voter: self._explain_gap(voter, senders) for voter in self.list_unserved(reached, self.voters)}
 
     def find_left_behind(self, old_epochs: Collection[int], holders: Collection[str]) -> dict[str, list[str]]:
-        """The running nodes of each site in which one of them holds an old root, and none is among `holders`.
+        """Returns the sites that would stop serving keys if those moved to a new root, with their running nodes.
 
-        Such a site serves keys now, and would stop if they moved to the root of `holders`.
+        In such a site, a running node holds one of `old_epochs`, and none is among the `holders` of the new root.
         """
         sites = {site: list(filter(self.is_running, nodes)) for site, nodes in self.topology.sites.items()}
         return {
@@ -169,7 +189,7 @@ class Routes:
         ]
 
     def with_own_link(self, peer: str, link: LinkCondition) -> "Routes":
-        """These routes, after this node has learned more about one of its links."""
+        """Returns a copy in which this node's link to `peer` has another condition, as after a failed draw."""
         own = self.reports[self.me]
         changed = structs.replace(own, links={**own.links, peer: link})
         return replace(self, reports={**self.reports, self.me: changed})
@@ -191,11 +211,13 @@ class Routes:
         return [node for node in voters if not any(self.share_site(node, other) for other in served)]
 
     def waits_for_keys(self, staged: RootRecord) -> bool:
-        """Whether a staged root lacks only the next keys of working links to reach all sites."""
+        """Whether a staged root cannot reach all sites now, but can once the empty key stores on its way
+        refill."""
         served = {*self.list_holders(staged), *staged.shares}
         unsent = set(self.list_unsent(staged))
-        now, later = (self.reach(served, hop, self.receivers) for hop in (Hop.DOUBTFUL_LINK, Hop.EXHAUSTED_LINK))
-        return not unsent <= now and unsent <= later
+        now = self.reach(served, Hop.DOUBTFUL_LINK, self.receivers)
+        later = self.reach(served, Hop.EXHAUSTED_LINK, self.receivers)
+        return unsent.issubset(later) and not unsent.issubset(now)
 
     def list_wanting(self, root: RootRecord) -> list[str]:
         """The nodes that lack a root and should get it now."""
@@ -214,7 +236,12 @@ class Routes:
         return [node for node in among if node != self.me and node not in root.confirmed]
 
     def find_turn(self, root: RootRecord, receiver: str) -> int | None:
-        """How many turns this node waits before it passes a root to a node that lacks it; None: it does not."""
+        """Returns how many turns this node waits before it passes a root to `receiver`, or None if it should not.
+
+        If all holders sent at once, each would spend a QKD key. So they rank themselves by their hops. A holder in
+        the receiver's own site gets 0 and sends at once. One with a link gets 1, and sends only if the receiver
+        still lacks the root a turn later.
+        """
         pending = root.shares.get(receiver) if receiver not in root.rejected else None
         holders = [holder for holder in self.list_holders(root) if holder != receiver]
         if root.grade is Grade.PQC:
@@ -228,7 +255,7 @@ class Routes:
             return None
         ahead = sorted((node for node in holders if hops[node]), key=lambda node: hops[node] or 0).index(self.me)
         if pending is None:
-            return ahead + self._has_better_route(holders, receiver, own)
+            return ahead + 1 if self._has_better_route(holders, receiver, own) else ahead
         is_stuck = self.has_sites and not self.can_collect(receiver, pending.leader_id)
         return ahead + 1 if own is Hop.DIRECT or (own < Hop.DOUBTFUL_LINK and is_stuck) else None
 
@@ -246,6 +273,10 @@ class Routes:
         return self._explain_gap(receiver, reached if self.has_sites else [self.me])
 
     def _get_far_end(self, sender: str, receiver: str) -> LinkCondition:
+        """Returns what `receiver` has reported about its link to `sender`.
+
+        Without a report, its KME counts as silent.
+        """
         return self.reports.get(receiver, Report()).links.get(sender, LinkCondition(False))
 
     def _is_relayed(self, sender: str, receiver: str) -> bool:
@@ -262,7 +293,9 @@ class Routes:
         return hop > Hop.LINK and receiver in self.reach(holders, Hop(hop - 1), self.receivers)
 
     def _explain_gap(self, voter: str, reached: Iterable[str]) -> str:
-        """The problem of each link to a node, once for each site."""
+        """Says why none of the `reached` nodes can pass a root to `voter`, with one problem for each of their
+        sites.
+        """
         senders = sorted(
             (n for n in reached if n == self.me or self.is_running(n)), key=lambda n: (n != self.me, n)
         )

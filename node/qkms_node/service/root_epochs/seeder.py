@@ -1,23 +1,22 @@
-"""Creates root epochs on the leader: seed, stage, activate, abort, refuse.
+"""Makes new root epochs. It runs on the leader.
 
-Each pass reads the ledger and takes the next step that is due:
+A new root is a mix of the previous root, fresh random bytes, and one QKD key for each neighbour, so it stays
+secret while any one of those does. The leader stores the root on disk, and then stages it with an envelope for
+each neighbour. The neighbours pass it on (`redistribution`).
 
-    no epoch, or one is requested or due        ->  seed and StageRoot
-    below the policy, and all links work        ->  seed and StageRoot
-    staged, rejected by a node                  ->  AbortRoot with the reason
-    staged, not wrapped for the recovery key    ->  WrapToRecovery (root_epochs.recovery)
-    staged, sent to all sites, quorum confirmed ->  ActivateRoot
-    staged, waits for the next key of a link    ->  wait, if the policy does
-    staged too long                             ->  AbortRoot
-    no keys, and the policy is to refuse        ->  RefuseRoot (root_epochs.seed_keys)
+All progress is in the ledger. If the leader dies after staging epoch 5, its successor finds that epoch, counts the
+confirmations, and activates or aborts it. Each pass takes the one step that the ledger calls for:
+
+- It seeds and stages an epoch if there is none, if one is requested or due, or if the active one lacks QKD and the
+  links work again. Without QKD keys, the policy decides whether to wait, fall back or refuse (`seed_keys`).
+- It activates the staged epoch once a quorum has confirmed it, and it was sent to all sites. Before that,
+  `recovery` wraps it for the recovery key.
+- It aborts the staged epoch if a voter rejects it, or if it makes no progress. The policy may allow more time for
+  the next key of a slow link.
 
 A site that serves keys must not be left without the new root. So the leader seeds only while a working route leads
-to it, and activates only once it has confirmed. An epoch that the cluster itself needs, as after a removal, waits
-for neither; the `rewrapper` then keeps the existing versions usable there.
-
-All progress is in the ledger, so a new leader continues where the old one stopped. The leader stores the new root
-durably before staging it. It wraps the root for its neighbours, which pass it on (`redistribution`). Its QKD keys
-are mixed into the root and never replace it.
+to each such site, and activates only once the site has confirmed. The exception is a root that a removed member
+may know: its replacement waits for no site, and the `rewrapper` keeps the existing versions usable there.
 """
 
 import secrets
@@ -69,9 +68,15 @@ SLOW_LINK_MS = 600_000
 
 
 class Seeder:
-    """Takes the leader's next step. Call `step` while this node leads.
+    """Takes the leader's next step towards a new root. Only the leader calls `step`; any node may call the rest.
 
-    `get_settings`: [root] as it is in effect. `now_ms`: the wall clock. `monotonic_ms`: a monotonic clock.
+    Args:
+        get_settings: Returns the section [root] with the policy that is in effect for the cluster.
+        now_ms: The wall clock, for the age of the active root.
+        monotonic_ms: The clock for timeouts.
+
+    Attributes:
+        waiting: Why the last step made no progress, for `qkms status`. It is empty if nothing is pending.
     """
 
     def __init__(
@@ -97,9 +102,10 @@ class Seeder:
         self._proposer = proposer
         self._get_settings = get_settings
         self._now_ms = now_ms
-        self._staged, self._progress, self._members_missing, self._links_good = (
-            Stopwatch(monotonic_ms) for _ in range(4)
-        )
+        self._since_staging = Stopwatch(monotonic_ms)
+        self._since_last_hop = Stopwatch(monotonic_ms)
+        self._members_missing = Stopwatch(monotonic_ms)
+        self._links_good = Stopwatch(monotonic_ms)
         self._one_site = Stopwatch(monotonic_ms)
         self.waiting = ""
 
@@ -110,19 +116,19 @@ class Seeder:
             staged = state.roots.get(state.staged_epoch)
             wanted = self._needs_epoch(state)
         if staged is not None:
-            await self._settle(staged, self._survey.take())
+            await self._advance_staged_epoch(staged, self._survey.take())
         elif wanted:
             await self._seed(self._survey.take())
         else:
             self._keys.recover()
 
     def is_below_policy(self) -> bool:
-        """Whether the active epoch has no QKD although the policy requires or prefers it. For any node."""
+        """Whether the active epoch has no QKD, although the policy requires or prefers it."""
         with self._store.view() as state:
             return self._lacks_qkd(state)
 
     def is_root_due(self) -> bool:
-        """Whether the cluster needs QKD keys for a new root, or for a member that lacks one. For any node."""
+        """Whether the cluster needs QKD keys for a new root, or for a member that lacks the active one."""
         with self._store.view() as state:
             if is_epoch_required(state) or state.staged_epoch or self._lacks_qkd(state):
                 return True
@@ -133,13 +139,13 @@ class Seeder:
 
     @property
     def warnings(self) -> list[Report]:
-        """Why the root does not use QKD as configured, and what to do. For any node."""
+        """The findings that say why the root does not use QKD as configured, and what to do about it."""
         found: list[str] = []
         with self._store.view() as state:
             if self._lacks_qkd(state):
                 policy = self._get_settings(state).policy
                 below = f"root epoch {state.active_epoch} has grade PQC, below policy {policy}"
-                found.insert(0, f"{below}; it is reseeded once {_describe_precondition(self._survey.take())}")
+                found.append(f"{below}; it is reseeded once {_describe_precondition(self._survey.take())}")
             active = state.roots.get(state.active_epoch)
         if active is not None and (split := explain_split(active, self._survey.take().topology)):
             found.insert(
@@ -150,7 +156,7 @@ class Seeder:
         )
 
     def list_overdue(self) -> list[Report]:
-        """Reports an active epoch that should have been replaced long ago. For any node."""
+        """Reports an active epoch that should have been replaced long ago."""
         with self._store.view() as state:
             active = state.roots.get(state.active_epoch)
             period_ms = self._get_settings(state).rotation_period_ms
@@ -167,14 +173,17 @@ class Seeder:
         return active is not None and active.grade is Grade.PQC and self._get_settings(state).policy != "pqc_only"
 
     def _needs_epoch(self, state: State) -> bool:
+        """Whether a new epoch is requested, is due by its period, or would bring QKD back."""
         active = state.roots.get(state.active_epoch)
         if is_epoch_required(state):
             return True
         assert active is not None
         period_ms = self._get_settings(state).rotation_period_ms
         age_ms = self._now_ms() - active.activate_ms
-        if self._staged.measures(active.epoch):  # a clock far ahead of the ledger's must not rotate without end
-            age_ms = min(age_ms, self._staged.read_ms(active.epoch))
+        if self._since_staging.measures(
+            active.epoch
+        ):  # a clock far ahead of the ledger's must not rotate without end
+            age_ms = min(age_ms, self._since_staging.read_ms(active.epoch))
         if period_ms and age_ms >= period_ms:
             return True
         return self._lacks_qkd(state) and self._are_links_stable(self._survey.take())
@@ -186,20 +195,21 @@ class Seeder:
             return False
         return self._links_good.read_ms() >= self._config.root.resume_after_ms
 
-    async def _settle(self, staged: RootRecord, routes: Routes) -> None:
-        staged_ms = self._staged.read_ms(staged.epoch)
+    async def _advance_staged_epoch(self, staged: RootRecord, routes: Routes) -> None:
+        """Activates the staged epoch, aborts it, or records in `waiting` what it still lacks."""
+        staged_ms = self._since_staging.read_ms(staged.epoch)
         with self._store.view() as state:
             pending = explain_unconfirmed(state, staged)
             is_urgent = state.root_needed
             settings = self._get_settings(state)
         may_wait = _waits_for_keys(settings) and staged_ms < SLOW_LINK_MS
         if may_wait and routes.waits_for_keys(staged):
-            self._progress.reset()
+            self._since_last_hop.reset()
             pending = _describe_wait(staged, routes)
         unsent = routes.list_unsent(staged)
         behind = {} if is_urgent else routes.find_unconfirmed_sites(staged)
         # The times count from the last hop into a new site, because a long route takes several.
-        age_ms = self._progress.read_ms((staged.epoch, len(unsent), len(behind)))
+        age_ms = self._since_last_hop.read_ms((staged.epoch, len(unsent), len(behind)))
         complete = set(staged.confirmed) >= set(staged.voters)
         # Before the move to QKD, a voter needs time to find that its KME does not answer, and to reject the epoch.
         gains_qkd = staged.grade is not Grade.PQC and self.is_below_policy()
@@ -221,9 +231,10 @@ class Seeder:
         else:
             missing = [f"site {site}" for site in behind] or sorted(set(staged.voters) - set(staged.confirmed))
             reason = pending or f"root epoch {staged.epoch} is on its way to {', '.join(missing)}"
-            self.waiting = _add_trouble(reason, routes) if unsent else reason
+            self.waiting = _append_holders_problem(reason, routes) if unsent else reason
 
     async def _abort_for_sites(self, staged: RootRecord, behind: dict[str, list[str]], routes: Routes) -> None:
+        """Aborts an epoch that has its quorum, because the sites in `behind` did not get it in time."""
         reason = "; ".join(
             f"site {site} would stop serving keys: "
             + staged.rejected.get(nodes[0], f"{', '.join(nodes)} did not confirm the root in time")
@@ -240,6 +251,7 @@ class Seeder:
         self.waiting = reason
 
     async def _seed(self, routes: Routes) -> None:
+        """Draws the QKD keys, mixes and stores the next root, and stages it. If that must wait, it records why."""
         with self._store.view() as state:
             base = state.roots.get(state.active_epoch)
             epoch = state.last_epoch + 1
@@ -260,7 +272,7 @@ class Seeder:
             secrets.token_bytes(32),
             [Seed(psk.key_id, psk.secret) for psk in seeds.keys.values()],
         )
-        check = commitment(root, self._config.cluster.id, epoch)
+        root_commitment = commitment(root, self._config.cluster.id, epoch)
         # Learners get the root from its holders (`Routes.list_wanting`).
         peers = (
             [node for node in routes.voters if node != self._node_id] if seeds.grade is Grade.PQC else seeds.keys
@@ -271,25 +283,29 @@ class Seeder:
             )
             for peer in peers
         }
-        await self._roots.store(epoch, check, root)
+        await self._roots.store(epoch, root_commitment, root)
         outcome = await self._proposer.execute(
             StageRoot(
                 epoch=epoch,
                 base_epoch=base.epoch if base is not None else 0,
                 grade=seeds.grade,
                 leader_id=self._node_id,
-                commitment=check,
+                commitment=root_commitment,
                 qkd_key_ids=tuple(sorted(psk.key_id for psk in seeds.keys.values())),
                 voters=routes.topology.custodians,
                 shares=shares,
                 fallback=seeds.fallback,
             )
         )
-        self._staged.start(epoch)
+        self._since_staging.start(epoch)
         log.info("root.staged", epoch=epoch, grade=seeds.grade.name, note=outcome.note)
 
     def _explain_downgrade(self, routes: Routes, settings: RootSection, epoch: int) -> str:
-        """Why the root that follows one with QKD must wait: it would have none, but a second site is near."""
+        """Returns why a root with QKD must not yet be replaced by one without, or empty.
+
+        With all voters in one site, a new root crosses no link and has grade PQC. But that state is often brief,
+        as while the only node of the second site is being replaced.
+        """
         if settings.policy != "require_qkd" or routes.spans_sites:
             return ""
         problem = "all voters are in one site, so a new root would have grade PQC"
@@ -328,11 +344,12 @@ class Seeder:
 
 
 def _waits_for_keys(settings: RootSection) -> bool:
-    """Whether the policy is to wait when a store is empty."""
-    return settings.on_exhaustion == "wait" or (settings.on_exhaustion, settings.policy) == (
-        "fall_back",
-        "require_qkd",
-    )
+    """Whether the policy is to wait when a KME has run out of keys.
+
+    `require_qkd` cannot fall back, so it waits.
+    """
+    cannot_fall_back = settings.on_exhaustion == "fall_back" and settings.policy == "require_qkd"
+    return settings.on_exhaustion == "wait" or cannot_fall_back
 
 
 def _describe_wait(staged: RootRecord, routes: Routes) -> str:
@@ -344,6 +361,7 @@ def _describe_wait(staged: RootRecord, routes: Routes) -> str:
 
 
 def _describe_precondition(routes: Routes) -> str:
+    """Returns what a root with QKD still needs, as the end of the sentence "it is reseeded once ..."."""
     if len(routes.topology.custodians) < 2 and not routes.topology.witnesses:
         return "there is a second voter (qkms cluster add, qkms cluster promote)"
     if not routes.spans_sites:
@@ -357,10 +375,11 @@ def _explain_timeout(staged: RootRecord, unsent: list[str], routes: Routes) -> s
     if not unsent:
         missing = sorted(set(staged.voters) - set(staged.confirmed))
         return f"no quorum confirmed in time; missing: {', '.join(missing)}" if missing else ""
-    return _add_trouble(f"no holder passed it on to {', '.join(unsent)} in time", routes)
+    return _append_holders_problem(f"no holder passed it on to {', '.join(unsent)} in time", routes)
 
 
-def _add_trouble(reason: str, routes: Routes) -> str:
-    """Another holder may be the one that passes the root on, and only it knows why that fails."""
+def _append_holders_problem(reason: str, routes: Routes) -> str:
+    """Adds one problem that another node has reported in passing the root on, which the leader cannot see
+    itself."""
     troubles = [f"at {node}, {report.trouble}" for node, report in routes.reports.items() if report.trouble]
     return "; ".join((reason, *sorted(troubles)[:1]))

@@ -1,10 +1,15 @@
-"""Unwraps this node's root envelopes, stores the roots, and confirms them.
+"""Gets each root to this node: unwraps its envelope, stores the root, and confirms it to the ledger.
 
-For each epoch in the ledger whose root this node lacks: takes the envelope that a node of its site has sent, or
-else the one in the ledger and the QKD key that it names. Unwraps the root, checks the commitment, stores the root
-durably, and only then confirms. Every step may be repeated after a crash: confirming a stored root again changes
-nothing. Definite failures are rejected with a reason. Others are retried for as long as the KME is down, and
-otherwise for `root.confirm_timeout_ms`. A key that the KME does not know gets half of that time to arrive.
+An envelope comes directly from a node of the same site, or through the ledger. In the ledger it usually names a
+QKD key, which this node collects from its KME. The unwrapped root must match the epoch's commitment.
+
+A node confirms only a root that it has stored, so a crash at any point is harmless. If it crashes after storing,
+it finds the root at its next start and confirms it. If it crashes just before, the QKD key is spent. It then
+rejects the envelope, and gets another envelope or a new epoch.
+
+A definite failure, such as a wrong key, is rejected at once with its reason. Other failures are retried for as
+long as the KME is down, and otherwise for `root.confirm_timeout_ms`. A key that the KME does not know gets half of
+that time to arrive.
 """
 
 from collections.abc import Callable
@@ -36,6 +41,7 @@ ENDED = frozenset({EpochState.ABORTED, EpochState.DESTROYED})
 
 
 def _has_ended(record: RootRecord, commitment: bytes) -> bool:
+    """Whether a stored root is of no more use: its epoch has ended, or another root has taken its number."""
     return record.commitment != commitment or record.state in ENDED
 
 
@@ -44,7 +50,15 @@ TRANSIENT = frozenset({"KME_UNREACHABLE", "KME_UNAUTHORIZED", "KME_BAD_ANSWER", 
 
 
 class Voter:
-    """Keeps this node's roots in line with the ledger. `now_s`: a monotonic clock."""
+    """Keeps this node's root store in line with the ledger.
+
+    Args:
+        notes: The messages from other nodes, among them the envelopes from this site.
+        now_s: A monotonic clock.
+
+    Attributes:
+        waiting: Why this node lacks a root, for `qkms status`. It is empty if it lacks none.
+    """
 
     def __init__(
         self,
@@ -79,7 +93,7 @@ class Voter:
             log.info("node.registered")
 
     async def catch_up(self) -> None:
-        """Unwraps and confirms every root that the ledger has for this node; one pass."""
+        """Tries once to get and confirm each root in the ledger that this node should hold."""
         with self._store.view() as state:
             epochs = [root for root in state.roots.values() if root.state not in ENDED]
             is_expected = has_sites(state) and self._node_id in state.nodes
@@ -88,16 +102,17 @@ class Voter:
         waiting = ""
         for root in epochs:
             if (direct := self._notes.envelopes.pop(root.epoch, None)) and not self._roots.holds(root):
-                await self._open_direct(root, *direct)
+                await self._open_direct_envelope(root, *direct)
             if self._node_id not in root.voters and self._node_id not in root.shares and not is_expected:
                 continue
             if self._roots.holds(root):
                 # Even if this node rejected its envelope: recovery may have supplied the root since.
                 if self._node_id not in root.confirmed:
                     await self._confirm(root)
-            elif trouble := root.rejected.get(self._node_id) or await self._open(root):
+            elif trouble := root.rejected.get(self._node_id) or await self._open_ledger_envelope(root):
                 waiting = f"epoch {root.epoch}: {trouble}"
-        # Only now, because a silent KME takes most of each pass.
+        # The old reason stays until here. A silent KME takes most of each pass, and the status must name it
+        # meanwhile.
         self.waiting = waiting
 
     async def report_lost_roots(self, reason: str) -> None:
@@ -117,18 +132,18 @@ class Voter:
         with self._store.view() as state:
             records = dict(state.roots)
             last = state.last_epoch
-            coming = {item for restore in state.restores.values() for item in restore.commitments.items()}
+            being_restored = {item for restore in state.restores.values() for item in restore.commitments.items()}
         ended = [
             (epoch, commitment)
             for epoch, commitment in self._roots.held()
             if (_has_ended(records[epoch], commitment) if epoch in records else epoch <= last)
-            and (epoch, commitment) not in coming
+            and (epoch, commitment) not in being_restored
         ]
         await self._roots.erase(ended)
         if ended:
             log.info("root.erased", epochs=[epoch for epoch, _ in ended])
 
-    async def _open(self, root: RootRecord) -> str:
+    async def _open_ledger_envelope(self, root: RootRecord) -> str:
         """Unwraps, stores and confirms a root, or rejects its envelope. Returns why this node still lacks it."""
         envelope = root.shares.get(self._node_id)
         if envelope is None:
@@ -166,7 +181,7 @@ class Voter:
         await self._confirm(root)
         return ""
 
-    async def _open_direct(self, root: RootRecord, sender: str, note: DirectEnvelope) -> None:
+    async def _open_direct_envelope(self, root: RootRecord, sender: str, note: DirectEnvelope) -> None:
         """Stores the root of an envelope from this site. If it does not open, its sender will send another."""
         envelope = EnvelopeRecord(
             self._node_id, sender, "", note.mlkem_ciphertext, note.x25519_public, note.sealed
@@ -210,6 +225,10 @@ class Voter:
         return await self._links.collect(envelope.leader_id, envelope.qkd_key_id)
 
     def _unwrap_root(self, root: RootRecord, envelope: EnvelopeRecord, psk: AdmittedKey | None) -> RootSecret:
+        """Returns the root in an envelope.
+
+        Raises CryptoError if it does not open, or does not match the commitment.
+        """
         bound = Binding(self._cluster_id, root.epoch, envelope.leader_id, self._node_id, envelope.qkd_key_id)
         sealed = RootEnvelope(HybridCiphertext(envelope.mlkem_ciphertext, envelope.x25519_public), envelope.sealed)
         secret = unwrap_root(sealed, bound, self._roots.envelope_key, psk.secret if psk else None)
@@ -221,6 +240,7 @@ class Voter:
         log.info("root.confirmed", epoch=root.epoch, note=outcome.note, refused=outcome.code)
 
     async def _reject(self, root: RootRecord, sealed: bytes, reason: str) -> str:
+        """Tells the ledger that the envelope with the ciphertext `sealed` is useless, and returns the reason."""
         log.error("root.share_rejected", epoch=root.epoch, reason=reason)
         await self._proposer.submit(RejectEnvelope(root.epoch, self._node_id, sealed, reason))
         return reason
