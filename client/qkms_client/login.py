@@ -10,6 +10,7 @@ from qkms.fs.redaction import is_jwt
 from qkms_client.errors import ProfileInvalid
 from qkms_client.profile_values import is_address, parse_file, quote
 from qkms_client.types.frozen import frozen
+from qkms_client.types.tracebacks import hides_locals
 
 MAX_ADDRESSES = 64
 _SOURCES = ("token_file", "token_variable", "github_audience", "token")
@@ -58,6 +59,9 @@ class Login:
         for name in ("token_variable", "issuer", "trust_domain"):
             if not isinstance(value := getattr(self, name), str) or not _NAME.fullmatch(value) or is_jwt(value):
                 raise ProfileInvalid(f"login.{name}: {quote(value)} is not a name")
+
+
+Login.__init__ = hides_locals(Login.__init__)  # type: ignore[method-assign]
 
 
 @frozen

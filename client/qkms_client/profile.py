@@ -21,9 +21,9 @@ A table [login] may take the place of certificate and private_key; [endpoints] i
     addresses = ["127.0.0.1:9203"]   # the enrolment listeners
     token_file = "token"             # or token_variable, or github_audience
 
-Paths are PEM files, relative to the profile; a running client picks up renewed
-ones, and changes of the profile. The PEM text itself may replace a path. Every error names the field, and
-none quotes a secret.
+Paths are PEM files, relative to the profile. If the profile is a symbolic link, a file that is not beside the link
+is taken from beside its target. A running client picks up renewed files, and changes of the profile. The PEM text
+itself may replace a path. Every error names the field, and none quotes a secret.
 """
 
 import logging
@@ -50,6 +50,7 @@ from qkms_client.login import Login, parse_login
 from qkms_client.profile_values import ADDRESS, is_address, is_site, parse_file, parse_path, quote
 from qkms_client.profile_variables import LOGIN, SITE_VARIABLES, list_set_variables, name_variable, read_variables
 from qkms_client.types.frozen import frozen
+from qkms_client.types.tracebacks import hides_locals
 
 log = logging.getLogger(__name__)
 
@@ -117,7 +118,9 @@ class Profile:
         for name in ("ca",) if self.login else ("ca", "certificate", "private_key"):
             if getattr(self, name) is _NO_PEM:
                 raise ProfileInvalid(f"{name}: must be the path of a PEM file, or PEM text")
-            object.__setattr__(self, name, _parse_pem_source(name, getattr(self, name), Path()))
+            source = _parse_pem_source(name, getattr(self, name), Path())
+            # The program may change its working directory later.
+            object.__setattr__(self, name, source.absolute() if isinstance(source, Path) else source)
         for name in ("timeout_s", "attempt_timeout_s"):
             value = getattr(self, name)
             if isinstance(value, bool) or not isinstance(value, int | float) or not 0 < value <= 3600:
@@ -161,6 +164,7 @@ class Profile:
             return self.members_file
         return source.path.with_name(f"{source.path.name}.members")
 
+    @hides_locals
     def read_tls(self) -> tuple[bytes, bytes, bytes]:
         """Reads CA, certificate and private key in PEM. Raises ProfileInvalid."""
         return (
@@ -207,6 +211,10 @@ class Profile:
         raise ProfileInvalid(f"certificate: {self.certificate} has neither a SPIFFE URI nor a common name")
 
 
+Profile.__init__ = hides_locals(Profile.__init__)  # type: ignore[method-assign]
+
+
+@hides_locals
 def load_profile(path: str | Path | None = None) -> Profile:
     """Loads the profile from `path`, else $QKMS_PROFILE, else the variables of a login if $QKMS_LOGIN is set,
     else ~/.config/qkms/profile.toml.
@@ -248,7 +256,9 @@ def _load_file(path: str | Path | None) -> Profile:
     except (OSError, UnicodeDecodeError) as error:
         raise ProfileInvalid(f"{chosen}: cannot be read: {error}") from None
     try:
-        profile = _parse(tomllib.loads(text), chosen.parent)
+        data = tomllib.loads(text)
+        _follow_link(data, chosen)
+        profile = _parse(data, chosen.parent)
     except ProfileInvalid as error:
         raise ProfileInvalid(f"{chosen}: {error.message}") from None
     except ValueError as error:  # a number of over 4,300 digits is no TOMLDecodeError
@@ -259,6 +269,18 @@ def _load_file(path: str | Path | None) -> Profile:
     if not is_file or str(chosen.parent) in ("/dev", "/dev/fd"):  # a pipe can be read only once
         return profile
     return replace(profile, _source=_Source(chosen.absolute(), version, profile))
+
+
+def _follow_link(data: dict[str, object], profile: Path) -> None:
+    """If the profile is a symbolic link, completes the paths of the files that exist only beside its target."""
+    target_folder = Path(os.path.realpath(profile)).parent
+    places = ((data, "ca"), (data, "certificate"), (data, "private_key"), (data.get("login"), "token_file"))
+    for table, name in places:
+        if not isinstance(table, dict) or not isinstance(value := table.get(name), str) or not value:
+            continue
+        is_beside_link = lookup.is_visible(profile.parent / value, follow_symlinks=False)
+        if not is_beside_link and lookup.is_visible(target_folder / value):
+            table[name] = str(target_folder / value)
 
 
 def reload_profile(profile: Profile) -> Profile:

@@ -138,7 +138,7 @@ ELSEWHERE = {
     "frames around KMIP messages: test_kmip_server": {"qkms_node.frontends.kmip.server"},
     "decoded by gRPC, which handles invalid messages": {
         *("qkms_client.aio.batching", "qkms_client.aio.runner", "qkms_client.sync.runner"),
-        *("qkms_client.aio.stream", "qkms_client.sync.stream"),
+        *("qkms_client.aio.stream", "qkms_client.transport.greenlets"),
         *("qkms_node.assembly.signers", "qkms_dev.cluster.driver", "qkms_node.cli.health"),
     },
     "certificates in the configuration, read by `qkms_node.pki.tls_files` before": {

@@ -17,6 +17,7 @@ from qkms_client.batch import Item
 from qkms_client.codec.validation import convert_refusal
 from qkms_client.flows import crypto as flows
 from qkms_client.lease_book import Lease, LeaseBook, Uses, context_of
+from qkms_client.transport.forking import CALLS
 from qkms_client.transport.lease_refusals import Context, Slot
 from qkms_client.transport.retry import Verdict, verdict
 from qkms_client.types import Encrypted, Grade, Key
@@ -122,6 +123,7 @@ class AsyncLeasedKey:
 
         Raises FieldRefused.
         """
+        CALLS.notice_fork()
         self._leases.follow(self._client.history)
         due = self._leases.due(now)
         if due:

@@ -38,6 +38,7 @@ from qkms_client.transport.flow import (
     Step,
 )
 from qkms_client.transport.following import TICK_S
+from qkms_client.transport.frozen_time import unless_frozen
 from qkms_client.transport.status import NotSent, error_of_call
 
 T = TypeVar("T")
@@ -193,7 +194,7 @@ class AsyncRunner(ClientState):
                 function()
                 return Event(time.monotonic())
             case Send():
-                return await self._attempt(step)
+                return unless_frozen(await self._attempt(step))
             case Race():
                 winner = await self._race(step)
                 return Event(time.monotonic(), endpoint=winner)

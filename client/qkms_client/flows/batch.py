@@ -13,6 +13,7 @@ from qkms_client.errors import AnswerNotUnderstood, BatchFull, DeadlineExceeded,
 from qkms_client.transport.flow import Event, Flow, Pause, Race, Send
 from qkms_client.transport.methods import method_of
 from qkms_client.transport.status import QUEUED, event_of
+from qkms_client.types.tracebacks import clear_locals
 
 CALL_TIMEOUT_SHARE = 0.9
 """Share of a message's time limit that each of its calls gets, so that a slow call does not delay the others too
@@ -67,6 +68,7 @@ class _Call:
             self.result = done.value
         except QkmsError as error:
             self.step = None
+            clear_locals(error)  # the caller may raise it
             self.result = error
 
 

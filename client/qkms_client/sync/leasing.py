@@ -18,6 +18,7 @@ from qkms_client.flows import crypto as flows
 from qkms_client.lease_book import Lease, LeaseBook, Uses, context_of
 from qkms_client.sync.batch import BatchCalls
 from qkms_client.sync.crypto import CryptoCalls
+from qkms_client.transport.forking import CALLS
 from qkms_client.transport.lease_refusals import Context, Slot
 from qkms_client.transport.retry import Verdict, verdict
 from qkms_client.types import Encrypted, Grade, Key
@@ -123,6 +124,7 @@ class LeasedKey:
 
         Raises FieldRefused.
         """
+        CALLS.notice_fork()
         self._leases.follow(self._client.history)
         due = self._leases.due(now)
         if due:

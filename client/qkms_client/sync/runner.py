@@ -38,6 +38,7 @@ from qkms_client.transport.flow import (
 )
 from qkms_client.transport.following import TICK_S
 from qkms_client.transport.forking import CALLS
+from qkms_client.transport.frozen_time import unless_frozen
 from qkms_client.transport.greenlets import call_unary, cooperate, is_in_hub, open_channel, spawn_in_main_hub
 from qkms_client.transport.interruptions import Latch, is_within_call
 from qkms_client.transport.status import NotSent, error_of_call
@@ -87,7 +88,8 @@ class Runner(ClientState):
         self._draw_again()
 
     def _adapt(self) -> None:
-        """Begins anew if gevent has patched the process since: the earlier locks would block all greenlets."""
+        """Begins anew after a fork, and after gevent's patching: the earlier locks would block all greenlets."""
+        CALLS.notice_fork()
         if self._lock_type is not threading.Lock:
             earlier = self._connections
             self._finalizer.detach()
@@ -235,7 +237,7 @@ class Runner(ClientState):
                 begun, event = time.monotonic(), self._send(step)
                 if self._connections.is_silent(step.endpoint, event, begun):
                     self._retire_silent(step.endpoint)
-                return event
+                return unless_frozen(event)
             case Race():
                 winner = self._race(step)
                 return Event(time.monotonic(), endpoint=winner)

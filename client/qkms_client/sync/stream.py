@@ -34,13 +34,9 @@ class Stream:
     def open(self, channel: grpc.Channel, step: OpenStream) -> None:
         """Begins the call, in place of the one before."""
         self._end()
-        method = channel.unary_stream(
-            step.method.path,
-            request_serializer=step.method.request.SerializeToString,
-            response_deserializer=step.method.response.FromString,
-        )
-        self._call = call_stream(method, step.request, step.metadata)
-        self._pid, self.endpoint = os.getpid(), step.endpoint
+        self._call = call_stream(channel, step)
+        self._pid = os.getpid()
+        self.endpoint = step.endpoint
 
     def receive(self, timeout: float | None) -> Event:
         """The next message, or why there is none; the same again until `advance`."""

@@ -12,16 +12,19 @@ import threading
 from collections.abc import Collection, Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
+from datetime import UTC, datetime
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
 import msgspec
+from cryptography.x509.verification import PolicyBuilder
 
 from qkms.pki.development import DevelopmentPki, Identity, Material
 from qkms_client.aio.client import AsyncClient
 from qkms_client.profile import Profile
 from qkms_client.sync.client import Client
+from qkms_client.transport import frozen_time
 from qkms_client.types.access import Rule
 from qkms_client.types.arguments import checked
 from qkms_node.assembly.node import Node
@@ -42,6 +45,10 @@ OPERATOR = "memory-server"
 T = TypeVar("T")
 EVERYTHING = settings.Rule(principals=("*",), actions=("*",))
 
+# `cryptography` remembers the class of datetimes at its first use of one. Under freezegun it would remember the
+# fake class, and refuse real datetimes from then on.
+PolicyBuilder().time(datetime.now(UTC))
+
 
 class MemoryServer:
     """A server of one node; a context manager.
@@ -56,6 +63,8 @@ class MemoryServer:
     def __init__(
         self, rules: Collection[Rule | settings.Rule] = (EVERYTHING,), *, timeout_s: float = Profile.timeout_s
     ) -> None:
+        if frozen_time.is_clock_stopped():
+            raise RuntimeError(f"MemoryServer cannot start: {frozen_time.PROBLEM}")
         self._rules = tuple(_as_configured(rule) for rule in rules if isinstance(rule, settings.Rule))
         self._policy = [rule for rule in rules if isinstance(rule, Rule)]
         self._timeout_s = timeout_s

@@ -129,6 +129,7 @@ class ClientState:
         if now >= self._reread_at:
             self._reread_at = now + CHECK_INTERVAL_S
             self._reread_profile()
+            self._reread_members()
         before = self._dialled
         addresses = self._addresses
         self._dialled = addresses
@@ -145,6 +146,15 @@ class ClientState:
         addresses = self._addresses
         ordered = (*self._rules.router.endpoints, *addresses)
         return replace(self.profile, endpoints={name: addresses[name] for name in ordered})
+
+    def _reread_members(self) -> None:
+        """Takes the members that another process has saved, if no node serves and this client has learned none.
+
+        A forked worker that was idle until its only node stopped has had no chance to ask for them.
+        """
+        directory = self._rules.directory
+        if self._member_file and directory and not directory.members and self._rules.router.is_lost:
+            self._member_file.load()
 
     def _reread_profile(self) -> None:
         old = self.profile

@@ -9,7 +9,7 @@ connection that follows.
 
 gRPC binds a channel to its credentials, so changed files mean new channels. Calls
 in flight finish on the old ones, which are closed after the longest call. Files
-that do not match, as in the middle of a renewal, are ignored.
+that are missing or do not match, as in the middle of a renewal, are ignored: new connections use what was loaded.
 """
 
 from abc import ABC, abstractmethod
@@ -18,7 +18,7 @@ from contextlib import contextmanager, suppress
 
 import grpc
 
-from qkms.fs.pem import is_pem
+from qkms.fs.pem import PemText, is_pem
 from qkms.pki.pem_pair import PairInvalid, check_pair
 from qkms.tls.node_identity import (
     CallerRefused,
@@ -67,7 +67,7 @@ class BaseCredentials(ABC):
         """
 
     @abstractmethod
-    def _read_pem(self) -> tuple[bytes, bytes, bytes]:
+    def _read_pem(self) -> tuple[bytes, bytes, PemText]:
         """The CA, the certificate and its key."""
 
     def _record_rejection(self) -> None:  # noqa: B027
@@ -97,11 +97,12 @@ class BaseCredentials(ABC):
         """
         try:
             profile = self.profile
-            ca = self._read_pem()[0]
+            ca, certificate, private_key = self._read_pem()
         except ProfileInvalid:
             raise NotSent("the profile has changed, and the client has not logged in yet") from None
+        chain = PemText(certificate, str(profile.certificate))
         try:
-            seen = node_certificate(address, ca, profile.certificate, profile.private_key, timeout, profile.proxy)
+            seen = node_certificate(address, ca, chain, private_key, timeout, profile.proxy)
             if node:
                 require_node_id(address, seen, node)
         except NoConnection as error:
@@ -117,7 +118,7 @@ class BaseCredentials(ABC):
     def current(self) -> grpc.ChannelCredentials:
         """Credentials for a channel to any node seen so far."""
         _, certificate, private_key = self._read_pem()
-        return grpc.ssl_channel_credentials("".join(self._nodes).encode(), private_key, certificate)
+        return grpc.ssl_channel_credentials("".join(self._nodes).encode(), private_key.content, certificate)
 
 
 class Credentials(BaseCredentials):
@@ -149,7 +150,7 @@ class Credentials(BaseCredentials):
             raise CertificateExpired(problem)
         super().probe(address, timeout, node)
 
-    def _read_pem(self) -> tuple[bytes, bytes, bytes]:
+    def _read_pem(self) -> tuple[bytes, bytes, PemText]:
         return self._files
 
     def renewed(self, now: float, signers: Callable[[], Profile] | None = None) -> bool:
@@ -172,15 +173,15 @@ class Credentials(BaseCredentials):
         self._expired = False
         return True
 
-    def _read(self) -> tuple[bytes, bytes, bytes]:
+    def _read(self) -> tuple[bytes, bytes, PemText]:
         try:
-            files = read(self._profile)
+            ca, certificate, private_key = read(self._profile)
         except ProfileInvalid:
             with suppress(OSError):
                 complete(self._profile)
-            files = read(self._profile)
-        self._expiry.loaded(files[0], files[1])
-        return files
+            ca, certificate, private_key = read(self._profile)
+        self._expiry.loaded(ca, certificate)
+        return ca, certificate, PemText(private_key, str(self._profile.private_key))
 
 
 def read(profile: Profile) -> tuple[bytes, bytes, bytes]:

@@ -11,6 +11,7 @@ from datetime import UTC, datetime, timedelta
 from qkms.pki.renewal import FOREIGN_ADVICE, is_due, is_expiring, is_foreign, needs_new_ca, validity
 from qkms_client.errors import ProfileInvalid, QkmsError
 from qkms_client.profile import Profile
+from qkms_client.transport.forking import CALLS
 from qkms_client.transport.renewal import expired, renew
 
 log = logging.getLogger(__name__)
@@ -29,6 +30,11 @@ class Expiry:
         self._next_try = datetime.min.replace(tzinfo=UTC)
         self._thread: threading.Thread | None = None
         self._reported = ""
+        CALLS.on_fork(self._forget_thread)
+
+    def _forget_thread(self) -> None:
+        """After a fork without hooks, the parent's thread would seem to be alive forever."""
+        self._thread = None
 
     def loaded(self, ca: bytes, certificate: bytes) -> None:
         """Records the valid files (PEM) that the client has loaded."""

@@ -5,6 +5,7 @@ The sync and the async client differ only in how they perform a step.
 """
 
 from collections.abc import Callable, Collection, Generator, Sequence
+from dataclasses import field
 from typing import Any, TypeAlias, TypeVar
 
 from google.protobuf.message import Message
@@ -32,7 +33,7 @@ class Send:
 
     endpoint: str
     method: Method[Any, Any]
-    request: Message
+    request: Message = field(repr=False)
     timeout: float
     connect: float = float("inf")
     metadata: Metadata = ()
@@ -51,7 +52,7 @@ class OpenStream:
 
     endpoint: str
     method: Method[Any, Any]
-    request: Message
+    request: Message = field(repr=False)
     metadata: Metadata = ()
 
 
@@ -92,7 +93,7 @@ class Event:
     """The result of a step. `time` is monotonic, in seconds."""
 
     time: float
-    response: Message | None = None
+    response: Message | None = field(default=None, repr=False)
     error: QkmsError | None = None
     endpoint: str = ""
 

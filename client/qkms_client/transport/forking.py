@@ -3,10 +3,13 @@
 gRPC can follow a fork only while no thread is inside a call. So a fork waits for the calls in flight, which take
 milliseconds, and holds back new ones; the child then begins with locks and channels of its own.
 `GRPC_ENABLE_FORK_SUPPORT` must be set when gRPC is first imported: `qkms_client` sets it.
+
+uWSGI forks in C and runs none of Python's fork hooks. So clients also compare the process id before each call.
 """
 
 import os
 import time
+from _thread import RLock
 from collections.abc import Callable
 from contextlib import suppress
 from types import MethodType
@@ -20,20 +23,32 @@ POLL_S = 0.002
 class ForkGuard:
     """`with CALLS:` around each call into gRPC that blocks.
 
-    It has no lock, which a signal handler or a child might find taken: each count is the length of a list.
+    A call takes no lock, which a signal handler or a child might find taken: each count is the length of a list.
     """
 
     def __init__(self) -> None:
         self._in_flight: list[None] = []
         self._forks: list[None] = []
+        self._pid = os.getpid()
+        self._reset_locks: dict[int, RLock] = {}
         # Not WeakMethod, which can print an error when the interpreter collects it together with its function.
         self._owners: WeakValueDictionary[tuple[Callable[[object], None], int], object] = WeakValueDictionary()
         os.register_at_fork(before=self.hold, after_in_parent=self.release, after_in_child=self._reset_after_fork)
 
     def on_fork(self, callback: Callable[[], None]) -> None:
         """Registers a method to call in each child, as long as its object lives."""
+        self.notice_fork()  # an object that the child has created needs no reset
         method = cast(MethodType, callback)
         self._owners[method.__func__, id(method.__self__)] = method.__self__
+
+    def notice_fork(self) -> None:
+        """Runs the registered methods if this process is the child of a fork that ran no hooks."""
+        pid = os.getpid()
+        if pid != self._pid:
+            # Several threads may make their first call at once. Each process has its own lock for that.
+            with self._reset_locks.setdefault(pid, RLock()):
+                if pid != self._pid:
+                    self._reset_after_fork()
 
     def __enter__(self) -> None:
         self._in_flight.append(None)  # first, so that either the fork sees the call, or the call sees the fork
@@ -64,6 +79,7 @@ class ForkGuard:
         self._forks = []
         for (function, _), owner in list(self._owners.items()):
             function(owner)
+        self._pid = os.getpid()
 
 
 CALLS = ForkGuard()

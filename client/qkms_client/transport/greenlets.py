@@ -24,7 +24,7 @@ import grpc
 
 from qkms.fs import lookup
 from qkms_client.transport.channel_options import options
-from qkms_client.transport.flow import Metadata
+from qkms_client.transport.flow import Metadata, OpenStream
 from qkms_client.transport.forking import CALLS, MAX_WAIT_S
 
 SPARE_THREADS = 10
@@ -86,11 +86,20 @@ def call_unary(method: Any, request: object, timeout: float, metadata: Metadata 
             future.cancel()
 
 
-def call_stream(method: Any, request: object, metadata: Metadata = ()) -> Any:
-    """Begins a call with a stream of responses. Under gevent, a fork cancels it."""
+def call_stream(channel: grpc.Channel, step: OpenStream) -> Any:
+    """Begins a call with a stream of responses. Under gevent, a fork cancels it.
+
+    The call bypasses the interceptors of tracing libraries. OpenTelemetry's would return a plain generator, which
+    cannot be cancelled.
+    """
+    method = (_unwrap(channel) or channel).unary_stream(
+        step.method.path,
+        request_serializer=step.method.request.SerializeToString,
+        response_deserializer=step.method.response.FromString,
+    )
     with CALLS:
         is_greenlet = cooperate()
-        call = method(request, metadata=metadata or None)
+        call = method(step.request, metadata=step.metadata or None)
         if is_greenlet:
             _calls.add(call)
         return call

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from dataclasses import replace
 
-from qkms.fs.pem import read_source
+from qkms.fs.pem import PemText, read_source
 from qkms_client.errors import ProfileInvalid, QkmsError, Retryable, Unavailable
 from qkms_client.profile import Profile
 from qkms_client.transport.background import start
@@ -139,10 +139,10 @@ class LoginCredentials(BaseCredentials):
         """Logs in again soon: no known member responds, and the login's address may lead to new ones."""
         self._was_rejected = True
 
-    def _read_pem(self) -> tuple[bytes, bytes, bytes]:
+    def _read_pem(self) -> tuple[bytes, bytes, PemText]:
         profile = self.profile
         self._ca = _reread_ca(self._profile, self._ca)
-        return self._ca, read_source(profile.certificate), read_source(profile.private_key)
+        return self._ca, read_source(profile.certificate), PemText(read_source(profile.private_key))
 
     def _record_rejection(self) -> None:
         """The certificate may have expired while the machine slept, or its CA may have been replaced."""

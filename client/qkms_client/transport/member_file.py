@@ -32,6 +32,12 @@ class MemberFile:
         self._path = path
         self._logs_in = logs_in
         self._directory = directory
+        self.load()
+
+    def load(self) -> None:
+        """Passes the file's members to the directory."""
+        path = self._path
+        directory = self._directory
         try:
             load_members(directory, json.loads(path.read_bytes()))
         except (FileNotFoundError, NotADirectoryError):

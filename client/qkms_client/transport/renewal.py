@@ -29,8 +29,10 @@ from qkms_client.errors import PermissionDenied, ProfileInvalid, QkmsError, Unav
 from qkms_client.profile import Profile
 from qkms_client.transport.member_file import list_remembered
 from qkms_client.transport.node_calls import open_enrol_service
+from qkms_client.types.tracebacks import hides_locals
 
 
+@hides_locals
 def is_needed(profile: Profile) -> bool:
     """Whether a third of the lifetime is left, or another CA replaces the certificate's. Raises ProfileInvalid."""
     ca, certificate, _ = profile.read_tls()
@@ -49,6 +51,7 @@ def expired(profile: Profile, end: datetime, *, is_foreign: bool = False) -> str
     return f"your certificate {profile.certificate} cannot be used: it expired on {when}; {advice}"
 
 
+@hides_locals
 def renew(profile: Profile, *, only_if_needed: bool = False) -> bool:
     """Replaces the certificate and the key. Returns whether it did: another process may be doing the same.
 

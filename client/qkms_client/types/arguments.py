@@ -6,11 +6,14 @@ that is still to be sent. Sets are sorted.
 
 import inspect
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from dataclasses import is_dataclass
 from enum import IntEnum
 from functools import cache, wraps
 from numbers import Integral, Real
 from types import NoneType, UnionType
 from typing import Any, ParamSpec, TypeVar, Union, get_args, get_origin, get_type_hints
+
+from qkms_client.types.tracebacks import clear_locals
 
 Octets = bytes | bytearray | memoryview
 """Types accepted as bytes."""
@@ -25,36 +28,81 @@ _WIDER = {bool: Integral, int: Integral, float: Real, tuple: Collection}
 
 
 def checked(call: Callable[P, T]) -> Callable[P, T]:
-    """Decorates a function to raise TypeError for an argument of the wrong type, naming the argument."""
+    """Decorates a public function to raise TypeError for an argument of the wrong type, naming the argument.
 
-    # At the first call: names in annotations may not be defined earlier, and most methods are never called.
-    @cache
-    def read_signature() -> tuple[tuple[str, ...], dict[str, Any]]:
-        names = tuple(inspect.signature(call).parameters)
-        return names, dict.fromkeys(names, Any) | get_type_hints(call)
-
-    def coerce_all(args: tuple[Any, ...], options: dict[str, Any]) -> tuple[list[Any], dict[str, Any]]:
-        names, of = read_signature()
-        positional = [_coerce(name, value, of[name]) for name, value in zip(names, args, strict=False)]
-        named = {name: _coerce(name, value, of.get(name, Any)) for name, value in options.items()}
-        # The function itself reports surplus or unknown arguments.
-        return [*positional, *args[len(names) :]], named
+    The function's exceptions carry no local variables, as with `tracebacks.hides_locals`.
+    """
+    coerce_all = _Parameters(call).coerce_all
 
     if inspect.iscoroutinefunction(call):
 
         @wraps(call)
         async def async_wrapper(*args: P.args, **options: P.kwargs) -> Any:
-            positional, named = coerce_all(args, options)
-            return await call(*positional, **named)
+            try:
+                return await call(*coerce_all(args, options), **options)
+            except BaseException as error:
+                del args, options
+                clear_locals(error)
+                raise
 
         return async_wrapper  # type: ignore[return-value]
 
     @wraps(call)
     def wrapper(*args: P.args, **options: P.kwargs) -> T:
-        positional, named = coerce_all(args, options)
-        return call(*positional, **named)
+        try:
+            return call(*coerce_all(args, options), **options)
+        except BaseException as error:
+            del args, options
+            clear_locals(error)
+            raise
 
     return wrapper
+
+
+class _Parameters:
+    """The annotated parameters of a function. A value of a parameter's plain types needs no further check."""
+
+    def __init__(self, function: Callable[..., Any]) -> None:
+        self._function = function
+        self._is_read = False
+
+    def _read(self) -> None:
+        """Runs at the first call: annotations may name later definitions, and most methods are never called."""
+        self._hints = get_type_hints(self._function)
+        self._plain = {name: _kinds(hint)[1] for name, hint in self._hints.items()}
+        self._text_maps = {name for name, hint in self._hints.items() if (Mapping, (str, str)) in _kinds(hint)[0]}
+        self._positional = [
+            (position, name, self._plain[name])
+            for position, (name, parameter) in enumerate(inspect.signature(self._function).parameters.items())
+            if name in self._hints and parameter.kind is not parameter.KEYWORD_ONLY
+        ]
+        self._is_read = True
+
+    def coerce_all(self, args: tuple[Any, ...], options: dict[str, Any]) -> Any:
+        """Returns the converted `args`, and converts `options` in place.
+
+        The function itself reports surplus or unknown arguments.
+        """
+        if not self._is_read:
+            self._read()
+        for position, name, plain in self._positional:
+            if position < len(args) and type(args[position]) not in plain:
+                args = (*args[:position], self._coerce(name, args[position]), *args[position + 1 :])
+        for name in options:
+            if name in self._plain and type(options[name]) not in self._plain[name]:
+                options[name] = self._coerce(name, options[name])
+        return args
+
+    def _coerce(self, name: str, value: Any) -> Any:
+        """Converts one argument, with a fast path for a context, which most calls have."""
+        if type(value) is dict and name in self._text_maps:
+            pairs = value.copy()
+            for key in pairs:
+                if type(key) is not str or type(pairs[key]) is not str:
+                    break
+            else:
+                return pairs
+        return _coerce(name, value, self._hints[name])
 
 
 def checked_calls(client: type[T]) -> type[T]:
@@ -122,8 +170,10 @@ def _coerce_elements(name: str, value: Any, kind: Any, of: tuple[Any, ...]) -> A
 
 
 def _coerce_each(name: str, values: Iterable[Any], kind: Any) -> Iterator[Any]:
+    kinds, plain = _kinds(kind)
+    plain |= {outer for outer, _ in kinds if is_dataclass(outer)}  # such as the generic items of a batch
     for index, value in enumerate(values):
-        yield _coerce(f"{name}[{index}]", value, kind)
+        yield value if type(value) in plain else _coerce(f"{name}[{index}]", value, kind)
 
 
 def _describe(hint: Any) -> str:

@@ -25,6 +25,8 @@ ALGORITHMS = {
 """What a key may verify, by its curve, or else its type. A JWK with `alg` verifies only that one."""
 
 _MEMBERS = ("kty", "kid", "alg", "crv", "n", "e", "x", "y")
+_SIGNING_USES = ("sig", "jwt-svid")
+"""A SPIFFE bundle, as from SPIRE, marks the keys of its tokens with `jwt-svid`."""
 _PEM = re.compile(rb"-----BEGIN ([A-Z ]+)-----[^-]*-----END \1-----")
 _NOT_PUBLIC = "contains a private or symmetric key; give only public keys"
 
@@ -73,7 +75,7 @@ def normalize_keys(text: str) -> str:
 def _read_key(given: dict[str, Any]) -> Jwk | None:
     key = {name: given[name] for name in _MEMBERS if name in given}
     operations = given.get("key_ops", ["verify"])
-    verifies = given.get("use", "sig") == "sig" and isinstance(operations, list) and "verify" in operations
+    verifies = given.get("use", "sig") in _SIGNING_USES and isinstance(operations, list) and "verify" in operations
     if not (verifies and all(isinstance(value, str) for value in key.values()) and list_algorithms(key)):
         return None
     try:

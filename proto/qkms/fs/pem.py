@@ -8,7 +8,7 @@ import os
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO
 
@@ -21,16 +21,18 @@ _MFD_CLOEXEC = 1
 
 @dataclass(frozen=True, repr=False)
 class PemText:
-    """PEM that was given in place of a file. Its repr hides the content."""
+    """PEM that was given in place of a file, or read from one. Its repr hides the content."""
 
     content: bytes
+    name: str = field(default="<PEM text>", compare=False)
+    """What messages call it, such as the path from which it was read."""
 
     def read_bytes(self) -> bytes:
         """The content, like `Path.read_bytes`."""
         return self.content
 
     def __repr__(self) -> str:
-        return "<PEM text>"
+        return self.name
 
 
 PemSource = Path | PemText

@@ -36,4 +36,19 @@ def check_pair(certificate: bytes, private_key: bytes) -> None:
     except UNREADABLE as error:
         raise PairInvalid("private_key", f"is not a valid private key in PEM ({type(error).__name__})") from None
     if key.public_key() != public:
+        if position := _find_in_chain(certificate, key.public_key()):
+            raise PairInvalid(
+                "certificate",
+                f"is in the wrong order: the private key belongs to its certificate number {position}; "
+                "put that certificate first, and its CAs after it",
+            )
         raise PairInvalid("private_key", "is not the key of the certificate; restore the pair")
+
+
+def _find_in_chain(chain: bytes, public_key: object) -> int:
+    """Returns the position, from 1, of the certificate with this public key, or 0 if there is none."""
+    try:
+        keys = [each.public_key() for each in x509.load_pem_x509_certificates(normalize_pem(chain))]
+    except UNREADABLE:
+        return 0
+    return next((position for position, key in enumerate(keys, 1) if key == public_key), 0)

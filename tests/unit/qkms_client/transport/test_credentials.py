@@ -1,13 +1,16 @@
 """Clients call only nodes, although others have certificates of the cluster's CA for the same host names."""
 
+import shutil
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest
+from cryptography.hazmat.primitives import serialization
 
 from networks.forwarding import forwarding
 from qkms.pki.development import Identity
 from qkms.v1 import key_pb2
+from qkms_client import Client, load_profile
 from qkms_client import errors as e
 from qkms_dev.cluster.ports import free_ports
 from sdk_rigs.either_client import Sdk
@@ -78,3 +81,65 @@ async def test_a_proxy_is_used_if_the_profile_names_it(
         assert (await through("get_key", "payments")).primary_version == 1
         await through.close()
     assert len(used) == 2, "the check of the node, and the call"
+
+
+def copy_profile(cluster, folder):
+    """Writes a profile for node-1 with its files beside it, under relative names."""
+    folder.mkdir()
+    profile = cluster.profile()
+    lines = [f"timeout_s = {profile.timeout_s}", f"attempt_timeout_s = {profile.attempt_timeout_s}"]
+    for name in ("ca", "certificate", "private_key"):
+        shutil.copy(getattr(profile, name), folder / name)
+        lines.append(f'{name} = "{name}"')
+    lines.append(f'endpoints.node-1 = "{cluster.endpoints["node-1"]}"')
+    (folder / "profile.toml").write_text("\n".join(lines))
+    return folder / "profile.toml"
+
+
+async def test_loaded_credentials_outlive_their_files_and_the_working_directory(
+    cluster, kind, tmp_path, monkeypatch
+):
+    answer_all(cluster)
+    monkeypatch.setattr("qkms_client.transport.credentials.CHECK_INTERVAL_S", 0)
+    folder = copy_profile(cluster, tmp_path / "service").parent
+    monkeypatch.chdir(folder)
+    sdk = Sdk(load_profile("profile.toml"), kind)
+    monkeypatch.chdir("/")
+    (folder / "private_key").unlink()
+    await sdk("get_key", "payments")
+    await cluster.serve("node-1", cluster.authority.issue(Identity("node", "node-1")))
+    await sdk("get_key", "payments")
+    renewed = cluster.authority.issue(Identity("service", "renewed"))
+    for name in ("certificate", "private_key"):
+        shutil.copy(getattr(renewed, name), folder / name)
+    await sdk("get_key", "payments")
+    assert sdk.client._credentials._read_pem()[1] == renewed.certificate.read_bytes()
+    await sdk.close()
+
+
+async def test_files_are_found_beside_a_linked_profile_and_then_beside_its_target(cluster, tmp_path):
+    target = copy_profile(cluster, tmp_path / "dotfiles")
+    (tmp_path / "profile.toml").symlink_to("dotfiles/profile.toml")
+    shutil.copy(target.with_name("ca"), tmp_path / "ca")
+    with Client.from_profile(tmp_path / "profile.toml") as kms:
+        assert (kms.profile.ca.parent, kms.profile.certificate.parent) == (tmp_path, target.parent)
+
+
+async def test_a_chain_with_the_ca_first_is_refused_with_the_cure(cluster):
+    profile = cluster.profile()
+    ca, certificate, _ = profile.read_tls()
+    with pytest.raises(e.ProfileInvalid, match="certificate number 2; put that certificate first"):
+        Client(replace(profile, certificate=ca + certificate))
+
+
+@pytest.mark.parametrize("form", ["PKCS8", "TraditionalOpenSSL"])
+async def test_a_key_with_a_passphrase_is_refused_with_the_cure(cluster, form):
+    profile = cluster.profile()
+    encrypted = serialization.load_pem_private_key(profile.read_tls()[2], None).private_bytes(
+        serialization.Encoding.PEM,
+        getattr(serialization.PrivateFormat, form),
+        serialization.BestAvailableEncryption(b"passphrase"),
+    )
+    profile.private_key.write_bytes(encrypted)
+    with pytest.raises(e.ProfileInvalid, match=r"is encrypted; .* openssl pkey"):
+        Client(profile)

@@ -36,6 +36,12 @@ def test_keys_that_cannot_verify_are_left_out():
         read_jwks(json.dumps({"keys": others}))
 
 
+def test_a_spiffe_bundle_gives_only_its_keys_for_tokens():
+    keys = [to_jwk("ES256") | {"use": use, "kid": use} for use in ("x509-svid", "jwt-svid")]
+    stored = normalize_keys(json.dumps({"keys": keys, "spiffe_sequence": 1}))
+    assert [key["kid"] for key in read_jwks(stored)] == ["jwt-svid"]
+
+
 def test_secret_keys_are_refused():
     pem = KEYS["ES256"].private_bytes(s.Encoding.PEM, s.PrivateFormat.PKCS8, s.NoEncryption()).decode()
     private = json.dumps({"keys": [to_jwk("RS256"), to_jwk("ES256", KEYS["ES256"])]})
