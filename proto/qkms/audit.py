@@ -18,7 +18,8 @@ Pure; used by clients and nodes. Files and access control are handled elsewhere.
 
 import hashlib
 import json
-from collections.abc import Iterable, Mapping
+from binascii import hexlify
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
@@ -108,8 +109,8 @@ def extend(head: Head, records: Iterable[bytes]) -> tuple[list[bytes], Head]:
     for text in records:
         number += 1
         body = b'{"n":%d,%b' % (number, text)
-        digest = _link(digest, body)
-        lines.append(b'%b%b%b"}' % (body[:-1], _MARK, digest.hex().encode()))
+        digest = hashlib.sha256(_LINK + digest + body).digest()
+        lines.append(b"".join((body[:-1], _MARK, hexlify(digest), b'"}')))
     return lines, Head(number, digest)
 
 
@@ -161,6 +162,16 @@ def follow(head: Head, line: bytes) -> Head:
     if _link(head.digest, line[:-_SUFFIX] + b"}") != claimed.digest:
         raise AuditBroken(expected, "does not match its hash: it, or the record before it, was altered")
     return claimed
+
+
+def take_following(head: Head, lines: Iterable[bytes]) -> Iterator[bytes]:
+    """Yields the lines as long as each is the next record. It is faster than `follow`, which explains a fault."""
+    digest = head.digest
+    for number, line in enumerate(lines, head.length + 1):
+        digest = hashlib.sha256(b"".join((_LINK, digest, line[:-_SUFFIX], b"}"))).digest()
+        if line[-_SUFFIX:] != _MARK + hexlify(digest) + b'"}' or not line.startswith(b'{"n":%d,' % number):
+            return
+        yield line
 
 
 def check_chain(start: Head, lines: Iterable[bytes], anchors: Iterable[SignedHead] = ()) -> Head:

@@ -1,11 +1,13 @@
 """A search of the audit reads every member, and names what it could not read."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
 from qkms_chaos.simulation.cluster.cluster import OPERATOR
 from qkms_client import AuditChain
+from qkms_client.console.audit_search import AuditSearch
 from simulations.directed import list_followers, simulated
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
@@ -51,5 +53,10 @@ async def test_a_search_finds_the_calls_of_all_members_or_says_which_are_missing
     async with sim.connect(OPERATOR, [sim.leader.name], pin_endpoints=False) as kms:
         found = await kms.search_audit(CALLS, method="GetKey")
         assert found.gaps == (f"{removed} is no longer a member, so its calls were not searched",)
+        logs = {sim.leader.name: kms.query_audit(CALLS, node=sim.leader.name, newest_first=True)}
+        list_gaps = partial(kms._list_audit_gaps, CALLS, end=None, of_all=True)
+        in_console = AuditSearch(logs, hides_routine=True, list_gaps=list_gaps)
+        await in_console.extend(1_000)
+        assert in_console.gaps == list(found.gaps)
         [last] = (await kms.search_audit(CALLS, newest_first=True, limit=1)).records
         assert (await kms.search_audit(CALLS, method="GetKey", start_time=last.time)).gaps == ()

@@ -3,6 +3,7 @@
 from collections.abc import AsyncIterator, Callable
 from dataclasses import replace
 from datetime import datetime
+from functools import partial
 from typing import Any
 from uuid import UUID
 
@@ -26,6 +27,8 @@ from qkms_client.types.access import (
     AuditVerdict,
 )
 
+_SEARCH_PAGE = 500
+
 
 class AsyncAuditCalls(AsyncRunner):
     """Methods of AuditService. `node`: the id of a member; None: any healthy node. Each node has its own log
@@ -48,13 +51,32 @@ class AsyncAuditCalls(AsyncRunner):
         newest_first: bool = False,
         before: int | None = None,
         limit: int = 1_000,
+        progress: Callable[[str, int, int], object] | None = None,
         timeout: float | None = None,
     ) -> AuditMatches:
-        """Searches the logs of every member, or only that of `node`, and names what it could not search.
+        """Searches the logs of every member, and names the members and periods that it could not search.
 
-        It returns up to `limit` records: calls in order of time, and mutations in order of number. The other
-        arguments are those of `query_audit`. For calls, `before` needs `node`. If no node can be read at all, it
-        raises the first node's error.
+        Calls are in order of time, and mutations in order of number. Damaged records match every filter.
+
+        Args:
+            chain: Whether to search the calls or the mutations.
+            node: The id of the only member to search.
+            principal: A pattern for the caller. In every pattern, `*` matches any text.
+            method: A pattern for the method, in any usual spelling, such as `CreateKey` or `create_key`.
+            resource: A pattern for the resource, or a bare id: `payments` finds `keys/payments` and its versions.
+            code: A pattern for the result, such as `OK` or `PermissionDenied`.
+            request_id: A pattern for the request id or correlation id of the recorded call.
+            metadata: A pattern for one `NAME=VALUE` of a record's metadata.
+            start_time: Only records from this time on are returned.
+            end_time: Only records before this time are returned.
+            newest_first: Reverses the order. The two times are then found by bisection, which can miss records if
+                a node's clock was set back by more than five minutes.
+            before: With `newest_first`, continues below this record's number. For calls, it needs `node`.
+            limit: The maximum number of records.
+            progress: Called between pages with a node's id, the number that was reached, and its chain's length.
+
+        Raises:
+            QkmsError: No node could be read. It is the error of the first node.
         """
         is_of_calls = chain is AuditChain.CALLS
         if limit < 1:
@@ -78,6 +100,8 @@ class AsyncAuditCalls(AsyncRunner):
                 end_time=end_time,
                 newest_first=newest_first,
                 before=before,
+                page_size=min(limit, _SEARCH_PAGE),
+                progress=None if progress is None else partial(progress, member),
                 timeout=timeout,
                 **filters,
             )
@@ -98,8 +122,18 @@ class AsyncAuditCalls(AsyncRunner):
             start_time = records[-1].time or start_time
         elif not merge.is_complete:
             end_time = records[-1].time or end_time
+        is_partial = newest_first or not merge.is_complete
         gaps = await self._run(
-            list_gaps(self._rules, chain, read, None if node else census, start_time, end_time, timeout)
+            list_gaps(
+                self._rules,
+                chain,
+                read,
+                None if node else census,
+                start_time,
+                end_time,
+                timeout,
+                bisects=is_partial,
+            )
         )
         numbers = [each.number for each in records if not each.damage]
         if not is_of_calls and len(set(numbers)) < len(numbers):
@@ -129,18 +163,34 @@ class AsyncAuditCalls(AsyncRunner):
         before: int | None = None,
         after: int = 0,
         page_size: int = 100,
+        progress: Callable[[int, int], object] | None = None,
         timeout: float | None = None,
     ) -> AsyncIterator[AuditRecord]:
-        """Returns audit records in order of number, fetched page by page from one node. Filters are patterns with
-        `*`. `resource` may also be a bare id: `payments` finds `keys/payments` and its versions. `metadata`
-        matches one `NAME=VALUE` of a record's metadata. A method or code may have any usual spelling, such as
-        `CreateKey` or `create_key`.
+        """Yields the audit records of one node in order of number, and fetches them page by page.
 
         A node has only the calls that it served itself. To learn what happened in the cluster, use `search_audit`.
 
-        `newest_first` reverses the order, and reads only the part of the chain between the two times. `before`
-        continues such a listing below a record's number; without `newest_first` it raises ValueError. `after`
-        continues a listing in the usual order, and raises HistoryCompacted if the next record is gone.
+        Args:
+            chain: Whether to read the calls or the mutations.
+            node: The id of the member to read. The default is any healthy one.
+            principal: A pattern for the caller. In every pattern, `*` matches any text.
+            method: A pattern for the method, in any usual spelling, such as `CreateKey` or `create_key`.
+            resource: A pattern for the resource, or a bare id: `payments` finds `keys/payments` and its versions.
+            code: A pattern for the result, such as `OK` or `PermissionDenied`.
+            request_id: A pattern for the request id or correlation id of the recorded call.
+            metadata: A pattern for one `NAME=VALUE` of a record's metadata.
+            start_time: Only records from this time on are returned.
+            end_time: Only records before this time are returned.
+            newest_first: Reverses the order. The two times are then found by bisection, which can miss records if
+                a node's clock was set back by more than five minutes.
+            before: With `newest_first`, continues a listing below this record's number.
+            after: Without `newest_first`, continues a listing after this record's number.
+            page_size: How many records to fetch at once, up to 1,000.
+            progress: Called between pages with the number that was reached, and the length of the chain.
+
+        Raises:
+            HistoryCompacted: The next record has been archived or deleted.
+            AuditUnavailable: The node cannot read its files.
         """
         if before is not None and not newest_first:
             raise ValueError("before needs newest_first")
@@ -154,7 +204,7 @@ class AsyncAuditCalls(AsyncRunner):
         token = str(after or "")
         if newest_first:
             heads = await self.audit_heads(node, timeout=timeout)
-            length = heads.calls.length if chain is AuditChain.CALLS else heads.mutations_length
+            length = _get_length(heads, chain)
             high = length if before is None else min(length, before - 1)
             scan = BackwardScan(
                 self._rules, chain, filter_, self._pin(where, heads.node_id), page_size, timeout, high
@@ -164,7 +214,10 @@ class AsyncAuditCalls(AsyncRunner):
                 for each in await self._run(scan.read()):
                     if flows.concerns(each, resource, metadata):
                         yield each
+                if progress is not None:
+                    progress(scan.high + 1, length)
             return
+        length = 0
         while True:
             page = flows.audit_page(self._rules, chain, filter_, where, token, page_size, timeout)
             found, token, responder = await self._run(page)
@@ -174,6 +227,18 @@ class AsyncAuditCalls(AsyncRunner):
             if not token:
                 return
             where = self._pin(where, responder)
+            if progress is not None:
+                length = length or _get_length(await self.audit_heads(where, timeout=timeout), chain)
+                progress(int(token), max(int(token), length))
+
+    async def _list_audit_gaps(
+        self, chain: AuditChain, nodes: list[str], start: datetime | None, end: datetime | None, *, of_all: bool
+    ) -> list[str]:
+        """Returns the gaps that `search_audit` would name, for the console, which reads the logs page by page."""
+        census = await self._run(take_census(self._rules, None)) if of_all else None
+        names = {node: node for node in nodes}
+        gaps = await self._run(list_gaps(self._rules, chain, names, census, start, end, None, bisects=True))
+        return gaps + (census.describe_omissions() if census and chain is AuditChain.CALLS else [])
 
     def _pin(self, node: str | None, responder: str) -> str | None:
         """The node from which the rest of a chain must come."""
@@ -188,11 +253,15 @@ class AsyncAuditCalls(AsyncRunner):
         progress: Callable[[int, int], object] | None = None,
         timeout: float | None = None,
     ) -> list[AuditVerdict]:
-        """Makes a node verify its own audit files against the ledger. To verify an export, see
-        `audit_export.check`.
+        """Makes a node verify its own audit files against the ledger, and returns a verdict for each chain.
 
-        The node verifies one range per call, and `timeout` applies to each. `progress` gets the number of verified
-        records and their total. With `start_time`, it may leave out earlier records.
+        Damage is part of a verdict, and raises no error. The node verifies one range per call, and `timeout`
+        applies to each. To verify an export, see `audit_export.check`.
+
+        Args:
+            node: The id of the member. The default is any healthy one.
+            start_time: Allows the node to leave out earlier records.
+            progress: Called between ranges with the number of verified records, and their total.
         """
         where = self._check_node(node)
         afters = [0, 0]
@@ -215,13 +284,21 @@ class AsyncAuditCalls(AsyncRunner):
             where = self._pin(where, page.header.node_id)
 
     async def audit_heads(self, node: str | None = None, *, timeout: float | None = None) -> AuditHeads:
-        """Returns the length and head of both chains at a node; the node signs the head of its calls."""
+        """Returns the length and head of both chains at a node. The node signs the head of its calls.
+
+        Args:
+            node: The id of the member. The default is any healthy one.
+        """
         return await self._run(flows.audit_heads(self._rules, self._check_node(node), timeout))
 
     async def list_anchors(
         self, node_id: str = "", *, consistency: Consistency | None = None, timeout: float | None = None
     ) -> tuple[list[AuditAnchor], list[AuditKey]]:
-        """Returns the anchors in the ledger, of one node or of all, and every registered audit key."""
+        """Returns the anchors in the ledger, and every registered audit key.
+
+        Args:
+            node_id: The member whose anchors to return. The default is all members.
+        """
         anchors: list[AuditAnchor] = []
         token = ""
         while True:
@@ -234,9 +311,20 @@ class AsyncAuditCalls(AsyncRunner):
     async def anchor_audit(
         self, node: str, *, request_id: str | UUID | None = None, timeout: float | None = None
     ) -> AuditAnchor:
-        """Makes a node anchor its call log in the ledger now. Raises AuditBroken."""
+        """Makes a node sign the head of its log of calls into the ledger now, and returns that anchor.
+
+        Args:
+            node: The id of the member.
+
+        Raises:
+            AuditBroken: The node's log does not continue its last anchor.
+        """
         known = self._check_node(node) or node
         return await self._run(flows.anchor_audit(self._rules, known, new_request_id(request_id), timeout))
+
+
+def _get_length(heads: AuditHeads, chain: AuditChain) -> int:
+    return heads.calls.length if chain is AuditChain.CALLS else heads.mutations_length
 
 
 async def _read_next(log: AsyncIterator[AuditRecord]) -> AuditRecord | QkmsError | None:

@@ -54,7 +54,7 @@ class _AuditPage:
             self._newer = ui.button("Newer", on_click=lambda: self._turn(-1)).props("no-caps outline")
             self._older = ui.button("Older", on_click=lambda: self._turn(1)).props("no-caps outline")
             self._position = ui.label().classes("opacity-70")
-        follow(self._read_rows, lambda rows: listing(_COLUMNS, rows, "", sortable=False))
+        follow(self._read_rows, lambda rows: listing(_COLUMNS, rows, "", sortable=False, unwrapped=("node",)))
         ui.timer(TICK_S, self._tick)
         ui.context.client.on_delete(self._stop)
 
@@ -63,7 +63,8 @@ class _AuditPage:
             self._chain = ui.select(_CHAINS, value=AuditChain.CALLS, label="Log")
             self._node = ui.select([_ALL, *self._monitor.present], value=_ALL, label="Node")
             self._period = ui.select([_ANY_TIME, *_PERIODS, _CUSTOM], value=_ANY_TIME, label="Time")
-            self._start, self._end = ui.input("From (UTC)"), ui.input("Until (UTC)")
+            self._start = ui.input("From (UTC)")
+            self._end = ui.input("Until (UTC)")
             self._principal = ui.input("Principal", placeholder="*/service/payments")
             self._resource = ui.input("Resource", placeholder="payments")
             self._code = ui.input("Code", placeholder="PERMISSION_DENIED")
@@ -112,7 +113,12 @@ class _AuditPage:
             )
             for node in nodes
         }
-        self._search = AuditSearch(logs, hides_routine=self._hides_routine.value)
+        of_all = self._node.value == _ALL
+
+        async def list_gaps(read: list[str], since: datetime | None) -> list[str]:
+            return await self._monitor.client._list_audit_gaps(chain, read, since or start, end, of_all=of_all)
+
+        self._search = AuditSearch(logs, hides_routine=self._hides_routine.value, list_gaps=list_gaps)
 
     def _stop(self) -> None:
         if self._task is not None:
@@ -155,7 +161,7 @@ class _AuditPage:
             self._task = asyncio.create_task(search.extend(first + PAGE + 1))
         last = min(len(search.found), first + PAGE)
         texts = [f"Records {first + 1} to {last}, newest first."] if last > first else []
-        if is_searching:
+        if is_searching or (self._task is not None and not self._task.done()):
             texts.append("Searching…")
         elif last == len(search.found):
             end = "No older records" if last else "No records found"
@@ -174,7 +180,8 @@ class _AuditPage:
 
     def _read_problems(self) -> list[str]:
         errors = self._search.errors if self._search else {}
-        return [*self._notes, *(_describe_gap(*each) for each in errors.items())]
+        gaps = [f"Records may be missing: {gap}." for gap in self._search.gaps] if self._search else []
+        return [*self._notes, *(_describe_gap(*each) for each in errors.items()), *gaps]
 
     async def _verify(self) -> None:
         nodes = self._monitor.present if self._node.value == _ALL else [self._node.value]
@@ -196,7 +203,7 @@ class _AuditPage:
 
 
 def _show_verdicts(rows: Sequence[Sequence[object]]) -> None:
-    listing(("node", "log", "verdict", "records", "anchors", "problem"), rows, "")
+    listing(("node", "log", "verdict", "records", "anchors", "problem"), rows, "", unwrapped=("node",))
 
 
 def _describe_gap(node: str, error: QkmsError) -> str:

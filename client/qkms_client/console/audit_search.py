@@ -1,7 +1,8 @@
 """A search of the audit logs of one or several nodes: newest first, and only as far as pages are opened."""
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from datetime import datetime
 
 from qkms.rpc_facts import Kind
 from qkms.v1.rpc_table import RPCS
@@ -12,12 +13,24 @@ from qkms_client.types.access import AuditChain, AuditRecord
 ROUTINE = frozenset({"anchor_audit", *(name for name, rpc in RPCS.items() if rpc.kind is Kind.ROUTINE_READ)})
 """Methods that monitoring, the console and the nodes call all the time."""
 
+ListGaps = Callable[[list[str], datetime | None], Awaitable[list[str]]]
+"""Names the periods that these nodes' logs lack since a time; for None, in the whole period of the search."""
+
 
 class AuditSearch(AuditMerge):
     """Reads the logs at the same time, and merges their records by time."""
 
-    def __init__(self, logs: Mapping[str, AsyncIterator[AuditRecord]], *, hides_routine: bool) -> None:
+    def __init__(
+        self,
+        logs: Mapping[str, AsyncIterator[AuditRecord]],
+        *,
+        hides_routine: bool,
+        list_gaps: ListGaps | None = None,
+    ) -> None:
         super().__init__(logs, AuditChain.CALLS, newest_first=True)
+        self.gaps: list[str] = []
+        """A sentence for each period that is missing, as far back as the search has come."""
+        self._list_gaps = list_gaps
         self._logs = logs
         self._hides_routine = hides_routine
 
@@ -28,6 +41,12 @@ class AuditSearch(AuditMerge):
             self.take()
             for node in self.awaited:
                 await self._advance(node)
+        read = [node for node in self._logs if node not in self.errors]
+        if read and self._list_gaps is not None:
+            try:
+                self.gaps = await self._list_gaps(read, None if self.is_complete else self.found[-1][1].time)
+            except QkmsError as error:
+                self.gaps = [f"it is unknown whether the logs cover the whole period: {error}"]
 
     async def _advance(self, node: str) -> None:
         try:

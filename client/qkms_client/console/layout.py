@@ -109,9 +109,10 @@ def listing(
     empty: str = "none",
     *,
     sortable: bool = True,
+    unwrapped: Sequence[str] = (),
     is_bad: Callable[[Sequence[object]], bool] = lambda _: False,
 ) -> None:
-    """A table; the cells are text. Rows for which `is_bad` holds are red."""
+    """A table; the cells are text. Rows for which `is_bad` holds are red. `unwrapped` columns keep one line."""
     if not rows:
         if empty:
             ui.label(empty).classes("opacity-70")
@@ -119,6 +120,7 @@ def listing(
     names = [str(number) for number in range(len(columns))]
     titles = [
         {"name": name, "label": column, "field": name, "align": "left", "sortable": sortable}
+        | ({"style": "white-space: nowrap"} if column in unwrapped else {})
         for name, column in zip(names, columns, strict=True)
     ]
     cells = [

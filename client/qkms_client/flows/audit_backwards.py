@@ -54,14 +54,22 @@ class BackwardScan:
         """Returns the matches of the next range, newest first. Ranges grow while they have few matches."""
         size = min(self.page_size or 100, MAX_PAGE)
         self._range = max(self._range, size)
-        begin = after = max(self.low, self.high - self._range)
+        found = yield from self._read_down_to(max(self.low, self.high - self._range))
+        self._range = min(4 * self._range, MAX_RANGE) if len(found) < size else self._range // 2
+        return found
+
+    def read_all(self) -> Flow[list[AuditRecord]]:
+        """Returns all remaining matches, newest first. It takes few calls if they are rare."""
+        return (yield from self._read_down_to(self.low))
+
+    def _read_down_to(self, begin: int) -> Flow[list[AuditRecord]]:
+        after = begin
         found: list[AuditRecord] = []
         while after < self.high:
             records, token = yield from self._fetch(self.wanted, after, min(self.high - after, MAX_PAGE))
             found += (record for record in records if position_of(record) <= self.high)
             after = int(token or self.high)
         self.high = begin
-        self._range = min(4 * self._range, MAX_RANGE) if len(found) < size else self._range // 2
         return found[::-1]
 
     def _bisect(self, time: datetime, margin: timedelta) -> Flow[tuple[int, int]]:

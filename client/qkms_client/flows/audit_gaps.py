@@ -25,17 +25,22 @@ def list_gaps(
     start: datetime | None,
     end: datetime | None,
     timeout: float | None,
+    *,
+    bisects: bool,
 ) -> Flow[list[str]]:
     """Returns a sentence for each gap between `start` and `end`.
 
     `nodes` has the name of each node that was read, by its id. `census` is None if the caller chose one node.
+    With `bisects`, the period is found by bisection. That suits a search that has read only a part of the logs,
+    because a node without summaries of its files would otherwise read them all.
     """
     gaps: list[str] = []
     try:
         if chain is AuditChain.MUTATIONS:
             return (yield from _list_lost_mutations(rules, nodes, start, timeout))
         for node, name in nodes.items():
-            gaps += [f"{node} {gap}" for gap in (yield from _list_lost_calls(rules, name, start, end, timeout))]
+            lost = yield from _list_lost_calls(rules, name, start, end, timeout, bisects=bisects)
+            gaps += [f"{node} {gap}" for gap in lost]
         gaps += yield from _list_lost_logs(rules, nodes, census, start, timeout)
     except QkmsError as error:
         gaps.append(f"it is unknown whether the logs cover the whole period: {error}")
@@ -55,7 +60,7 @@ def _list_lost_mutations(
 
 
 def _list_lost_calls(
-    rules: Rules, name: str, start: datetime | None, end: datetime | None, timeout: float | None
+    rules: Rules, name: str, start: datetime | None, end: datetime | None, timeout: float | None, *, bisects: bool
 ) -> Flow[list[str]]:
     gaps = []
     if beginning := (yield from _find_late_beginning(rules, AuditChain.CALLS, name, start, timeout)):
@@ -65,11 +70,11 @@ def _list_lost_calls(
         gaps.append(f"has a failing audit log ({heads.failure})")
     wanted = audit_filter("", "audit/resumed", "", "", "", start, end)
     scan = BackwardScan(rules, AuditChain.CALLS, wanted, name, 1_000, timeout, heads.calls.length)
-    yield from scan.narrow()
-    while not scan.is_done:
-        for record in (yield from scan.read()):
-            if record.time and not record.damage and (lost := count_unrecorded(record)):
-                gaps.append(f"could not record {lost} calls before {_format(record.time)}")
+    if bisects:
+        yield from scan.narrow()
+    for record in (yield from scan.read_all()):
+        if record.time and not record.damage and (lost := count_unrecorded(record)):
+            gaps.append(f"could not record {lost} calls before {_format(record.time)}")
     return gaps
 
 

@@ -21,6 +21,7 @@ import structlog
 from qkms.audit import AuditBroken, extend
 from qkms_node.audit.chain_files import ChainFiles
 from qkms_node.audit.refusals import Refusals
+from qkms_node.audit.summaries import Summaries
 from qkms_node.audit.writer_thread import WriterThread
 from qkms_node.errors import QkmsError
 
@@ -50,6 +51,7 @@ class CallLog:
     ) -> None:
         self._node = b'"node":%b,' % json.dumps(node_id).encode()
         self.files = files
+        self.summaries = Summaries(files.folder)
         self._refuse = refuse
         self._now_ms = now_ms
         self._loop = loop
@@ -206,17 +208,20 @@ class CallLog:
 
     def _append(self, records: Sequence[Record]) -> None:
         encoded = []
+        distinct = []
         previous = None
         text = b""
         for record in records:
             if record is not previous:  # the items of a run have one record, many times
                 previous = record
+                distinct.append(record)
                 text = self._node + _encode(record)
             encoded.append(text)
         lines, head = extend(self.files.head, encoded)
         begun = time.perf_counter()
         self.files.write(lines, head)
         self._sync_s = time.perf_counter() - begun
+        self.summaries.note_written(self.files.path, distinct, lines, head)
         self.head = head
 
     def _try_open(self) -> bool:

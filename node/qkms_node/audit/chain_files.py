@@ -30,12 +30,13 @@ class ChainFiles:
     """The files of one chain. `start` is its head before the first record."""
 
     def __init__(self, folder: Path, stem: str, start: Head, rotate_bytes: int) -> None:
-        self._folder = folder
+        self.folder = folder
         self._stem = stem
         self._start = start
         self._rotate_bytes = rotate_bytes
         self._descriptor: int | None = None
-        self._path = folder
+        self.path = folder
+        """The file that is being written, once the chain is open."""
         self._size = 0
         self.rotated: Callable[[], object] = lambda: None
         """Called by `write` once it has begun another file."""
@@ -64,8 +65,8 @@ class ChainFiles:
     def open(self) -> None:
         """Finds the end of the chain. Raises OSError or AuditBroken."""
         self.close()
-        self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-        files = segments(self._folder, self._stem)
+        self.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+        files = segments(self.folder, self._stem)
         if not files:
             self.head = self._start
             self._begin(self._start.length + 1)
@@ -87,7 +88,7 @@ class ChainFiles:
             os.ftruncate(descriptor, self._size)
             os.fsync(descriptor)
         self._descriptor = descriptor
-        self._path = path
+        self.path = path
 
     def write(self, lines: Sequence[bytes], head: Head) -> None:
         """Appends records after which the chain's head is `head`. Raises OSError, and then closes the chain."""
@@ -96,8 +97,8 @@ class ChainFiles:
         try:
             status = os.fstat(self._descriptor)
             if is_truncated := status.st_size < self._size:
-                log.error("audit.file_truncated", file=str(self._path))
-                self.truncated = self._path.name
+                log.error("audit.file_truncated", file=str(self.path))
+                self.truncated = self.path.name
                 self._size = status.st_size
             if not self._is_in_place(status):
                 self._restore(self._descriptor)
@@ -127,27 +128,27 @@ class ChainFiles:
     def _is_in_place(self, status: os.stat_result) -> bool:
         """Whether readers find the open file under its name."""
         try:
-            return os.path.samestat(status, self._path.stat())
+            return os.path.samestat(status, self.path.stat())
         except FileNotFoundError:
             return False
 
     def _begin(self, first: int) -> None:
-        self._switch(self._folder / f"{self._stem}-{first:0{DIGITS}d}.jsonl", 0)
+        self._switch(self.folder / f"{self._stem}-{first:0{DIGITS}d}.jsonl", 0)
 
     def _switch(self, path: Path, size: int) -> None:
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_APPEND, 0o600)
         self.close()
         self._descriptor = descriptor
-        self._path = path
+        self.path = path
         self._size = size
-        sync_folder(self._folder)
+        sync_folder(self.folder)
 
     def _restore(self, descriptor: int) -> None:
         """Writes the open file again. Keeps a file that has taken its place, as evidence."""
-        path = self._path
+        path = self.path
         log.error("audit.file_deleted", file=str(path))
         self.restored = path.name
-        self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+        self.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         with suppress(FileNotFoundError):
             path.rename(path.with_suffix(f".replaced-{self.head.length}"))
         with os.fdopen(descriptor, "rb", closefd=False) as deleted:

@@ -6,7 +6,9 @@ A closed file may be compressed or removed at any time, also by another process.
 import errno
 import gzip
 import os
+import re
 import zlib
+from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -14,16 +16,25 @@ from io import BufferedIOBase
 from pathlib import Path
 
 from qkms.audit import MAX_NUMBER
-from qkms.fs import lookup
 
 DIGITS = 12
 UNREADABLE_REST = b"the rest of this compressed file is damaged"
 SUFFIX = ".gz"
 LINE_BYTES = 1024 * 1024
 """Longer lines are truncated when read: no record is so long."""
-MARK_EVERY = 1_000
+BLOCK_BYTES = 512 * 1024
+"""How much is read and split into lines at once. It must not exceed LINE_BYTES."""
 MARKED_FILES = 256
-_MARKS: dict[Path, tuple[int, dict[int, int]]] = {}
+
+Stamp = tuple[int, int, int]
+"""The inode, size and change time of a file. No program can alter a file and keep them."""
+
+_STEP_BYTES = 32 * 1024
+_DAMAGED = (gzip.BadGzipFile, EOFError, zlib.error)
+_MARKS: dict[Path, tuple[object, dict[int, int]]] = {}
+_UNPACKED: deque[tuple[tuple[Path, Stamp, int], list[bytes], int]] = deque(maxlen=4)
+"""The latest blocks from compressed files: where each begins, its lines, and where it ends. Without them, each
+page of a listing would decompress its file from the start."""
 
 
 @dataclass(frozen=True)
@@ -44,13 +55,56 @@ class Line:
         return f"{self.path.name}, line {self.place}" if self.path else "the ledger"
 
 
+@dataclass(frozen=True)
+class Block:
+    """Consecutive lines of one file, or of the ledger. `number` and `place` are those of the first Line."""
+
+    number: int
+    texts: list[bytes]
+    path: Path | None
+    place: int
+
+    def get_line(self, index: int) -> Line:
+        """Returns one line with its position."""
+        return Line(self.number + index, self.texts[index], self.path, self.place + index)
+
+    def __iter__(self) -> Iterator[Line]:
+        return map(self.get_line, range(len(self.texts)))
+
+
 def segments(folder: Path, stem: str) -> list[Path]:
     """Returns the files of a chain in order. Of a file that exists in both forms, it has the plain one."""
-    pattern = f"{stem}-{'[0-9]' * DIGITS}.jsonl"
-    # In this order, a file that is compressed meanwhile is found at least once.
-    plain = {path.name: path for path in lookup.list_folder(folder, pattern)}
-    found = {path.stem: path for path in lookup.list_folder(folder, pattern + SUFFIX)} | plain
-    return [found[name] for name in sorted(found)]
+    return [folder / name for _, name in _list_names(folder, stem)]
+
+
+def files_after(folder: Path, stem: str, after: int) -> Iterator[tuple[Path, int]]:
+    """Yields the files from that of record `after` + 1 on, each with the last number that it may have.
+
+    That number is MAX_NUMBER for the open file.
+    """
+    names = _list_names(folder, stem)
+    ends = [*(first - 1 for first, _ in names[1:]), MAX_NUMBER]
+    return ((folder / name, end) for (_, name), end in zip(names, ends, strict=False) if end > after)
+
+
+def _list_names(folder: Path, stem: str) -> list[tuple[int, str]]:
+    """Returns the first number and the name of each file. Every page needs them, and paths take much longer."""
+    found: dict[int, str] = {}
+    # With a listing for each form, in this order, a file that is compressed meanwhile is found at least once.
+    for suffix in ("", SUFFIX):
+        pattern = re.compile(rf"{stem}-([0-9]{{{DIGITS}}})\.jsonl{re.escape(suffix)}")
+        try:
+            names = os.listdir(folder)  # noqa: PTH208
+        except (FileNotFoundError, NotADirectoryError):
+            return []
+        for match in filter(None, map(pattern.fullmatch, names)):
+            found.setdefault(int(match[1]), match[0])
+    return sorted(found.items())
+
+
+def stamp_of(status: os.stat_result) -> Stamp:
+    """Returns the Stamp of a file."""
+    return status.st_ino, status.st_size, status.st_ctime_ns
 
 
 def first_of(path: Path) -> int:
@@ -60,7 +114,7 @@ def first_of(path: Path) -> int:
 
 def find_oldest(folder: Path, stem: str) -> int:
     """The number with which the oldest file begins; 0 without files."""
-    return next(map(first_of, segments(folder, stem)), 0)
+    return next((first for first, _ in _list_names(folder, stem)), 0)
 
 
 def name_compressed(path: Path) -> Path:
@@ -78,7 +132,7 @@ def open_segment(path: Path) -> Iterator[BufferedIOBase]:
     with stored:
         try:
             yield gzip.GzipFile(fileobj=stored) if path.suffix == SUFFIX else stored
-        except (gzip.BadGzipFile, EOFError, zlib.error):
+        except _DAMAGED:
             raise OSError(errno.EBADMSG, "the compressed data is damaged", str(path)) from None
 
 
@@ -88,64 +142,118 @@ def read_segment(path: Path) -> bytes:
         return file.read()
 
 
-def lines_after(folder: Path, stem: str, after: int) -> Iterator[Line]:
-    """Yields the complete lines of a chain as they are on disk, from record `after` + 1.
+def lines_after(folder: Path, stem: str, after: int, last: int = MAX_NUMBER) -> Iterator[Line]:
+    """Yields the lines of `blocks_after` one by one."""
+    for block in blocks_after(folder, stem, after, last):
+        yield from block
+
+
+def blocks_after(folder: Path, stem: str, after: int, last: int = MAX_NUMBER) -> Iterator[Block]:
+    """Yields the complete lines of a chain as they are on disk, from record `after` + 1 up to record `last`.
 
     Numbers them by position, starting from the number in the file name. One invalid line stands for the unreadable
     rest of a compressed file. Raises OSError.
     """
-    files = segments(folder, stem)
-    ends = [*(first_of(path) - 1 for path in files[1:]), MAX_NUMBER]
-    for path, end in zip(files, ends, strict=False):
-        if end <= after:
-            continue
+    for path, end in files_after(folder, stem, after):
         first = first_of(path)
-        number = max(after, first_of(path) - 1)
+        number = max(after + 1, first)
+        limit = min(end, last) if path.suffix == SUFFIX else last  # damage can decompress to further lines
+        if number > last:
+            return
         try:
-            for line in _read_lines(path, first, after):
-                if path.suffix == SUFFIX and line.number > end:  # damage can decompress to further lines
+            for texts in _read_blocks(path, number - first):
+                yield Block(number, texts[: limit + 1 - number], path, number + 1 - first)
+                number += len(texts)
+                if number > limit:
                     break
-                number = line.number
-                yield line
         except OSError as error:
             if error.errno != errno.EBADMSG:
                 raise
-            if number < end:
-                yield Line(number + 1, UNREADABLE_REST, path, number + 2 - first)
+            if number <= end:
+                yield Block(number, [UNREADABLE_REST], path, number + 1 - first)
 
 
-def _read_lines(path: Path, first: int, after: int) -> Iterator[Line]:
+def read_block(file: BufferedIOBase) -> tuple[list[bytes], Exception | None]:
+    """Reads about BLOCK_BYTES of complete lines, each truncated to LINE_BYTES.
+
+    If compressed data is damaged, it returns the lines before the damage, and the error.
+    """
+    parts = []
+    size = 0
+    damage = None
+    try:
+        while size < BLOCK_BYTES and (part := file.read1(min(_STEP_BYTES, BLOCK_BYTES - size))):
+            parts.append(part)
+            size += len(part)
+        if size == BLOCK_BYTES:
+            parts.append(_read_rest_of_line(file))
+    except _DAMAGED as error:
+        damage = error.with_traceback(None)
+    lines = b"".join(parts).split(b"\n")[:-1]
+    if lines:
+        lines[-1] = lines[-1][:LINE_BYTES]
+    return lines, damage
+
+
+def _read_rest_of_line(file: BufferedIOBase) -> bytes:
+    """Reads past the next line break, and returns up to LINE_BYTES with it.
+
+    If the file ends first, it reads nothing: the line may still be growing, so no block may begin within it.
+    """
+    start = file.tell()
+    kept = rest = file.readline(LINE_BYTES)
+    while len(rest) == LINE_BYTES and not rest.endswith(b"\n"):
+        rest = file.readline(LINE_BYTES)
+    if rest.endswith(b"\n"):
+        return kept.removesuffix(b"\n") + b"\n"
+    file.seek(start)
+    return b""
+
+
+def _read_blocks(path: Path, skipped: int) -> Iterator[list[bytes]]:
+    """Yields the lines of a file after the first `skipped` ones, in lists that are never empty."""
     with open_segment(path) as file:
-        marks = _marks_of(path, file)
-        near = max((mark for mark in marks if mark <= after + 1 - first), default=0)
-        file.seek(marks.get(near, 0))
-        for place, text in enumerate(_whole_lines(file), start=near + 1):
-            if place % MARK_EVERY == 0:
-                marks[place] = file.tell()
-            if first + place - 1 > after:
-                yield Line(first + place - 1, text, path, place)
+        stamp = stamp_of(os.fstat(file.fileno()))
+        is_compressed = isinstance(file, gzip.GzipFile)
+        marks = _marks_of(path, stamp, is_compressed=is_compressed)
+        count = max((mark for mark in list(marks) if mark <= skipped), default=0)
+        offset = marks.get(count, 0)
+        while True:
+            start = (path, stamp, offset)
+            damage = None
+            if unpacked := [each for each in list(_UNPACKED) if each[0] == start]:
+                _, lines, end = unpacked[0]
+            else:
+                file.seek(offset)
+                lines, damage = read_block(file)
+                end = offset if damage else file.tell()
+                if is_compressed and damage is None:
+                    _UNPACKED.append((start, lines, end))
+            wanted = lines[max(0, skipped - count) :]
+            count += len(lines)
+            is_last = end - offset <= BLOCK_BYTES
+            if not is_last:
+                marks[count] = end
+            if wanted:
+                yield wanted
+            if damage is not None:
+                raise damage
+            if is_last:
+                return
+            offset = end
 
 
-def _marks_of(path: Path, file: BufferedIOBase) -> dict[int, int]:
+def _marks_of(path: Path, stamp: Stamp, *, is_compressed: bool) -> dict[int, int]:
     """Where a file continues after so many lines, as far as it has been read, so that nobody counts them again.
 
-    Complete lines never change. A file that is not the same any more gets new marks.
+    A plain file may grow, but its complete lines never change. A file that is not the same any more gets new
+    marks.
     """
-    status = os.fstat(file.fileno())
+    inode, size, _ = stamp
+    identity = stamp if is_compressed else inode
     known = _MARKS.get(path)
-    is_plain = not isinstance(file, gzip.GzipFile)
-    if not known or known[0] != status.st_ino or (is_plain and max(known[1].values(), default=0) > status.st_size):
+    if not known or known[0] != identity or (not is_compressed and max(known[1].values(), default=0) > size):
         if len(_MARKS) >= MARKED_FILES:
             _MARKS.clear()
-        known = _MARKS[path] = (status.st_ino, {})
+        known = _MARKS[path] = (identity, {})
     return known[1]
-
-
-def _whole_lines(file: BufferedIOBase) -> Iterator[bytes]:
-    """Yields each complete line, truncated to LINE_BYTES."""
-    while kept := file.readline(LINE_BYTES + 1):
-        rest = kept
-        while rest and not rest.endswith(b"\n"):
-            rest = file.readline(LINE_BYTES + 1)
-        if rest:
-            yield kept[:-1]

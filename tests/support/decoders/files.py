@@ -1,5 +1,6 @@
 """Rows for the files of a node: audit, certificates and keys, configuration, and the files of a joining node."""
 
+import gzip
 import json
 import ssl
 
@@ -17,6 +18,7 @@ from qkms.tls import node_identity, pair_files
 from qkms_client.cli.commands.access import cert
 from qkms_node.api.handlers.audit import record
 from qkms_node.audit import archive, chain_files
+from qkms_node.audit.summaries import Summaries, Summary
 from qkms_node.config import node
 from qkms_node.config.fields import ConfigError
 from qkms_node.config.sections import CaSection
@@ -50,6 +52,12 @@ def _calls() -> None:
     verdict = audit_verifying.verify_calls(CALLS, "c", START, END, {}, [])
     intact = CALL_FILE.read_bytes().startswith(LINE + b"\n" + SECOND + b"\n")
     assert bool(verdict.broken) is not intact
+
+
+def _read_summary(text: bytes) -> None:
+    (CALLS / "summaries").mkdir(exist_ok=True)
+    (CALLS / "summaries" / f"{CALL_FILE.stem}.json.gz").write_bytes(gzip.compress(text))
+    Summaries(CALLS).find(CALL_FILE)
 
 
 def _mutations() -> None:
@@ -138,7 +146,12 @@ PENDING = {"request_id": "r", "node_id": "node-4", "csr": "AAAA", "private_key":
 DECODERS = (
     Decoder(
         "audit file of calls as it is read",
-        ("qkms_node.audit.segments", "qkms_node.service.audit.reader", "qkms_node.service.audit.verifier"),
+        (
+            "qkms_node.audit.segments",
+            "qkms_node.audit.records",
+            "qkms_node.service.audit.reader",
+            "qkms_node.service.audit.verifier",
+        ),
         file(CALL_FILE, _calls),
         LINE + b"\n" + SECOND + b"\n",
         regressions=(
@@ -148,6 +161,12 @@ DECODERS = (
             LINE.replace(b'{"n":1,', b'{"n":' + b"9" * 5_000 + b",") + b"\n" + SECOND + b"\n",
             LINE.replace(b'"p"', b'"\\ud800"') + b"\n",
         ),
+    ),
+    Decoder(
+        "summary of an audit file",
+        ("qkms_node.audit.summaries",),
+        _read_summary,
+        msgspec.json.encode(Summary(LINE, END, 1, 2, {"m"}, {"OK"})),
     ),
     Decoder(
         "audit file of calls as it is opened",

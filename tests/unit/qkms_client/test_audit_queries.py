@@ -39,6 +39,8 @@ async def long_log(tmp_path):
         time_ms = int((BEGIN + timedelta(minutes=number)).timestamp() * 1000)
         line, head = append(head, {"time_ms": time_ms, "method": "old", "code": "OK" if number % 700 else "RARE"})
         lines.append(line)
+    line, head = append(head, {"time_ms": int(BEGIN.timestamp() * 1000), "method": "audit/resumed", "lost": 3})
+    lines.append(line)
     files.write(lines, head)
     files.close()
     async with local_node(tmp_path) as node, AsyncClient(node.profile()) as kms:
@@ -52,6 +54,12 @@ async def test_newest_first_is_the_reverse_of_oldest_first(long_log):
         forwards = await query(kms, page_size=1_000, **wanted)
         assert forwards
         assert await query(kms, newest_first=True, page_size=7, **wanted) == forwards[::-1]
+
+
+async def test_a_search_names_a_gap_that_was_recorded_after_the_clock_was_set_back(long_log):
+    kms, _ = long_log
+    found = await kms.search_audit(AuditChain.CALLS, code="RARE", end_time=BEGIN + timedelta(hours=1))
+    assert "node-1 could not record 3 calls before 2026-01-01T00:00:00+00:00" in found.gaps
 
 
 async def test_before_continues_a_listing(long_log):

@@ -11,11 +11,12 @@ from qkms_node.api.convert import fields, paging
 from qkms_node.api.convert.header import Headers, mutation_request
 from qkms_node.api.convert.mapping import MessageOf, timestamp
 from qkms_node.api.operations import Handlers, read, write
+from qkms_node.audit.records import Fields
 from qkms_node.audit.spool import STEM as MUTATIONS
 from qkms_node.errors import InvalidField
 from qkms_node.ledger.access.records import AnchorRecord, AuditKeyRecord
 from qkms_node.service.audit.anchoring import signed
-from qkms_node.service.audit.reader import CALLS, Fields, Filter, Record
+from qkms_node.service.audit.reader import CALLS, Filter, Record
 from qkms_node.service.audit.use_cases import Audit
 from qkms_node.service.audit.verification import MAX_PART, Progress
 from qkms_node.service.ledger.freshness import LINEARIZABLE, STALE_OK

@@ -2,59 +2,28 @@
 
 Records are numbered by their position in the files, so a record with a false number misleads nobody. A record that
 does not follow its predecessor, or has no valid content, is returned whatever the filter: it may have matched
-before it was damaged. Call these functions in a thread, never on the event loop.
+before it was damaged. A query skips a file only if its summary (`audit.summaries`) shows that it is intact,
+continues the chain, and has no match. Call these functions in a thread, never on the event loop.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from itertools import islice
 from pathlib import Path
-from typing import Annotated
-
-import msgspec
 
 from qkms.audit import MAX_NUMBER, MUTATIONS_GENESIS, AuditBroken, Head, follow, head_of
-from qkms_node.audit.segments import Line, lines_after
+from qkms_node.audit.records import Fields, decode_fields, decode_intact
+from qkms_node.audit.segments import Block, Line, blocks_after, files_after, first_of, lines_after
 from qkms_node.audit.spool import STEM as MUTATIONS
+from qkms_node.audit.summaries import Summaries, Summary
 from qkms_node.ledger.access.patterns import matches
 from qkms_qkd.unreadable import UNREADABLE
 
 CALLS = "calls"
 SCANNED = 20_000
-"""Maximum number of records read for one page, so that a call with a rarely matching filter ends in time."""
+"""A page ends once it has read this many records, so that a call with a rarely matching filter ends in time."""
 PAGE_BYTES = 1024 * 1024
 """Maximum size of the lines in one page, or of one line: the answer holds them twice and must fit into 4 MiB."""
-LAST_MS = 253_402_300_799_999
-"""End of the year 9999, in milliseconds: the latest time that protobuf can represent."""
-
-_FILTERED = ("principal", "method", "resource", "code")
-
-
-class Fields(msgspec.Struct, frozen=True):
-    """Content of a record; times in milliseconds. Unknown fields are ignored."""
-
-    n: Annotated[int, msgspec.Meta(ge=1, le=MAX_NUMBER)]
-    time_ms: Annotated[int, msgspec.Meta(ge=0, le=LAST_MS)] = 0
-    principal: str = ""
-    method: str = ""
-    resource: str = ""
-    code: str = ""
-    request_id: str = ""
-    revision: Annotated[int, msgspec.Meta(ge=0, le=MAX_NUMBER)] = 0
-    decisions: tuple[tuple[str, str, bool, str], ...] = ()
-    context_keys: tuple[str, ...] = ()
-    count: Annotated[int, msgspec.Meta(ge=0, le=MAX_NUMBER)] = 0
-    encrypted: Annotated[int, msgspec.Meta(ge=0, le=MAX_NUMBER)] = 0
-    decrypted: Annotated[int, msgspec.Meta(ge=0, le=MAX_NUMBER)] = 0
-    listener: str = ""
-    credential: str = ""
-    tls_group: str = ""
-    subject: str = ""
-    metadata: dict[str, str] = {}
-    node: str = ""
-    address: str = ""
-
-
-_decoder = msgspec.json.Decoder(Fields)
 
 
 @dataclass(frozen=True)
@@ -74,16 +43,29 @@ class Filter:
         """Whether a record matches."""
         if fields.time_ms < self.start_ms or (self.end_ms and fields.time_ms >= self.end_ms):
             return False
-        pairs = (f"{name}={value}" for name, value in fields.metadata.items())
-        if self.metadata and not any(matches(self.metadata, pair) for pair in pairs):
+        if self.metadata and not _matches_any(self.metadata, map("=".join, fields.metadata.items())):
             return False
         # An id of AWS may be any text; `request_id` has only well-formed ones.
         if self.request_id and not matches(
             self.request_id, fields.metadata.get("kmsRequestId", fields.request_id)
         ):
             return False
-        asked = ((getattr(self, name), getattr(fields, name)) for name in _FILTERED)
-        return all(not pattern or matches(pattern, value) for pattern, value in asked)
+        return (
+            (not self.method or matches(self.method, fields.method))
+            and (not self.code or matches(self.code, fields.code))
+            and (not self.resource or matches(self.resource, fields.resource))
+            and (not self.principal or matches(self.principal, fields.principal))
+        )
+
+    def may_admit(self, summary: Summary) -> bool:
+        """Whether a record of the summarized file may match."""
+        if summary.latest_ms < self.start_ms or (self.end_ms and summary.earliest_ms >= self.end_ms):
+            return False
+        return _matches_any(self.method or "*", summary.methods) and _matches_any(self.code or "*", summary.codes)
+
+
+def _matches_any(pattern: str, values: Iterable[str]) -> bool:
+    return any(matches(pattern, value) for value in values)
 
 
 @dataclass(frozen=True)
@@ -112,52 +94,62 @@ class Window:
     end: Head
 
 
-def call_page(folder: Path, start: Head, end: Head, after: int, wanted: Filter, limit: int) -> Page:
+def call_page(
+    folder: Path,
+    start: Head,
+    end: Head,
+    after: int,
+    wanted: Filter,
+    limit: int,
+    summaries: Summaries | None = None,
+) -> Page:
     """Returns up to `limit` of this node's calls after record `after`; the chain goes from `start` to `end`."""
-    before = start if after <= start.length else None
-    skipped = max(after - 1, start.length)
-    return _page(
-        _mark_missing_end(call_lines(folder, skipped, end), skipped, end), before, after, wanted, limit, gaps=False
-    )
+    scan = _Scan(start, after, wanted, summaries or Summaries(folder), gaps=False)
+    if scan.skip_files(files_after(folder, CALLS, scan.position), end.length):
+        return Page([], scan.position)
+    blocks = blocks_after(folder, CALLS, scan.position, end.length)
+    return scan.read(_mark_missing_end(blocks, scan.position, end), limit)
 
 
-def _mark_missing_end(lines: Iterator[Line], number: int, end: Head) -> Iterator[Line]:
+def _mark_missing_end(blocks: Iterator[Block], number: int, end: Head) -> Iterator[Block]:
     """No later record reveals that the last ones are missing, so an empty line stands for them."""
-    for line in lines:
-        number = line.number
-        yield line
+    for block in blocks:
+        number = block.number + len(block.texts) - 1
+        yield block
     if number < end.length:
-        yield Line(end.length, b"", None, 0)
+        yield Block(end.length, [b""], None, 0)
 
 
-def mutation_page(folder: Path, window: Window, after: int, wanted: Filter, limit: int) -> Page:
+def mutation_page(
+    folder: Path, window: Window, after: int, wanted: Filter, limit: int, summaries: Summaries | None = None
+) -> Page:
     """Returns up to `limit` mutations after record `after`: from the files, then from the ledger's window."""
-    before = None if after else Head(0, MUTATIONS_GENESIS)
-    return _page(mutation_lines(folder, max(after - 1, 0), window), before, after, wanted, limit, gaps=True)
+    scan = _Scan(Head(0, MUTATIONS_GENESIS), after, wanted, summaries or Summaries(folder), gaps=True)
+    if scan.skip_files(files_after(folder, MUTATIONS, scan.position), window.base.length):
+        return Page([], scan.position)
+    return scan.read(_mutation_blocks(folder, scan.position, window), limit)
 
 
 def call_lines(folder: Path, after: int, end: Head) -> Iterator[Line]:
     """Yields this node's calls after record `after`, up to `end`: later ones are not synced and may be undone."""
-    for line in lines_after(folder, CALLS, after):
-        if line.number > end.length:
-            return
-        yield line
+    return lines_after(folder, CALLS, after, end.length)
 
 
 def mutation_lines(folder: Path, after: int, window: Window) -> Iterator[Line]:
     """Yields mutations after record `after`: from the files, then from the ledger's window."""
-    yield from spooled_lines(folder, after, window.base.length)
-    first = window.base.length + 1
-    for place in range(max(1, after - window.base.length + 1), len(window.lines) + 1):
-        yield Line(first + place - 1, window.lines[place - 1], None, place)
+    for block in _mutation_blocks(folder, after, window):
+        yield from block
+
+
+def _mutation_blocks(folder: Path, after: int, window: Window) -> Iterator[Block]:
+    yield from blocks_after(folder, MUTATIONS, after, window.base.length)
+    skipped = max(0, after - window.base.length)
+    yield Block(window.base.length + skipped + 1, window.lines[skipped:], None, skipped + 1)
 
 
 def spooled_lines(folder: Path, after: int, last: int) -> Iterator[Line]:
     """Yields mutations from the files, after `after` and up to `last`."""
-    for line in lines_after(folder, MUTATIONS, after):
-        if line.number > last:
-            return
-        yield line
+    return lines_after(folder, MUTATIONS, after, last)
 
 
 def check_line(before: Head | None, line: Line, *, gaps: bool) -> Head:
@@ -178,26 +170,78 @@ def check_line(before: Head | None, line: Line, *, gaps: bool) -> Head:
     return head
 
 
-def _page(
-    lines: Iterator[Line], before: Head | None, after: int, wanted: Filter, limit: int, *, gaps: bool
-) -> Page:
-    """Returns a page of `lines`. They start before record `after` + 1, so that its predecessor is known."""
-    found: list[Record] = []
-    size = scanned = 0
-    for line in lines:
-        record = _record(before, line, gaps=gaps)
-        before = _read_claimed_head(line)
-        if line.number <= after:
-            continue
-        scanned += 1
-        if record.damage or (record.fields and wanted.admits(record.fields)):
-            if found and size + len(line.text) > PAGE_BYTES:
-                return Page(found, line.number - 1)
-            found.append(record)
-            size += len(line.text)
-        if len(found) == limit or scanned == SCANNED:
-            return Page(found, line.number)
-    return Page(found, 0)
+class _Scan:
+    """Finds the records of one page, which begins after record `after` of a chain that begins after `start`."""
+
+    def __init__(self, start: Head, after: int, wanted: Filter, summaries: Summaries, *, gaps: bool) -> None:
+        self._after = max(after, start.length)
+        self._wanted = wanted
+        self._summaries = summaries
+        self._gaps = gaps
+        self._head = start if after <= start.length else None
+
+    @property
+    def position(self) -> int:
+        """The record after which to read. While no head is known, record `after` must be read for its hash."""
+        return self._after - 1 if self._head is None else self._head.length
+
+    def skip_files(self, files: Iterator[tuple[Path, int]], last: int) -> bool:
+        """Moves past the next files that have no match, up to record `last`. Returns whether it skipped records.
+
+        The page then ends, because a client that reads a range may not need what follows.
+        """
+        for path, end in files:
+            summary = self._summaries.find(path) if end < MAX_NUMBER else None
+            if summary is None or not self._after <= summary.end.length <= min(end, last):
+                break
+            first = Line(first_of(path), summary.first_line, path, 1)
+            if first.number > self._after and _record(self._head, first, gaps=self._gaps).damage:
+                break
+            if summary.end.length > self._after and self._wanted.may_admit(summary):
+                break
+            self._head = summary.end
+        return self.position > self._after
+
+    def read(self, blocks: Iterator[Block], limit: int) -> Page:
+        """Returns a page from the blocks after `position`."""
+        found: list[Record] = []
+        size = 0
+        scanned = 0
+        for block in blocks:
+            for number, record in self._select(block):
+                size += len(record.line)
+                if found and size > PAGE_BYTES:
+                    return Page(found, number - 1)
+                found.append(record)
+                if len(found) == limit:
+                    return Page(found, number)
+            scanned += len(block.texts)
+            if scanned >= SCANNED:
+                return Page(found, block.number + len(block.texts) - 1)
+        return Page(found, 0)
+
+    def _select(self, block: Block) -> Iterator[tuple[int, Record]]:
+        """Yields the records of a block that match or are damaged, with their numbers.
+
+        It examines one line in full, then passes quickly over the intact lines that follow it, and repeats that.
+        """
+        admits = self._wanted.admits
+        texts = block.texts
+        index = 0
+        while index < len(texts):
+            line = block.get_line(index)
+            record = _record(self._head, line, gaps=self._gaps)
+            if record.damage and line.path is not None:
+                self._summaries.discard(line.path)
+            if line.number > self._after and (record.damage or (record.fields and admits(record.fields))):
+                yield line.number, record
+            index += 1
+            if (head := _read_claimed_head(line)) is not None:
+                for fields in decode_intact(head, islice(texts, index, None)):
+                    if admits(fields):
+                        yield block.number + index, Record(texts[index], fields, "")
+                    index += 1
+            self._head = _read_claimed_head(block.get_line(index - 1))
 
 
 def _record(before: Head | None, line: Line, *, gaps: bool) -> Record:
@@ -209,7 +253,7 @@ def _record(before: Head | None, line: Line, *, gaps: bool) -> Record:
     except AuditBroken as broken:
         damage = f"record {broken.number} {broken.problem}"
     try:
-        fields = _decoder.decode(line.text)
+        fields = decode_fields(line.text)
     except UNREADABLE:
         # Leave out the error: it may be long, and the caller has the line.
         problem = f"record {line.number} has no valid content ({line.where})"

@@ -1,4 +1,7 @@
-"""Keeps a node's audit files within `audit.max_bytes`. Without a budget, it only warns before the disk is full."""
+"""Keeps a node's audit files within `audit.max_bytes`. Without a budget, it only warns before the disk is full.
+
+It also has each closed file summarized for queries.
+"""
 
 import asyncio
 import math
@@ -51,6 +54,7 @@ class Retention:
         self._stopping = False
         self._unrecorded: list[dict[str, object]] = []
         self._deleted = 0
+        self._lacks_summaries = False
         self._oldest_s = 0.0
         self._growth = self._shortage = ""
         self.crowded = asyncio.Event()
@@ -85,14 +89,15 @@ class Retention:
         self._calls.files.rotated = self._spool.files.rotated = wake
         self._stopping = False
         try:
-            if self._section.max_bytes or len(segments(self._folder, CALLS)) > 1:
+            if self._section.max_bytes or any(segments(self._folder, stem)[1:] for stem in (CALLS, MUTATIONS)):
                 due.set()
         except OSError:
             due.set()  # the step reports the error
         try:
             while True:
+                is_watching = self._section.max_bytes or self._growth or self._lacks_summaries
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(PERIOD_S if self._section.max_bytes or self._growth else None):
+                    async with asyncio.timeout(PERIOD_S if is_watching else None):
                         await due.wait()
                 due.clear()
                 await asyncio.to_thread(self.step)
@@ -110,6 +115,8 @@ class Retention:
             usage = self._measure()
             self._oldest_s = usage.calls[0].written_s if usage.calls else 0.0
             self._growth = "" if self._section.max_bytes else self._describe_growth(usage)
+            left = [self._calls.summaries.update(stem) for stem in (CALLS, MUTATIONS) if not self._stopping]
+            self._lacks_summaries = any(left)
         except OSError as error:
             failure = f"old audit files cannot be compressed or deleted: {error.filename}: {error.strerror}"
         if failure and failure != self.failure:

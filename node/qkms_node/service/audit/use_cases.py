@@ -123,5 +123,5 @@ class Audit:
             why = f"records {after + 1} to {gone} were archived or deleted at {self.node_id}; begin again"
             raise QkmsError("HISTORY_COMPACTED", why)
         if chain == CALLS:
-            return call_page(self._folder, start, self._calls.head, after, wanted, limit)
-        return mutation_page(self._folder, read_window(self._store), after, wanted, limit)
+            return call_page(self._folder, start, self._calls.head, after, wanted, limit, self._calls.summaries)
+        return mutation_page(self._folder, read_window(self._store), after, wanted, limit, self._calls.summaries)

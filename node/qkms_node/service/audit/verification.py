@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 
 from qkms.audit import MAX_NUMBER, AuditBroken, AuditPublicKey, Head, head_of
 from qkms_node.audit.call_log import CallLog
-from qkms_node.audit.segments import find_oldest, lines_after
+from qkms_node.audit.segments import files_after, find_oldest, first_of, lines_after
 from qkms_node.audit.spool import STEM as MUTATIONS
 from qkms_node.config.node import Config
 from qkms_node.ledger.access.records import AuditKeyRecord
@@ -80,6 +80,7 @@ class Verification:
             chain, after = (CALLS, progress.after_call) if done else (MUTATIONS, progress.after_mutation)
             start = begun.rest if begun else self._read_head(chain, after)
             part = self._verify_part(chain, start, min(limit, STEP))
+            self._rebuild_summaries(part)
             limit = limit - part.records if time.monotonic() < end_s else 0
             if begun:
                 part = replace(part, records=begun.records + part.records, first=begun.first)
@@ -96,6 +97,15 @@ class Verification:
                 part = verify_mutations(self._folder, read_window(self._store), start or GENESIS, limit)
             if not part.broken or oldest == self._find_oldest(chain):
                 return part
+
+    def _rebuild_summaries(self, part: Verdict) -> None:
+        """Queries trust the summaries, and no anchor covers them. So those of the verified files are made anew."""
+        last = part.broken or (part.rest.length if part.rest else MAX_NUMBER)
+        with suppress(OSError):  # the verdict names the error
+            files = files_after(self._folder, part.chain, part.first - 1)
+            self._calls.summaries.rebuild(
+                path for path, end in files if end < MAX_NUMBER and (end <= last or first_of(path) <= part.broken)
+            )
 
     def _find_oldest(self, chain: str) -> int | None:
         try:

@@ -44,7 +44,7 @@ def test_records_survive_reopening(tmp_path: Path) -> None:
 def test_pages_deep_in_a_file_are_the_same_whatever_was_read_before(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("qkms_node.audit.segments.MARK_EVERY", 10)
+    monkeypatch.setattr("qkms_node.audit.segments.BLOCK_BYTES", 1_000)
     files = opened(tmp_path, rotate=4_000)
     write(files, 95)
     lines = texts(tmp_path)

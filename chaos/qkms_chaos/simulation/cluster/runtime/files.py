@@ -5,9 +5,11 @@ import os
 import stat
 from collections.abc import Callable, Iterator
 from fnmatch import fnmatchcase
+from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from qkms_chaos.simulation.cluster.runtime.patches import Patches
 from qkms_chaos.simulation.disk import Disk, Inode
@@ -15,7 +17,7 @@ from qkms_chaos.simulation.system_calls import FIRST_DESCRIPTOR, ROOT, OpenFile,
 
 _CALLS = (
     *("open", "close", "pread", "pwrite", "write", "ftruncate", "posix_fallocate", "fsync", "fdatasync"),
-    *("stat", "fstat", "statvfs", "rename", "replace", "unlink", "mkdir"),
+    *("stat", "fstat", "statvfs", "rename", "replace", "unlink", "mkdir", "listdir"),
 )
 
 
@@ -25,6 +27,8 @@ class FileSystem(SystemCalls):
     def __init__(self, disks: dict[str, Disk], synced: Callable[[], None]) -> None:
         super().__init__(disks)
         self._synced = synced
+        self._numbers: WeakKeyDictionary[Inode, int] = WeakKeyDictionary()
+        self._unused_numbers = count(1)
 
     def mount(self, patches: Patches) -> None:
         """Serves the paths under ROOT until `patches` are undone."""
@@ -49,10 +53,10 @@ class FileSystem(SystemCalls):
         disk = self.disk(str(path))
         if any(name.startswith(f"{path}/") for name in disk.names):
             return SimpleNamespace(st_mode=stat.S_IFDIR | 0o700, st_dev=id(disk))
-        return _describe(disk.lookup(str(path)))
+        return self._describe(disk.lookup(str(path)))
 
     def fstat(self, descriptor: int) -> Any:
-        return _describe(self._file(descriptor)[1])
+        return self._describe(self._file(descriptor)[1])
 
     def statvfs(self, path: str | Path) -> Any:
         disk = self.disk(str(path))
@@ -64,6 +68,9 @@ class FileSystem(SystemCalls):
 
     def mkdir(self, path: str | Path, mode: int = 0o777) -> None:
         self.disk(str(path)).require_alive()
+
+    def listdir(self, path: str | Path) -> list[str]:
+        return [each.name for each in self._glob(Path(path))]
 
     def _glob(self, folder: Path, pattern: str = "*") -> Iterator[Path]:
         disk = self.disk(str(folder))
@@ -77,18 +84,17 @@ class FileSystem(SystemCalls):
             return raw if "b" in mode else io.TextIOWrapper(raw, "utf-8", write_through=True)
         return io.BufferedReader(raw) if "b" in mode else io.TextIOWrapper(io.BufferedReader(raw), "utf-8")
 
-
-def _describe(inode: Inode) -> Any:
-    return SimpleNamespace(
-        st_mode=stat.S_IFREG | 0o600,
-        st_uid=os.geteuid(),
-        st_size=len(inode.data),
-        st_dev=0,
-        st_ino=inode,
-        st_nlink=1,
-        st_mtime=0.0,
-        st_ctime_ns=0,
-    )
+    def _describe(self, inode: Inode) -> Any:
+        return SimpleNamespace(
+            st_mode=stat.S_IFREG | 0o600,
+            st_uid=os.geteuid(),
+            st_size=len(inode.data),
+            st_dev=0,
+            st_ino=self._numbers.setdefault(inode, next(self._unused_numbers)),
+            st_nlink=1,
+            st_mtime=0.0,
+            st_ctime_ns=0,
+        )
 
 
 def _redirect(patches: Patches, owner: object, name: str, simulated: Callable[..., Any]) -> None:

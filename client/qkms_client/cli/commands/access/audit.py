@@ -1,5 +1,6 @@
 """`qkms audit`: queries, exports and verifies the audit log."""
 
+import sys
 from dataclasses import asdict
 from datetime import datetime
 from functools import partial
@@ -156,6 +157,7 @@ def query(
             newest_first=newest_first,
             before=before,
             limit=limit,
+            progress=partial(_show_position, Progress()) if sys.stderr.isatty() else None,
         )
     found = matches.records
     if settings.json:
@@ -339,6 +341,10 @@ def _report_damage(found: list[str]) -> None:
 
 def _show(progress: Progress, unit: str, prefix: str, done: int, total: int) -> None:
     progress.report(f"{prefix}verified {done:,} of {total:,} {unit}")
+
+
+def _show_position(progress: Progress, node: str, number: int, length: int) -> None:
+    progress.report(f"{node}: searching at record {number:,} of {length:,}")
 
 
 def _follow(settings: Settings, chain: AuditChain, node: str | None, cursor: Path | None) -> None:

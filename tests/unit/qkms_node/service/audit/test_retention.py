@@ -272,3 +272,26 @@ def test_a_low_disk_spares_the_newest_files_and_is_reported(tmp_path, monkeypatc
         retention.step()
         assert [each.kind.code for each in retention.list_warnings()] == codes
         assert chain_start(tmp_path, GENESIS).length == deleted
+
+
+@pytest.mark.node
+async def test_a_node_summarizes_its_files_and_a_verification_corrects_a_false_summary(tmp_path):
+    folder = tmp_path / "data" / "audit"
+    async with (
+        local_node(tmp_path, audit=AuditSection(rotate_bytes=4_096)) as node,
+        AsyncClient(node.profile()) as kms,
+    ):
+        await flood(kms, 2)
+
+        async def find_summary():
+            return node.node.base.calls.summaries.find(segments(folder, "calls")[0])
+
+        (await eventually(find_summary)).methods.clear()
+        assert len((await kms.search_audit(AuditChain.CALLS, method="RandomBytes")).records) < 500
+        await kms.verify_audit()
+        shown = []
+        found = await kms.search_audit(
+            AuditChain.CALLS, method="RandomBytes", progress=lambda *at: shown.append(at)
+        )
+        assert len(found.records) == 500
+        assert (shown[0][0], 500 <= shown[0][1] <= shown[0][2]) == ("node-1", True)
