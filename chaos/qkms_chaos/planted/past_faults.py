@@ -171,7 +171,7 @@ PAST_FAULTS: dict[str, PastFault] = {
         "after two restores, a client keeps to its sealed node beside healthy ones",
         "725527eb",
         (
-            Edit(f"{CLIENT}/transport/call.py", "self.directory.forget_history()", "pass"),
+            Edit(f"{CLIENT}/transport/rules.py", "self.directory.forget_history()", "pass"),
             Edit(f"{CLIENT}/transport/following.py", "if self._history != rules.token.history:", "if False:"),
             Edit(f"{CLIENT}/transport/following.py", "unused=is_lost", "unused=False"),
         ),

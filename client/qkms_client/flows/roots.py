@@ -40,9 +40,10 @@ from qkms_client.errors import (
 )
 from qkms_client.flows.local_node import explain_no_failover, find_local_node, get_local_node
 from qkms_client.formats.backup_file import join_share_texts
-from qkms_client.transport.call import Rules, call, ensure_login, locate, open_stream, race
+from qkms_client.transport.call import Rules, call, ensure_login, locate, race
 from qkms_client.transport.flow import Event, Flow, OpenStream, Pause, Receive, Send
 from qkms_client.transport.methods import method_of
+from qkms_client.transport.node_checks import open_stream
 from qkms_client.transport.retry import Verdict, verdict
 from qkms_client.transport.status import CertificateUnusable, NotSent
 from qkms_client.transport.upgrades import is_unimplemented

@@ -14,7 +14,7 @@ from qkms.v1 import audit_pb2, key_pb2
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client import NodeStatus, errors
 from qkms_client.cli.main import main
-from qkms_client.transport import call
+from qkms_client.transport import attempts, call
 from qkms_dev.cluster.waits import patient
 from sdk_rigs.either_client import Sdk
 from sdk_rigs.profile_files import write_profile
@@ -110,7 +110,8 @@ async def test_a_named_member_that_is_unreachable_fails_the_command(cluster, con
 async def test_status_does_not_wait_for_a_node_that_is_down_or_not_in_the_profile(
     cluster, connected, kind, monkeypatch, fault, in_profile
 ):
-    monkeypatch.setattr(call, "CONNECT_SHARE", patient(0.5) / 3_600)
+    for module in (attempts, call):
+        monkeypatch.setattr(module, "CONNECT_SHARE", patient(0.5) / 3_600)
     await cluster.stop("node-3")
     connected -= {"node-3"} if in_profile else set()
     with socket.create_server(("127.0.0.1", 0)) as silent:
