@@ -136,6 +136,7 @@ ELSEWHERE = {
         *("qkms_node.frontends.metrics.endpoint", "qkms_node.frontends.sae.api"),
     },
     "frames around KMIP messages: test_kmip_server": {"qkms_node.frontends.kmip.server"},
+    "a header that it has encoded itself": {"qkms_client.codec.decode"},
     "decoded by gRPC, which handles invalid messages": {
         *("qkms_client.aio.batching", "qkms_client.aio.runner", "qkms_client.sync.runner"),
         *("qkms_client.aio.stream", "qkms_client.transport.greenlets"),

@@ -1,6 +1,6 @@
 """Leased keys: encryption and decryption in this process, in the format of the cluster."""
 
-import secrets
+import os
 import time
 from collections.abc import Mapping
 from contextlib import suppress
@@ -87,7 +87,7 @@ class AsyncLeasedKey:
             )
         if not lease.is_proven:
             self._leases.prove(lease)
-        r = secrets.token_bytes(wire.RANDOM_BYTES)
+        r = os.urandom(wire.RANDOM_BYTES)
         return Encrypted(lease.cipher.encrypt(lease.version, plaintext, aad, r), lease.version, lease.grade)
 
     async def decrypt(

@@ -30,6 +30,7 @@ from qkms_client.transport.flow import (
     Disconnect,
     Event,
     Flow,
+    Offer,
     OpenStream,
     Pause,
     Race,
@@ -189,6 +190,8 @@ class AsyncRunner(ClientState):
             case Pause(seconds):
                 if seconds > 0:
                     await asyncio.sleep(seconds)
+                return Event(time.monotonic())
+            case Offer():  # outside a batch, there is no attempt to share
                 return Event(time.monotonic())
             case Callback(function):
                 function()

@@ -1,14 +1,25 @@
 """Converts protocol messages to the records of `types` and `secret`."""
 
+from functools import lru_cache
+
 from qkms.v1 import cluster_pb2, common_pb2, crypto_pb2, key_pb2, qkd_pb2, session_pb2
 from qkms_client import types as t
 from qkms_client.codec.mapping import length, record
 from qkms_client.errors import AnswerNotUnderstood
 from qkms_client.types.secret import DataKey, Decapsulated, Decrypted, DerivedKey, Encapsulated
 
+_grade = lru_cache(maxsize=8)(t.Grade)
+"""Converts a number to its grade, several times faster than the enumeration does."""
+
 
 def header(message: common_pb2.ResponseHeader) -> t.Header:
-    """A response header."""
+    """A response header. The items of a batch mostly have equal ones, which are decoded once."""
+    return _decode_header(message.SerializeToString())
+
+
+@lru_cache(maxsize=8)
+def _decode_header(data: bytes) -> t.Header:
+    message = common_pb2.ResponseHeader.FromString(data)
     return t.Header(
         revision=message.revision,
         term=message.term,
@@ -44,7 +55,7 @@ def event(message: key_pb2.KeyEvent) -> t.KeyEvent:
 
 def encrypted(message: crypto_pb2.EncryptResponse) -> t.Encrypted:
     """The response of Encrypt."""
-    return t.Encrypted(message.ciphertext, message.version, t.Grade(message.grade), header(message.header))
+    return t.Encrypted(message.ciphertext, message.version, _grade(message.grade), header(message.header))
 
 
 def decrypted(message: crypto_pb2.DecryptResponse) -> Decrypted:
@@ -55,13 +66,13 @@ def decrypted(message: crypto_pb2.DecryptResponse) -> Decrypted:
 def data_key(message: crypto_pb2.GenerateDataKeyResponse) -> DataKey:
     """The response of GenerateDataKey."""
     return DataKey(
-        message.plaintext, message.ciphertext, message.version, t.Grade(message.grade), header(message.header)
+        message.plaintext, message.ciphertext, message.version, _grade(message.grade), header(message.header)
     )
 
 
 def derived_key(message: crypto_pb2.DeriveKeyResponse) -> DerivedKey:
     """The response of DeriveKey."""
-    return DerivedKey(message.derived_key, message.version, t.Grade(message.grade), header(message.header))
+    return DerivedKey(message.derived_key, message.version, _grade(message.grade), header(message.header))
 
 
 def rewrapped(message: crypto_pb2.RewrapResponse) -> t.Rewrapped:
@@ -70,19 +81,19 @@ def rewrapped(message: crypto_pb2.RewrapResponse) -> t.Rewrapped:
         message.ciphertext,
         message.version,
         message.source_version,
-        t.Grade(message.grade),
+        _grade(message.grade),
         header(message.header),
     )
 
 
 def signature(message: crypto_pb2.SignResponse) -> t.Signature:
     """The response of Sign."""
-    return t.Signature(message.signature, message.version, t.Grade(message.grade), header(message.header))
+    return t.Signature(message.signature, message.version, _grade(message.grade), header(message.header))
 
 
 def mac(message: crypto_pb2.MacResponse) -> t.Mac:
     """The response of Mac."""
-    return t.Mac(message.mac, message.version, t.Grade(message.grade), header(message.header))
+    return t.Mac(message.mac, message.version, _grade(message.grade), header(message.header))
 
 
 def verification(message: crypto_pb2.VerifyResponse | crypto_pb2.VerifyMacResponse) -> t.Verification:
@@ -97,7 +108,7 @@ def public_key(message: crypto_pb2.GetPublicKeyResponse, key_name: str) -> t.Pub
         format=t.PublicKeyFormat(message.format),
         algorithm=_algorithm(message.algorithm),
         version=message.version,
-        grade=t.Grade(message.grade),
+        grade=_grade(message.grade),
         header=header(message.header),
         name=f"{key_name}/versions/{message.version}",
     )
@@ -106,7 +117,7 @@ def public_key(message: crypto_pb2.GetPublicKeyResponse, key_name: str) -> t.Pub
 def encapsulated(message: crypto_pb2.EncapsulateResponse) -> Encapsulated:
     """The response of Encapsulate."""
     return Encapsulated(
-        message.shared_secret, message.ciphertext, message.version, t.Grade(message.grade), header(message.header)
+        message.shared_secret, message.ciphertext, message.version, _grade(message.grade), header(message.header)
     )
 
 

@@ -1,7 +1,8 @@
 """Encrypted columns for SQLAlchemy 2, with an optional blind index. Needs the extra `qkms[sqlalchemy]`."""
 
 try:
-    from qkms_client.sqlalchemy import batch_mode, guard, schema  # noqa: F401  They listen to SQLAlchemy's events.
+    # These modules listen to SQLAlchemy's events.
+    from qkms_client.sqlalchemy import batch_mode, bulk_writes, guard, schema  # noqa: F401
     from qkms_client.sqlalchemy.columns import EncryptedBytes, EncryptedString, blind_index, render_item
     from qkms_client.sqlalchemy.rotation import Reencryption, reencrypt
 except ModuleNotFoundError as error:

@@ -9,7 +9,8 @@ The index is part of the cell, so no statement can write one without the other.
 
 import zlib
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from contextvars import ContextVar
+from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import TypeVar
 
@@ -20,12 +21,15 @@ from qkms_client import batch
 from qkms_client import errors as e
 from qkms_client.consistency import linearizable
 from qkms_client.sync.client import Client
+from qkms_client.sync.leasing import LeasedKey
 from qkms_client.types import Mac
 from qkms_client.types.secret import Decrypted
 
 INDEX_BYTES = 32
 MAX_INDEXES = 30_000
 """Values times versions in one comparison; SQLite takes 32,766 parameters."""
+INDEXES_AT_ONCE = 1_024
+"""Values in one batch of MACs. This bounds the memory of a large insert, and the work under one time limit."""
 
 _INDEXED = b"\xb1"
 _UNREADABLE = (
@@ -47,7 +51,19 @@ def explain(error: e.QkmsError) -> str:
     return f"{error.message}; {_RENAMING}" if is_foreign else error.message
 
 
-@dataclass(frozen=True)
+@dataclass(repr=False)
+class PendingIndexes:
+    """The values that a statement is about to write to a column, and their indexes once the first is needed."""
+
+    values: list[bytes]
+    indexes: dict[bytes, bytes] | None = None
+
+
+PENDING: ContextVar[dict[int, PendingIndexes] | None] = ContextVar("pending indexes", default=None)
+"""The values of the statement whose parameters are being converted, by the `id` of each column's Cells."""
+
+
+@dataclass
 class Cells:
     """Encrypts, decrypts and indexes the values of the column `name`."""
 
@@ -55,19 +71,23 @@ class Cells:
     key: str
     index_key: str | None
     name: str
+    _leased: tuple[Client, LeasedKey] | None = field(default=None, init=False, repr=False, compare=False)
+
+    def __reduce__(self) -> tuple[object, ...]:
+        """Pickles and copies the column without its leased key."""
+        return Cells, (self.source, self.key, self.index_key, self.name)
 
     def encrypt(self, value: bytes) -> bytes:
         """Returns the cell for a value."""
-        kms = self._connect()
-        index = self._build_index(kms.mac(self.index_key, self._hash(value))) if self.index_key else b""
-        return index + kms.leased_key(self.key).encrypt(value, context=self._context, aad=index).ciphertext
+        index = self._find_index(value) if self.index_key else b""
+        return index + self._lease().encrypt(value, context=self._context, aad=index).ciphertext
 
     def decrypt(self, cell: bytes) -> bytes:
         """Returns the value of a cell."""
         if not is_cell(cell):
             raise self._refuse_plaintext()
         index, ciphertext = _split(cell)
-        return self._connect().leased_key(self.key).decrypt(ciphertext, context=self._context, aad=index).plaintext
+        return self._lease().decrypt(ciphertext, context=self._context, aad=index).plaintext
 
     def list_indexes(self, values: Sequence[bytes]) -> list[bytes]:
         """Returns the index of each value under every version of the MAC key that is still in use.
@@ -112,8 +132,12 @@ class Cells:
         """Returns the index that each value has now; empty ones if the column has no index."""
         if not self.index_key:
             return [b""] * len(values)
-        macs = self._connect().batch(batch.mac(self.index_key, self._hash(value)) for value in values)
-        return [self._build_index(_require(mac)) for mac in macs]
+        indexes = []
+        for start in range(0, len(values), INDEXES_AT_ONCE):
+            part = values[start : start + INDEXES_AT_ONCE]
+            macs = self._connect().batch(batch.mac(self.index_key, self._hash(value)) for value in part)
+            indexes += [self._build_index(_require(mac)) for mac in macs]
+        return indexes
 
     def encrypt_all(self, values: Sequence[bytes]) -> list[bytes]:
         """Returns the cell for each value. Uses no lease, which may lag behind a rotation."""
@@ -123,6 +147,24 @@ class Cells:
             for value, index in zip(values, indexes, strict=True)
         )
         return [index + _require(each).ciphertext for index, each in zip(indexes, encrypted, strict=True)]
+
+    def _find_index(self, value: bytes) -> bytes:
+        """Returns the index of a value. The first value of a statement fetches those of all its rows."""
+        assert self.index_key
+        if pending := (PENDING.get() or {}).get(id(self)):
+            if pending.indexes is None:
+                pending.indexes = dict(zip(pending.values, self.index_all(pending.values), strict=True))
+            if index := pending.indexes.get(value):
+                return index
+        return self._build_index(self._connect().mac(self.index_key, self._hash(value)))
+
+    def _lease(self) -> LeasedKey:
+        """Returns the leased key of the present client."""
+        kms = self._connect()
+        leased = self._leased
+        if leased is None or leased[0] is not kms:
+            leased = self._leased = kms, kms.leased_key(self.key)
+        return leased[1]
 
     def _refuse_plaintext(self) -> e.QkmsError:
         """Unlike the errors of `decrypt`, this one gives neither the first byte nor the length."""

@@ -1,7 +1,7 @@
 """Leased keys: encryption and decryption in this process, in the format of the cluster."""
 
 # Generated from aio/leasing.py by `make sync-client`: edit that file.
-import secrets
+import os
 import time
 from collections.abc import Mapping
 from contextlib import suppress
@@ -88,7 +88,7 @@ class LeasedKey:
             )
         if not lease.is_proven:
             self._leases.prove(lease)
-        r = secrets.token_bytes(wire.RANDOM_BYTES)
+        r = os.urandom(wire.RANDOM_BYTES)
         return Encrypted(lease.cipher.encrypt(lease.version, plaintext, aad, r), lease.version, lease.grade)
 
     def decrypt(

@@ -29,6 +29,7 @@ from qkms_client.transport.flow import (
     Disconnect,
     Event,
     Flow,
+    Offer,
     OpenStream,
     Pause,
     Race,
@@ -229,6 +230,8 @@ class Runner(ClientState):
             case Pause(seconds):
                 if seconds > 0 and self._closed.wait(seconds):
                     raise ClientClosed("the client was closed during the call")
+                return Event(time.monotonic())
+            case Offer():  # outside a batch, there is no attempt to share
                 return Event(time.monotonic())
             case Callback(function):
                 function()

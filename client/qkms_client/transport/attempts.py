@@ -116,8 +116,8 @@ class Attempts(Generic[Request, Response]):
         self.fails_fast = self.nodes > 1
         self.seen = RevisionToken(self.rules.token.revision)
 
-    def run(self) -> Flow[Response]:
-        """Tries nodes until one serves the call. Raises QkmsError."""
+    def run(self, first: str = "") -> Flow[Response]:
+        """Tries nodes until one serves the call, beginning with `first` if it is given. Raises QkmsError."""
         rules = self.rules
         while not self.attempts or (yield from self._log_in_again()):
             identity = rules.login.identity if rules.login is not None else None
@@ -125,7 +125,8 @@ class Attempts(Generic[Request, Response]):
             if not among:
                 self.reported = OutsideSite(self.home.explain_refusal())
                 break
-            choice = rules.router.choose(self.now, mutation=self.method.mutation, among=among)
+            pinned = first if not self.attempts and first in among else None
+            choice = rules.router.choose(self.now, mutation=self.method.mutation, only=pinned, among=among)
             if self.attempts and choice.wait > 0:
                 self.now = (yield Pause(max(0.0, min(choice.wait, (self.deadline - self.now) / 2)))).time
             if not self._has_time():

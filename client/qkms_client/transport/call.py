@@ -18,7 +18,7 @@ from qkms_client.errors import (
     QkmsError,
 )
 from qkms_client.transport.attempts import CONNECT_S, CONNECT_SHARE, Attempts, log_in
-from qkms_client.transport.flow import Flow, Pause, Race
+from qkms_client.transport.flow import Flow, Offer, Pause, Race
 from qkms_client.transport.methods import Request, Response, method_of
 from qkms_client.transport.rules import Rules as Rules
 from qkms_client.transport.upgrades import is_unimplemented
@@ -49,9 +49,16 @@ def call(
             settled that.
         QkmsError: A node has refused the call, or none has served it in time.
     """
+    start = None
+    if rules.is_batch and consistency is None:
+        start = yield Offer(request, response)
+        if isinstance(start.response, response):
+            rules.router.count_shared_call()
+            return start.response
     method = method_of(request, response)
     _set_consistency(request, rules.token.consistency(consistency, method.fresh))
-    now = (yield Pause(0)).time
+    start = start or (yield Pause(0))
+    now = start.time
     check_size(request)
     allowed = rules.timeout if timeout is None else timeout
     deadline = now + allowed
@@ -64,7 +71,7 @@ def call(
     attempts = Attempts(
         rules, method, request, consistency, only, hurried, once, allowed, deadline, now, _look_up_members
     )
-    return (yield from attempts.run())
+    return (yield from attempts.run(start.endpoint))
 
 
 def _look_up_members(rules: Rules, timeout: float) -> Flow[float]:

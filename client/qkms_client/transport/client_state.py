@@ -51,7 +51,7 @@ class ClientState:
         self._profile_problem = ""
         self._use_endpoints()
         self._attach_login()
-        self._batch_rules = replace(self._rules, pace=None)
+        self._batch_rules = replace(self._rules, pace=None, is_batch=True)
         self._dialled = self._addresses
 
     def __reduce__(self) -> tuple[object, ...]:
@@ -180,7 +180,8 @@ class ClientState:
             log.info("the profile has changed; its nodes are %s", ", ".join(new.endpoints))
             self._use_endpoints()
         self._attach_login()
-        vars(self._batch_rules).update(vars(self._rules), pace=None)  # in place, for batches in progress
+        # In place, for batches in progress.
+        vars(self._batch_rules).update(vars(self._rules), pace=None, is_batch=True)
 
     def _use_credentials(self, profile: Profile) -> None:
         """Raises ProfileInvalid, and then changes nothing."""

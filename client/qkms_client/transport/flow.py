@@ -5,7 +5,7 @@ The sync and the async client differ only in how they perform a step.
 """
 
 from collections.abc import Callable, Collection, Generator, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Any, TypeAlias, TypeVar
 
 from google.protobuf.message import Message
@@ -88,7 +88,19 @@ class Callback:
     function: Callable[[], object]
 
 
-@frozen
+@dataclass(slots=True)
+class Offer:
+    """The first step of a call in a batch: offers to share the first attempt of a like call (`flows.batch`).
+
+    The event has the time at which the batch began. If it has a response, that is the call's accepted result. If
+    it names an endpoint, the request has been sent there, and the call must make its first attempt at that node.
+    """
+
+    request: Message = field(repr=False)
+    response: type[Message]
+
+
+@dataclass(slots=True)
 class Event:
     """The result of a step. `time` is monotonic, in seconds."""
 
@@ -98,7 +110,7 @@ class Event:
     endpoint: str = ""
 
 
-Step: TypeAlias = Send | Pause | OpenStream | Receive | Race | Disconnect | Callback
+Step: TypeAlias = Send | Pause | OpenStream | Receive | Race | Disconnect | Callback | Offer
 
 T = TypeVar("T")
 Flow = Generator[Step, Event, T]

@@ -5,10 +5,10 @@ with that field set. A read that names no consistency gets the default of its me
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum
 from functools import cache
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 from google.protobuf.message import Message
 
@@ -59,24 +59,31 @@ class Method(Generic[Request, Response]):
 
 def method_of(request: Request, response: type[Response]) -> Method[Request, Response]:
     """Returns the method for `request`; `response`: the type of its response."""
-    kind: type[Any] = type(request)
-    path = _paths()[kind.DESCRIPTOR.full_name]
-    fields = kind.DESCRIPTOR.fields_by_name
+    kind: Any = type(request)
+    method: Method[Request, Response] = _describe(kind, cast(Any, response))
+    if kind is session_pb2.JoinSessionRequest and not getattr(request, "request_id", ""):
+        return replace(method, mutation=False, writes=False, fresh=Freshness.SEEN)
+    if kind is session_pb2.JoinSessionRequest:
+        return replace(method, writes=True)
+    if isinstance(request, cluster_pb2.UnsealRequest):
+        return replace(method, secret=bool(request.secret))
+    if isinstance(request, cluster_pb2.BackupRequest):
+        return replace(method, secret=request.HasField("passphrase"))
+    return method
+
+
+@cache
+def _describe(request: Any, response: Any) -> Method[Any, Any]:
+    """Returns the method as far as the types of its messages determine it."""
+    path = _paths()[request.DESCRIPTOR.full_name]
+    fields = request.DESCRIPTOR.fields_by_name
     facts = RPCS[path.rpartition(".")[2]]
     mutation = "request_id" in fields
-    writes = facts.writes
-    secret = facts.secret
-    if path.endswith("/JoinSession"):
-        mutation = writes = bool(getattr(request, "request_id", ""))
     if mutation or "consistency" not in fields or path.endswith("/ListMembers"):
         fresh = Freshness.OWN
     else:
         fresh = Freshness.CHECKED if "CryptoService" in path else Freshness.SEEN
-    if isinstance(request, cluster_pb2.UnsealRequest):
-        secret = bool(request.secret)
-    elif isinstance(request, cluster_pb2.BackupRequest):
-        secret = request.HasField("passphrase")
-    return Method(path, kind, response, mutation, fresh, secret, writes)
+    return Method(path, request, response, mutation, fresh, facts.secret, facts.writes)
 
 
 @cache

@@ -141,6 +141,11 @@ class Router:
             health.trial = True
         return Choice(best, max(0.0, health.not_before - now))
 
+    def count_shared_call(self) -> None:
+        """Counts a call that went to the node chosen for another, towards that node's turn."""
+        if self._near > 1:
+            self._turn_calls += 1
+
     def _count_call(self, now: float) -> None:
         """The calls of a batch have the same time, and stay together."""
         if self._turn_calls >= TURN_CALLS and now != self._now:

@@ -51,6 +51,7 @@ class Rules:
         directory: The members of the cluster. It is None if the profile pins its endpoints.
         login: The client's logins. It is None if the profile has a certificate.
         home: The client's site, in which calls with secrets stay.
+        is_batch: Whether the calls are the items of a batch.
     """
 
     router: Router
@@ -62,6 +63,7 @@ class Rules:
     directory: Directory | None = None
     login: LoginCredentials | None = None
     home: Home = field(default_factory=lambda: Home({}))
+    is_batch: bool = False
 
     def list_candidates(self, method: Method[Request, Response], now: float) -> Sequence[str]:
         """Returns the nodes that may get a call now. There are none if its secret may go nowhere."""

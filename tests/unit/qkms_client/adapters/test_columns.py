@@ -114,6 +114,32 @@ def test_leased_values_need_no_call(db, kms, monkeypatch):
     assert calls == []
 
 
+@pytest.mark.parametrize("way", ["core", "bulk", "flush", "update"])
+def test_the_rows_of_a_statement_share_a_batch_of_indexes(db, kms, engine, monkeypatch, way):
+    rows = [{"email": email} for email in (ADA, BOB, EVE)]
+    if way == "update":
+        db.add("a", "b", "c")
+    calls = count_calls(monkeypatch, kms, "batch", "mac")
+    with orm.Session(engine) as session, session.begin():
+        if way == "flush":
+            session.add_all(db.User(**row) for row in rows)
+        elif way == "update":
+            session.execute(sa.update(db.User), [row | {"id": number} for number, row in enumerate(rows, 1)])
+        else:
+            session.execute(sa.insert(db.User.__table__ if way == "core" else db.User), rows)
+    assert calls == ["batch"]
+    assert [db.find(db.User.email == email) for email in (ADA, BOB, EVE)] == [[1], [2], [3]]
+
+
+def test_a_statement_takes_no_index_from_an_earlier_one(db, kms):
+    for _ in range(2):
+        db.run(sa.insert(db.User), [{"backup": ADA}] * 2)
+        assert not cells.PENDING.get()
+        kms.rotate_key(db.index_key)
+    stored = db.run("SELECT backup FROM users ORDER BY id")
+    assert [int.from_bytes(row.backup[5:9]) for row in stored] == [1, 1, 2, 2]
+
+
 def test_comparison_needs_one_call(db, kms, monkeypatch):
     calls = count_calls(monkeypatch, kms, "batch")
     for _ in range(2):

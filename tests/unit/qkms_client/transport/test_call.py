@@ -5,6 +5,9 @@ from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
+from google.rpc import code_pb2
+from hypothesis import given
+from hypothesis import strategies as st
 
 from qkms.batchable import MAX_BATCH_CALLS
 from qkms.v1 import common_pb2, crypto_pb2, key_pb2
@@ -95,12 +98,51 @@ def test_a_large_batch_waits_only_once_for_a_node_that_hangs() -> None:
         assert isinstance(step.request, crypto_pb2.BatchRequest)
         return crypto_pb2.BatchResponse(answers=[one] * len(step.request.calls))
 
-    rules = replace(stage.rules, pace=None)
+    rules = replace(stage.rules, pace=None, is_batch=True)
     item = batch.encrypt("payments", b"x")
     found = stage.play(run([item.flow(rules, None) for _ in range(3 * MAX_BATCH_CALLS)]), reply)
     assert isinstance(found, list)
     assert {type(each) for each in found} == {Encrypted}
     assert [node for node, _ in stage.attempts] == ["node-1", *["node-2"] * 3]
+
+
+@given(st.lists(st.sampled_from(["current", "newer", "stale", "refused", "busy"]), min_size=2, max_size=8))
+def test_items_that_share_an_attempt_end_as_if_each_had_made_its_own(fates: list[str]) -> None:
+    def play(is_batch: bool) -> object:
+        stage = Stage()
+        stage.rules.token.saw(5)
+        sent = []
+
+        def answer(request: crypto_pb2.EncryptRequest) -> crypto_pb2.CryptoAnswer:
+            fate = "newer" if request.plaintext in sent else fates[request.plaintext[0]]
+            sent.append(request.plaintext)
+            if code := {"refused": code_pb2.PERMISSION_DENIED, "busy": code_pb2.RESOURCE_EXHAUSTED}.get(fate):
+                return crypto_pb2.CryptoAnswer(status={"code": code})
+            header = head({"stale": 4, "current": 5, "newer": 6}[fate])
+            return crypto_pb2.CryptoAnswer(encrypt={"header": header, "ciphertext": request.plaintext})
+
+        def reply(step: Send, _: int) -> Reply:
+            if isinstance(step.request, crypto_pb2.BatchRequest):
+                return crypto_pb2.BatchResponse(answers=[answer(each.encrypt) for each in step.request.calls])
+            return answer(step.request).encrypt
+
+        rules = replace(stage.rules, pace=None, is_batch=is_batch)
+        flows = [batch.encrypt("payments", bytes([n])).flow(rules, None) for n in range(len(fates))]
+        return repr(stage.play(run(flows), reply)), sorted(sent), rules.token.revision
+
+    assert play(True) == play(False)
+
+
+def test_every_item_of_a_batch_counts_towards_the_turn_of_its_node() -> None:
+    stage = Stage()
+    stage.rules.router.arrange(NODES, near=3)
+    rules = replace(stage.rules, pace=None, is_batch=True)
+    response = crypto_pb2.BatchResponse(answers=[{"encrypt": {"header": head(5)}}] * 64)
+    for _ in range(6):
+        stage.play(
+            run([batch.encrypt("payments", b"x").flow(rules, None) for _ in range(64)]), lambda *_: response
+        )
+    assert [node for node, _ in stage.attempts] == ["node-1"] * 3 + ["node-2"] * 2 + ["node-3"]
 
 
 @pytest.mark.parametrize("reason", ["NO_QUORUM", "NOT_COMMITTED", "ROOT_NOT_READY", "SHUTTING_DOWN"])
