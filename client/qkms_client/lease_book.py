@@ -33,7 +33,9 @@ Uses = tuple[int, int]
 
 def context_of(pairs: Mapping[str, str] | None) -> Context:
     """A context as a part of a dictionary's key."""
-    return tuple(sorted(pairs.items())) if pairs else ()
+    if not pairs:
+        return ()
+    return tuple(pairs.items() if len(pairs) == 1 else sorted(pairs.items()))
 
 
 @dataclass(repr=False, eq=False)
@@ -217,7 +219,8 @@ class LeaseBook:
 
     def _find(self, name: str, context: Context, version: int, now: float) -> Lease | None:
         number = version or self._primary.get((name, context), 0)
-        lease = self._get((name, context, number))
+        slot = name, context, number
+        lease = self._held.get(slot) or self._unproven.get(slot)
         return None if lease is None or lease.until <= now or (not version and lease.primary != number) else lease
 
     def _keep(self, lease: Lease) -> None:

@@ -72,12 +72,13 @@ class AsyncLeasedKey:
         self, plaintext: Octets, *, context: Mapping[str, str] | None = None, aad: Octets = b""
     ) -> Encrypted:
         """Encrypts up to 65,536 bytes like `Client.encrypt`, with the same ciphertext format and errors."""
-        plaintext = bytes(plaintext)
-        aad = bytes(aad)
+        assert isinstance(plaintext, bytes)  # `checked` has copied any other buffer
+        assert isinstance(aad, bytes)
         begun = time.monotonic()
         try:
-            limits.check_data("plaintext", plaintext)
-            limits.check_data(limits.AAD, aad)
+            if len(plaintext) + len(aad) > limits.MAX_DATA_BYTES:
+                limits.check_data("plaintext", plaintext)
+                limits.check_data(limits.AAD, aad)
             lease = await self._lease(0, context_of(context), begun)
         except limits.FieldRefused as refused:
             raise convert_refusal(refused) from None

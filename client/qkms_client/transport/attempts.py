@@ -256,7 +256,7 @@ class Attempts(Generic[Request, Response]):
         return result
 
     def _record_failure(self, attempt: _Attempt, error: QkmsError) -> None:
-        """Tells the router about a failed attempt, and remembers the error that best explains the call's failure."""
+        """Tells the router about a failed attempt, and remembers the error to report."""
         endpoint = attempt.send.endpoint
         early = attempt.ended_early
         self.last = error
