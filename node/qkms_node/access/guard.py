@@ -1,13 +1,16 @@
-"""Applies the access rules at this node before every use case; denies by default.
+"""Applies the access rules at this node before every use case, and notes each decision for the audit record.
 
-A principal's rules are compiled from the configuration and the ledger when it calls. They and the decisions are
-cached until the ledger's access revision changes.
+`access.policy` makes the decisions. The guard gives it the rules and the facts from the ledger, counts calls
+against rate limits, and raises the refusals. It compiles a principal's rules at that principal's first call, and
+caches rules and decisions until the ledger's access revision changes.
 
-A decision is as fresh as this node's ledger: changes made at another node take effect here when they have been
-replicated. Use cases that bound the staleness of a key therefore decide again after waiting for a fresh ledger.
+A decision is only as fresh as this node's ledger, so a change made at another node takes effect here once it has
+been replicated. A use case that waits for a fresh ledger must therefore ask again afterwards.
 
-A rule for own keys depends on the key's creator, which changes without the access revision. So the creator is part
-of a cached decision, a read is decided again before it is answered, and the ledger checks it for a mutation.
+A rule for own keys needs more care, because a key's creator can change without a new access revision. Suppose that
+Alice is allowed to rotate her key `k`. While her call waits, `k` is deleted, and Bob creates a new `k`. Three
+checks keep her from his key: the creator is part of a cached decision's question, a read is decided again before
+its response, and a mutation carries a condition on the creator, which the ledger checks when it applies it.
 """
 
 import logging
@@ -46,22 +49,30 @@ log = structlog.get_logger(__name__)
 
 MAX_PRINCIPALS = 4_096
 MAX_DECISIONS = 32_768
-_ALONE = State()
-_NO_KEYS: frozenset[str] = frozenset()
+_EMPTY_LEDGER = State()
+_NO_NAMES: frozenset[str] = frozenset()
 
 _Question = tuple[str, str, str, frozenset[str], int, str, str | None]
-"""Principal, action, key_id, the context keys that one of its rules requires, grade, the action that implies it,
-and the key's creator if one of its rules asks for it."""
+"""Everything that a decision depends on besides the rules, as the key of the cache.
+
+Its parts are the principal, the action, the key id, the names in the context, the grade, the action that implies
+this one, and the key's creator. Names and creators that none of the principal's rules asks for are left out, so
+that calls share their cached decisions. It is a plain tuple because every call builds one.
+"""
 
 
 def _primary_grade(state: State, key_id: str) -> int:
+    """Returns the grade of a key's primary version, or 0 if there is none."""
     key = state.keys.get(key_id) if key_id else None
     version = state.versions.get((key_id, key.primary)) if key else None
     return int(version.grade) if version else 0
 
 
 def _find_creator(state: State, key_id: str, key: KeyRecord | None = None) -> str | None:
-    """Of a key, or of the mount `MOUNT:`; empty if it has none, None if it does not exist."""
+    """Returns the creator of a key, or of a mount if `key_id` has the form `MOUNT:`.
+
+    The result is empty if no creator was recorded, and None if the key or mount does not exist.
+    """
     if (key := key or state.keys.get(key_id)) is not None:
         return key.creator or ""
     mount = find_mount(state, split_key_id(key_id)[0]) if key_id.endswith(":") else None
@@ -69,16 +80,20 @@ def _find_creator(state: State, key_id: str, key: KeyRecord | None = None) -> st
 
 
 class Guard:
-    """Raises an error for calls that the policy does not allow.
+    """Refuses the calls that the policy does not allow.
 
-    `view` gives access to the ledger; without it, only the rules of the configuration apply.
+    Args:
+        rules: The rules of the node's configuration.
+        admins: Patterns of the principals that may always manage access.
+        view: Gives access to the ledger. Without it, only the rules of the configuration apply.
+        now_s: The clock for rate limits.
     """
 
     def __init__(
         self,
         rules: Sequence[ConfiguredRule],
         admins: tuple[str, ...] = (),
-        view: Callable[[], AbstractContextManager[State]] = lambda: nullcontext(_ALONE),
+        view: Callable[[], AbstractContextManager[State]] = lambda: nullcontext(_EMPTY_LEDGER),
         now_s: Callable[[], float] = time.monotonic,
     ) -> None:
         self._compiler = Compiler(rules, admins)
@@ -86,7 +101,7 @@ class Guard:
         self._now_s = now_s
         self._buckets = Buckets()
         self._revision = -1
-        self._concerning: OrderedDict[str, Rules] = OrderedDict()
+        self._compiled: OrderedDict[str, Rules] = OrderedDict()
         self._conditions: dict[str, tuple[frozenset[str], bool]] = {}
         self._decisions: dict[_Question, tuple[Decision, NotedDecision]] = {}
         self._logs_decisions = bool(log.is_enabled_for(logging.DEBUG))
@@ -101,12 +116,16 @@ class Guard:
         implied_by: str = "",
         key: KeyRecord | None = None,
     ) -> None:
-        """Raises QkmsError unless the rules allow the action: PERMISSION_DENIED, or RATE_LIMITED if it may be
-        retried.
+        """Returns if the rules allow the action. Under a rate limit it takes a token, but only once per call.
 
-        `context`: the encryption context; only its keys matter. `grade`: grade of the key version in question;
-        0: that of the primary version, if there is one. `implied_by`: an action that suffices as well, unless a
-        rule allows or denies `action` itself. `key`: its record, if the caller has read it already.
+        Args:
+            context: The names in the encryption context.
+            grade: The grade of the key version in question. With 0, that of the primary version is looked up.
+            implied_by: Another action that suffices, unless a rule allows or denies `action` itself.
+            key: The key's record, if the use case has read it already. Its creator then counts.
+
+        Raises:
+            QkmsError: PERMISSION_DENIED, or RATE_LIMITED if the call may be retried later.
         """
         decision = self._decide(principal, action, key_id, context, grade, implied_by, key)
         if not decision.limits:
@@ -114,7 +133,7 @@ class Guard:
         call = trail.get() or Trail()
         charge = (principal, action, key_id)
         if charge not in call.charged:
-            self._take(decision.payer, action, decision.limits)
+            self._take_token(decision.payer, action, decision.limits)
             call.charged += (charge,)
 
     def waive(self, action: str, reason: str) -> None:
@@ -149,38 +168,49 @@ class Guard:
         grade: int = 0,
         implied_by: str = "",
     ) -> None:
-        """Like `require`, for a call admitted before the wait for a fresh ledger: takes no second token."""
+        """Checks that an admitted call is still allowed, as after a wait. Unlike `require`, it takes no token."""
         self._decide(principal, action, key_id, context, grade, implied_by)
 
     def confirm(self) -> tuple[Ownership, ...]:
-        """Like `still`, for the latest that the current call was allowed: the ledger may have changed since.
+        """Decides again on what the current call has been allowed, because the ledger may have changed since.
 
-        Returns the conditions on creators that the call depends on.
+        It repeats up to the last 64 decisions, and raises like `still`. It returns the conditions on creators that
+        those decisions depend on, which a mutation passes to the ledger.
         """
         granted = call.granted if (call := trail.get()) is not None else ()
         claims = (self._decide(*question[:-1]).owned for question in granted)
         return tuple(dict.fromkeys(claim for claim in claims if claim is not None))
 
     def allows(
-        self, principal: str, action: str, key_id: str = "", grade: int = 0, creator: str | None = None
+        self,
+        principal: str,
+        action: str,
+        key_id: str = "",
+        grade: int = 0,
+        creator: str | None = None,
+        context: Collection[str] = (),
     ) -> bool:
-        """Whether `principal` may do `action` to `key_id`. For filtering what to show; leaves no trail.
+        """Whether the principal may perform the action. It takes no token, and adds nothing to the audit record.
 
-        `creator`: that of the record or event to show, empty for none. Default: that of the key of this name.
+        Listings use it to choose what to show.
+
+        Args:
+            creator: The creator of the record or event to show, empty if it has none. The default is the creator
+                of the key that has this id now.
         """
-        decision = decide(*self._complete(Call(principal, action, key_id, grade=grade, creator=creator)))
+        decision = decide(*self._gather_facts(Call(principal, action, key_id, frozenset(context), grade, creator)))
         if (call := trail.get()) is not None and call.platform and is_administration(action, decision):
             return False
         return decision.allowed
 
     def holds(self, principal: str, action: str, key_id: str, context: Collection[str]) -> bool:
-        """Whether rules, not a grant, allow the action to `principal`, so that it may delegate it."""
-        rules, call, _ = self._complete(Call(principal, action, key_id, frozenset(context)))
+        """Whether a rule allows the action, so that the principal may delegate it. A grant does not count."""
+        rules, call, _ = self._gather_facts(Call(principal, action, key_id, frozenset(context)))
         return holds(rules, call)
 
     def explain(self, call: Call) -> Explanation:
-        """The decision on `call` and everything considered for it. Takes no token and leaves no trail."""
-        return explain(*self._complete(call))
+        """Returns the decision with every rule that was considered. It takes no token, and is not audited."""
+        return explain(*self._gather_facts(call))
 
     def _decide(
         self,
@@ -192,12 +222,13 @@ class Guard:
         implied_by: str = "",
         key: KeyRecord | None = None,
     ) -> Decision:
+        """Notes the decision in the current call, and returns it if it allows. Raises QkmsError otherwise."""
         with self._view() as state:
-            self._follow(state)
-            required, has_owners = self._conditions.get(principal) or self._find_conditions(state, principal)
+            self._drop_outdated_caches(state)
+            required, needs_creator = self._conditions.get(principal) or self._find_conditions(state, principal)
             grade = grade or _primary_grade(state, key_id)
-            creator = _find_creator(state, key_id, key) if has_owners else None
-            relevant = required.intersection(context) if required else _NO_KEYS
+            creator = _find_creator(state, key_id, key) if needs_creator else None
+            relevant = required.intersection(context) if required else _NO_NAMES
             question = (principal, action, key_id, relevant, grade, implied_by, creator)
             decision, noted = self._decisions.get(question) or self._evaluate(state, question)
         if (call := trail.get()) is not None:
@@ -231,13 +262,15 @@ class Guard:
         return decision
 
     def _allows_as_creator(self, question: _Question) -> bool:
+        """Whether a refused call would be allowed on the caller's own key, which the error then mentions."""
         with self._view() as state:
-            self._follow(state)
+            self._drop_outdated_caches(state)
             return self._evaluate(state, (*question[:-1], None))[0].allowed
 
     def _evaluate(self, state: State, question: _Question) -> tuple[Decision, NotedDecision]:
+        """Asks the policy, and caches its decision together with the form that the audit record needs."""
         principal, action, key_id, context, grade, implied_by, creator = question
-        rules = self._of(state, principal)
+        rules = self._get_rules(state, principal)
         now_ms = state.time_ms
         decision = decide(rules, Call(principal, action, key_id, context, grade, creator), now_ms)
         if implied_by and decision.reason is Reason.NO_RULE:
@@ -249,7 +282,8 @@ class Guard:
             self._decisions[question] = found
         return found
 
-    def _take(self, payer: str, action: str, limits: tuple[Rule, ...]) -> None:
+    def _take_token(self, payer: str, action: str, limits: tuple[Rule, ...]) -> None:
+        """Takes a token under the first of these rules that has one left. Raises QkmsError RATE_LIMITED."""
         waits = []
         for rule in limits:
             assert rule.rate is not None
@@ -263,38 +297,39 @@ class Guard:
             rule=limits[0].name,
         )
 
-    def _complete(self, call: Call) -> tuple[Rules, Call, int]:
-        """The rules for a call, the call with its key's grade and creator, and the ledger's time."""
+    def _gather_facts(self, call: Call) -> tuple[Rules, Call, int]:
+        """Returns the principal's rules, the call with its key's grade and creator, and the ledger's time."""
         with self._view() as state:
-            self._follow(state)
+            self._drop_outdated_caches(state)
             grade = call.grade or _primary_grade(state, call.key_id)
             now_ms = state.time_ms
             creator = _find_creator(state, call.key_id) if call.creator is None else call.creator
-            rules = self._of(state, call.principal)
+            rules = self._get_rules(state, call.principal)
         return rules, Call(call.principal, call.action, call.key_id, call.context_keys, grade, creator), now_ms
 
-    def _follow(self, state: State) -> None:
+    def _drop_outdated_caches(self, state: State) -> None:
         if state.access_revision != self._revision:
             self._revision = state.access_revision
-            self._concerning.clear()
+            self._compiled.clear()
             self._conditions.clear()
             self._decisions.clear()
 
     def _find_conditions(self, state: State, principal: str) -> tuple[frozenset[str], bool]:
-        """The context keys that decisions on a principal depend on, and whether they depend on creators."""
-        own = self._of(state, principal)
-        required = _NO_KEYS.union(*(r.context_keys for r in own.rules), *(g.context_keys for g in own.grants))
+        """Returns the context names that a principal's rules ask for, and whether one asks for a key's creator."""
+        own = self._get_rules(state, principal)
+        required = _NO_NAMES.union(*(r.context_keys for r in own.rules), *(g.context_keys for g in own.grants))
         if len(self._conditions) >= MAX_DECISIONS:
             self._conditions.clear()
-        found = self._conditions[principal] = required or _NO_KEYS, any(rule.own_keys for rule in own.rules)
+        found = self._conditions[principal] = required or _NO_NAMES, any(rule.own_keys for rule in own.rules)
         return found
 
-    def _of(self, state: State, principal: str) -> Rules:
-        known = self._concerning.get(principal)
+    def _get_rules(self, state: State, principal: str) -> Rules:
+        """Returns the rules that concern a principal. Those of the most recent callers stay compiled."""
+        known = self._compiled.get(principal)
         if known is not None:
-            self._concerning.move_to_end(principal)
+            self._compiled.move_to_end(principal)
             return known
-        known = self._concerning[principal] = self._compiler.compile(state, principal)
-        if len(self._concerning) > MAX_PRINCIPALS:
-            self._concerning.popitem(last=False)
+        known = self._compiled[principal] = self._compiler.compile(state, principal)
+        if len(self._compiled) > MAX_PRINCIPALS:
+            self._compiled.popitem(last=False)
         return known
