@@ -1,18 +1,25 @@
-"""One call on its way through the pipeline, and its audit record."""
+"""One call on its way through the pipeline, and its audit record.
+
+A request may hold secrets, and a caller may put one into any field by mistake. So the record takes only names and
+ids from the request, and only those that are well-formed.
+"""
 
 import asyncio
 import re
 import uuid
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import cache
 from operator import attrgetter
-from typing import Any, Generic
+from typing import Any, Generic, TypeVar, cast
 
 from qkms_node.api.caller import ANONYMOUS, Caller
 from qkms_node.api.limiter import Budget
 from qkms_node.api.operations import Operation, Request, Response
-from qkms_node.audit.trail import Trail
+from qkms_node.audit.trail import Barrier, Trail
 from qkms_node.errors import QkmsError, detach
 from qkms_node.ledger.sites.topology import SITE_NAME
+
+T = TypeVar("T")
 
 CALL_BYTES = 2_048
 """The memory of a call besides its request and response."""
@@ -30,22 +37,27 @@ _RESOURCE_FIELDS = {
     "grant_id": "grants/",
     "node_id": "nodes/",
 }
-# A caller may send a token in place of its name.
+"""The fields that can name a request's resource. A field with a bare id has the collection to put before it."""
+
+# After `tokens/`, only a token's id is accepted, because a caller may have sent the secret token instead.
 _NAME = re.compile(r"(?!tokens/(?![0-9a-f]{32}$))[A-Za-z]{1,32}/[A-Za-z0-9._:/-]{1,280}")
 _ID = re.compile(r"[A-Za-z0-9._-]{1,80}")
 _RESOURCE_ID = re.compile(r"[A-Za-z0-9._:-]{1,255}")
 
 
 class Call(Trail, Generic[Request, Response]):
-    """A request, and then its `response` or `error`. `size`: the bytes of the request as it was received.
+    """A request, and later its `response` or `error`.
 
     A finished call gives up its request and response, because timers and tasks that it has started may keep it in
     their context.
+
+    Args:
+        size: The bytes of the request as it was received.
     """
 
-    response: Response
+    response: Response | None = None
     error: QkmsError | None = None
-    """It has no traceback, which would hold this call. To keep it so, raise only its `copy`."""
+    """Why the call failed. Raise only its `copy`: a traceback on the error itself would keep the call alive."""
     traceparent = ""
     left_site = ""
     """The caller's site, if the caller says that this call carries a secret out of it."""
@@ -56,16 +68,26 @@ class Call(Trail, Generic[Request, Response]):
 
     # Set by the pipeline.
     done: Callable[["Call[Any, Any]"], None]
+    """Gets the call once its response or error may be sent."""
     begun_s = 0.0
     trace_id = ""
     task: asyncio.Task[None] | None = None
+    """The task that runs the call, while it has to wait."""
     slot: Budget | None = None
+    """The budget from which the call holds a concurrency slot."""
     held_bytes = 0
     is_work = False
-    position = 0
-    """In its batch."""
-    followers: Sequence[Request] = ()
-    """The requests of the later items of its run (`api.runs`). They are audited, counted and delivered with it."""
+    """Whether the call waits in the queue for slow cryptography."""
+
+    # Set for batches (`api.batch`).
+    outer: "Call[Any, Any] | None" = None
+    """The call of the whole batch, if this call serves items of one."""
+    item_records: list[dict[str, Any]] | None = None
+    """In such an outer call, the records of served items. They are written together with its own."""
+    later_requests: Sequence[Request] = ()
+    """The requests that this call has served after its first one. Each is audited and counted like a call."""
+    _like_requests: Sequence[Request] = ()
+    _later_responses: Iterator[Response] | None = None
 
     def __init__(
         self, caller: Caller, operation: Operation[Request, Response], request: Request, size: int = 0
@@ -87,35 +109,61 @@ class Call(Trail, Generic[Request, Response]):
     def take_response(self) -> Response:
         """Hands over the response of a call without an error, once."""
         response = self.response
-        del self.response
-        return response
+        self.response = None
+        return cast(Response, response)
 
-    def repeat(
-        self, position: int, request: Request, response: Response, followers: Sequence[Request]
-    ) -> "Call[Request, Response]":
-        """A finished call for like items, with the trail of this one."""
-        call = object.__new__(type(self))
-        vars(call).update(vars(self))
-        call.position = position
-        call.request = request
-        call.response = response
-        call.followers = followers
-        return call
+    def join_batch(
+        self, outer: "Call[Any, Any] | None", barrier: Barrier, like_requests: Sequence[Request]
+    ) -> None:
+        """Makes this call the first of a run. `like_requests` begins with its own request."""
+        self.is_item = True
+        self.bytes = 0
+        self.outer = outer
+        self.barrier = barrier
+        self._like_requests = like_requests
+
+    def run_handler(self) -> Any:
+        """Calls the operation's handler. If that takes a list, it returns the response to the first request."""
+        operation = self.operation
+        if operation.kind is None:
+            return operation.handler(self.caller, self.request)
+        responses = operation.handler(self.caller, self._like_requests or (self.request,))
+        if self._like_requests:
+            self._later_responses = responses
+        return next(responses)
+
+    def take_later_responses(self) -> Iterator[Response]:
+        """Returns the handler's responses to the other requests of the run, which it computes one by one.
+
+        There are none if the first request has failed or waits. Nor are there any under a rate limit, because
+        each request must then take its own token.
+        """
+        responses = self._later_responses
+        self._later_responses = None
+        self._like_requests = ()
+        if responses is None or self.error is not None or self.task is not None or self.charged:
+            return iter(())
+        return responses
+
+    def forget_request(self) -> None:
+        """Drops what a finished call must not keep. `done` may hold a task whose context holds this call."""
+        del self.done, self.request
+        self.later_requests = ()
 
     def cancel(self) -> None:
-        """Ends the call if it waits; it may have had an effect. `done` is then not called."""
+        """Ends the call if it waits, and then `done` is never called. The call may have had an effect."""
         if self.task is not None:
             self.task.cancel()
 
     def read_request_id(self) -> str:
-        """The caller's id of this call; empty if there is none or it is malformed."""
+        """Returns the id that the caller gave this call. It is empty if there is none, or it is malformed."""
         given: str = self.request_id
-        if not given and (field := _DESCRIBED[type(self.request)][1]):
+        if not given and (field := _find_id_field(type(self.request))):
             given = getattr(self.request, field)
-        return _screen_id(given)
+        return _keep_if_well_formed(given)
 
     def build_record(self, time_ms: int, code: str) -> dict[str, Any]:
-        """The audit record. Of the request it has only names and ids, and only if they are well-formed."""
+        """Returns the audit record of the call, with `code` as its result."""
         caller = self.caller
         record: dict[str, Any] = {
             "time_ms": time_ms,
@@ -146,52 +194,72 @@ class Call(Trail, Generic[Request, Response]):
                 record[name] = count
         return record
 
-    def build_records(self, time_ms: int, code: str, revision: int) -> list[dict[str, Any]]:
-        """The audit records of the call and its followers. They differ only in the ids that the caller gave."""
-        first = self.build_record(time_ms, code)
+    def take_records(self, time_ms: int, code: str, revision: int) -> list[dict[str, Any]]:
+        """Returns all audit records of a call that has ended: those of its items, and one for each request.
+
+        The records of a run differ only in the caller's ids. Equal ones are one object, which is encoded once.
+        """
+        record = self.build_record(time_ms, code)
         if code == "VERSION_DISABLED":  # `keys retire` must see that it followed the disabling, whatever the clock
-            first["revision"] = revision
-        if not (self.followers and (field := _DESCRIBED[type(self.request)][1])):
-            return [first] * (1 + len(self.followers))
-        own = first["request_id"]
-        ids = map(attrgetter(field), self.followers)
-        return [first] + [first if each == own else first | {"request_id": _screen_id(each)} for each in ids]
+            record["revision"] = revision
+        records = [*(self.item_records or ()), record]
+        self.item_records = None  # an item that ends later writes its own record
+        if not (self.later_requests and (field := _find_id_field(type(self.request)))):
+            return records + [record] * len(self.later_requests)
+        own = record["request_id"]
+        ids = map(attrgetter(field), self.later_requests)
+        return records + [
+            record if each == own else record | {"request_id": _keep_if_well_formed(each)} for each in ids
+        ]
 
 
-def _screen_id(given: str) -> str:
+AnyCall = Call[Any, Any]
+
+
+def _keep_if_well_formed(given: str) -> str:
     return given if given and _ID.fullmatch(given) else ""
 
 
 def read_left_site(caller: Caller, text: str) -> str:
-    """The value for `Call.left_site`; empty unless an authenticated caller has sent the name of a site."""
+    """Returns the value for `Call.left_site`. It is empty unless an authenticated caller has named a site."""
     return text if caller.principal not in ("", ANONYMOUS) and SITE_NAME.fullmatch(text) else ""
 
 
 def new_id() -> str:
-    """A request id, for protocols whose mutations have none."""
+    """Returns a new request id, for protocols whose mutations have none."""
     return str(uuid.uuid4())
 
 
 def resource_of(request: object) -> str:
-    """The name of the resource in a request; empty if there is none or it is malformed."""
-    for field, collection in _DESCRIBED[type(request)][0]:
+    """Returns the name of a request's resource, such as `keys/payments`, or nothing if it has no valid one."""
+    for field, collection in _list_resource_fields(type(request)):
         value = getattr(request, field)
         if isinstance(value, str) and (_RESOURCE_ID if collection else _NAME).fullmatch(value):
             return collection + value
     return ""
 
 
-class _Descriptions(dict[type, tuple[list[tuple[str, str]], str]]):
-    """Which of the resource fields a type of request has, and the field with its id, if any."""
-
-    def __missing__(self, kind: Any) -> tuple[list[tuple[str, str]], str]:
-        if hasattr(kind, "DESCRIPTOR"):
-            fields = kind.DESCRIPTOR.fields_by_name
-        else:
-            fields = getattr(kind, "__dataclass_fields__", ()) or getattr(kind, "__struct_fields__", ())
-        id_field = next((name for name in ("request_id", "correlation_id") if name in fields), "")
-        self[kind] = [pair for pair in _RESOURCE_FIELDS.items() if pair[0] in fields], id_field
-        return self[kind]
+def _once_per_type(function: Callable[[type], T]) -> Callable[[type], T]:
+    """Like `functools.cache`, whose annotations do not accept a type as the argument."""
+    return cache(function)
 
 
-_DESCRIBED = _Descriptions()
+@_once_per_type
+def _list_resource_fields(request_type: type) -> list[tuple[str, str]]:
+    """Returns the entries of _RESOURCE_FIELDS that a type of request has."""
+    return [entry for entry in _RESOURCE_FIELDS.items() if entry[0] in _list_fields(request_type)]
+
+
+@_once_per_type
+def _find_id_field(request_type: type) -> str:
+    """Returns the name of the field that holds the caller's id; empty if this type of request has none."""
+    return next((name for name in ("request_id", "correlation_id") if name in _list_fields(request_type)), "")
+
+
+def _list_fields(request_type: Any) -> list[str]:
+    """Returns the names of the fields of a protobuf message, a dataclass or a msgspec struct."""
+    if hasattr(request_type, "DESCRIPTOR"):
+        return list(request_type.DESCRIPTOR.fields_by_name)
+    return list(
+        getattr(request_type, "__dataclass_fields__", ()) or getattr(request_type, "__struct_fields__", ())
+    )

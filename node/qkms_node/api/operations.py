@@ -11,7 +11,7 @@ asynchronous generator for a stream, or a plain function, which waits through `s
 """
 
 import inspect
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Hashable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 from typing import Any, Generic, TypedDict, TypeVar, Unpack, overload
@@ -37,7 +37,7 @@ class Audited(Enum):
 class Operation(Generic[Request, Response]):
     """A typed handler, and what the pipeline must know about it."""
 
-    handler: Callable[[Caller, Request], Any]
+    handler: Callable[[Caller, Any], Any]
     actions: tuple[str, ...]
     """The pipeline sends a response only if the guard has allowed one of these. Empty: it needs none."""
     writes: bool
@@ -46,9 +46,8 @@ class Operation(Generic[Request, Response]):
     """The method in audit records, metrics and logs. Several operations may be forms of one method."""
     cost: Callable[[Any], int] | None = None
     """Estimates the bytes of a response that can be much larger than its request."""
-    forms_runs: bool = False
-    """Whether like items of a batch may share a call (`api.runs`): the handler has no effect, and its audit
-    record follows from its shared steps and its request id."""
+    kind: Callable[[Any], Hashable] | None = None
+    """For a handler that takes a list, returns all of a request that its admission depends on (`read_each`)."""
     urgent: bool = False
     """Whether the operation withdraws access or reports status, so that a busy node must serve it."""
     audited: Audited = Audited.BEFORE_RESPONSE
@@ -65,7 +64,7 @@ class Operation(Generic[Request, Response]):
 class _Options(TypedDict, total=False):
     name: str
     cost: Callable[[Any], int]
-    forms_runs: bool
+    kind: Callable[[Any], Hashable]
     urgent: bool
     audited: Audited
     administers: bool
@@ -130,6 +129,19 @@ class _Declaration:
 def read(*actions: str, **options: Unpack[_Options]) -> _Declaration:
     """Declares an operation that changes nothing. See Operation."""
     return _Declaration(actions, False, options)
+
+
+def read_each(
+    action: str, **options: Unpack[_Options]
+) -> Callable[[Callable[[Any, Caller, Sequence[Request]], Iterator[Response]]], _Declared[Request, Response]]:
+    """Declares an operation whose handler takes a list of requests of one `kind`, and yields their responses.
+
+    A single call is a list of one. The handler asks the guard and waits only before its first response, and the
+    audit records of all requests show those decisions. It may stop after any response, and then gets the remaining
+    requests in another call (`api.batch`). The function `kind` sees unchecked requests, and must not raise.
+    """
+    assert "kind" in options
+    return lambda function: _Declared(function, _Declaration((action,), False, options))
 
 
 def write(*actions: str, **options: Unpack[_Options]) -> _Declaration:

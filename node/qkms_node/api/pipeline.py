@@ -2,35 +2,40 @@
 
     authenticate -> limit -> run the handler -> audit -> count and log -> respond
 
-The handler's use case checks freshness and asks the guard. The pipeline verifies that it has, confirms refusals
-with the quorum, and hides unexpected exceptions behind an incident number. A call that need not wait runs without
-a task, and all calls that end in one turn of the event loop share one write of the audit log.
+A handler cannot skip a stage. Its use case asks the guard, and the pipeline withholds the response unless the
+guard has allowed the operation's action. A refusal that an outdated ledger may have caused is confirmed with the
+quorum. An unexpected exception reaches the caller only as an incident number.
+
+Most calls never wait, so `submit` runs a synchronous handler at once, without a task. Take an Encrypt at a node
+whose ledger is too stale: its handler raises MustWait. The pipeline then starts a task, which waits for a fresh
+ledger and runs the handler again from the start. If the key was disabled meanwhile, that second run refuses.
+
+`api.delivery` has the last three stages, and `api.batch` turns the items of a batch into calls.
 """
 
 import asyncio
 import time
 import uuid
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping
-from contextlib import aclosing, contextmanager, suppress
-from contextvars import copy_context
+from contextlib import aclosing, contextmanager
 from functools import partial
-from typing import Any
+from typing import Any, NoReturn
 
 import structlog
 
 from qkms_node.access import witnesses
 from qkms_node.access.revocations import RevocationCheck
 from qkms_node.api.batch import Batch
-from qkms_node.api.call import Call
+from qkms_node.api.call import AnyCall, Call
 from qkms_node.api.caller import Caller
 from qkms_node.api.convert.fields import duration_text
+from qkms_node.api.delivery import Delivery
 from qkms_node.api.limiter import Limiter
 from qkms_node.api.operations import Audited, Operation, Request, Response
 from qkms_node.api.reporting import Reporter
-from qkms_node.api.runs import Leaders
 from qkms_node.api.turns import Account, choose_account
 from qkms_node.audit.call_log import CallLog
-from qkms_node.audit.trail import Barrier, NotedDecision, trail
+from qkms_node.audit.trail import NotedDecision, trail
 from qkms_node.errors import QkmsError, Unidentified, detach, discard_outcome, fault
 from qkms_node.service.cluster.supersession import Supersession
 from qkms_node.service.ledger.refusals import RefusalCheck, is_revisable
@@ -40,23 +45,18 @@ from qkms_node.telemetry.traces import NoSpans, Spans, read_trace_id
 
 log = structlog.get_logger(__name__)
 
-QUEUED_ITEMS = 16
-"""How many items of a batch wait in the work queue at once."""
-BARRIER_WAIT_S = 1.0
-"""How long a batch pauses for its first read barrier, which then serves all its items."""
 WITNESS_RETRY_S = 2.0
-"""The longest time for which a client lets a node keep it away."""
+"""How long a witness asks a client to stay away. Clients honour no longer time."""
 
-_MAY_HAVE_AN_EFFECT = frozenset({"OK", "OUTCOME_UNKNOWN", "INTERNAL"})
 _NO_SPANS = NoSpans()
-
-AnyCall = Call[Any, Any]
 
 
 class Pipeline:
-    """Runs calls. `hint` returns metadata for an error, such as the leader's address.
+    """Runs the calls of all frontends.
 
-    `is_witness`: whether a principal is that of a witness.
+    Args:
+        hint: Returns metadata to add to an error, such as the leader's address.
+        is_witness: Tells whether a principal is that of a witness.
     """
 
     def __init__(
@@ -81,12 +81,10 @@ class Pipeline:
         self._reporter = reporter
         self._spans = spans
         self._is_tracing = not isinstance(spans, NoSpans)
-        self._hint = hint
         self._revocations = revocations
         self._restore = restore
         self._loop = asyncio.get_running_loop()
-        self._context = copy_context()  # has no call, which would live as long as any callback that inherits it
-        self._ended: list[AnyCall] = []
+        self._delivery = Delivery(limiter, audit, reporter, hint, lambda: refusals.revision)
         self._turns = limiter.turns
 
     def serve_as_witness(self, node_id: str) -> None:
@@ -96,17 +94,17 @@ class Pipeline:
     # The entries for frontends.
 
     def submit(self, call: AnyCall, done: Callable[[AnyCall], None]) -> None:
-        """Starts a call. Calls `done` later, once the response or error may be sent."""
+        """Starts a call. In a later turn of the event loop, `done` gets it, ready to be sent."""
         call.done = done
         revision = self._refusals.revision
-        interruption = None
+        interruption: Exception | None = None
         context = trail.set(call)
         try:
             call.begun_s = time.perf_counter()
             self._reporter.in_flight += 1
             self._admit(call)
             if not call.operation.is_async and not self._is_tracing:
-                call.response = call.operation.handler(call.caller, call.request)
+                call.response = call.run_handler()
                 self._require_authorized(call)
                 return self._end(call)
         except MustWait as wait:
@@ -115,16 +113,16 @@ class Pipeline:
         except Exception as error:
             if error is call.error or not (isinstance(error, QkmsError) and is_revisable(error)):
                 return self._end(call, error)
-            interruption = detach(error)  # type: ignore[assignment]
+            interruption = detach(error)  # the task confirms this refusal with the quorum
         finally:
             trail.reset(context)
-        call.task = self._loop.create_task(self._continue(call, interruption, revision))
+        call.task = self._loop.create_task(self._run_in_task(call, interruption, revision))
         call.task.add_done_callback(partial(self._task_ended, call))
         return None
 
     async def run(self, call: Call[Any, Response]) -> Response:
         """Returns the response to a call. Raises only QkmsError."""
-        await self._finish(call)
+        await self._run_until_delivered(call)
         if call.error is not None:
             raise call.error.copy()
         return call.take_response()
@@ -132,45 +130,31 @@ class Pipeline:
     async def call(
         self, caller: Caller, operation: Operation[Request, Response], request: Request, size: int = 0
     ) -> Response:
-        """Like `run`."""
+        """Builds the call for a request of `size` bytes, and returns its response. Raises only QkmsError."""
         return await self.run(Call(caller, operation, request, size))
 
     async def run_batch(self, batch: Batch) -> list[Any]:
         """Returns the response or QkmsError of each item.
 
-        The limits apply to the batch as a whole: raises QkmsError RESOURCE_EXHAUSTED, and then nothing has run.
+        The limits apply to the batch as a whole. If it exceeds them, no item runs, and this method raises
+        QkmsError RESOURCE_EXHAUSTED.
         """
         if len(batch.items) == 1 and batch.outer is None:
-            await self._finish(only := batch.build_call(0))
+            only = batch.build_call(0)
+            await self._run_until_delivered(only)
             return [only.error or only.take_response()]
-        whole: AnyCall = Call(batch.caller, batch.items[0][0], None)
-        whole.bytes = batch.estimate_bytes()
-        whole.is_item = batch.outer is not None
+        reservation = await self._reserve(batch)
+        if batch.outer is not None:
+            batch.outer.item_records = []
         try:
-            self._limit(whole)
-        except QkmsError as error:
-            if batch.outer is not None:
-                raise
-            (first := batch.build_call(0)).refuse(error)
-            await self.run(first)  # audits the refusal, and raises it
-        delivered = self._loop.create_future()
-        left = len(batch.items)
-        waiting = list[AnyCall]()
-
-        def collect(call: AnyCall) -> None:
-            nonlocal left
-            left -= batch.collect(call)
-            if not left and not delivered.done():
-                delivered.set_result(None)
-
-        try:
-            await self._turns.run((batch.caller.principal, "large"), self._submit_items(batch, collect, waiting))
-            await delivered
+            submitting = batch.submit_all(
+                self.submit, self._refusals.watch, self._turns.is_over, is_tracing=self._is_tracing
+            )
+            await self._turns.run((batch.caller.principal, "large"), submitting)
+            return await batch.wait_for_results()
         finally:
-            self._release(whole)
-            for call in waiting:
-                call.cancel()
-        return batch.results
+            self._delivery.release(reservation)
+            batch.cancel()
 
     async def stream(self, call: AnyCall, send: Callable[[Any], Awaitable[None]]) -> None:
         """Runs a streaming operation, and sends what it yields unless that is None. Raises only QkmsError.
@@ -179,21 +163,20 @@ class Pipeline:
         """
 
         async def start() -> tuple[Any, AsyncGenerator[Any]]:
-            responses = call.operation.handler(call.caller, call.request)
+            responses = call.run_handler()
             return await anext(responses), responses
 
         delivered = self._loop.create_future()
-        call.done = lambda _: None if delivered.done() else delivered.set_result(None)
+        call.done = partial(_wake, delivered)
         call.begun_s = time.perf_counter()
         self._reporter.in_flight += 1
         try:
             self._admit(call)
-            with _bind(call, _NO_SPANS):  # a stream may be open for days, so it gets no span
+            with _make_current(call, _NO_SPANS):  # a stream may be open for days, so it gets no span
                 first, responses = await self._refusals.run(start)
                 async with aclosing(responses):
                     self._require_authorized(call)
-                    if (written := self._audit.write([call.build_record(_now_ms(), "STREAMING")])) is not None:
-                        await written
+                    await self._delivery.audit_start(call)
                     self._require_unrevoked(call)
                     if first is not None:
                         await send(first)
@@ -202,9 +185,9 @@ class Pipeline:
                         if self._revocations.find(call.caller.certificate_id) is not None:
                             break  # without an error: the client may have a new certificate to continue with
                         await send(response)
-                        del response  # the next one may take days
+                        del response  # it may hold a secret, and the next one may take days
         except asyncio.CancelledError:
-            self._abandon(call)
+            self._delivery.abandon(call)
             raise
         except Exception as error:
             self._end(call, error)
@@ -218,7 +201,7 @@ class Pipeline:
         self, caller: Caller, method: str, error: QkmsError, metadata: Mapping[str, str] | None = None
     ) -> QkmsError:
         """Audits a request that names no operation, or has no credential. Returns the error to send."""
-        call: AnyCall = Call(caller, Operation(print, (), writes=False, is_async=False, name=method), None)
+        call: AnyCall = Call(caller, Operation(_no_handler, (), writes=False, is_async=False, name=method), None)
         call.metadata = metadata
         call.refuse(error)
         try:
@@ -229,58 +212,35 @@ class Pipeline:
 
     # The stages.
 
-    async def _finish(self, call: AnyCall) -> None:
+    async def _run_until_delivered(self, call: AnyCall) -> None:
         """Runs a call until it has its response or error."""
         delivered = self._loop.create_future()
-        self.submit(call, lambda _: None if delivered.done() else delivered.set_result(None))
+        self.submit(call, partial(_wake, delivered))
         try:
             await delivered
         finally:
             call.cancel()
 
-    async def _submit_items(self, batch: Batch, done: Callable[[AnyCall], None], waiting: list[AnyCall]) -> None:
-        """Adds the calls that do not end at once to `waiting`."""
-        queued: set[asyncio.Task[None]] = set()
-        barrier = Barrier()
-        has_waited = False
-        position = 0
-        leaders = None
-        begun_s = self._loop.time()
-        waited_s = 0.0
-        while position < len(batch.items):
-            if leaders is None or not leaders.is_valid():
-                leaders = Leaders(self._refusals.watch())
-            call = batch.build_call(position, waited_s)
-            call.is_item = True
-            call.bytes = 0
-            call.barrier = barrier
-            call.shared_steps = () if call.operation.forms_runs else None
-            self.submit(call, done)
-            leaders.offer(call)
-            position += 1
-            for run in leaders.follow(batch, position, self._turns.is_over):
-                self._reporter.in_flight += 1 + len(run.followers)
-                position += 1 + len(run.followers)
-                self._end(run)
-            if call.task is not None:
-                waiting.append(call)
-                if call.is_work or self._is_tracing:
-                    queued.add(call.task)
-                if barrier.is_asked_for and not has_waited:
-                    await asyncio.wait([call.task], timeout=BARRIER_WAIT_S)
-                    leaders = None
-                    has_waited = True
-                    waited_s = self._loop.time() - begun_s
-            if len(queued) >= QUEUED_ITEMS:
-                _, queued = await asyncio.wait(queued, return_when=asyncio.FIRST_COMPLETED)
-                leaders = None
-                waited_s = self._loop.time() - begun_s
-            elif self._turns.is_over():
-                leaders = None
-                await asyncio.sleep(0)
+    async def _reserve(self, batch: Batch) -> AnyCall:
+        """Takes the slot and bytes of a whole batch. They are held by the returned call, which never runs."""
+        reservation: AnyCall = Call(batch.caller, batch.items[0][0], None)
+        reservation.bytes = batch.estimate_bytes()
+        reservation.is_item = batch.outer is not None
+        try:
+            self._limit(reservation)
+        except QkmsError as error:
+            if batch.outer is not None:
+                raise  # the record of the outer call shows the refusal
+            first = batch.build_call(0)
+            first.refuse(error)
+            await self.run(first)  # audits the refusal, and raises it
+        return reservation
 
     def _admit(self, call: AnyCall) -> None:
-        """Raises QkmsError unless the handler may run."""
+        """Checks the credential, the state of the node and the limits. Raises QkmsError if one forbids the call.
+
+        A refusal that is stored in `call.error` is final: `submit` does not confirm it with the quorum.
+        """
         caller = call.caller
         if not caller.principal:
             call.error = Unidentified(caller.problem)
@@ -299,11 +259,14 @@ class Pipeline:
             self._restore.require_open()
         if call.operation.audited is Audited.BEFORE_RESPONSE:
             self._audit.require(call.operation.administers)
-        if call.bytes:  # the items of a batch have none
+        if call.bytes:  # a batch has already reserved the bytes of its items
             self._limit(call)
 
     def _confine_witness(self, call: AnyCall) -> None:
-        """Also looks at the certificate itself: some listeners map it to another principal."""
+        """Refuses a caller that is a witness, unless the operation is meant for witnesses.
+
+        It also checks the name in the certificate, because some listeners map that to another principal.
+        """
         caller = call.caller
         operation = call.operation
         name = caller.principal
@@ -315,11 +278,16 @@ class Pipeline:
             raise call.error
 
     def _require_unrevoked(self, call: AnyCall) -> None:
+        """Raises QkmsError if the caller's certificate is revoked, or its token has ended."""
         self._revocations.require_valid(call.caller.certificate_id)
         if call.caller.require_token is not None:
             call.caller.require_token()
 
     def _limit(self, call: AnyCall) -> None:
+        """Takes a concurrency slot and the call's bytes, or raises QkmsError RESOURCE_EXHAUSTED.
+
+        An urgent call, such as one that disables a key, falls back on slots that are kept for such calls.
+        """
         limiter = self.limiter
         principal = call.caller.principal
         try:
@@ -329,30 +297,36 @@ class Pipeline:
             limiter.bytes.take(principal, call.bytes)
             call.held_bytes = call.bytes
         except QkmsError:
-            self._release(call)
+            self._delivery.release(call)
             if not call.operation.urgent:
                 raise
             limiter.urgent_calls.take(principal)
             call.slot = limiter.urgent_calls
 
-    async def _continue(self, call: AnyCall, interruption: Exception | None, revision: int) -> None:
-        """Runs a call that waits. `interruption`: what its first run has raised, if it had one."""
+    async def _run_in_task(self, call: AnyCall, interruption: Exception | None, revision: int) -> None:
+        """Runs a call that has to wait, within its deadline and its principal's turns.
+
+        Args:
+            interruption: The MustWait or the unconfirmed refusal of the handler's first run, if it had one.
+            revision: The revision of the ledger when the call began.
+        """
         operation = call.operation
         interruptions = [interruption] if interruption else []
         principal = call.caller.principal
         account: Account = (principal, "large") if call.is_item else choose_account(principal, call.size)
 
         async def attempt() -> Any:
+            """Runs the handler until it no longer has to wait. It begins where the first run was interrupted."""
             while True:
                 try:
                     if interruptions:
                         raise interruptions.pop()
-                    response = operation.handler(call.caller, call.request)
+                    response = call.run_handler()
                     return await response if operation.is_async else response
                 except MustWait as wait:
                     await asyncio.wait([wait.future])
 
-        with _bind(call, self._spans):
+        with _make_current(call, self._spans):
             try:
                 async with asyncio.timeout(call.timeout_s) as deadline:
                     call.response = await self._turns.run(
@@ -365,25 +339,30 @@ class Pipeline:
                 message = f"no response within {allowed}; allow more time, or try another node"
                 raise QkmsError("DEADLINE_EXCEEDED", message) from None
             self._require_authorized(call)
-            # The node may have caught up meanwhile. A mutation is checked again before it is proposed.
+            # The node may have learned of a revocation meanwhile. A mutation was checked when it was proposed.
             if not operation.writes:
                 self._require_unrevoked(call)
 
     def _task_ended(self, call: AnyCall, task: asyncio.Task[None]) -> None:
+        """Ends a call that had a task, and cancels whatever it was still waiting for."""
         call.task = None
-        # a task among them has the call in its context
         results = call.results or {}
-        call.results = None
+        call.results = None  # a task among them has the call in its context, which would form a cycle
         for future in results.values():
             future.cancel()
             future.add_done_callback(discard_outcome)  # or asyncio would log an error that nobody came back for
         if task.cancelled():
-            self._abandon(call)
+            self._delivery.abandon(call)
         else:
             self._end(call, task.exception())
         discard_outcome(task)
 
     def _require_authorized(self, call: AnyCall) -> None:
+        """Raises UncheckedAction unless the guard has allowed one of the operation's actions in this call.
+
+        A read that was allowed only on the caller's own key is decided again first, because the key may have been
+        replaced by one of another creator.
+        """
         if call.confirm is not None and not call.operation.writes:
             call.confirm()
         actions = call.operation.actions
@@ -394,77 +373,30 @@ class Pipeline:
             raise UncheckedAction
 
     def _end(self, call: AnyCall, error: BaseException | None = None) -> None:
-        """Queues a call for its audit record. It keeps its slot and bytes until it is delivered."""
+        """Passes a call on to be audited and delivered. It keeps its slot and bytes until then."""
         if error is not None:
             call.error = error if isinstance(error, QkmsError) else _report_incident(call, error)
             detach(error)
-        if not self._ended:
-            self._loop.call_soon(self._record, context=self._context)
-        self._ended.append(call)
-
-    def _abandon(self, call: AnyCall) -> None:
-        """Records a call that its caller has cancelled; it may have had an effect."""
-        self._release(call)
-        self._reporter.in_flight -= 1
-        self._audit.write([call.build_record(_now_ms(), "CANCELLED")], wait=False)
-        del call.done, call.request
-        vars(call).pop("response", None)
-
-    def _record(self) -> None:
-        ended = self._ended
-        self._ended = []
-        now_ms = _now_ms()
-        revision = self._refusals.revision
-        waiting = []
-        others = []
-        records = []
-        for call in ended:
-            audited = call.operation.audited
-            code = "OK" if call.error is None else call.error.code
-            if audited is Audited.BEFORE_RESPONSE:
-                waiting.append(call)
-                records += call.build_records(now_ms, code, revision)
-                continue
-            others.append(call)
-            if audited is Audited.IF_POSSIBLE or call.error is not None:
-                self._audit.write(call.build_records(now_ms, code, revision), wait=False)
-        if (written := self._audit.write(records)) is None:
-            others += waiting
-        else:
-            written.add_done_callback(lambda _: self._deliver(waiting, written.exception()))
-        if others:
-            self._deliver(others, None)
-
-    def _deliver(self, calls: list[AnyCall], audit_failure: BaseException | None) -> None:
-        for call in calls:
-            if isinstance(audit_failure, QkmsError):
-                call.error = _unaudited(call, audit_failure)
-            if call.error is not None:
-                call.error.metadata |= self._hint(call.error)
-                vars(call).pop("response", None)  # one that is withheld
-        with suppress(OSError):  # a full disk or a broken pipe under the log
-            self._reporter.report(calls)
-        for call in calls:
-            if call.slot is not None or call.held_bytes:
-                self._release(call)
-            call.done(call)
-            del call.done, call.request  # `done` may hold the call's task, whose context holds the call
-
-    def _release(self, call: AnyCall) -> None:
-        if call.slot is not None:
-            call.slot.add(call.caller.principal, -1)
-            call.slot = None
-        if call.held_bytes:
-            self.limiter.bytes.add(call.caller.principal, -call.held_bytes)
-            call.held_bytes = 0
+        self._delivery.add(call)
 
 
 class UncheckedAction(Exception):
     """A handler has returned without asking the guard for the action that it declares."""
 
 
+def _no_handler(caller: Caller, request: None) -> NoReturn:
+    """Stands for the handler of a request that is refused before its operation is known."""
+    raise AssertionError("a refused call was run")
+
+
+def _wake(delivered: asyncio.Future[None], _: AnyCall) -> None:
+    """Wakes the coroutine that waits for a call, unless that was cancelled."""
+    if not delivered.done():
+        delivered.set_result(None)
+
+
 @contextmanager
-def _bind(call: AnyCall, spans: Spans) -> Iterator[None]:
+def _make_current(call: AnyCall, spans: Spans) -> Iterator[None]:
     """Makes a call the current one of this task, for the guard, the log and the trace."""
     trail.set(call)
     with spans.call(call.operation.name, call.traceparent or None) as call.trace_id:  # noqa: SIM117
@@ -473,6 +405,7 @@ def _bind(call: AnyCall, spans: Spans) -> Iterator[None]:
 
 
 def _list_ids(call: AnyCall) -> dict[str, str]:
+    """Returns the ids that the log lines of a call carry."""
     request_id = call.read_request_id()
     return {"trace_id": call.trace_id} | ({"request_id": request_id} if request_id else {})
 
@@ -497,27 +430,13 @@ def _outlasts_supersession(operation: Operation[Any, Any]) -> bool:
 
 
 def _refuse_as_witness(node_id: str) -> QkmsError:
-    """Has a code for which clients of every release ask another node."""
+    """Returns the error with which a witness refuses a call.
+
+    Its code is ROOT_NOT_READY, because clients of every release then try another node.
+    """
     return QkmsError(
         "ROOT_NOT_READY",
         f"node {node_id} is a witness, which serves only its own status and audit log; ask another node",
         WITNESS_RETRY_S,
         witness="true",
     )
-
-
-def _unaudited(call: AnyCall, failure: QkmsError) -> QkmsError:
-    """The error for a call without a record. A mutation that may have taken effect must not look refused."""
-    code = "OK" if call.error is None else call.error.code
-    if call.operation.writes and code in _MAY_HAVE_AN_EFFECT and call.read_request_id():
-        return QkmsError(
-            "OUTCOME_UNKNOWN",
-            f"the call may have taken effect, but could not be audited ({failure.message}); "
-            "retry with the same request_id to learn the outcome",
-            retry_after_s=failure.retry_after_s,
-        )
-    return failure
-
-
-def _now_ms() -> int:
-    return time.time_ns() // 1_000_000

@@ -48,13 +48,13 @@ class Reporter:
         metrics.calls_in_flight.set_function(lambda: self.in_flight)
 
     def report(self, calls: Sequence[Call[Any, Any]]) -> None:
-        """Counts each call and its followers, and writes their log lines."""
+        """Counts each request that the calls have served, and writes their log lines."""
         now_s = time.perf_counter()
         lines = []
         durations: defaultdict[tuple[str, str, int], list[float]] = defaultdict(list)
         for call in calls:
-            count = 1 + len(call.followers)
-            self.in_flight -= count
+            count = 1 + len(call.later_requests)
+            self.in_flight -= 1
             if call.left_site and call.operation.name not in _BATCHES:  # their items count
                 self._metrics.cross_site_calls.inc(count)
             if call.error is not None:
@@ -63,7 +63,7 @@ class Reporter:
             elif call.operation.audited is Audited.REFUSALS:
                 continue
             else:
-                header = getattr(getattr(call, "response", None), "header", None)
+                header = getattr(call.response, "header", None)
                 code = "OK"
                 level = 0 if header is None else header.consistency
             seconds = now_s - call.begun_s

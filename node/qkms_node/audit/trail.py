@@ -60,21 +60,13 @@ class Trail:
     """What the call has waited for (`service.work.waiting`)."""
     barrier: Barrier | None = None
     """Of the batch that the call belongs to."""
-    shared_steps: tuple[tuple[Hashable, Any], ...] | None = None
-    """The question and answer of each (`service.work.sharing`). None: the call cannot lead a run."""
 
     def __init__(self) -> None:
         self.decisions: list[NotedDecision] = []
         """At most 64, or 256 with denials."""
 
-    def stand_alone(self) -> None:
-        """The call needs something for itself, outside a shared step, so it can neither lead nor follow."""
-        self.shared_steps = None
-
     def note(self, decision: NotedDecision, context_keys: Collection[str] = ()) -> None:
         """Adds a decision unless it repeats an earlier one."""
-        if self.shared_steps is not None:
-            self.stand_alone()
         if context_keys:
             self.context_keys = {*self.context_keys, *context_keys}
         decisions = self.decisions

@@ -52,7 +52,9 @@ class Expander:
 
     def two_blocks(self, info: bytes) -> tuple[bytes, bytes]:
         """The first 64 bytes of the output, in two halves."""
-        first = self.first_block(info)
+        mac = self._new_mac()
+        mac.update(info + b"\x01")
+        first = mac.finalize()
         mac = self._new_mac()
         mac.update(first + info + b"\x02")
         return first, mac.finalize()

@@ -24,7 +24,11 @@ def collector_off():
 def list_calls():
     """The methods of the calls that still have their request or response."""
     calls = (each for each in gc.get_objects() if type(each) is Call)
-    return [call.operation.name for call in calls if vars(call).keys() & {"request", "response"}]
+    return [
+        call.operation.name
+        for call in calls
+        if "request" in vars(call) or call.response is not None or call.later_requests
+    ]
 
 
 def list_garbage():

@@ -12,7 +12,6 @@ from qkms_node.service.cluster.endpoints import Endpoints
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Consistency
 from qkms_node.service.ledger.proposer import make_request
 from qkms_node.service.ledger.store import LedgerStore
-from qkms_node.service.work.sharing import shared
 
 
 class Headers:
@@ -26,11 +25,6 @@ class Headers:
         self._status: object = None
         self._content: object = None
         self._header = common_pb2.ResponseHeader()
-
-    @shared
-    def make_for_run(self, effective: Consistency) -> common_pb2.ResponseHeader:
-        """Like `make`, once for like items of a batch."""
-        return self.make(effective)
 
     def make(self, effective: Consistency = LINEARIZABLE) -> common_pb2.ResponseHeader:
         """The header of a response that satisfies `effective`; committed mutations are LINEARIZABLE.

@@ -14,13 +14,13 @@ from typing import Any
 from qkms.batchable import BY_FIELD, MAX_BATCH_CALLS
 from qkms.v1 import crypto_pb2 as pb
 from qkms_node.api.batch import Batch, Item, build_call
-from qkms_node.api.call import Call
+from qkms_node.api.call import AnyCall, Call
 from qkms_node.api.caller import Caller
 from qkms_node.api.convert.header import Headers
 from qkms_node.api.errors import status_message
 from qkms_node.api.handlers.crypto import CryptoHandlers
 from qkms_node.api.operations import Handlers, Operation, read
-from qkms_node.api.pipeline import AnyCall, Pipeline
+from qkms_node.api.pipeline import Pipeline
 from qkms_node.audit.trail import trail
 from qkms_node.errors import InvalidField, QkmsError, discard_outcome
 from qkms_node.service.ledger.freshness import STALE_OK

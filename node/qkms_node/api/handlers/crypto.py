@@ -1,15 +1,17 @@
 """The unary methods of CryptoService. They are synchronous, and wait through `service.work.waiting`."""
 
+from collections.abc import Iterator, Sequence
+
 from qkms.v1 import common_pb2, key_pb2
 from qkms.v1 import crypto_pb2 as pb
 from qkms_node.api.caller import Caller
-from qkms_node.api.convert import fields
+from qkms_node.api.convert import fields, kinds
 from qkms_node.api.convert.header import Headers
-from qkms_node.api.operations import Handlers, read
+from qkms_node.api.operations import Handlers, read, read_each
 from qkms_node.errors import InvalidField
 from qkms_node.keys.schemes.scheme import PKCS1V15, PSS, SignatureOptions
 from qkms_node.ledger.keys.records import VersionRecord
-from qkms_node.service.crypto.encryption import MAX_BYTES, Encryption
+from qkms_node.service.crypto.encryption import MAX_BYTES, Encryption, Message
 from qkms_node.service.crypto.kem import Encapsulation
 from qkms_node.service.crypto.leasing import Leasing, record_uses
 from qkms_node.service.crypto.macs import Macs
@@ -50,88 +52,77 @@ class CryptoHandlers(Handlers):
         self._leasing = leasing
         self._headers = headers
 
-    @read("crypto.encrypt", forms_runs=True)
-    def Encrypt(self, caller: Caller, request: pb.EncryptRequest) -> pb.EncryptResponse:
-        ciphertext, version, effective = self._encryption.encrypt(
-            caller.principal,
-            fields.key_name("name", request.name),
-            request.plaintext,
-            fields.context(request.context),
-            fields.aad(request.additional_authenticated_data),
-            _wanted(request),
+    @read_each("crypto.encrypt", kind=kinds.of_encrypt)
+    def Encrypt(self, caller: Caller, requests: Sequence[pb.EncryptRequest]) -> Iterator[pb.EncryptResponse]:
+        first = requests[0]
+        ciphertexts, version, effective = self._encryption.encrypt(
+            caller.principal, fields.key_name("name", first.name), map(_read_plaintext, requests), _wanted(first)
         )
-        return pb.EncryptResponse(
-            header=self._headers.make_for_run(effective),
-            ciphertext=ciphertext,
-            version=version.version,
-            grade=_grade(version),
-        )
+        header = self._headers.make(effective)
+        grade = _grade(version)
+        for ciphertext in ciphertexts:
+            yield pb.EncryptResponse(header=header, ciphertext=ciphertext, version=version.version, grade=grade)
 
-    @read("crypto.decrypt", forms_runs=True)
-    def Decrypt(self, caller: Caller, request: pb.DecryptRequest) -> pb.DecryptResponse:
-        plaintext, version, effective = self._encryption.decrypt(
-            caller.principal,
-            fields.key_name("name", request.name),
-            fields.ciphertext("ciphertext", request.ciphertext),
-            request.version,
-            fields.context(request.context),
-            request.additional_authenticated_data,  # of any size: see `qkms.crypto.limits`
-            _wanted(request),
+    @read_each("crypto.decrypt", kind=kinds.of_decrypt)
+    def Decrypt(self, caller: Caller, requests: Sequence[pb.DecryptRequest]) -> Iterator[pb.DecryptResponse]:
+        first = requests[0]
+        messages = map(_read_ciphertext, requests)
+        plaintexts, version, effective = self._encryption.decrypt(
+            caller.principal, fields.key_name("name", first.name), first.version, messages, _wanted(first)
         )
-        return pb.DecryptResponse(
-            header=self._headers.make_for_run(effective), plaintext=plaintext, version=version.version
-        )
+        header = self._headers.make(effective)
+        for plaintext in plaintexts:
+            yield pb.DecryptResponse(header=header, plaintext=plaintext, version=version.version)
 
-    @read("crypto.rewrap", forms_runs=True)
-    def Rewrap(self, caller: Caller, request: pb.RewrapRequest) -> pb.RewrapResponse:
-        ciphertext, source, version, effective = self._encryption.rewrap(
-            caller.principal,
-            fields.key_name("name", request.name),
-            fields.ciphertext("ciphertext", request.ciphertext),
-            fields.context(request.context),
-            request.additional_authenticated_data,
-            _wanted(request),
+    @read_each("crypto.rewrap", kind=kinds.of_rewrap)
+    def Rewrap(self, caller: Caller, requests: Sequence[pb.RewrapRequest]) -> Iterator[pb.RewrapResponse]:
+        first = requests[0]
+        ciphertexts, source, version, effective = self._encryption.rewrap(
+            caller.principal, fields.key_name("name", first.name), map(_read_ciphertext, requests), _wanted(first)
         )
-        return pb.RewrapResponse(
-            header=self._headers.make_for_run(effective),
-            ciphertext=ciphertext,
-            version=version.version,
-            source_version=source,
-            grade=_grade(version),
-        )
+        header = self._headers.make(effective)
+        grade = _grade(version)
+        for ciphertext in ciphertexts:
+            yield pb.RewrapResponse(
+                header=header, ciphertext=ciphertext, version=version.version, source_version=source, grade=grade
+            )
 
-    @read("crypto.data_key", forms_runs=True)
-    def GenerateDataKey(self, caller: Caller, request: pb.GenerateDataKeyRequest) -> pb.GenerateDataKeyResponse:
-        plaintext, ciphertext, version, effective = self._encryption.data_key(
-            caller.principal,
-            fields.key_name("name", request.name),
-            fields.context(request.context),
-            _wanted(request),
+    @read_each("crypto.data_key", kind=kinds.of_encrypt)
+    def GenerateDataKey(
+        self, caller: Caller, requests: Sequence[pb.GenerateDataKeyRequest]
+    ) -> Iterator[pb.GenerateDataKeyResponse]:
+        first = requests[0]
+        contexts = (fields.context(request.context) for request in requests)
+        data_keys, version, effective = self._encryption.data_key(
+            caller.principal, fields.key_name("name", first.name), contexts, _wanted(first)
         )
-        return pb.GenerateDataKeyResponse(
-            header=self._headers.make_for_run(effective),
-            plaintext=b"" if request.without_plaintext else plaintext,
-            ciphertext=ciphertext,
-            version=version.version,
-            grade=_grade(version),
-        )
+        header = self._headers.make(effective)
+        grade = _grade(version)
+        for request, (plaintext, ciphertext) in zip(requests, data_keys, strict=True):
+            yield pb.GenerateDataKeyResponse(
+                header=header,
+                plaintext=b"" if request.without_plaintext else plaintext,
+                ciphertext=ciphertext,
+                version=version.version,
+                grade=grade,
+            )
 
-    @read("crypto.derive")
-    def DeriveKey(self, caller: Caller, request: pb.DeriveKeyRequest) -> pb.DeriveKeyResponse:
-        derived, version, effective = self._encryption.derive(
+    @read_each("crypto.derive", kind=kinds.of_derive)
+    def DeriveKey(self, caller: Caller, requests: Sequence[pb.DeriveKeyRequest]) -> Iterator[pb.DeriveKeyResponse]:
+        first = requests[0]
+        contexts = (fields.context(request.context) for request in requests)
+        keys, version, effective = self._encryption.derive(
             caller.principal,
-            fields.key_name("name", request.name),
-            request.version,
-            fields.context(request.context),
-            request.length,
-            _wanted(request),
+            fields.key_name("name", first.name),
+            first.version,
+            contexts,
+            first.length,
+            _wanted(first),
         )
-        return pb.DeriveKeyResponse(
-            header=self._headers.make(effective),
-            derived_key=derived,
-            version=version.version,
-            grade=_grade(version),
-        )
+        header = self._headers.make(effective)
+        grade = _grade(version)
+        for derived in keys:
+            yield pb.DeriveKeyResponse(header=header, derived_key=derived, version=version.version, grade=grade)
 
     @read("crypto.lease")
     def LeaseKey(self, caller: Caller, request: pb.LeaseKeyRequest) -> pb.LeaseKeyResponse:
@@ -155,49 +146,47 @@ class CryptoHandlers(Handlers):
         response.lifetime.FromMilliseconds(lease.lifetime_ms)
         return response
 
-    @read("crypto.mac", forms_runs=True)
-    def Mac(self, caller: Caller, request: pb.MacRequest) -> pb.MacResponse:
-        if request.all_versions:
-            return self._mac_all(caller, request)
-        mac, version, effective = self._macs.mac(
-            caller.principal,
-            fields.key_name("name", request.name),
-            request.version,
-            fields.message("data", request.data),
-            _wanted(request),
+    @read_each("crypto.mac", kind=kinds.of_mac)
+    def Mac(self, caller: Caller, requests: Sequence[pb.MacRequest]) -> Iterator[pb.MacResponse]:
+        first = requests[0]
+        messages = (fields.message("data", request.data) for request in requests)
+        if first.all_versions:
+            yield from self._mac_all(caller, first, messages)
+            return
+        macs, version, effective = self._macs.mac(
+            caller.principal, fields.key_name("name", first.name), first.version, messages, _wanted(first)
         )
-        return pb.MacResponse(
-            header=self._headers.make_for_run(effective), mac=mac, version=version.version, grade=_grade(version)
-        )
+        header = self._headers.make(effective)
+        grade = _grade(version)
+        for mac in macs:
+            yield pb.MacResponse(header=header, mac=mac, version=version.version, grade=grade)
 
-    def _mac_all(self, caller: Caller, request: pb.MacRequest) -> pb.MacResponse:
-        if request.version:
+    def _mac_all(
+        self, caller: Caller, first: pb.MacRequest, messages: Iterator[bytes]
+    ) -> Iterator[pb.MacResponse]:
+        if first.version:
             raise InvalidField("version", "cannot be combined with all_versions; leave one out")
-        key_id = fields.key_name("name", request.name)
-        data = fields.message("data", request.data)
-        found, effective = self._macs.mac_all(caller.principal, key_id, data, _wanted(request))
-        macs = [pb.VersionMac(mac=mac, version=version.version, grade=_grade(version)) for mac, version in found]
-        return pb.MacResponse(
-            header=self._headers.make_for_run(effective),
-            mac=macs[0].mac,
-            version=macs[0].version,
-            grade=macs[0].grade,
-            macs=macs,
-        )
+        key_id = fields.key_name("name", first.name)
+        results, effective = self._macs.mac_all(caller.principal, key_id, messages, _wanted(first))
+        header = self._headers.make(effective)
+        for found in results:
+            macs = [
+                pb.VersionMac(mac=mac, version=version.version, grade=_grade(version)) for mac, version in found
+            ]
+            yield pb.MacResponse(
+                header=header, mac=macs[0].mac, version=macs[0].version, grade=macs[0].grade, macs=macs
+            )
 
-    @read("crypto.verify_mac", forms_runs=True)
-    def VerifyMac(self, caller: Caller, request: pb.VerifyMacRequest) -> pb.VerifyMacResponse:
-        valid, version, effective = self._macs.verify(
-            caller.principal,
-            fields.key_name("name", request.name),
-            request.version,
-            fields.message("data", request.data),
-            fields.ciphertext("mac", request.mac),
-            _wanted(request),
+    @read_each("crypto.verify_mac", kind=kinds.of_verify_mac)
+    def VerifyMac(self, caller: Caller, requests: Sequence[pb.VerifyMacRequest]) -> Iterator[pb.VerifyMacResponse]:
+        first = requests[0]
+        pairs = ((fields.message("data", each.data), fields.ciphertext("mac", each.mac)) for each in requests)
+        verdicts, version, effective = self._macs.verify(
+            caller.principal, fields.key_name("name", first.name), first.version, pairs, _wanted(first)
         )
-        return pb.VerifyMacResponse(
-            header=self._headers.make_for_run(effective), valid=valid, version=version.version
-        )
+        header = self._headers.make(effective)
+        for valid in verdicts:
+            yield pb.VerifyMacResponse(header=header, valid=valid, version=version.version)
 
     @read("crypto.sign")
     def Sign(self, caller: Caller, request: pb.SignRequest) -> pb.SignResponse:
@@ -284,6 +273,15 @@ class CryptoHandlers(Handlers):
     def RandomBytes(self, caller: Caller, request: pb.RandomBytesRequest) -> pb.RandomBytesResponse:
         data = self._encryption.random_bytes(caller.principal, request.length)
         return pb.RandomBytesResponse(header=self._headers.make(STALE_OK), data=data)
+
+
+def _read_plaintext(request: pb.EncryptRequest) -> Message:
+    return request.plaintext, fields.context(request.context), fields.aad(request.additional_authenticated_data)
+
+
+def _read_ciphertext(request: pb.DecryptRequest | pb.RewrapRequest) -> Message:
+    aad = request.additional_authenticated_data  # of any size: see `qkms.crypto.limits`
+    return fields.ciphertext("ciphertext", request.ciphertext), fields.context(request.context), aad
 
 
 def _message(request: pb.SignRequest | pb.VerifyRequest) -> tuple[bytes, SignatureOptions]:

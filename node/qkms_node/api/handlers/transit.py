@@ -1,10 +1,12 @@
 """The forms of cryptographic methods that only Vault's transit API has: it names hashes, and exports in clear."""
 
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from operator import attrgetter
 
 from qkms_node.api.caller import Caller
 from qkms_node.api.convert import fields
-from qkms_node.api.operations import Handlers, read
+from qkms_node.api.operations import Handlers, read, read_each
 from qkms_node.keys import algorithms
 from qkms_node.keys.algorithms import ENCODINGS
 from qkms_node.keys.encodings.forms import Pkcs8
@@ -27,6 +29,7 @@ EXPORTS = {
 HASH_NAMES = tuple(HASHES)
 IN_PKCS8 = {name for name, encoding in ENCODINGS.items() if isinstance(encoding, Pkcs8)}
 """The algorithms whose material is exported as PKCS #8."""
+_KIND_OF_MAC = attrgetter("name", "version", "hash_name", "former_hash")
 
 
 class Message(Opaque):
@@ -61,15 +64,17 @@ class TransitHandlers(Handlers):
         self._signing = signing
         self._exportable = exportable
 
-    @read("crypto.mac", name="CryptoService/Mac", forms_runs=True)
-    def mac(self, caller: Caller, request: Message) -> tuple[bytes, int]:
-        return self._macs.mac_transit(
-            *_select(caller, request), request.data, request.hash_name, request.former_hash
-        )
+    @read_each("crypto.mac", name="CryptoService/Mac", kind=_KIND_OF_MAC)
+    def mac(self, caller: Caller, requests: Sequence[Message]) -> Iterator[tuple[bytes, int]]:
+        first = requests[0]
+        messages = map(attrgetter("data"), requests)
+        return self._macs.mac_transit(*_select(caller, first), messages, first.hash_name, first.former_hash)
 
-    @read("crypto.verify_mac", name="CryptoService/VerifyMac", forms_runs=True)
-    def verify_mac(self, caller: Caller, request: Message) -> bool:
-        return self._macs.verify_transit(*_select(caller, request), request.data, request.proof, request.hash_name)
+    @read_each("crypto.verify_mac", name="CryptoService/VerifyMac", kind=_KIND_OF_MAC)
+    def verify_mac(self, caller: Caller, requests: Sequence[Message]) -> Iterator[bool]:
+        first = requests[0]
+        pairs = map(attrgetter("data", "proof"), requests)
+        return self._macs.verify_transit(*_select(caller, first), pairs, first.hash_name)
 
     @read("crypto.sign", name="CryptoService/Sign")
     def sign(self, caller: Caller, request: Message) -> Signed:

@@ -18,12 +18,12 @@ from google.protobuf.descriptor import ServiceDescriptor
 from google.protobuf.message_factory import GetMessageClass
 
 from qkms.endpoints import LEFT_SITE
-from qkms_node.api.call import Call, read_left_site
+from qkms_node.api.call import AnyCall, Call, read_left_site
 from qkms_node.api.caller import Caller
 from qkms_node.api.errors import DETAILS_KEY, rich_status, status_code
 from qkms_node.api.limiter import Budget
 from qkms_node.api.operations import Operation
-from qkms_node.api.pipeline import AnyCall, Pipeline
+from qkms_node.api.pipeline import Pipeline
 from qkms_node.api.turns import SMALL_BYTES
 from qkms_node.errors import InvalidField, QkmsError, detach
 from qkms_node.frontends.grpc.callers import Callers, Context

@@ -9,10 +9,9 @@ import grpc
 
 from qkms.batchable import BY_PATH, SERVICE
 from qkms.v1.crypto_pb2 import BatchRequest
-from qkms_node.api.call import read_left_site
+from qkms_node.api.call import AnyCall, read_left_site
 from qkms_node.api.catalog import Api
 from qkms_node.api.operations import Operation
-from qkms_node.api.pipeline import AnyCall
 from qkms_node.api.turns import SMALL_BYTES, TURN_S
 from qkms_node.frontends.http2.connection import Connection, Stream
 from qkms_node.frontends.messages import decode_call

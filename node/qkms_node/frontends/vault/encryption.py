@@ -4,6 +4,7 @@ Ciphertexts of native versions are those of CryptoService behind `vault:vN:`, so
 """
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -44,13 +45,11 @@ async def encrypt(call: VaultRequest) -> Envelope:
 
     _check_contexts(call, _ENCRYPTED)
     run = partial(_ENCRYPTED.call_each, call, call.api.transit_encryption.encrypt, decode, encode)
-    if len(_ENCRYPTED.read(call)) > 1 and not call.api.transit_encryption.knows_key(call.key_id):
-        # One item finds out whether the key is missing, so that the batch is not charged and audited twice.
-        results = await run(slice(1))
-        if not _is_key_missing(results):
-            results += await run(slice(1, None))
-    else:
-        results = await run()
+    # Creating the key first saves a batch's items from being charged and audited twice.
+    is_first_batch = "batch_input" in call.body and not call.api.transit_encryption.knows_key(call.key_id)
+    if is_first_batch and await _should_create(call, decode):
+        await _upsert(call, kind, convergent=convergent)
+    results = await run()
     if _is_key_missing(results):
         await _upsert(call, kind, convergent=convergent)
         results = await run()
@@ -88,6 +87,15 @@ async def generate_data_key(call: VaultRequest) -> Envelope:
     result = await call.call(call.api.transit_encryption.generate_data_key, request)
     data = _encode_ciphertext(call, result)
     return Envelope(data | {"plaintext": fields.encode_base64(result.plaintext)} if kind == "plaintext" else data)
+
+
+async def _should_create(call: VaultRequest, decode: Callable[[Body], ItemRequest]) -> bool:
+    """Whether the first valid item would find its key missing, and the caller may create it."""
+    for _, request, error in _ENCRYPTED.decode_each(call, call.api.transit_encryption.encrypt, decode):
+        if error is None:
+            with suppress(InvalidField):
+                return await call.api.transit_encryption.should_create(call.caller, request)
+    return False
 
 
 def _is_key_missing(results: Results) -> bool:

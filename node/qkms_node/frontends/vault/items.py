@@ -17,7 +17,6 @@ PARTIAL_STATUS = "partial_failure_response_code"
 
 _OF_THE_REQUEST = ("PERMISSION_DENIED", "KEY_NOT_FOUND", "KEY_DELETED")
 """Errors for which Vault refuses a batch as a whole."""
-_ALL = slice(None)
 
 Results = list[dict[str, Any] | QkmsError]
 
@@ -72,19 +71,24 @@ class Items:
         operation: Operation[Request, Response],
         decode: Callable[[Body], Request],
         encode: Callable[[Response], dict[str, Any]],
-        part: slice = _ALL,
     ) -> Results:
-        """The first half of `serve`, for this `part` of the items."""
+        """The first half of `serve`."""
+        results = await call.api.pipeline.run_batch(Batch(call.caller, self.decode_each(call, operation, decode)))
+        return [each if isinstance(each, QkmsError) else encode(each) for each in results]
+
+    def decode_each(
+        self, call: VaultRequest, operation: Operation[Request, Response], decode: Callable[[Body], Request]
+    ) -> list[Item]:
+        """Returns each item with its request or its error. Raises InvalidField for a fault of the whole batch."""
         fields.integer(call.body, PARTIAL_STATUS)  # a wrong value must fail before the work
         items: list[Item] = []
-        for item in self.read(call)[part]:
+        for item in self.read(call):
             try:
                 is_plain = item is call.body or self._honoured.issuperset(item)
                 items.append((operation, decode(item if is_plain else self._admit(item)), None))
             except QkmsError as error:
                 items.append((operation, None, detach(error)))
-        results = await call.api.pipeline.run_batch(Batch(call.caller, items))
-        return [each if isinstance(each, QkmsError) else encode(each) for each in results]
+        return items
 
     def respond(self, call: VaultRequest, results: Results) -> Envelope:
         """The second half of `serve`."""

@@ -27,6 +27,7 @@ AEADS: Mapping[str, MakeAead] = {
     "CHACHA20_POLY1305": ChaCha20Poly1305,
 }
 """The cipher of each symmetric algorithm, under the first bytes of 32."""
+_USUAL_LENGTH = labels.lp(HASH_BYTES)
 
 
 def context_hash(context: Mapping[str, str]) -> bytes:
@@ -50,6 +51,7 @@ class ContextKeys:
         self._names = algorithm, key_id, version
         # LP(label, algorithm, key, version, H(context)) up to the hash, whose length is fixed.
         self._info = labels.lp(labels.ENCRYPTION_KEY, *self._names) + HASH_BYTES.to_bytes(2, "big")
+        self._derived_info = labels.lp(labels.DERIVED_KEY, *self._names) + HASH_BYTES.to_bytes(2, "big")
         self._last: tuple[Mapping[str, str], Cipher] | None = None
         self._expander: Expander | None = None
         self._hmac_key = b""
@@ -67,7 +69,10 @@ class ContextKeys:
 
     def derive(self, context: Mapping[str, str], length: int = 32) -> bytes:
         """See `derive_key`."""
-        return derive_key(self._material, *self._names, context, length)
+        if length != HASH_BYTES:
+            return derive_key(self._material, *self._names, context, length)
+        self._expander = self._expander or Expander(self._material.reveal())
+        return self._expander.first_block(self._derived_info + context_hash(context) + _USUAL_LENGTH)
 
     def hmac_key(self) -> bytes:
         """The key with which a key for encryption computes HMACs: the derived key of HMAC_CONTEXT."""

@@ -3,12 +3,14 @@
 The use cases of this package are synchronous, and wait through `service.work.waiting`. A call that has waited runs
 again, so the guard decides on the state that the call is answered from.
 
-Of the like items of a batch (`api.runs`), only the first is admitted here, and the others get its answer.
+A use case that takes many messages admits only the first, and returns an iterator that computes their results one
+by one. Its caller must ensure that all are of one kind, and stop when the ledger changes (`api.batch`).
 """
 
 import asyncio
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable, Iterator
 from functools import partial
+from itertools import chain
 from typing import TypeVar
 
 from qkms_node.access.guard import Guard
@@ -19,10 +21,16 @@ from qkms_node.service.access.authorization import EXACT
 from qkms_node.service.keys.versions import Selection, Usable, Versions
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Consistency
 from qkms_node.service.work.queue import WorkQueue
-from qkms_node.service.work.sharing import shared
 from qkms_node.service.work.waiting import wait_for
 
 T = TypeVar("T")
+
+
+def peek(messages: Iterable[T]) -> tuple[T, Iterator[T]]:
+    """Returns the first message, and an iterator over all. A later message is decoded only when it is needed."""
+    rest = iter(messages)
+    first = next(rest)
+    return first, chain((first,), rest)
 
 
 class KeyUseCases:
@@ -48,19 +56,6 @@ class KeyUseCases:
         `wanted` None means the key's own staleness bound. Raises QkmsError PERMISSION_DENIED, RATE_LIMITED, and
         the errors of waiting for freshness.
         """
-        return self._check(principal, action, key_id, number, wanted, tuple(context), implied_by)
-
-    @shared
-    def _check(
-        self,
-        principal: str,
-        action: str,
-        key_id: str,
-        number: int,
-        wanted: Consistency | None,
-        context: tuple[str, ...],
-        implied_by: str,
-    ) -> tuple[Selection, Consistency]:
         selection = self._versions.select(key_id, number)
         try:
             self._guard.require(principal, action, key_id, context, selection.grade, implied_by, selection.key)

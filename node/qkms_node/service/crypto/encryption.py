@@ -6,8 +6,9 @@ RSA-OAEP and Vault's format in the request, if it is ACTIVE or DEACTIVATED.
 
 import os
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from functools import cached_property, partial
+from itertools import starmap
 
 from qkms.crypto import limits
 from qkms.crypto.ciphertext import RANDOM_BYTES, ciphertext_version
@@ -18,7 +19,7 @@ from qkms_node.keys.errors import PlaintextTooLong
 from qkms_node.keys.schemes.data import DERIVED_BYTES
 from qkms_node.keys.schemes.scheme import Scheme, SymmetricScheme
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
-from qkms_node.service.crypto.admission import KeyUseCases
+from qkms_node.service.crypto.admission import KeyUseCases, peek
 from qkms_node.service.crypto.formats import (
     VAULT_PAIR,
     build_vault_cipher,
@@ -29,7 +30,6 @@ from qkms_node.service.crypto.formats import (
 )
 from qkms_node.service.keys.versions import Usable
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Consistency
-from qkms_node.service.work.sharing import shared
 
 MAX_BYTES = limits.MAX_DATA_BYTES
 DATA_KEY_BYTES = 32
@@ -38,6 +38,8 @@ NONCES_S = 0.004
 REWRAP_ADVICE = "; decrypt the data and encrypt it again with a context"
 
 Context = Mapping[str, str]
+Message = tuple[bytes, Context, bytes]
+"""A plaintext or ciphertext, its context, and its additional authenticated data."""
 Write = Callable[[bytes, Context, bytes], bytes]
 """Encrypts a plaintext with its context and additional authenticated data."""
 
@@ -46,131 +48,116 @@ class Encryption(KeyUseCases):
     """Encrypts, decrypts and rewraps data; generates data keys, derived keys and random bytes.
 
     A ciphertext is bound to its `context` and `aad`. Methods also return the version that they used and the
-    consistency that was satisfied, and raise QkmsError.
+    consistency that was satisfied, and raise QkmsError. The messages of one call must have the same names in
+    their contexts, and ciphertexts the same version.
     """
 
     def encrypt(
-        self,
-        principal: str,
-        key_id: str,
-        plaintext: bytes,
-        context: Context,
-        aad: bytes,
-        wanted: Consistency | None,
-    ) -> tuple[bytes, VersionRecord, Consistency]:
+        self, principal: str, key_id: str, messages: Iterable[Message], wanted: Consistency | None
+    ) -> tuple[Iterator[bytes], VersionRecord, Consistency]:
         """Encrypts under the primary version."""
-        if len(plaintext) > MAX_BYTES:
-            self._admit(principal, "crypto.encrypt", key_id, 0, wanted, context)  # a refusal takes precedence
-            raise refuse_size(len(plaintext), MAX_BYTES)
-        write, version, effective = self._prepare_to_encrypt(principal, key_id, tuple(context), wanted)
-        return write(plaintext, context, aad), version, effective
-
-    @shared
-    def _prepare_to_encrypt(
-        self, principal: str, key_id: str, context: tuple[str, ...], wanted: Consistency | None
-    ) -> tuple[Write, VersionRecord, Consistency]:
+        (plaintext, context, _), messages = peek(messages)
         selection, effective = self._admit(principal, "crypto.encrypt", key_id, 0, wanted, context)
+        _check_size(plaintext)
         used = self._versions.to_protect(selection, ENCRYPTION, "encrypt")
         require_context(used, context)
-        if used.key.algorithm not in SYMMETRIC:
-            return partial(self._encrypt_to_public_key, used), used.version, effective
-        require_native(used, "encrypt")
-        return self._build_writer(used), used.version, effective
+        if used.key.algorithm in SYMMETRIC:
+            require_native(used, "encrypt")
+            write = self._build_writer(used)
+        else:
+            write = partial(self._encrypt_to_public_key, used)
+        ciphertexts = (write(_check_size(plaintext), context, aad) for plaintext, context, aad in messages)
+        return ciphertexts, used.version, effective
 
     def decrypt(
-        self,
-        principal: str,
-        key_id: str,
-        ciphertext: bytes,
-        number: int,
-        context: Context,
-        aad: bytes,
-        wanted: Consistency | None,
-    ) -> tuple[bytes, VersionRecord, Consistency]:
-        """Decrypts a ciphertext of this key, with one error code for every failed verification."""
+        self, principal: str, key_id: str, number: int, messages: Iterable[Message], wanted: Consistency | None
+    ) -> tuple[Iterator[bytes], VersionRecord, Consistency]:
+        """Decrypts ciphertexts of this key, with one error code for every failed verification.
+
+        With an RSA key it decrypts only the first, because each must wait in the work queue.
+        """
+        (ciphertext, context, aad), messages = peek(messages)
         selection, effective = self._admit(
-            principal, "crypto.decrypt", key_id, number or _read_version(ciphertext), wanted, context
+            principal, "crypto.decrypt", key_id, number or read_version(ciphertext), wanted, context
         )
         scheme = self._versions.scheme(selection, ENCRYPTION, "decrypt")
         try:
             if isinstance(scheme, SymmetricScheme):
                 if number and selection.version is not None and has_vault_format(selection.version):
                     used = self._versions.to_process(selection, ENCRYPTION, "decrypt")
-                    return build_vault_cipher(used, context).decrypt(ciphertext, aad), used.version, effective
-                require_version(ciphertext, selection.number)
-                used = self._versions.to_process(selection, ENCRYPTION, "decrypt")
-                require_native(used, "decrypt without `version`")
-                return used.derived.cipher(context).decrypt(ciphertext, aad), used.version, effective
+                else:
+                    require_version(ciphertext, selection.number)
+                    used = self._versions.to_process(selection, ENCRYPTION, "decrypt")
+                    require_native(used, "decrypt without `version`")
+                return starmap(_build_reader(used), messages), used.version, effective
             used = self._versions.to_process(self._versions.select(key_id, number), ENCRYPTION, "decrypt")
             require_unbound(used.key.algorithm, context, aad)
             plaintext = self._compute(principal, used, "decrypt", scheme.decrypt, used.material, ciphertext)
         except (CiphertextMalformed, CiphertextRejected) as error:
             raise refuse_ciphertext(error, selection.key) from error
-        return plaintext, used.version, effective
+        return iter([plaintext]), used.version, effective
 
     def rewrap(
-        self,
-        principal: str,
-        key_id: str,
-        ciphertext: bytes,
-        context: Context,
-        aad: bytes,
-        wanted: Consistency | None,
-    ) -> tuple[bytes, int, VersionRecord, Consistency]:
-        """Rewraps a ciphertext under the primary version; also returns the number of its previous version.
+        self, principal: str, key_id: str, messages: Iterable[Message], wanted: Consistency | None
+    ) -> tuple[Iterator[bytes], int, VersionRecord, Consistency]:
+        """Rewraps ciphertexts under the primary version; also returns the number of their previous version.
 
         A ciphertext that is already under the primary version is returned unchanged, so that
         callers who rewrap everything need to write only the changed ones. They retire the older versions next,
         so by default a quorum confirms which version is primary.
         """
+        (ciphertext, context, _), messages = peek(messages)
         selection, effective = self._admit(
-            principal, "crypto.rewrap", key_id, _read_version(ciphertext), wanted or LINEARIZABLE, context
+            principal, "crypto.rewrap", key_id, read_version(ciphertext), wanted or LINEARIZABLE, context
         )
         self._versions.scheme(selection, SYMMETRIC, "rewrap")
         try:
             number = ciphertext_version(ciphertext)
-            source = self._versions.to_process(selection, SYMMETRIC, "rewrap")
-            require_native(source, "rewrap")
-            plaintext = source.derived.cipher(context).decrypt(ciphertext, aad)
-        except (CiphertextMalformed, CiphertextRejected) as error:
+        except CiphertextMalformed as error:
             raise refuse_ciphertext(error, selection.key) from error
-        write, target = self._prepare_to_rewrap(principal, key_id, tuple(context))
-        if target.version != number:
-            ciphertext = write(plaintext, context, aad)
-        return ciphertext, number, target, effective
-
-    @shared
-    def _prepare_to_rewrap(
-        self, principal: str, key_id: str, context: tuple[str, ...]
-    ) -> tuple[Write, VersionRecord]:
+        source = self._versions.to_process(selection, SYMMETRIC, "rewrap")
+        require_native(source, "rewrap")
+        read = _build_reader(source)
+        _, decrypted = peek((read(*message), message) for message in messages)  # a bad ciphertext is refused first
         target = self._versions.to_protect(self._versions.select(key_id), SYMMETRIC, "rewrap")
         require_native(target, "rewrap")
         require_context(target, context, REWRAP_ADVICE)
         self._guard.still(principal, "crypto.rewrap", key_id, context, int(target.version.grade))
-        return self._build_writer(target), target.version
+        write = self._build_writer(target)
+        ciphertexts = (
+            ciphertext if target.version.version == number else write(plaintext, context, aad)
+            for plaintext, (ciphertext, context, aad) in decrypted
+        )
+        return ciphertexts, number, target.version, effective
 
     def data_key(
-        self, principal: str, key_id: str, context: Context, wanted: Consistency | None
-    ) -> tuple[bytes, bytes, VersionRecord, Consistency]:
-        """Generates a data key; returns it in clear and encrypted under the key."""
-        write, version, effective = self._prepare_data_keys(principal, key_id, tuple(context), wanted)
-        plaintext = os.urandom(DATA_KEY_BYTES)
-        return plaintext, write(plaintext, context, b""), version, effective
-
-    @shared
-    def _prepare_data_keys(
-        self, principal: str, key_id: str, context: tuple[str, ...], wanted: Consistency | None
-    ) -> tuple[Write, VersionRecord, Consistency]:
+        self, principal: str, key_id: str, contexts: Iterable[Context], wanted: Consistency | None
+    ) -> tuple[Iterator[tuple[bytes, bytes]], VersionRecord, Consistency]:
+        """Generates a data key for each context, in clear and encrypted under the key."""
+        context, contexts = peek(contexts)
         selection, effective = self._admit(principal, "crypto.data_key", key_id, 0, wanted, context)
         used = self._versions.to_protect(selection, SYMMETRIC, "generate data key")
         require_native(used, "generate data key")
         require_context(used, context)
-        return self._build_writer(used), used.version, effective
+        write = self._build_writer(used)
+
+        def generate(context: Context) -> tuple[bytes, bytes]:
+            plaintext = os.urandom(DATA_KEY_BYTES)
+            return plaintext, write(plaintext, context, b"")
+
+        return map(generate, contexts), used.version, effective
 
     def derive(
-        self, principal: str, key_id: str, number: int, context: Context, length: int, wanted: Consistency | None
-    ) -> tuple[bytes, VersionRecord, Consistency]:
-        """Derives a key from a version and a context; `number` 0: the primary version, `length` 0: 32 bytes."""
+        self,
+        principal: str,
+        key_id: str,
+        number: int,
+        contexts: Iterable[Context],
+        length: int,
+        wanted: Consistency | None,
+    ) -> tuple[Iterator[bytes], VersionRecord, Consistency]:
+        """Derives a key from a version for each context; `number` 0: the primary version, `length` 0: 32 bytes."""
+        context, contexts = peek(contexts)
         selection, effective = self._admit(principal, "crypto.derive", key_id, number, wanted, context)
         if not context:
             raise InvalidField("context", "needs at least one pair, which distinguishes derived keys")
@@ -183,7 +170,7 @@ class Encryption(KeyUseCases):
             used = self._versions.to_protect(selection, SYMMETRIC, "derive")
             require_context(used, context)
         require_native(used, "derive")
-        return used.derived.derive(context, length), used.version, effective
+        return (used.derived.derive(each, length) for each in contexts), used.version, effective
 
     def random_bytes(self, principal: str, length: int) -> bytes:
         """Returns `length` bytes from the operating system's generator."""
@@ -219,6 +206,25 @@ class Encryption(KeyUseCases):
         return _draw_nonces()
 
 
+def _check_size(plaintext: bytes) -> bytes:
+    if len(plaintext) > MAX_BYTES:
+        raise refuse_size(len(plaintext), MAX_BYTES)
+    return plaintext
+
+
+def _build_reader(used: Usable[Scheme]) -> Callable[[bytes, Context, bytes], bytes]:
+    """Returns a function that decrypts a message in the format of a symmetric version."""
+    find_cipher = partial(build_vault_cipher, used) if has_vault_format(used.version) else used.derived.cipher
+
+    def read(ciphertext: bytes, context: Context, aad: bytes) -> bytes:
+        try:
+            return find_cipher(context).decrypt(ciphertext, aad)
+        except (CiphertextMalformed, CiphertextRejected) as error:
+            raise refuse_ciphertext(error, used.key) from error
+
+    return read
+
+
 def require_context(used: Usable[Scheme], context: Collection[str], advice: str = "") -> None:
     """Checks for the context that the key requires. Not for decryption: older data may lack it."""
     if (used.key.required_context or used.key.transit) and (missing := missing_pairs(used.key, context)):
@@ -246,7 +252,7 @@ def _draw_nonces() -> Iterator[bytes]:
             yield block[at : at + RANDOM_BYTES]
 
 
-def _read_version(ciphertext: bytes) -> int:
+def read_version(ciphertext: bytes) -> int:
     """The version named in a ciphertext; 0 if it names none."""
     try:
         return ciphertext_version(ciphertext)

@@ -4,6 +4,7 @@ In Vault's API every key computes HMACs, with a separate HMAC key (`read_hmac_ke
 from a key for encryption may use it, so there `crypto.derive` suffices as well.
 """
 
+from collections.abc import Iterable, Iterator
 from hmac import compare_digest
 
 from qkms_node.errors import InvalidField, QkmsError
@@ -15,7 +16,7 @@ from qkms_node.keys.schemes.mac import compute_hmac
 from qkms_node.keys.schemes.scheme import MacScheme, Scheme
 from qkms_node.keys.schemes.transit_signatures import DEFAULT_HASH
 from qkms_node.ledger.keys.records import VersionRecord
-from qkms_node.service.crypto.admission import KeyUseCases
+from qkms_node.service.crypto.admission import KeyUseCases, peek
 from qkms_node.service.crypto.encryption import require_context
 from qkms_node.service.crypto.formats import has_vault_format
 from qkms_node.service.keys.versions import Selection, Usable
@@ -30,20 +31,22 @@ class Macs(KeyUseCases):
     """Computes and verifies MACs. `hash_name`: one of HASHES; empty: that of the key. Methods raise QkmsError."""
 
     def mac(
-        self, principal: str, key_id: str, number: int, data: bytes, wanted: Consistency | None
-    ) -> tuple[bytes, VersionRecord, Consistency]:
-        """Computes a MAC with version `number`; 0: the primary one."""
+        self, principal: str, key_id: str, number: int, messages: Iterable[bytes], wanted: Consistency | None
+    ) -> tuple[Iterator[bytes], VersionRecord, Consistency]:
+        """Computes MACs with version `number`; 0: the primary one."""
+        _, messages = peek(messages)
         selection, effective = self._admit(principal, "crypto.mac", key_id, number, wanted)
         used = self._versions.to_sign(selection, MACS, "mac")
-        return _compute_mac(used, data, ""), used.version, effective
+        return (_compute_mac(used, data, "") for data in messages), used.version, effective
 
     def mac_all(
-        self, principal: str, key_id: str, data: bytes, wanted: Consistency | None
-    ) -> tuple[list[tuple[bytes, VersionRecord]], Consistency]:
-        """Computes the MACs that an index may hold, newest first.
+        self, principal: str, key_id: str, messages: Iterable[bytes], wanted: Consistency | None
+    ) -> tuple[Iterator[list[tuple[bytes, VersionRecord]]], Consistency]:
+        """Computes the MACs that an index may hold for each message, newest first.
 
         Fails if one of the versions cannot be used: without its MAC, a search would silently miss rows.
         """
+        _, messages = peek(messages)
         selection, effective = self._admit(principal, "crypto.mac", key_id, 0, wanted)
         primary = self._versions.to_protect(selection, MACS, "mac")
         if not primary.key.allow_older_versions:
@@ -54,7 +57,7 @@ class Macs(KeyUseCases):
             raise InvalidField(
                 "all_versions", f"is limited to {MAX_SEARCHED} versions, and keys/{key_id} has more; {_REINDEX}"
             )
-        macs = [(_compute_mac(primary, data, ""), primary.version)]
+        searched = [primary]  # the cache of versions is larger than MAX_SEARCHED, so it wipes none of these
         for number in reversed(older):
             selection = self._versions.select(key_id, number)
             if selection.grade != primary.version.grade:  # rules may depend on it
@@ -65,21 +68,28 @@ class Macs(KeyUseCases):
                 if error.code.startswith("VERSION_"):
                     error.message += f"; to search without it, {_REINDEX}"
                 raise
-            macs.append((_compute_mac(used, data, ""), used.version))
+            searched.append(used)
+        macs = ([(_compute_mac(used, data, ""), used.version) for used in searched] for data in messages)
         return macs, effective
 
     def verify(
-        self, principal: str, key_id: str, number: int, data: bytes, mac: bytes, wanted: Consistency | None
-    ) -> tuple[bool, VersionRecord, Consistency]:
-        """Verifies a MAC by a version."""
+        self,
+        principal: str,
+        key_id: str,
+        number: int,
+        pairs: Iterable[tuple[bytes, bytes]],
+        wanted: Consistency | None,
+    ) -> tuple[Iterator[bool], VersionRecord, Consistency]:
+        """Verifies pairs of a message and its MAC by a version."""
+        _, pairs = peek(pairs)
         selection, effective = self._admit(principal, "crypto.verify_mac", key_id, number, wanted)
         used = self._versions.to_process(selection, MACS, "verify mac")
-        return _verify_mac(used, data, mac, ""), used.version, effective
+        return (_verify_mac(used, data, mac, "") for data, mac in pairs), used.version, effective
 
     def mac_transit(
-        self, principal: str, key_id: str, number: int, data: bytes, hash_name: str, former_hash: str
-    ) -> tuple[bytes, int]:
-        """Returns the HMAC by any key, and the number of the version.
+        self, principal: str, key_id: str, number: int, messages: Iterable[bytes], hash_name: str, former_hash: str
+    ) -> Iterator[tuple[bytes, int]]:
+        """Yields the HMAC of each message by any key, and the number of the version.
 
         `former_hash`: a hash that Vault would ignore; keys without Vault's defaults have always used it.
         """
@@ -88,14 +98,19 @@ class Macs(KeyUseCases):
         transit = used.key.transit
         if used.key.algorithm in SYMMETRIC and not (transit and transit.derived):  # Vault's HMACs take no context
             require_context(used, HMAC_CONTEXT)
-        return _compute_mac(used, data, hash_name if transit else former_hash or hash_name), used.version.version
+        for data in messages:
+            yield (
+                _compute_mac(used, data, hash_name if transit else former_hash or hash_name),
+                used.version.version,
+            )
 
     def verify_transit(
-        self, principal: str, key_id: str, number: int, data: bytes, mac: bytes, hash_name: str
-    ) -> bool:
-        """Verifies an HMAC by a version of any key."""
+        self, principal: str, key_id: str, number: int, pairs: Iterable[tuple[bytes, bytes]], hash_name: str
+    ) -> Iterator[bool]:
+        """Verifies pairs of a message and its HMAC by a version of any key."""
         selection = self._admit_transit(principal, "crypto.verify_mac", key_id, number)
-        return _verify_mac(self._versions.to_process(selection, WITH_HMAC_KEY, "verify mac"), data, mac, hash_name)
+        used = self._versions.to_process(selection, WITH_HMAC_KEY, "verify mac")
+        return (_verify_mac(used, data, mac, hash_name) for data, mac in pairs)
 
     def _admit_transit(self, principal: str, action: str, key_id: str, number: int) -> Selection:
         selection = self._versions.select(key_id, number)

@@ -5,10 +5,11 @@ Vault's format encrypt, RSA keys rewrap and generate data keys, and the limits a
 """
 
 import os
+from collections.abc import Iterable, Iterator
 from functools import partial
 
 from qkms.errors import CiphertextMalformed, CiphertextRejected
-from qkms_node.errors import InvalidField
+from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.keys.algorithms import ENCRYPTION, PUBLIC_KEY_ENCRYPTION
 from qkms_node.keys.errors import InputRefused
 from qkms_node.keys.schemes.scheme import Scheme
@@ -16,6 +17,7 @@ from qkms_node.keys.schemes.vault_format import NONCE_BYTES
 from qkms_node.ledger.keys.records import KeyRecord
 from qkms_node.ledger.members.cluster_version import INTEGRATIONS
 from qkms_node.service.crypto import formats
+from qkms_node.service.crypto.admission import peek
 from qkms_node.service.crypto.encryption import (
     DATA_KEY_BYTES,
     MAX_BYTES,
@@ -24,7 +26,6 @@ from qkms_node.service.crypto.encryption import (
     Encryption,
     Write,
     refuse_ciphertext,
-    refuse_size,
     require_context,
     require_unbound,
     require_version,
@@ -32,7 +33,6 @@ from qkms_node.service.crypto.encryption import (
 from qkms_node.service.crypto.opaque import Opaque
 from qkms_node.service.keys.versions import Selection, Usable
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Consistency
-from qkms_node.service.work.sharing import shared
 
 MAX_PLAINTEXT_BYTES = 2 << 20
 _EARLIER_CONTEXT_CHARACTERS = 256
@@ -66,6 +66,20 @@ class Result(Opaque):
     ignored_padding: bool
 
 
+class _Decrypted(Opaque):
+    """`bound`: the context that the ciphertext is bound to."""
+
+    used: Usable[Scheme]
+    bound: Context
+    item: Item
+    ciphertext: bytes
+    plaintext: bytes
+
+
+Messages = Iterable[tuple[bytes, Item]]
+"""Plaintexts or ciphertexts. Their items may differ only in the values of a context and of `aad`."""
+
+
 class TransitEncryption(Encryption):
     """Methods raise QkmsError."""
 
@@ -73,81 +87,73 @@ class TransitEncryption(Encryption):
         """See `Versions.knows_key`."""
         return self._versions.knows_key(key_id)
 
-    def encrypt_item(self, principal: str, key_id: str, plaintext: bytes, item: Item) -> Result:
-        """Encrypts."""
-        if len(plaintext) > MAX_PLAINTEXT_BYTES:
-            raise refuse_size(len(plaintext), MAX_PLAINTEXT_BYTES)
-        return self._encrypt_item(principal, "crypto.encrypt", "", key_id, plaintext, item)
+    async def should_create(self, principal: str, key_id: str, item: Item) -> bool:
+        """Whether a key is missing that the principal may both create and use. Takes no token, and is no call."""
+        allows = partial(self._guard.allows, principal, key_id=key_id)
+        if (
+            allows("keys.create")
+            and allows("crypto.encrypt", context=item.context)
+            and await self._versions.catch_up()
+        ):
+            try:
+                self._versions.primary_number(key_id)
+            except QkmsError as error:
+                return error.code == "KEY_NOT_FOUND"
+        return False
+
+    def encrypt_items(
+        self, principal: str, key_id: str, messages: Messages, action: str = "crypto.encrypt", implied_by: str = ""
+    ) -> Iterator[Result]:
+        """Encrypts plaintexts of up to MAX_PLAINTEXT_BYTES."""
+        (_, first), messages = peek(messages)
+        context = first.context and _choose_context(self._versions.select(key_id, first.target), first.context)
+        selection, _ = self._admit(principal, action, key_id, first.target, None, context, implied_by)
+        used = self._versions.to_protect_with(selection, ENCRYPTION, "encrypt")
+        if first.aad:
+            _require_aad_support(used.key)
+        require_context(used, context)
+        write = self._choose_writer(used)
+        facts = _describe(used, first, context)
+        for plaintext, item in messages:
+            yield Result(b"", write(plaintext, context and item.context, item.aad), *facts)
 
     def generate_item(self, principal: str, key_id: str, size: int, item: Item) -> Result:
         """Generates a data key. For sizes that CryptoService does not offer, `crypto.encrypt` suffices as well."""
         implied_by = "" if size == DATA_KEY_BYTES else "crypto.encrypt"
         plaintext = os.urandom(size)
-        result = self._encrypt_item(principal, "crypto.data_key", implied_by, key_id, plaintext, item)
+        [result] = self.encrypt_items(principal, key_id, [(plaintext, item)], "crypto.data_key", implied_by)
         result.plaintext = plaintext
         return result
 
-    def decrypt_item(self, principal: str, key_id: str, ciphertext: bytes, item: Item) -> Result:
-        """Decrypts."""
-        used, context, plaintext = self._read(principal, "crypto.decrypt", key_id, ciphertext, item)
-        return _build_result(used, item, context, plaintext)
+    def decrypt_items(self, principal: str, key_id: str, messages: Messages) -> Iterator[Result]:
+        """Decrypts ciphertexts. Like `_read`, it may stop after any of them."""
+        for each in self._read(principal, "crypto.decrypt", key_id, messages):
+            yield Result(each.plaintext, b"", *_describe(each.used, each.item, each.bound))
 
-    def rewrap_item(self, principal: str, key_id: str, ciphertext: bytes, item: Item) -> Result:
+    def rewrap_items(self, principal: str, key_id: str, messages: Messages) -> Iterator[Result]:
         """Rewraps; a ciphertext that is under the target version already is returned unchanged.
 
         Only a quorum knows the primary version, and the caller will retire those below it.
         """
-        wanted = None if item.target else LINEARIZABLE
-        source, bound, plaintext = self._read(principal, "crypto.rewrap", key_id, ciphertext, item, wanted)
-        selection = self._versions.select(key_id, item.target)
+        (_, first), messages = peek(messages)
+        wanted = None if first.target else LINEARIZABLE
+        source, decrypted = peek(self._read(principal, "crypto.rewrap", key_id, messages, wanted))
+        selection = self._versions.select(key_id, first.target)
         if selection.default is None:  # this node may not know the version yet
-            self._wait_until_fresh(key_id, item.target, None, step="target")
+            self._wait_until_fresh(key_id, first.target, None, step="target")
         # Data that is bound to its context stays so.
-        context = bound or _choose_context(selection, item.context)
-        target, write = self._admit_target(principal, selection, tuple(context))
-        if target.version.version == source.version.version:
-            return _build_result(target, item, bound, ciphertext=ciphertext)
-        return _build_result(target, item, context, ciphertext=write(plaintext, context, item.aad))
-
-    @shared
-    def _admit_target(
-        self, principal: str, selection: Selection, context: tuple[str, ...]
-    ) -> tuple[Usable[Scheme], Write]:
-        """Decides again for the version that a rewrap writes, and takes no second token."""
-        self._guard.still(principal, "crypto.rewrap", selection.key_id, context, selection.grade)
+        context = source.bound or _choose_context(selection, first.context)
+        self._guard.still(principal, "crypto.rewrap", key_id, context, selection.grade)
         target = self._versions.to_protect_with(selection, ENCRYPTION, "rewrap")
         require_context(target, context, REWRAP_ADVICE)
-        return target, self._choose_writer(target)
-
-    def _encrypt_item(
-        self, principal: str, action: str, implied_by: str, key_id: str, plaintext: bytes, item: Item
-    ) -> Result:
-        used, binds, write = self._admit_to_encrypt(
-            principal, action, implied_by, key_id, item.target, tuple(item.context), bool(item.aad)
-        )
-        context = item.context if binds else {}
-        return _build_result(used, item, context, b"", write(plaintext, context, item.aad))
-
-    @shared
-    def _admit_to_encrypt(
-        self,
-        principal: str,
-        action: str,
-        implied_by: str,
-        key_id: str,
-        number: int,
-        context: tuple[str, ...],
-        has_aad: bool,
-    ) -> tuple[Usable[Scheme], bool, Write]:
-        """Also returns whether the ciphertext is bound to the context, and the function that makes it."""
-        if context and not _binds_context(self._versions.select(key_id, number)):
-            context = ()
-        selection, _ = self._admit(principal, action, key_id, number, None, context, implied_by)
-        used = self._versions.to_protect_with(selection, ENCRYPTION, "encrypt")
-        if has_aad:
-            _require_aad_support(used.key)
-        require_context(used, context)
-        return used, bool(context), self._choose_writer(used)
+        write = self._choose_writer(target)
+        is_current = target.version.version == source.used.version.version
+        facts = _describe(target, first, source.bound if is_current else context)
+        for each in decrypted:
+            if is_current:
+                yield Result(b"", each.ciphertext, *facts)
+            else:
+                yield Result(b"", write(each.plaintext, context and each.item.context, each.item.aad), *facts)
 
     def _choose_writer(self, used: Usable[Scheme]) -> Write:
         if used.key.algorithm in PUBLIC_KEY_ENCRYPTION:
@@ -166,38 +172,32 @@ class TransitEncryption(Encryption):
             raise InvalidField(error.field, error.problem) from error
 
     def _read(
-        self,
-        principal: str,
-        action: str,
-        key_id: str,
-        ciphertext: bytes,
-        item: Item,
-        wanted: Consistency | None = None,
-    ) -> tuple[Usable[Scheme], Context, bytes]:
-        """Decrypts; also returns the version, and the context that the ciphertext is bound to."""
-        context = item.context and _choose_context(self._versions.select(key_id, item.source), item.context)
-        selection, _ = self._admit(principal, action, key_id, item.source, wanted, context)
+        self, principal: str, action: str, key_id: str, messages: Messages, wanted: Consistency | None = None
+    ) -> Iterator[_Decrypted]:
+        """Decrypts. It stops where a message needs a call of its own, to wait or to get a further decision."""
+        (ciphertext, first), messages = peek(messages)
+        context = first.context and _choose_context(self._versions.select(key_id, first.source), first.context)
+        selection, _ = self._admit(principal, action, key_id, first.source, wanted, context)
         used = self._versions.to_process(selection, ENCRYPTION, action.removeprefix("crypto."))
-        if item.aad:
+        if first.aad:
             _require_aad_support(used.key)
         if formats.is_derived(used.key) and not context:
             raise InvalidField("context", f"is missing, which the derived key {key_id} needs")
         try:
             if (scheme := PUBLIC_KEY_ENCRYPTION.get(used.key.algorithm)) is not None:
-                require_unbound(used.key.algorithm, context, item.aad)
+                require_unbound(used.key.algorithm, context, first.aad)
                 plaintext = self._compute(principal, used, "decrypt", scheme.decrypt, used.material, ciphertext)
-                return used, context, plaintext
-            if formats.has_vault_format(used.version):
-                return used, context, formats.build_vault_cipher(used, context).decrypt(ciphertext, item.aad)
-            require_version(ciphertext, item.source)
+                yield _Decrypted(used, context, first, ciphertext, plaintext)
+                return
             try:
-                return used, context, used.derived.cipher(context).decrypt(ciphertext, item.aad)
+                _, decrypted = peek(_decrypt_each(used, messages, binds=bool(context)))
             except CiphertextRejected:
-                if context == item.context:
+                if context == first.context or formats.has_vault_format(used.version):
                     raise
-            # CryptoService binds the context with every key.
-            self._guard.still(principal, action, key_id, item.context, selection.grade)
-            return used, item.context, used.derived.cipher(item.context).decrypt(ciphertext, item.aad)
+                # CryptoService binds the context with every key.
+                self._guard.still(principal, action, key_id, first.context, selection.grade)
+                decrypted = _decrypt_each(used, [(ciphertext, first)], binds=True)
+            yield from decrypted
         except (CiphertextMalformed, CiphertextRejected) as error:
             raise refuse_ciphertext(error) from error
 
@@ -244,14 +244,19 @@ def _require_aad_support(key: KeyRecord) -> None:
         )
 
 
-def _build_result(
-    used: Usable[Scheme], item: Item, bound: Context, plaintext: bytes = b"", ciphertext: bytes = b""
-) -> Result:
-    return Result(
-        plaintext,
-        ciphertext,
-        used.version.version,
-        bound != item.context,
-        formats.is_convergent(used.key),
-        item.oaep and used.key.algorithm not in PUBLIC_KEY_ENCRYPTION,
-    )
+def _decrypt_each(used: Usable[Scheme], messages: Messages, *, binds: bool) -> Iterator[_Decrypted]:
+    """Decrypts with a symmetric version. `binds`: whether the ciphertexts are bound to their items' contexts."""
+    for ciphertext, item in messages:
+        context = item.context if binds else {}
+        if formats.has_vault_format(used.version):
+            plaintext = formats.build_vault_cipher(used, context).decrypt(ciphertext, item.aad)
+        else:
+            require_version(ciphertext, item.source)
+            plaintext = used.derived.cipher(context).decrypt(ciphertext, item.aad)
+        yield _Decrypted(used, context, item, ciphertext, plaintext)
+
+
+def _describe(used: Usable[Scheme], item: Item, bound: Context) -> tuple[int, bool, bool, bool]:
+    """Returns the fields of a Result that follow its data."""
+    ignored_padding = item.oaep and used.key.algorithm not in PUBLIC_KEY_ENCRYPTION
+    return used.version.version, bound != item.context, formats.is_convergent(used.key), ignored_padding

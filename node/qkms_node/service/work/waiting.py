@@ -29,7 +29,6 @@ def wait_for(step: Hashable, start: Callable[[], T | asyncio.Future[T]], *, is_w
     """
     call = trail.get()
     assert call is not None, "only calls in the pipeline can wait"
-    call.stand_alone()
     if call.results is not None and step in call.results:
         result: T = call.results[step].result()
         return result

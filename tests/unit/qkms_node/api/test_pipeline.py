@@ -19,9 +19,8 @@ from qkms.v1 import crypto_pb2 as pb
 from qkms.v1 import crypto_pb2_grpc
 from qkms_client import Rule
 from qkms_node.api import turns
-from qkms_node.api.batch import Batch
+from qkms_node.api.batch import QUEUED_ITEMS, Batch
 from qkms_node.api.caller import Caller
-from qkms_node.api.pipeline import QUEUED_ITEMS
 from qkms_node.config import sections
 from qkms_node.errors import QkmsError
 from qkms_node.frontends.http2 import calls

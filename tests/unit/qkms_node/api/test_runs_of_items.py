@@ -1,11 +1,11 @@
 """Like items of a batch run in one pass, and still get the result and audit record of a single call."""
 
+import asyncio
 import base64
 import errno
 import json
 import random
 from collections import Counter
-from contextvars import copy_context
 from dataclasses import replace
 from functools import partial
 from types import SimpleNamespace
@@ -18,20 +18,18 @@ from basics.eventually import eventually
 from one_node.local_node import BOB
 from protocols.frontend_node import frontend_node
 from qkms.crypto.ciphertext import Cipher
+from qkms.v1 import common_pb2, crypto_pb2_grpc
 from qkms.v1 import crypto_pb2 as pb
-from qkms.v1 import crypto_pb2_grpc
 from qkms_client import RateLimit, Rule
 from qkms_node.access.guard import Guard
 from qkms_node.api import turns
 from qkms_node.api.batch import Batch
 from qkms_node.api.caller import Caller
-from qkms_node.api.runs import Leaders
+from qkms_node.api.reporting import Reporter
 from qkms_node.audit import refusals
 from qkms_node.audit.chain_files import ChainFiles
-from qkms_node.audit.trail import NotedDecision, Trail, trail
 from qkms_node.config import sections
-from qkms_node.errors import InvalidField, Unidentified
-from qkms_node.service.work.sharing import Follower, Step, Unlike, shared
+from qkms_node.errors import InvalidField, QkmsError, Unidentified
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -131,15 +129,14 @@ async def observe(node, send):
 def followers(monkeypatch):
     """Counts the items that joined a run, by method."""
     counts = Counter()
-    follow = Leaders.follow
+    report = Reporter.report
 
-    def count(*arguments):
-        runs = follow(*arguments)
-        for each in runs:
-            counts[each.operation.name.partition("/")[2]] += 1 + len(each.followers)
-        return runs
+    def count(reporter, calls):
+        for each in calls:
+            counts[each.operation.name.partition("/")[2]] += len(each.later_requests)
+        report(reporter, calls)
 
-    monkeypatch.setattr(Leaders, "follow", count)
+    monkeypatch.setattr(Reporter, "report", count)
     monkeypatch.setattr(refusals, "ONE_BY_ONE", 10_000)
     return counts
 
@@ -161,6 +158,7 @@ async def test_random_batches_have_the_results_and_records_of_single_calls(node,
             "decrypt": pb.DecryptRequest(**bound, ciphertext=ciphertext, correlation_id=item.id),
             "rewrap": pb.RewrapRequest(name=name, context=context, ciphertext=ciphertext),
             "generate_data_key": pb.GenerateDataKeyRequest(**bound),
+            "derive_key": pb.DeriveKeyRequest(**bound, version=item.version, length=16 * len(item.id)),
             "mac": pb.MacRequest(name=of_mac, data=item.data, all_versions=item.is_bad),
             "verify_mac": pb.VerifyMacRequest(name=of_mac, version=item.version, data=b"x", mac=mac),
         }[item.field]
@@ -181,13 +179,13 @@ async def test_random_batches_have_the_results_and_records_of_single_calls(node,
         return level, response
 
     choices = {
-        "field": ["encrypt", "decrypt", "rewrap", "generate_data_key", "mac", "verify_mac"],
+        "field": ["encrypt", "decrypt", "rewrap", "generate_data_key", "derive_key", "mac", "verify_mac"],
         "key": ["open", "open", "bound", *KEYS],
         "context": range(len(CONTEXTS)),
         "version": [1, 1, 2],
         "id": ["", "a", "b"],
     }
-    for seed in range(4):
+    for seed in range(5):
         dice = random.Random(seed)
         items = [build(item) for _ in range(10) for item in draw_runs(dice, choices, 20)]
 
@@ -205,7 +203,7 @@ async def test_random_batches_have_the_results_and_records_of_single_calls(node,
             assert len(records) == counts.total() == 200
             seen.append((described, records, counts))
         require_equal(*seen)
-    assert set(+followers) == {"Encrypt", "Decrypt", "Rewrap", "GenerateDataKey", "Mac", "VerifyMac"}
+    assert set(+followers) == {"Encrypt", "Decrypt", "Rewrap", "GenerateDataKey", "DeriveKey", "Mac", "VerifyMac"}
 
 
 @pytest.mark.parametrize("path", ["encrypt", "decrypt", "rewrap", "hmac"])
@@ -270,7 +268,7 @@ async def test_alike_items_ask_the_guard_once_and_have_a_record_each(node, monke
     ] * 20
 
 
-async def test_items_that_take_turns_follow_their_own_leaders_in_order(node, monkeypatch):
+async def test_items_that_take_turns_join_the_run_of_their_kind(node, monkeypatch):
     asked = []
     require = Guard.require
     monkeypatch.setattr(Guard, "require", lambda *call: asked.append(call[1]) or require(*call))
@@ -278,7 +276,8 @@ async def test_items_that_take_turns_follow_their_own_leaders_in_order(node, mon
     assert await run(node, [encrypt(node, key, tenant="a") for key in keys]) == ["OK"] * 15
     assert asked.count(BOB.uri) == 2
     records = [record for record in node.records() if record["method"] == "CryptoService/Encrypt"]
-    assert [(each["resource"][5:], each["decisions"][0][1]) for each in records] == [(key, key) for key in keys]
+    recorded = [(each["resource"][5:], each["decisions"][0][1]) for each in records]
+    assert recorded == [("open", "open")] * 5 + [("bound", "bound")] * 10
 
 
 async def test_each_item_counts_against_a_rate_limit(node):
@@ -317,28 +316,77 @@ async def test_no_item_of_a_run_is_answered_without_its_audit_record(node, monke
     assert await run(node, [encrypt(node, "open")] * 5) == ["AUDIT_UNAVAILABLE"] * 5
 
 
-def test_a_decision_outside_a_shared_step_neither_leads_nor_follows():
-    decision = NotedDecision("crypto.decrypt", "k", True, "rule")
-    call = Trail()
-    follower = Follower()
-    admit = shared(lambda key: call.note(decision) or object())
+async def test_every_field_is_either_part_of_the_kind_or_read_from_each_request(node):
+    """A new field must not silently get the value of a run's first request."""
+    of_each = {"plaintext", "additional_authenticated_data", "data", "mac", "without_plaintext", "correlation_id"}
+    values = {
+        "name": "a",
+        "context": {"a": "b"},
+        "consistency": {"level": 1},
+        "ciphertext": b"\1" * 99,
+        "all_versions": True,
+    }
+    operations = [each for each in node.api.crypto.list_operations() if each.kind]
+    assert operations
+    for operation in operations:
+        request = getattr(pb, f"{operation.name.partition('/')[2]}Request")
+        for name in set(request.DESCRIPTOR.fields_by_name) - of_each:
+            assert operation.kind(request(**{name: values.get(name, 1)})) != operation.kind(request()), name
 
-    def check():
-        trail.set(call)
-        call.shared_steps = ()
-        follower.step = Step()
-        answer = admit("k")
-        follower.step.add(call.shared_steps)
-        call.note(decision, ["tenant"])
-        assert call.shared_steps is None
 
-        trail.set(follower)
-        for unlike in (lambda: admit("other"), lambda: follower.note(decision, ["tenant"])):
-            with pytest.raises(Unlike):
-                unlike()
-        assert admit("k") is answer
+async def test_no_later_item_of_a_run_escapes_a_limit(node):
+    excess = [
+        {"plaintext": bytes(65_537)},
+        {"additional_authenticated_data": bytes(65_537)},
+        {"context": dict.fromkeys(map(str, range(33)), "")},
+    ]
+    for fields in excess:
+        large = node.api.crypto.Encrypt, pb.EncryptRequest(name="keys/open", **fields), None
+        [alone] = await run(node, [large])
+        assert alone != "OK"
+        assert await run(node, [encrypt(node, "open"), large, encrypt(node, "open")]) == ["OK", alone, "OK"]
 
-    copy_context().run(check)
+
+async def test_each_rsa_ciphertext_of_a_batch_gets_its_own_plaintext(node):
+    await node.admin.update_policy("bob", [Rule(("*",))])
+    await node.transit("keys/rsa", type="rsa-2048")
+    texts = [encode(bytes([number])) for number in range(3)]
+    made = await node.transit("encrypt/rsa", batch_input=[{"plaintext": text} for text in texts])
+    opened = await node.transit("decrypt/rsa", batch_input=made["batch_results"])
+    assert [each["plaintext"] for each in opened["batch_results"]] == texts
+
+
+async def test_a_batch_and_its_items_share_one_write_and_fail_together(node, monkeypatch):
+    written = []
+
+    def fail(_, lines, head):
+        written.append([json.loads(line)["method"].partition("/")[2] for line in lines])
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(ChainFiles, "write", fail)
+    request = pb.BatchRequest(calls=[{"encrypt": {"name": "keys/open"}}] * 3)
+    with pytest.raises(QkmsError, match="cannot write its audit log"):
+        await node.api.pipeline.call(CALLER, node.api.batches.Batch, request)
+    assert written[0] == ["Encrypt"] * 3 + ["Batch"]
+
+
+@pytest.mark.parametrize("turns_before", [0, 5])
+async def test_the_served_items_of_a_cancelled_batch_are_audited(node, monkeypatch, turns_before):
+    served = asyncio.Event()
+    after_first_item(monkeypatch, served.set)
+    waiting = {"name": "keys/open", "consistency": {"level": common_pb2.AT_LEAST, "revision": 10**7}}
+    request = pb.BatchRequest(calls=[{"encrypt": {"name": "keys/open"}}] * 2 + [{"encrypt": waiting}])
+    task = asyncio.create_task(node.api.pipeline.call(CALLER, node.api.batches.Batch, request))
+    await served.wait()
+    for _ in range(turns_before):
+        await asyncio.sleep(0)
+    task.cancel()
+
+    async def are_audited():
+        codes = Counter(each["code"] for each in node.records() if each["method"].startswith("CryptoService/"))
+        return codes == {"OK": 2, "CANCELLED": 2} or None
+
+    await eventually(are_audited)
 
 
 async def test_a_revoked_certificate_stops_a_running_batch(node, monkeypatch):

@@ -392,12 +392,12 @@ async def test_disabling_a_mount_takes_a_few_decisions_per_key(node, monkeypatch
 
 
 async def test_a_batch_that_creates_its_key_is_not_charged_twice(node):
-    limited = Rule(("crypto.encrypt", "keys.create"), rate_limit=RateLimit(per_minute=1, burst=10))
+    limited = Rule(("crypto.encrypt", "keys.create"), rate_limit=RateLimit(per_minute=1, burst=9))
     await node.admin.update_policy("bob", [limited])
     before = len(node.records())
     await ok(node, "POST transit/encrypt/new", batch_input=[{"plaintext": TEXT}] * 8)
     codes = [each["code"] for each in node.records()[before:] if each["method"] == "CryptoService/Encrypt"]
-    assert codes == ["KEY_NOT_FOUND", *["OK"] * 8]
+    assert codes == ["OK"] * 8
 
 
 async def test_a_rate_limit_does_not_leave_a_mount_half_deleted(node):

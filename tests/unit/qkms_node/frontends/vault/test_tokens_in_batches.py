@@ -11,7 +11,7 @@ import pytest
 from one_node.local_node import ALICE, BOB
 from protocols.vault_node import vault_node
 from qkms_client import CertificateSelector, Rule
-from qkms_node.api import pipeline
+from qkms_node.api import batch
 from qkms_node.api.turns import Turns
 from qkms_node.service.access.tokens import Tokens
 
@@ -47,7 +47,7 @@ def after_two_items(monkeypatch, change):
             await change()
 
     monkeypatch.setattr(Turns, "is_over", lambda _: True)
-    monkeypatch.setattr(pipeline, "asyncio", SimpleNamespace(**vars(asyncio) | {"sleep": pause}))
+    monkeypatch.setattr(batch, "asyncio", SimpleNamespace(**vars(asyncio) | {"sleep": pause}))
 
 
 @pytest.mark.parametrize("make_token", [issue, issue_child, log_in])

@@ -96,10 +96,12 @@ class Pair:
             self.behind.replica.waiting.append(c.encode_command(command))
 
     async def opened(self, ciphertext: bytes) -> bytes:
-        return (await run(lambda: self.behind.crypto.decrypt("x", "payments", ciphertext, 0, {}, b"", BOUND)))[0]
+        return await run(
+            lambda: next(self.behind.crypto.decrypt("x", "payments", 0, [(ciphertext, {}, b"")], BOUND)[0])
+        )
 
     async def sealed(self) -> bytes:
-        return (await run(lambda: self.ahead.crypto.encrypt("x", "payments", b"data", {}, b"", BOUND)))[0]
+        return await run(lambda: next(self.ahead.crypto.encrypt("x", "payments", [(b"data", {}, b"")], BOUND)[0]))
 
 
 @pytest.fixture
