@@ -7,6 +7,7 @@ from qkms.v1 import crypto_pb2 as pb
 from qkms_node.api.caller import Caller
 from qkms_node.api.convert import fields, kinds
 from qkms_node.api.convert.header import Headers
+from qkms_node.api.convert.mapping import M
 from qkms_node.api.operations import Handlers, read, read_each
 from qkms_node.errors import InvalidField
 from qkms_node.keys.schemes.scheme import PKCS1V15, PSS, SignatureOptions
@@ -58,10 +59,10 @@ class CryptoHandlers(Handlers):
         ciphertexts, version, effective = self._encryption.encrypt(
             caller.principal, fields.key_name("name", first.name), map(_read_plaintext, requests), _wanted(first)
         )
-        header = self._headers.make(effective)
-        grade = _grade(version)
-        for ciphertext in ciphertexts:
-            yield pb.EncryptResponse(header=header, ciphertext=ciphertext, version=version.version, grade=grade)
+        template = pb.EncryptResponse(
+            header=self._headers.make(effective), version=version.version, grade=_grade(version)
+        )
+        return _fill_copies(template, "ciphertext", ciphertexts)
 
     @read_each("crypto.decrypt", kind=kinds.of_decrypt)
     def Decrypt(self, caller: Caller, requests: Sequence[pb.DecryptRequest]) -> Iterator[pb.DecryptResponse]:
@@ -70,9 +71,8 @@ class CryptoHandlers(Handlers):
         plaintexts, version, effective = self._encryption.decrypt(
             caller.principal, fields.key_name("name", first.name), first.version, messages, _wanted(first)
         )
-        header = self._headers.make(effective)
-        for plaintext in plaintexts:
-            yield pb.DecryptResponse(header=header, plaintext=plaintext, version=version.version)
+        template = pb.DecryptResponse(header=self._headers.make(effective), version=version.version)
+        return _fill_copies(template, "plaintext", plaintexts)
 
     @read_each("crypto.rewrap", kind=kinds.of_rewrap)
     def Rewrap(self, caller: Caller, requests: Sequence[pb.RewrapRequest]) -> Iterator[pb.RewrapResponse]:
@@ -80,12 +80,13 @@ class CryptoHandlers(Handlers):
         ciphertexts, source, version, effective = self._encryption.rewrap(
             caller.principal, fields.key_name("name", first.name), map(_read_ciphertext, requests), _wanted(first)
         )
-        header = self._headers.make(effective)
-        grade = _grade(version)
-        for ciphertext in ciphertexts:
-            yield pb.RewrapResponse(
-                header=header, ciphertext=ciphertext, version=version.version, source_version=source, grade=grade
-            )
+        template = pb.RewrapResponse(
+            header=self._headers.make(effective),
+            version=version.version,
+            source_version=source,
+            grade=_grade(version),
+        )
+        return _fill_copies(template, "ciphertext", ciphertexts)
 
     @read_each("crypto.data_key", kind=kinds.of_encrypt)
     def GenerateDataKey(
@@ -119,10 +120,10 @@ class CryptoHandlers(Handlers):
             first.length,
             _wanted(first),
         )
-        header = self._headers.make(effective)
-        grade = _grade(version)
-        for derived in keys:
-            yield pb.DeriveKeyResponse(header=header, derived_key=derived, version=version.version, grade=grade)
+        template = pb.DeriveKeyResponse(
+            header=self._headers.make(effective), version=version.version, grade=_grade(version)
+        )
+        return _fill_copies(template, "derived_key", keys)
 
     @read("crypto.lease")
     def LeaseKey(self, caller: Caller, request: pb.LeaseKeyRequest) -> pb.LeaseKeyResponse:
@@ -151,15 +152,14 @@ class CryptoHandlers(Handlers):
         first = requests[0]
         messages = (fields.message("data", request.data) for request in requests)
         if first.all_versions:
-            yield from self._mac_all(caller, first, messages)
-            return
+            return self._mac_all(caller, first, messages)
         macs, version, effective = self._macs.mac(
             caller.principal, fields.key_name("name", first.name), first.version, messages, _wanted(first)
         )
-        header = self._headers.make(effective)
-        grade = _grade(version)
-        for mac in macs:
-            yield pb.MacResponse(header=header, mac=mac, version=version.version, grade=grade)
+        template = pb.MacResponse(
+            header=self._headers.make(effective), version=version.version, grade=_grade(version)
+        )
+        return _fill_copies(template, "mac", macs)
 
     def _mac_all(
         self, caller: Caller, first: pb.MacRequest, messages: Iterator[bytes]
@@ -184,9 +184,8 @@ class CryptoHandlers(Handlers):
         verdicts, version, effective = self._macs.verify(
             caller.principal, fields.key_name("name", first.name), first.version, pairs, _wanted(first)
         )
-        header = self._headers.make(effective)
-        for valid in verdicts:
-            yield pb.VerifyMacResponse(header=header, valid=valid, version=version.version)
+        template = pb.VerifyMacResponse(header=self._headers.make(effective), version=version.version)
+        return _fill_copies(template, "valid", verdicts)
 
     @read("crypto.sign")
     def Sign(self, caller: Caller, request: pb.SignRequest) -> pb.SignResponse:
@@ -273,6 +272,16 @@ class CryptoHandlers(Handlers):
     def RandomBytes(self, caller: Caller, request: pb.RandomBytesRequest) -> pb.RandomBytesResponse:
         data = self._encryption.random_bytes(caller.principal, request.length)
         return pb.RandomBytesResponse(header=self._headers.make(STALE_OK), data=data)
+
+
+def _fill_copies(template: M, field: str, values: Iterator[object]) -> Iterator[M]:
+    """Yields a copy of the template for each value of a field. Building a message anew takes twice as long."""
+    kind = type(template)
+    for value in values:
+        response = kind()
+        response.CopyFrom(template)
+        setattr(response, field, value)
+        yield response
 
 
 def _read_plaintext(request: pb.EncryptRequest) -> Message:
