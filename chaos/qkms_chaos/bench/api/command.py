@@ -19,26 +19,27 @@ from rich.console import Console
 from rich.table import Table
 
 from qkms.cli.parameters import DiskPath, Duration
+from qkms_chaos.bench.api.audit import AUDIT, audit_loads
 from qkms_chaos.bench.api.calls import calls_to_a_cluster
 from qkms_chaos.bench.api.programs import PROGRAMS, bench_programs, format_programs
+from qkms_chaos.bench.api.sdk import SDK, sdk_loads
 from qkms_chaos.bench.api.servers import CRYPTO, PEER, TARGETS, TRANSIT, Target, single_node, transit_target
+from qkms_chaos.bench.api.steps import OURS, Loads
 from qkms_chaos.bench.api.vault import Vault, VaultFailed, installed
 from qkms_chaos.bench.api.work import DATA, KEYS, WORK
 from qkms_chaos.bench.measure import profiling, wrk
 from qkms_chaos.bench.measure.figures import Cost, median_cost
 from qkms_chaos.bench.measure.load import CallsRefused
+from qkms_client import Client, load_profile
 from qkms_dev.cluster.failures import FAILURES, exit_with_error
+from qkms_dev.cluster.layout import open_layout
 
 CLUSTER = "cluster"
-PARTS = (*WORK, CLUSTER, PROGRAMS)
+PARTS = (*WORK, SDK, AUDIT, CLUSTER, PROGRAMS)
 OUTSTANDING = 64
 MIB = 1 << 20
 ROTATED_KEYS = tuple(f"bench-{n}" for n in range(16))
-OURS = "qkms"
 TITLES = {TRANSIT: "transit API", CRYPTO: "crypto port"}
-
-Loads = Mapping[str, Mapping[str, Callable[[], Cost]]]
-"""By the title of a row, then by target."""
 
 
 @dataclass(frozen=True)
@@ -114,6 +115,8 @@ def bench_api_command(
 ) -> None:
     """Measure server CPU time per call at the transit API and the crypto port of one node, next to Vault or
     OpenBao if one is installed. The part `cluster` measures the SDK's calls and RotateKey on three nodes.
+    The part `sdk` measures client and server together, next to hvac, aiohttp and Tink.
+    The part `audit` measures queries of a small and a large audit log.
     The part `programs` measures the start of the SDK and of `qkms encrypt`, next to hvac and `vault`.
 
     \b
@@ -161,7 +164,7 @@ def bench_api(
     with ExitStack() as stack:
         keys = {name: key.in_vault for name, key in KEYS.items()} | {name: {} for name in ROTATED_KEYS}
         vault = stack.enter_context(Vault(peer, folder / "peer", keys)) if peer else None
-        if set(settings.parts) & set(WORK):
+        if set(settings.parts) & {*WORK, SDK}:
             with single_node(folder / "node") as ours:
                 theirs = {PEER: transit_target(vault.endpoint, vault.token)} if vault else {}
                 targets = {
@@ -172,6 +175,12 @@ def bench_api(
                 single = _measure(_single_node_loads(targets, settings), settings.repetitions, progress)
                 if settings.profile is not None:
                     _profile(targets, settings, settings.profile, progress)
+                if SDK in settings.parts:
+                    profile = load_profile(open_layout(folder / "node", nodes=1).service_profile("payments"))
+                    with sdk_loads(profile, ours[CRYPTO].endpoint.pids[0], vault, settings.seconds) as loads:
+                        single |= _measure(loads, settings.repetitions, progress)
+        if AUDIT in settings.parts:
+            single |= _measure_audit(folder / AUDIT, settings, progress)
         return single, _measure_cluster(folder, settings, vault, progress) if CLUSTER in settings.parts else {}
 
 
@@ -186,12 +195,27 @@ def _single_node_loads(targets: Mapping[str, Target], settings: Settings) -> Loa
     }
 
 
+def _measure_audit(folder: Path, settings: Settings, progress: Callable[[object], object]) -> Rows:
+    """Uses a node of its own, so that the other parts do not change the size of its log."""
+    rows: Rows = {}
+    with single_node(folder) as targets:
+        layout = open_layout(folder, nodes=1)
+        with (
+            Client(load_profile(layout.profile)) as operator,
+            Client(load_profile(layout.service_profile("payments"))) as service,
+        ):
+            files = next(folder.rglob("calls-*")).parent
+            for loads in audit_loads(operator, service, targets[TRANSIT], files, settings.seconds):
+                rows |= _measure(loads, settings.repetitions, progress)
+    return rows
+
+
 def _measure_cluster(
     folder: Path, settings: Settings, vault: Vault | None, progress: Callable[[object], object]
 ) -> Rows:
     seconds = settings.seconds
     with calls_to_a_cluster(folder / "cluster", ROTATED_KEYS) as calls:
-        loads: dict[str, dict[str, Callable[[], Cost]]] = {
+        loads: Loads = {
             "Encrypt, 64 at a time": {OURS: partial(calls.single, DATA, OUTSTANDING, seconds)},
             "64 at a time over one stream": {OURS: partial(calls.stream, DATA, OUTSTANDING, seconds)},
             "renewals of a leased key, 64 at a time": {OURS: partial(calls.renew, OUTSTANDING, seconds)},
@@ -214,9 +238,15 @@ def _measure(loads: Loads, repetitions: int, progress: Callable[[object], object
             for name, load in row.items():
                 costs[title][name].append(load())
     return {
-        title: {name: Cell(median_cost(own), _ratio(own, row.get(PEER, ()))) for name, own in row.items()}
+        title: {
+            name: Cell(median_cost(own), _ratio(own, row.get(_find_peer(row), ()))) for name, own in row.items()
+        }
         for title, row in costs.items()
     }
+
+
+def _find_peer(row: Mapping[str, object]) -> str:
+    return next((name for name in row if name not in (OURS, TRANSIT, CRYPTO)), "")
 
 
 def _ratio(ours: Sequence[Cost], theirs: Sequence[Cost]) -> float | None:
@@ -238,7 +268,7 @@ def _profile(
 
 
 def _table(rows: Rows, peer: str) -> Table:
-    names = [name for name in (*TARGETS, OURS) if any(name in row for row in rows.values())]
+    names = {name for row in rows.values() for name in row}
     titles = {name: peer if name == PEER else TITLES.get(name, name) for name in names}
     groups = {
         f"{titles[name]} {cell.cost.group}"
@@ -246,14 +276,14 @@ def _table(rows: Rows, peer: str) -> Table:
         for name, cell in row.items()
         if cell.cost.group
     }
-    table = Table("work", "server", caption=f"key exchange: {', '.join(sorted(groups))}" if groups else None)
-    for column in ("CPU, µs", f"x {peer or PEER}", "per second", "p99, ms", "peak, MiB"):
+    table = Table("work", "done by", caption=f"key exchange: {', '.join(sorted(groups))}" if groups else None)
+    for column in ("CPU, µs", "x peer", "per second", "p99, ms", "peak, MiB"):
         table.add_column(column, justify="right")
     for title, row in rows.items():
         for place, (name, cell) in enumerate(row.items()):
             cost = cell.cost
-            ratio = f"{cell.ratio:.2f}" if cell.ratio and name != PEER else ""
+            ratio = f"{cell.ratio:.2f}" if cell.ratio and name != _find_peer(row) else ""
             figures = f"{cost.per_s:,.0f}", f"{cost.p99_ms:,.0f}", f"{cost.peak_bytes / MIB:,.0f}"
-            table.add_row("" if place else title, titles[name], f"{cost.cpu_us:,.0f}", ratio, *figures)
+            table.add_row("" if place else title, titles[name], f"{cost.cpu_us:,.1f}", ratio, *figures)
         table.add_section()
     return table

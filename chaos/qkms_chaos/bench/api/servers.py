@@ -49,7 +49,7 @@ def transit_target(endpoint: Endpoint, token: str) -> Target:
 
 @contextmanager
 def single_node(folder: Path) -> Iterator[dict[str, Target]]:
-    """Starts one node with the benchmark's keys; yields its transit API and its crypto port."""
+    """Starts one node with the benchmark's keys, which audits and logs as after `init`. Yields its listeners."""
     layout = open_layout(folder, nodes=1)
     [(node, ports)] = layout.node_ports.items()
     crypto = f"{HOST}:{free_ports(1)[0]}"
@@ -58,6 +58,7 @@ def single_node(folder: Path) -> Iterator[dict[str, Target]]:
         "qkd": None,
         "root": {"policy": "pqc_only"},
         "audit": {"max_bytes": AUDIT_BYTES},
+        "log": {"served_calls": False},
     }
     with Cluster(layout, None, {EVERY_NODE: settings}) as cluster:
         cluster.prepare()

@@ -1,0 +1,207 @@
+"""The part `sdk` of `bench-api`: what a service pays for its calls, in its own process and at the server.
+
+The peers are what such a service would use otherwise: hvac or aiohttp with Vault, and Tink with a local key.
+A peer that is not installed is left out.
+"""
+
+import asyncio
+import base64
+import hmac
+import os
+import ssl
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from importlib import import_module
+from importlib.util import find_spec
+from typing import Any
+
+from qkms_chaos.bench.api.steps import OURS, Loads, repeat_step
+from qkms_chaos.bench.api.vault import Vault
+from qkms_chaos.bench.api.work import BATCH_ITEMS, DATA
+from qkms_chaos.bench.measure.load import CallsRefused
+from qkms_client import AsyncClient, Client, Profile, QkmsError, batch
+
+SDK = "sdk"
+TASKS = 32
+CALLS_PER_TASK = 10
+ROWS = 500
+
+SINGLE = "one encryption"
+ENCRYPTIONS = f"batch of {BATCH_ITEMS} encryptions"
+DECRYPTIONS = f"batch of {BATCH_ITEMS} decryptions"
+DERIVED_KEYS = f"batch of {BATCH_ITEMS} derived keys"
+CONCURRENT = f"{TASKS} async tasks"
+LEASED = "encryption with a leased key"
+COLUMN = "insert and read an encrypted column"
+INDEXED = "insert into an indexed column"
+ITEMS = {
+    SINGLE: 1,
+    **dict.fromkeys((ENCRYPTIONS, DECRYPTIONS, DERIVED_KEYS), BATCH_ITEMS),
+    CONCURRENT: TASKS * CALLS_PER_TASK,
+    **dict.fromkeys((LEASED, COLUMN, INDEXED), ROWS),
+}
+"""How many items one step of each row has."""
+
+_RECORDS = [f"record-{number}" for number in range(BATCH_ITEMS)]
+_Steps = dict[str, Callable[[], object]]
+
+
+@contextmanager
+def sdk_loads(profile: Profile, node_pid: int, vault: Vault | None, seconds: float) -> Iterator[Loads]:
+    """Connects the clients, and yields their loads. The servers must have the keys of `work.KEYS`."""
+    loads: Loads = {}
+
+    def add(name: str, steps: _Steps, *servers: int) -> None:
+        for title, step in steps.items():
+            loads.setdefault(title, {})[name] = partial(repeat_step, step, ITEMS[title], servers, seconds)
+
+    with asyncio.Runner() as runner, ExitStack() as stack:
+        add(OURS, _use_sdk(stack, runner, profile), node_pid)
+        if vault and find_spec("hvac"):
+            add("hvac", _use_hvac(stack, vault), *vault.endpoint.pids)
+        if vault and find_spec("aiohttp"):
+            add("aiohttp", _use_aiohttp(stack, runner, vault), *vault.endpoint.pids)
+        if find_spec("tink"):
+            add("Tink", _use_tink(stack))
+        yield loads
+
+
+def _use_sdk(stack: ExitStack, runner: asyncio.Runner, profile: Profile) -> _Steps:
+    kms = stack.enter_context(Client(profile))
+    concurrent = AsyncClient(profile)
+    stack.callback(lambda: runner.run(concurrent.close()))
+    kms.create_key("leased", allow_leases=True)
+    kms.create_key("index", algorithm="HMAC_SHA256", allow_older_versions=True)
+    leased = kms.leased_key("leased")
+    ciphertext = kms.encrypt("aes", DATA).ciphertext
+
+    def send(items: Iterable[batch.Item[Any]]) -> None:
+        for result in kms.batch(list(items)):
+            if isinstance(result, QkmsError):
+                raise CallsRefused(f"an item of a batch failed: {result}")
+
+    steps: _Steps = {
+        SINGLE: lambda: kms.encrypt("aes", DATA),
+        ENCRYPTIONS: lambda: send(batch.encrypt("aes", DATA) for _ in _RECORDS),
+        DECRYPTIONS: lambda: send(batch.decrypt("aes", ciphertext) for _ in _RECORDS),
+        DERIVED_KEYS: lambda: send(batch.derive_key("aes", {"record": each}) for each in _RECORDS),
+        CONCURRENT: lambda: runner.run(_call_in_tasks(lambda: concurrent.encrypt("aes", DATA))),
+        LEASED: lambda: [leased.encrypt(DATA, context={"tenant": "acme"}) for _ in range(ROWS)],
+    }
+    if find_spec("sqlalchemy"):
+        column = partial(import_module("qkms_client.sqlalchemy").EncryptedBytes, kms, "leased")
+        steps[COLUMN] = _use_table(stack, "ours", column(), reads=True)
+        steps[INDEXED] = _use_table(stack, "ours_indexed", column(index_key="index"), reads=False)
+    return steps
+
+
+def _use_hvac(stack: ExitStack, vault: Vault) -> _Steps:
+    variables = vault.client_variables
+    session = stack.enter_context(import_module("requests").Session())
+    session.trust_env = False  # a proxy must not get these calls
+    session.verify = variables["VAULT_CACERT"]
+    client = import_module("hvac").Client(variables["VAULT_ADDR"], vault.token, session=session)
+    transit = client.secrets.transit
+    ciphertext = transit.encrypt_data("aes", _encode(DATA))["data"]["ciphertext"]
+
+    def decrypt() -> list[bytes]:
+        response = transit.decrypt_data("aes", batch_input=[{"ciphertext": ciphertext} for _ in _RECORDS])
+        return [base64.b64decode(each["plaintext"]) for each in response["data"]["batch_results"]]
+
+    def derive() -> list[bytes]:
+        """Vault derives no keys for its callers, so they take HMACs."""
+        items = [{"input": _encode(each.encode())} for each in _RECORDS]
+        response = client.write_data("transit/hmac/hmac", data={"batch_input": items})
+        return [base64.b64decode(each["hmac"].rpartition(":")[2]) for each in response["data"]["batch_results"]]
+
+    return {
+        SINGLE: lambda: transit.encrypt_data("aes", _encode(DATA)),
+        ENCRYPTIONS: lambda: transit.encrypt_data(
+            "aes", batch_input=[{"plaintext": _encode(DATA)} for _ in _RECORDS]
+        ),
+        DECRYPTIONS: decrypt,
+        DERIVED_KEYS: derive,
+    }
+
+
+def _use_aiohttp(stack: ExitStack, runner: asyncio.Runner, vault: Vault) -> _Steps:
+    variables = vault.client_variables
+    tls = ssl.create_default_context(cafile=variables["VAULT_CACERT"])
+
+    async def connect() -> Any:
+        return import_module("aiohttp").ClientSession(
+            variables["VAULT_ADDR"], headers={"X-Vault-Token": vault.token}, raise_for_status=True
+        )
+
+    session = runner.run(connect())
+    stack.callback(lambda: runner.run(session.close()))
+
+    async def encrypt() -> object:
+        async with session.post("/v1/transit/encrypt/aes", json={"plaintext": _encode(DATA)}, ssl=tls) as response:
+            return await response.json()
+
+    return {CONCURRENT: lambda: runner.run(_call_in_tasks(encrypt))}
+
+
+def _use_tink(stack: ExitStack) -> _Steps:
+    aead = import_module("tink.aead")
+    aead.register()
+    cipher = import_module("tink").new_keyset_handle(aead.aead_key_templates.AES256_GCM).primitive(aead.Aead)
+    steps: _Steps = {LEASED: lambda: [cipher.encrypt(DATA, b"tenant=acme") for _ in range(ROWS)]}
+    if not find_spec("sqlalchemy"):
+        return steps
+    import sqlalchemy as sa
+
+    index_key = os.urandom(32)
+
+    class Encrypted(sa.TypeDecorator[bytes]):
+        impl = sa.LargeBinary
+        cache_ok = True
+
+        def process_bind_param(self, value: Any, dialect: Any) -> Any:
+            return cipher.encrypt(value, b"column")
+
+        def process_result_value(self, value: Any, dialect: Any) -> Any:
+            return cipher.decrypt(value, b"column")
+
+    class Indexed(Encrypted):
+        cache_ok = True
+
+        def process_bind_param(self, value: Any, dialect: Any) -> Any:
+            return hmac.digest(index_key, value, "sha256") + cipher.encrypt(value, b"column")
+
+    steps[COLUMN] = _use_table(stack, "theirs", Encrypted(), reads=True)
+    steps[INDEXED] = _use_table(stack, "theirs_indexed", Indexed(), reads=False)
+    return steps
+
+
+def _use_table(stack: ExitStack, name: str, column_type: Any, *, reads: bool) -> Callable[[], None]:
+    """Returns a step that inserts distinct values into a table of SQLite in memory, and then rolls back."""
+    import sqlalchemy as sa
+
+    engine = sa.create_engine("sqlite://")
+    stack.callback(engine.dispose)
+    table = sa.Table(name, sa.MetaData(), sa.Column("value", column_type))
+    table.create(engine)
+    rows = [{"value": os.urandom(len(DATA))} for _ in range(ROWS)]
+
+    def step() -> None:
+        with engine.connect() as connection:
+            connection.execute(table.insert(), rows)
+            if reads:
+                connection.execute(table.select()).all()
+
+    return step
+
+
+async def _call_in_tasks(call: Callable[[], Awaitable[object]]) -> None:
+    async def repeat() -> None:
+        for _ in range(CALLS_PER_TASK):
+            await call()
+
+    await asyncio.gather(*(repeat() for _ in range(TASKS)))
+
+
+def _encode(data: bytes) -> str:
+    return base64.b64encode(data).decode()
