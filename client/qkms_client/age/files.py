@@ -72,7 +72,7 @@ class EncryptedFile:
         found = [each for each in self.recipients if each.key == key]
         if not found:
             keys = ", ".join(dict.fromkeys(each.key for each in self.recipients[:8]))
-            error = FileRejected(f"the file is not sealed under {key}, but under {keys}")
+            error = FileRejected(f"the file is not encrypted under {key}, but under {keys}")
             error.advice = "name one of the file's keys"
             raise error
         if len(found) > MAX_RECIPIENTS:

@@ -301,9 +301,9 @@ def test_a_mistyped_key_is_not_taken_for_one_that_the_file_has_left(kms, key, tm
 
 def test_a_folder_with_only_other_keys_fails_but_an_empty_one_warns(key, old, qkms):
     done = qkms("rewrap-file backups .", code=failure.REFUSED)
-    assert f"no file is sealed under keys/backups, but under keys/{key}" in done.stderr
+    assert f"no file is encrypted under keys/backups, but under keys/{key}" in done.stderr
     old.unlink()
-    assert "warning: no file is sealed under keys/backups" in qkms("rewrap-file backups .").stderr
+    assert "warning: no file is encrypted under keys/backups" in qkms("rewrap-file backups .").stderr
 
 
 def test_a_key_is_checked_without_permission_to_read_it(kms, qkms):

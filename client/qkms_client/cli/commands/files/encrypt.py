@@ -59,7 +59,7 @@ def encrypt_file(
       tar c photos | qkms encrypt-file backups - > photos.tar.age
     """
     if len(also) >= MAX_RECIPIENTS:
-        raise click.UsageError(f"a file is sealed under at most {MAX_RECIPIENTS} keys")
+        raise click.UsageError(f"a file is encrypted under at most {MAX_RECIPIENTS} keys")
     context_pairs = pairs(context, "--context")
     with (
         _streams(source, target or _beside(source, f"{source}{SUFFIX}")) as (read, write, done),

@@ -83,7 +83,7 @@ def rewrap_file(
     sealed = SealedRewrap(settings, key, to, context_pairs)
     if len(sources) > 1 or (source != STREAM and lookup.is_visible(source) and lookup.is_dir(Path(source))):
         if target is not None:
-            raise click.UsageError("--out takes one file as SOURCE; omit it to rewrap sealed files in place")
+            raise click.UsageError("--out takes one file as SOURCE; omit it to rewrap encrypted files in place")
         _refuse_line_options(resume, aad)
         sealed.replace_all(sources)
         return
@@ -98,7 +98,7 @@ def rewrap_file(
         elif target is None or to is not None:
             advice = "need --out" if to is None else "cannot move --to another key"
             raise click.UsageError(
-                f"{describe_input(source)} is not a sealed file, and lines of ciphertexts {advice}"
+                f"{describe_input(source)} is not an encrypted file, and lines of ciphertexts {advice}"
             )
         else:
             _rewrap_lines(settings, key, source, file, target, resume, in_flight, context_pairs, aad)
@@ -106,9 +106,9 @@ def rewrap_file(
 
 def _refuse_line_options(resume: bool, aad: str) -> None:
     if resume:
-        raise click.UsageError("sealed files need no --resume: run the same command again")
+        raise click.UsageError("encrypted files need no --resume: run the same command again")
     if aad:
-        raise click.UsageError("sealed files have no --aad; omit it")
+        raise click.UsageError("encrypted files have no --aad; omit it")
 
 
 def _rewrap_lines(

@@ -101,7 +101,7 @@ class SealedRewrap:
     def _report_no_match(self, client: "Client") -> None:
         """Fails, unless the key exists and there is no encrypted file at all, as before the first backup."""
         require_key(client, self.key, client.decrypt)
-        problem = f"no file is sealed under {key_name(self.key)}"
+        problem = f"no file is encrypted under {key_name(self.key)}"
         if not self._search.found:
             warn(f"{problem}, nor under another key; check the folder")
             return
