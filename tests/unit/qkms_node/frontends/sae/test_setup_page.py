@@ -58,9 +58,14 @@ async def test_encryptors_that_are_set_up_as_the_page_says_share_a_key(tmp_path,
             async with httpx.AsyncClient(verify=context, trust_env=False, timeout=patient(5)) as client:
                 return await client.get(f"https://{address}/api/v1/keys/{path}")
 
-        [drawn] = (await get("enc-a/enc-a.pem", "enc-a/enc-a.key", "sae:enc-b/enc_keys")).json()["keys"]
-        collected = await get("enc-b/enc-b.pem", "enc-b/enc-b.key", f"sae:enc-a/dec_keys?key_ID={drawn['key_ID']}")
-        assert collected.json()["keys"][0]["key"] == drawn["key"]
+        async def get_key(sae, path):
+            response = await get(f"{sae}/{sae}.pem", f"{sae}/{sae}.key", path)
+            return response.raise_for_status().json()["keys"][0]
+
+        for master, slave in (("enc-a", "enc-b"), ("enc-b", "enc-a")):
+            drawn = await get_key(master, f"sae:{slave}/enc_keys")
+            collected = await get_key(slave, f"sae:{master}/dec_keys?key_ID={drawn['key_ID']}")
+            assert collected["key"] == drawn["key"]
 
         other = node.authority.issue(Identity("service", "shop"))
         refused = await get(other.certificate, other.private_key, "sae:enc-b/enc_keys")
