@@ -1,4 +1,7 @@
-"""Draws sites with their nodes and KMEs, links, and the path of the root as SVG. Pure; escapes every text."""
+"""Draws sites with their nodes and KMEs, partners, links, and the path of the root as SVG.
+
+The module is pure, and escapes every text.
+"""
 
 import math
 from collections.abc import Iterator, Mapping, Sequence
@@ -6,6 +9,7 @@ from dataclasses import dataclass
 from html import escape
 from itertools import groupby
 
+from qkms.access_patterns import PARTNERS
 from qkms_client.console.drawing import BAD, BEST_FIRST, GOOD, OFF, WARN, link_colour, link_text, rank_link
 from qkms_client.console.view import Pair, View
 from qkms_client.errors import Category, QkmsError
@@ -45,6 +49,9 @@ def draw_map(view: View) -> str:
     """The sites around an ellipse, with linked ones side by side."""
     sites = _list_sites(view)
     site_of = {node: site.id for site in sites for node in site.node_ids}
+    partners = _list_partners(view)
+    sites += partners
+    site_of |= {partner.id: partner.id for partner in partners}
     links = _group_links(view, site_of)
     named = [site for link in view.topology.links for site in link.sites] if view.topology else []
     sites.sort(key=lambda site: (*named, site.id).index(site.id))
@@ -77,7 +84,7 @@ def _list_sites(view: View) -> list[Site]:
     sites = list(view.topology.sites) if view.topology else []
     placed = {node for site in sites for node in site.node_ids}
     named = {member.id: member.site for member in view.reference.members} if view.reference else {}
-    kmes = view.kmes
+    kmes = {node: kme for node, kme in view.kmes.items() if not node.startswith(PARTNERS)}
     rest = sorted(
         (named.get(node) or node, node) for node in {*named, *view.present, *(() if named else kmes)} - placed
     )
@@ -90,6 +97,13 @@ def _list_sites(view: View) -> list[Site]:
             Site(name, known.node_ids + nodes, (*sorted(found),)),
         ]
     return sites
+
+
+def _list_partners(view: View) -> list[Site]:
+    """Returns each partner that a node reports a link to, as a site without nodes."""
+    kmes = view.kmes
+    names = sorted({end for pair in view.links for end in pair if end.startswith(PARTNERS)})
+    return [Site(name, (), (kmes[name],) if name in kmes else ()) for name in names]
 
 
 def _group_links(view: View, site_of: Mapping[str, str]) -> dict[Pair, Link | None]:
@@ -214,6 +228,9 @@ def _draw_site(box: _Box, view: View, root: RootEpoch | None) -> str:
     preferred = view.topology is not None and view.topology.declared.preferred_site == site.id
     name = "" if site.node_ids == (site.id,) and view.topology is None else f"site {site.id}"
     kmes = f"KME: {', '.join(site.kme_ids)}" if site.kme_ids else "no KME" if view.topology else "KME unknown"
+    if site.id.startswith(PARTNERS):
+        name = f"partner {site.id.removeprefix(PARTNERS)}"
+        kmes = kmes if site.kme_ids else "KME unknown"
     parts = [
         f'<rect x="{left:.0f}" y="{top:.0f}" width="{BOX}" height="{box.height}" rx="8" fill="{PAPER}" '
         f'stroke="{OFF}" stroke-width="1.5"/>',

@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from qkms.access_patterns import PARTNERS
 from qkms_client.console.drawing import rank_link
 from qkms_client.errors import QkmsError
 from qkms_client.types import AlarmSeverity, Link, LinkAlarm, NodeStatus, Topology
@@ -70,7 +71,8 @@ class View:
     @property
     def kmes(self) -> Mapping[str, str]:
         """The KME of each node: as it names it or, failing that, as a peer does."""
-        links = list(self._list_reports())
+        # A partner's link may use another KME than the cluster's links, which come last and so take precedence.
+        links = sorted(self._list_reports(), key=lambda link: not link.peer_node_id.startswith(PARTNERS))
         named = {link.peer_node_id: link.target_kme_id for link in links if link.target_kme_id}
         return named | {link.node_id: link.source_kme_id for link in links if link.source_kme_id}
 

@@ -1,5 +1,6 @@
 """The console's drawings are well-formed for any names, states and sizes."""
 
+from dataclasses import replace
 from datetime import UTC, datetime
 from itertools import combinations
 from xml.etree import ElementTree
@@ -90,6 +91,14 @@ def test_a_link_between_sites_shows_the_worst_report_of_their_nodes():
     links = {("a1", "b1"): link("a1", "b1", LinkState.DOWN), ("a2", "b1"): link("a2", "b1")}
     drawn = parsed(draw_map(View(nodes={"a1": status("a1")}, reports=reported(links.values()))))
     assert [line.get("stroke") for line in drawn.findall("line")] == ["var(--qk-bad)"]
+
+
+def test_a_partner_is_drawn_with_its_link_but_not_as_a_node():
+    shared = replace(link("a1", "partners/bank-b", qber=0.02), target_kme_id="kme-b")
+    for node in (status("a1"), QkmsError("no response")):
+        drawn = parsed(draw_map(View(nodes={"a1": node}, reports=reported([shared]))))
+        assert read_sites(drawn)["partners/bank-b"] == ["partner bank-b", "KME: kme-b"]
+        assert " - partners/bank-b: QBER 2.0%" in drawn.find("line/title").text
 
 
 def test_an_aborted_attempt_is_not_the_root():
