@@ -19,6 +19,7 @@ class KmeAdmin:
     def __init__(self, layout: Layout, network: Network, operator: Material) -> None:
         self._layout = layout
         self._network = network
+        self._is_cut: dict[frozenset[str], bool] = {}
         tls = ssl.create_default_context(cafile=str(operator.ca))
         tls.load_cert_chain(operator.certificate, operator.private_key)
         self._http = httpx.Client(verify=tls, timeout=patient(TIMEOUT_S), trust_env=False)
@@ -38,6 +39,11 @@ class KmeAdmin:
     def set_faults(self, kme: str, peer: str, **faults: bool | float) -> None:
         """Sets exactly these faults on a link and removes all others."""
         self._http.put(self._url(kme, f"links/{peer}/faults"), json=faults).raise_for_status()
+        self._is_cut[frozenset((kme, peer))] = bool(faults.get("cut"))
+
+    def has_cut(self, kme: str, peer: str) -> bool:
+        """Returns whether this object has cut the link between two KMEs, and has not healed it since."""
+        return self._is_cut.get(frozenset((kme, peer)), False)
 
     def set_kme_faults(self, kme: str, **faults: bool | float) -> None:
         """Sets exactly these faults on the KME as a whole and removes all others."""

@@ -41,7 +41,7 @@ td:last-child { white-space: nowrap; text-align: right }
 .legend i { display: inline-block; width: 1.4rem; height: .8rem; margin-right: .4rem; vertical-align: -1px }
 .legend .dot { width: .6rem; height: .6rem; border-radius: 50% } .legend .line { height: 4px; vertical-align: 3px }
 """
-LINKS = {"up": "var(--good)", "cut": "var(--down)"}
+LINKS = {"up": "var(--good)", "empty": "var(--soft)", "cut": "var(--down)"}
 ROLES = {"leader": "var(--lead)", "follower": "var(--follow)", "down": "var(--down)"}
 OTHER_ROLE = "var(--other)"
 ROOTS = ("var(--root)", "var(--next-root)")
@@ -97,6 +97,7 @@ def _list_timeline_legend(record: Record) -> list[tuple[str, str, str]]:
         *([("bar", OTHER_ROLE, " or ".join(others))] if others else []),
         ("bar", ROLES["down"], "node down, or link cut"),
         ("bar", LINKS["up"], "link up"),
+        ("bar", LINKS["empty"], "link intact, but without keys"),
         *(("bar", colour, f"root {root}") for root, colour in _colour_roots(record).items()),
         ("dot", "var(--lead)", "encryption"),
         ("dot", "var(--down)", "failed encryption"),
@@ -125,7 +126,7 @@ def _map(record: Record) -> str:
     count = max(1, len(record.nodes))
     angles = {node: 2 * pi * number / count - pi / 2 for number, node in enumerate(record.nodes)}
     positions = {node: (600 + 230 * cos(angle), 130 + 95 * sin(angle)) for node, angle in angles.items()}
-    cut = {sample.ends for sample in record.links if not sample.up}
+    cut = {sample.ends for sample in record.links if sample.state == "cut"}
     killed = {sample.node for sample in record.samples if sample.role == "down"}
     parts = []
     labels = []
@@ -190,7 +191,7 @@ def _timeline(record: Record) -> str:
         line(node, sorted((sample.at_s, sample.role) for sample in record.samples if sample.node == node), ROLES)
     line("root", _kept((sample.at_s, sample.root) for sample in record.samples), _colour_roots(record), named=True)
     for ends in sorted({sample.ends for sample in record.links}):
-        states = [(sample.at_s, "up" if sample.up else "cut") for sample in record.links if sample.ends == ends]
+        states = [(sample.at_s, sample.state) for sample in record.links if sample.ends == ends]
         line(f"link {' - '.join(end.removeprefix('node-') for end in ends)}", states, LINKS)
     base = _top(len(rows)) + LATENCY
     for took_s, label in ((0.001, "1 ms"), (0.1, "100 ms"), (10.0, "10 s")):

@@ -28,11 +28,11 @@ class NodeSample:
 
 @dataclass(frozen=True)
 class LinkSample:
-    """A sample of a QKD link's state."""
+    """A sample of a QKD link's state: `up`, `cut`, or `empty` for an intact link that offers no keys."""
 
     at_s: float
     ends: tuple[str, str]
-    up: bool
+    state: str
 
 
 @dataclass(frozen=True)
@@ -123,7 +123,12 @@ def _sample_links(world: World, record: Record) -> None:
         for link in world.observer.links(node):
             one, other = sorted((node, link.peer_node_id))
             states[one, other] = states.get((one, other), True) and link.state is not LinkState.DOWN
-    record.links += [LinkSample(record.now_s(), ends, up) for ends, up in states.items()]
+    for ends, offers_keys in states.items():
+        state = "up" if offers_keys else "empty"
+        # Nodes report a link with an empty store as down too, so their reports cannot tell which link was cut.
+        if world.cluster.kme_admin.has_cut(*map(world.cluster.layout.kme_of, ends)):
+            state = "cut"
+        record.links.append(LinkSample(record.now_s(), ends, state))
 
 
 def _root(status: NodeStatus) -> str:

@@ -39,7 +39,9 @@ def test_states_follow_each_other_and_a_failure_is_named():
             NodeSample(at_s, "node-1", role, root),
             NodeSample(at_s, "node-2", "follower", "epoch 1, PQC"),
         ]
-    record.links += [LinkSample(at_s, ("node-1", "node-2"), at_s != 1.0) for at_s in (0.0, 1.0, 2.0)]
+    record.links += [
+        LinkSample(at_s, ("node-1", "node-2"), state) for at_s, state in enumerate(("up", "cut", "up"))
+    ]
     record.calls += [Call(0.5, 0.002), Call(1.0, 0.4), Call(1.5, None)]
     record.steps += [Step("kill <b>it</b>", "done", 0.0, 1.5, True), Step("heal", "a & b", 1.5, 3.0, False)]
     texts = Reader(page(record, "1.0")).texts
