@@ -32,7 +32,7 @@ def wait_until(guest, condition):
 
 def read_step(heading):
     """Returns a step of deploy.md for a cluster of one node, on loopback."""
-    block = read_blocks("operate/deploy.md", heading)[0]
+    block = "".join(read_blocks("operate/deploy.md", heading))
     return re.sub(r" (--node |example/)node-[23]\S*", "", block).replace("10.0.0.", "127.0.0.")
 
 
@@ -127,7 +127,7 @@ def test_the_node_is_upgraded_and_serves_while_the_nfs_server_is_down(guest):
         mount -t nfs4 -o noac 127.0.0.1:/ /mnt/backups
         rpc.nfsd 0
     """)
-    stop, _, _, install = split_commands(*read_blocks("operate/upgrade.md", "Rolling upgrade"))
+    stop, _, _, install = split_commands("".join(read_blocks("operate/upgrade.md", "Rolling upgrade")))
     assert "/mnt/backups has not responded" in type_block(guest, f"{stop}\n{install}")
     require_service(guest)
     guest.run(f"{QKMS} keys rotate first")

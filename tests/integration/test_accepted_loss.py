@@ -12,10 +12,13 @@ from qkms_client import HistoryCause, errors
 from qkms_dev.cluster.waits import NotYet, wait_for
 from real_clusters import released
 from runbooks.runbook_cluster import open_runbook_cluster
+from runbooks.walkthrough import by_hand, read_blocks
 from sdk_programs.attached_service import KEY
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
+PAGE = "operate/troubleshooting.md"
+HEADING = "Losing a majority of the disks"
 LOST = ("node-2", "node-3")
 
 
@@ -55,11 +58,14 @@ def test_services_continue_in_the_new_history(tmp_path, rounds):
                     raise NotYet(str(error)) from None
 
             wait_for(f"{node} to run", require_answer, 60)
+        cluster.shell.wait_until_shown("qkms status", PAGE, "Writes have stopped")
+        cluster.shell.wait_until_shown("qkms status", PAGE, HEADING)
+        for node in LOST:
             cluster.shell.stop(f"example/{node}")
         history = None
         for nodes in rounds:
             for node in nodes:
-                cluster.shell.run("qkms-node accept-loss --config node.toml --yes", f"example/{node}")
+                cluster.shell.run(by_hand(*read_blocks(PAGE, HEADING)), f"example/{node}")
             for node in nodes:
                 cluster.start(node)
             history = wait_for("a new history", partial(require_history, kms, history), 60)
@@ -71,6 +77,7 @@ def test_services_continue_in_the_new_history(tmp_path, rounds):
             assert service.wait_until_served()["version"] == lost_version - 1
         assert cluster.require_watched(*services) > lost_version + 1_000
         cluster.shell.wait_until("qkms status", r"^history: a loss was accepted at .*; changes between")
+        cluster.shell.require_shown(PAGE, HEADING)
         with pytest.raises(errors.VersionLost):
             kms.decrypt(KEY, lost)
         assert not [error for service in services for error in service.errors if "watch" in error]

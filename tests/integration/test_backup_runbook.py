@@ -8,7 +8,7 @@ import pytest
 from qkms_client.cli.failure import REFUSED, UNTRUSTED
 from qkms_dev.cluster.waits import NotYet, wait_for
 from runbooks.runbook_cluster import NODES, open_runbook_cluster
-from runbooks.walkthrough import by_hand, read_blocks
+from runbooks.walkthrough import by_hand, read_blocks, require_shown
 
 PAGE = "operate/backup.md"
 CONFIG = "example/node-1/node.toml"
@@ -18,7 +18,8 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 def test_backups_are_scheduled_saved_and_checked(tmp_path):
     (folder := tmp_path / "mounted").mkdir()
-    section, show = (block.replace("/mnt/backups", str(folder)) for block in read_blocks(PAGE, "Schedule backups"))
+    section = read_blocks(PAGE, "Schedule backups")[0].replace("/mnt/backups", str(folder))
+    show = read_blocks(PAGE, "Check a folder")[0].replace("/mnt/backups", str(folder))
 
     def configure(cluster):
         for node in NODES:
@@ -49,7 +50,7 @@ def test_backups_are_scheduled_saved_and_checked(tmp_path):
 
         shell.run(*read_blocks(PAGE, "Save a backup"))
         shares = "".join(path.read_text() for path in sorted((tmp_path / "var/shares").iterdir())[:3])
-        assert shell.run(*read_blocks(PAGE, "Check a backup"), typed=shares).count(": intact") == 2
+        assert shell.run("".join(read_blocks(PAGE, "Check a backup")), typed=shares).count(": intact") == 2
 
         setup, crontab = read_blocks(PAGE, "Save backups from cron")
         shell.run(setup)
@@ -72,5 +73,11 @@ def test_backups_are_scheduled_saved_and_checked(tmp_path):
         shell.run(f"qkms backup check {max(folder.glob('*.backup'))}")
         shell.wait_until(f"cat {folder}/audit/* | grep -m1 rotate_key; true", "rotate_key")
         shell.run(f"rm {' '.join(map(str, (damaged, *others)))}")
-        command = read_blocks(PAGE, "Check a folder")[0].replace("/mnt/backups", str(folder))
-        assert "history 0 of cluster example: current" in shell.run(by_hand(command, CONFIG))
+        require_shown(PAGE, "Check a folder", shell.run(by_hand(show, CONFIG)))
+
+        look_up, replace = read_blocks(PAGE, "Replace the shares")
+        shell.run(replace.replace("SET", re.search(r"set (\w+):", shell.run(look_up))[1]))
+        assert len(list((tmp_path / "var/shares").iterdir())) == 10
+        shell.require_shown(
+            PAGE, "Create recovery shares", "Save a backup", "Check a backup", "Replace the shares"
+        )

@@ -73,6 +73,7 @@ def test_a_clone_costs_production_no_key_and_a_restore_asks_for_the_branch(tmp_p
         check, delete = (by_hand(each, "example/node-1/node.toml").replace("/mnt/", "") for each in blocks)
         [other] = set(re.findall(r"branch: +(\w+),", shell.run(check))) - {own}
         shell.run(delete.replace("CLONE", other))
+        shell.require_shown("operate/recovery.md", "A clone has written to the backup folder")
         wait_for_key_counts(folder, 4)
         audit = b"".join(path.read_bytes() for path in folder.glob("audit/*.jsonl"))
         assert b"trial-" not in audit

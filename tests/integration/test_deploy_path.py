@@ -23,11 +23,13 @@ from qkms_dev.cluster.waits import NotYet, wait_for
 from qkms_node.cli.main import main
 from real_clusters import unhurried
 from runbooks.documented_commands import ROOT
-from runbooks.walkthrough import Shell, read_blocks, split_commands
+from runbooks.walkthrough import Shell, read_blocks, require_shown, split_commands
 
 pytestmark = pytest.mark.slow
 
 BIN = Path(sys.executable).parent
+PAGE = "operate/deploy.md"
+TROUBLE = "operate/troubleshooting.md"
 STEPS = (
     "Create the cluster",
     "Start the nodes",
@@ -61,6 +63,7 @@ for line in $(sed -n 's/^LoadCredentialEncrypted=//p' /etc/systemd/system/$2.ser
     mkdir -p -m 755 /run/credentials /run/credentials/$2.service
     systemd-creds decrypt --name=${line%%:*} ${line#*:} /run/credentials/$2.service/${line%%:*}
     chown qkms /run/credentials/$2.service/*
+    chmod 400 /run/credentials/$2.service/*
 done
 : > ~/node.log
 sudo -u qkms $command 2> ~/node.log &
@@ -70,7 +73,7 @@ until grep -q node.ready ~/node.log; do kill -0 $! || { cat ~/node.log; exit 1; 
 
 
 def read_path():
-    return [split_commands(read_blocks("operate/deploy.md", heading)[0]) for heading in STEPS]
+    return [split_commands("".join(read_blocks(PAGE, heading))) for heading in STEPS]
 
 
 def test_init_prints_the_twelve_commands_of_the_page(tmp_path, monkeypatch):
@@ -173,11 +176,15 @@ def test_the_path_ends_at_ok(site):
     unhurried.slow_elections(shell.folder / "example")
     shell.run(create[1])
     for number in (1, 2, 3):
-        assert "warning" not in hosts.run(number, install.replace("node-1", f"node-{number}"))
+        output = hosts.run(number, install.replace("node-1", f"node-{number}"))
+        assert "warning" not in output
+        require_shown(PAGE, "Start the nodes", output)
     *commands, check = (line.replace("/media/safe", "safe") for step in later for line in step)
     shell.run("\n".join(commands))
     shell.wait_until(check, r"\AOK: keys are served and writes work; the cluster can take 1 node failure")
     assert "[" not in shell.run(check)
+    shell.require_shown(PAGE, STEPS[0], *STEPS[2:])
+    shell.require_shown("../SECURITY.md", "Check your cluster")
 
     billing = "qkms --profile billing/profile.toml"
     shell.run(f"{billing} keys create billing.cards && echo -n kept | {billing} encrypt billing.cards > card")
@@ -196,16 +203,25 @@ def test_the_path_ends_at_ok(site):
     assert len(secrets) > 9
     assert not [path for path in filter(Path.is_file, stored) if any(one in path.read_bytes() for one in secrets)]
 
+    # A node is rebuilt.
+    discard, start = read_blocks(TROUBLE, "Rebuilding a node")
+    hosts.type(3, discard)
+    shell.wait_until_shown("qkms status", TROUBLE, "Read the status")
+    hosts.type(3, start)
+    shell.wait_until_shown("qkms status", TROUBLE, "Rebuilding a node")
+
     # With one disk, and installed again: the node keeps its seal key, and everybody is told.
     one_disk = shutil.copytree(memory / "etc-1", shell.folder / "etc-1", symlinks=True)
     assert "its disk also holds seal.key_file" in hosts.run(1, install, one_disk)
     shell.wait_until(check, r"^WARNING: .*1 node failure|^warning \[disk-opens-keys\] node-1: ", 2)
+    shell.require_shown("operate/seals.md", "Keep the secrets off the data disk")
     assert wait_for("the key", lambda: shell.run(f"{billing} decrypt billing.cards < card"), 30) == "kept"
 
     # Two hosts are lost, and the third continues alone under plain sudo.
     for number in (1, 2, 3):
         hosts.type(number, f"systemctl stop qkms-node@node-{number}")
-    alone, start = split_commands(read_blocks("operate/troubleshooting.md", "Losing a majority of the nodes")[1])
+    shell.wait_until_shown("qkms status", TROUBLE, "No node responds")
+    alone, start = split_commands(read_blocks(TROUBLE, "Losing a majority of the nodes")[1])
     assert "is now the only member" in hosts.type(3, alone)
     assert hosts.type(3, "find /var/lib/qkms/node-3 ! -user qkms") == "ended with 0\n"
     hosts.type(3, start)
@@ -253,7 +269,9 @@ def test_the_runbooks_work_on_a_node_whose_secrets_are_credentials(site):
     shell, hosts, _ = site
     shell.run("qkms-node init --cluster example --node node-1=10.0.0.1\nscp -r example/node-1 10.0.0.1:")
     [install] = read_blocks("operate/seals.md", "A machine with one disk")
-    assert "warning" not in hosts.run(1, f"cp -r ~/node-1 /dev/shm\n{install}", etc := shell.folder / "etc")
+    output = hosts.run(1, f"cp -r ~/node-1 /dev/shm\n{install}", etc := shell.folder / "etc")
+    assert "warning" not in output
+    require_shown("operate/seals.md", "A machine with one disk", output)
     shell.run("qkms --profile example/operator/profile.toml keys create first --timeout 2m")
     assert {line.split()[2] for line in list_runbook_commands()} <= {
         *ON_RUNNING_NODE,
@@ -285,6 +303,10 @@ def test_the_runbooks_work_on_a_node_whose_secrets_are_credentials(site):
     assert not [path for path in etc.rglob("*") if path.is_file() and path.read_bytes() in keys]
     replacing = "ln -s /elsewhere ~/node-1/seal.key; examples/systemd/install-node ~/node-1"
     assert "would replace" in hosts.type(1, replacing, status=2)
+
+    stop, _, check, install = split_commands("".join(read_blocks("operate/upgrade.md", "Rolling upgrade")))
+    require_shown("operate/upgrade.md", "Rolling upgrade", hosts.type(1, f"{stop}\n{check}\n{install}"))
+    require_shown(PAGE, "systemd", hosts.type(1, *read_blocks(PAGE, "systemd")))
 
 
 @pytest.mark.cluster

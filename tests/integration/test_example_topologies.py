@@ -152,7 +152,7 @@ def test_kmes_with_a_vendors_ca_and_sae_ids_carry_the_root(shell):
 
 def test_encryptors_of_others_get_fresh_keys_in_both_directions(shell, monkeypatch):
     monkeypatch.setenv("no_proxy", "*")
-    entry, _, permit = read_blocks("integrations/fresh-keys.md", "Set it up")
+    entry, _, permit, draw = read_blocks("integrations/fresh-keys.md", "Set it up")
     follow_init(shell, f"{edit_example('one-link').decode()}\n{entry}")
     assert re.search(r"encryptors +west - east +51(\.\d)? ", shell.run("qkms-kme plan topology.toml"))
     shell.run(permit)
@@ -183,3 +183,5 @@ def test_encryptors_of_others_get_fresh_keys_in_both_directions(shell, monkeypat
         assert (code, {each.key_id: each.key for each in container.keys}) == (200, keys)
         assert slave.get_key_with_key_IDs(f"sae:{near}-a", list(keys))[0] == 400
     assert "keys for encryptors: 6 fresh, 0 under the root alone" in shell.run("qkms status")
+    shell.wait_until_shown(draw, "integrations/fresh-keys.md", "Set it up", block=1)
+    shell.require_shown("integrations/fresh-keys.md", "Set it up", "Watch it")

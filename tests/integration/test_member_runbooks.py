@@ -97,6 +97,7 @@ def test_all_founders_are_replaced_while_a_service_sees_no_error(tmp_path):
         join(cluster, printed, "host-5")
         shell.run("qkms-node serve --config node-5/node.toml", "host-5")
         assert "The token" not in shell.run(second)
+        shell.require_shown("operate/members.md", "Replace a node")
         shell.stop("example/node-2")
 
         # A program replaces node-3, which signs nothing.
@@ -140,9 +141,11 @@ def test_a_survivor_that_neither_enrols_nor_signs_grows_back_to_three_voters(tmp
         assert "has a new section [enrol]" in shell.run(by_hand(continue_alone), "example/node-3")
         service.wait_until_served()
         sign, *returns = split_commands(grow)
+        shell.wait_until("qkms status", "^history: ")
         shell.run(sign)
         for number, line in enumerate(returns, 1):
             replace_while_joining(cluster, line, f"host-{number}", f"node-{number}")
+        shell.require_shown("operate/troubleshooting.md", "Losing a majority of the nodes")
 
         after = describe_members(cluster)
         assert [after[node] for node in ("node-1", "node-2")] == [before["node-1"], before["node-2"]]

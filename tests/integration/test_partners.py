@@ -180,14 +180,15 @@ def test_two_banks_follow_the_page(banks):
         block.replace("--no-version", "--no-version --max-staleness 1s")
         for block in read_blocks(PAGE, "Share a key")
     )
-    draw, collect, confirm, finish, encrypt, decrypt = blocks
+    draw, collect, confirm, finish, decrypt = blocks
     for sender, receiver, adapt in (("bank-a", "bank-b", str), ("bank-b", "bank-a", mirror)):
         banks.run(sender, adapt(draw))
         banks.run(receiver, adapt(collect))
         banks.run(receiver, adapt(confirm))
-        banks.run(sender, adapt(finish + encrypt))
+        banks.run(sender, adapt(finish))
         assert banks.run(receiver, adapt(decrypt)) == "pay 100"
-    assert "nothing changed" in banks.run("bank-a", mirror(collect).splitlines()[1])
+        assert "nothing changed" in banks.run(receiver, adapt(collect).splitlines()[1])
+    banks.shell.require_shown(PAGE, "Name the partner", "Share a key", "When staging fails")
     assert "is shared with the partner bank-b" in banks.run("bank-a", "qkms keys rotate a-to-b", status=REFUSED)
 
     with banks.connect("bank-a") as a, banks.connect("bank-b") as b:

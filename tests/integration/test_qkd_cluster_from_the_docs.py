@@ -112,6 +112,8 @@ def test_new_cluster_with_qkd(shell):
     start_simulated_kmes(shell, (*SITES, 4))
     start_nodes(shell, SITES, "QKD+PQC")
     shell.run(read_commands("deploy", "Add a service"))
+    shell.run("".join(read_blocks("start/concepts.md", "Keys and versions")))
+    shell.require_shown("start/concepts.md", "Keys and versions")
 
     add_member(shell, 4)
     shell.run(read_commands("members", "Remove a node"))
@@ -124,10 +126,14 @@ def test_new_cluster_with_qkd(shell):
     shell.wait_until("qkms root show", r"\A.*\n\d+ +ACTIVE +QKD\+PQC .* yes .*\n\n")
     shares = "".join(path.read_text() for path in sorted((shell.folder / "var/shares").iterdir())[:3])
     shell.run(read_commands("backup", "Save a backup"))
-    shell.run(read_blocks("operate/seals.md", "Seal and unseal a node")[0])
+    shell.run(read_commands("seals", "Seal and unseal a node"))
     shell.run(read_commands("backup", "Recover the root"), typed=shares)
     restore = read_commands("restore", "Rehearse")
     assert "CLUSTER_NOT_EMPTY" in shell.run(restore, typed=shares, status=REFUSED)
+    shell.require_shown("operate/members.md", "Add a node", "Remove a node")
+    shell.require_shown("operate/seals.md", "Seal and unseal a node")
+    shell.require_shown("operate/backup.md", "Recover the root")
+    shell.require_shown("operate/restore.md", "Rehearse")
 
 
 @pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is missing; install it with `make test-tools`")
@@ -138,7 +144,8 @@ def test_attaching_vendor_kmes_to_a_running_cluster(shell):
     shell.run("echo -n earlier | qkms encrypt first > earlier")
     start_vendor_kmes(shell)
 
-    request, split_p12, settings, restart, use = read_blocks("qkd/attach-kme.md", "Attach the nodes")
+    request, split_p12 = read_blocks("qkd/attach-kme.md", "Get the credentials")
+    settings, restart, links, use = read_blocks("qkd/attach-kme.md", "Attach the nodes")
     restart = by_hand(restart)
     for n in SITES:
         home = f"host-{n}/node-{n}"
@@ -160,11 +167,13 @@ def test_attaching_vendor_kmes_to_a_running_cluster(shell):
             shell.wait_until("qkms status", rf"\[root-below-policy\] [^:]*node-{reporter}.* require_qkd")
 
     assert_reseeded(shell, 3)
+    shell.wait_until_shown(links, "qkd/attach-kme.md", "Attach the nodes", block=1)
     assert shell.run(use).endswith("secret")
     assert "QKD+PQC" in shell.run("qkms keys versions quantum")
     assert shell.run("qkms decrypt first < earlier") == "earlier"
     [conformance] = read_blocks("qkd/attach-kme.md", "Test the KME first")
     shell.run(conformance, "host-1/node-1")
+    shell.require_shown("qkd/attach-kme.md", "Attach the nodes", "Test the KME first")
 
 
 def test_growing_from_one_node_and_from_a_survivor(shell):

@@ -7,7 +7,7 @@ import ssl
 import sys
 import time
 from contextlib import ExitStack, closing
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import httpx
@@ -26,6 +26,7 @@ from sdk_programs.attached_service import KEY
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
+PAGE = "operate/restore.md"
 THIEF = "spiffe://example/service/thief"
 
 
@@ -71,12 +72,14 @@ def replace_nodes(cluster, backups):
     home = cluster.folder
     for node in NODES:
         shutil.rmtree(home / "example" / node)
-    [runbook, *_] = read_blocks("operate/restore.md", "Restore a cluster")
-    init, copy, install, dry_run, restore = split_commands(runbook.replace("/mnt/backups", str(backups)))
-    shell.run(init)
+    runbook = "".join(read_blocks(PAGE, "Restore a cluster"))
+    pack, unpack, init, copy, install, dry_run, restore = split_commands(
+        runbook.replace("/mnt/backups", str(backups))
+    )
+    shell.run(f"{by_hand(pack)}\n{unpack}\n{init}")
     unhurried.slow_elections(home / "example")
     configure(cluster)
-    assert copy.startswith("scp -r example/node-1 ")
+    assert "scp -r example/node-$n " in copy
     for node in NODES:
         shutil.copytree(home / "example" / node, home / f"machine-{node}" / node)
         shell.run(by_hand(install, f"{node}/node.toml"), f"machine-{node}")
@@ -111,10 +114,12 @@ def test_what_is_ten_seconds_old_survives_the_loss_of_every_node(tmp_path):
         for node in NODES:
             cluster.kill(node)
 
-        _, restore = replace_nodes(cluster, backups)
+        dry_run, restore = replace_nodes(cluster, backups)
+        shell.run(dry_run, typed=shares)
         output = shell.run(restore, typed=shares)
         assert re.search(r"segments: +\d+ frames", output)
         assert "Lost" not in output
+        shell.require_shown(PAGE, "Restore a cluster")
         assert late.decrypt(KEY, ciphertext, timeout=patient(30)).plaintext == b"new"
         if vault is not None:
             vault.process.kill()
@@ -146,6 +151,7 @@ def test_services_continue_after_the_loss_of_every_node(tmp_path):
         shares = "\n".join(kms.init_recovery(3, 2).texts[:2])
         shell.wait_until(f"ls {backups}/*.backup | head -1", r"\.backup$")
 
+        intrusion = datetime.now(UTC).isoformat()
         lost_version = cluster.require_watched(*services)
         lost = thief.encrypt(KEY, b"lost", timeout=patient(30))
         kms.destroy_version("letters", destroyed.version, grace=timedelta(0))
@@ -169,10 +175,13 @@ def test_services_continue_after_the_loss_of_every_node(tmp_path):
         planned = json.loads(shell.run(f"{dry_run} --json 2>/dev/null", typed=shares))
         assert (planned["refusal"], planned["restored"]["tokens"]) == ("", 2)
         assert planned["unapplied"] == []
+        [go_back] = read_blocks(PAGE, "Restore to an earlier time")
+        shell.run(re.sub(r"\S+Z", intrusion, go_back), typed=shares)
         assert {each["name"] for each in planned["applied"]} >= {f"nodes/{node}" for node in NODES}
         output = shell.run(restore, typed=shares)
         assert {each["name"] for each in planned["lost"]} == {"keys/newest", f"keys/{KEY}/versions/{lost_version}"}
         assert all(each["name"] in output for each in (*planned["applied"], *planned["lost"]))
+        shell.require_shown(PAGE, "After the restore", "Restore to an earlier time")
         assert "revoked" in str(call_vault(cluster, "auth/cert/login", "stolen/node"))
         found = [call_vault(cluster, "auth/token/lookup-self", token=each["client_token"]) for each in logins]
         assert ["data" in each for each in found] == [True, False]

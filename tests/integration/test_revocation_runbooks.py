@@ -19,11 +19,12 @@ from sdk_programs.attached_service import KEY, AttachedService
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
+PAGE = "operate/revocation.md"
 ADMIN = "spiffe://example/operator/operator"
 
 
 def runbook(heading):
-    return by_hand(read_blocks("operate/revocation.md", heading)[0])
+    return by_hand("".join(read_blocks(PAGE, heading)))
 
 
 def connect_to_each(cleanup, profile, nodes=NODES):
@@ -63,6 +64,7 @@ def test_stolen_and_lost_certificates(tmp_path):
         spy = cleanup.enter_context(closing(AttachedService(loot, sys.executable)))
         spy.wait_until_served()
         assert "known certificates: 2" in shell.run(runbook("A stolen certificate"))
+        shell.require_shown(PAGE, "A stolen certificate")
         wait_until_refused(thieves)
         version = cluster.require_watched(*services)
 
@@ -99,6 +101,7 @@ def test_stolen_and_lost_certificates(tmp_path):
         assert "registered: serial" in shell.run("qkms cert register shop/shop.pem")
         inventory = shell.run(runbook("The inventory"))
         assert len(re.findall(rf"^{ADMIN} +\w+ +valid ", inventory, re.MULTILINE)) == 1
+        shell.require_shown(PAGE, "A stolen administrator certificate", "A lost administrator", "The inventory")
 
         cluster.operator = cleanup.enter_context(Client.from_profile(profile))
         cluster.require_watched(*services)
@@ -126,6 +129,7 @@ def test_compromised_node(tmp_path):
         assert "no quorum" in shell.run("qkms cert revoke example/node-2/node.pem --yes", status=3)
 
         shell.run(runbook("A compromised node"))
+        shell.require_shown(PAGE, "A compromised node")
         names = [each["name"] for each in json.loads(shell.run("qkms cert revocations --json"))]
         assert any("/node/node-3;issued_before" in name for name in names)
         cluster.kill("node-3")

@@ -20,7 +20,7 @@ from qkms_qkd.topology import parse_topology
 from qkms_qkd.topology.examples import read_example
 from real_clusters import released
 from real_clusters.make_world import MakeWorld
-from runbooks.walkthrough import by_hand
+from runbooks.walkthrough import Shell, by_hand
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -124,6 +124,10 @@ def test_a_recent_release_is_upgraded_under_load(make_world, commit):
                 kms.validate_version("job", 3)
             world.observer.wait_agreement()
             assert max(status.cluster_version for status in world.observer.statuses().values()) < SUPPORTED
+            if commit == released.LAST:
+                show = f"qkms status --profile {world.cluster.layout.profile}"
+                shell = Shell(world.cluster.layout.folder, Path(sys.executable).parent)
+                shell.wait_until_shown(show, "operate/upgrade.md", "Follow the progress")
             release.upgrade(world, last)
             wait_version(world)
         assert kms.validate_version("job", 3).version == 3

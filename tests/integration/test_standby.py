@@ -9,9 +9,10 @@ import pytest
 from qkms_client.cli.failure import REFUSED, UNAVAILABLE
 from runbooks.runbook_cluster import NODES, open_runbook_cluster
 from runbooks.typed_joins import join, replace_while_joining
-from runbooks.walkthrough import by_hand, read_blocks
+from runbooks.walkthrough import by_hand, read_blocks, require_shown
 
 PAGE = "operate/standby.md"
+RECOVERY = "operate/recovery.md"
 STATUS = "qkms status"
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
@@ -29,7 +30,7 @@ def write_profile(cluster, name, nodes):
 
 def run_drill(cluster, service):
     shell = cluster.shell
-    encrypt, rehearse, _, write_drill_profile, use = read_blocks(PAGE, "Run a drill")
+    encrypt, rehearse, write_drill_profile, use = read_blocks(PAGE, "Run a drill")
     rehearse = by_hand(rehearse, "../host-4/standby-1/node.toml")
     scratch = cluster.folder / "drill"
     scratch.mkdir()
@@ -46,6 +47,7 @@ def run_drill(cluster, service):
     assert "history:" not in shell.run(STATUS)
     assert list(scratch.glob("qkms-rehearsal-*"))
     shell.stop("drill")
+    require_shown(PAGE, "Run a drill", output + (scratch / "server.log").read_text())
     assert not list(scratch.glob("qkms-rehearsal-*"))
 
 
@@ -53,14 +55,13 @@ def test_a_standby_takes_over_and_the_old_site_stops_when_it_returns(tmp_path):
     with open_runbook_cluster(tmp_path) as cluster:
         shell = cluster.shell
         service = cluster.attach()
-        add, sign, _ = read_blocks(PAGE, "Set it up")
-        _, preview, _, fail_over, _ = (
-            by_hand(block, "standby-1/node.toml") for block in read_blocks(PAGE, "Fail over")
-        )
+        add, sign = read_blocks(PAGE, "Set it up")
+        preview, fail_over = (by_hand(block, "standby-1/node.toml") for block in read_blocks(PAGE, "Fail over"))
         join(cluster, shell.run(add), "host-4")
         shell.run("qkms-node serve --config standby-1/node.toml", "host-4")
         shell.wait_until(STATUS, r"^standby-1 .* PQC .* standby +learner")
         shell.run(sign)
+        shell.wait_until_shown("qkms cluster members", PAGE, "Set it up")
         cluster.require_watched(service)
         main = write_profile(cluster, "main", {"node-1": 1, "node-2": 2})
         standby = write_profile(cluster, "standby", {"standby-1": 4})
@@ -88,6 +89,9 @@ def test_a_standby_takes_over_and_the_old_site_stops_when_it_returns(tmp_path):
 
         for node in NODES:
             cluster.kill(node)
+        shell.run("qkms-node serve --config standby-1/node.toml", "host-4")
+        shell.wait_until_shown(f"{standby} status", PAGE, "Fail over")
+        shell.stop("host-4")
         data = tmp_path / "host-4/standby-1/data"
         shutil.copytree(data.rename(tmp_path / "old-disk"), data)
         assert "This node's log ends with entry" in shell.run(preview, "host-4", status=1)
@@ -98,6 +102,8 @@ def test_a_standby_takes_over_and_the_old_site_stops_when_it_returns(tmp_path):
             cluster.start(node)
         shell.wait_until(f"{standby} status", r"\[second-cluster\] standby-1: node-[12] was given up", 2)
         shell.wait_until(f"{main} status", r"\ACRITICAL: these nodes have stopped")
+        shell.require_shown(PAGE, "Fail over")
+        shell.require_shown(RECOVERY, "An old majority must not return")
         refused = f"{main} decrypt late --timeout 1 < late.bin; test $? = {UNAVAILABLE}"
         assert "standby-1 continued alone" in shell.run(refused)
         assert "nothing was changed" in shell.run(
@@ -122,6 +128,7 @@ def test_a_standby_takes_over_and_the_old_site_stops_when_it_returns(tmp_path):
         [back] = read_blocks(PAGE, "Return to the main site")
         output = replace_while_joining(cluster, back.strip().replace("qkms", standby, 1), "new-1", "node-1")
         assert output.endswith("as a voter\n"), output
+        shell.require_shown(PAGE, "Return to the main site")
         assert "node-1 was given up" not in shell.run(f"{standby} status")
         cluster.require_watched(service)
 
@@ -154,8 +161,9 @@ def test_old_nodes_stop_when_a_restored_node_has_an_old_address(tmp_path):
         shell.wait_until(f"{old} status", r"\ACRITICAL: these nodes have stopped")
 
         shell.stop("new/node-3")
-        [keep] = read_blocks("operate/recovery.md", "Keep the old side instead")
+        [keep] = read_blocks(RECOVERY, "Keep the old side instead")
         for node in NODES[:2]:
             assert "votes again" in shell.run(by_hand(keep), f"example/{node}")
         shell.run(f"{old} keys rotate payments")
         shell.wait_until(f"{old} status", r"^history: this side was kept at ")
+        shell.require_shown(RECOVERY, "Keep the old side instead")

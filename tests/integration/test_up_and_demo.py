@@ -18,6 +18,7 @@ from qkms_dev.cluster.layout import Layout, open_layout
 from qkms_dev.cluster.observe import Observer
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from qkms_dev.demo.steps import STEPS
+from runbooks.walkthrough import require_shown
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -131,8 +132,9 @@ def test_a_second_up_in_the_same_folder_is_refused(folder: Path, tmp_path: Path)
 
 
 def test_every_step_of_the_demo_succeeds_and_nothing_is_left_behind(tmp_path: Path) -> None:
+    page = tmp_path / "demo.html"
     done = subprocess.run(
-        [sys.executable, "-m", "qkms_chaos", "demo"],
+        [sys.executable, "-m", "qkms_chaos", "demo", "--page", page],
         capture_output=True,
         text=True,
         check=False,
@@ -143,5 +145,7 @@ def test_every_step_of_the_demo_succeeds_and_nothing_is_left_behind(tmp_path: Pa
     assert ticked[1:-1] == [title for title, _ in STEPS]
     assert "Every step succeeded." in done.stdout
     assert "replayed=True" in done.stdout
-    assert list(tmp_path.iterdir()) == []
+    require_shown("../README.md", "qkms", re.sub(r" \([\d.]+ s\)", "", done.stdout))
+    assert page.read_text().count("cut, then healed") == 2
+    assert list(tmp_path.iterdir()) == [page]
     assert members_running(tmp_path) == []

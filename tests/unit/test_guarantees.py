@@ -11,7 +11,7 @@ from qkms_chaos.simulation.cluster.checks import INVARIANTS
 
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs/internals/guarantees.md").read_text()
-SECURITY = (ROOT / "SECURITY.md").read_text()
+THREAT_MODEL = (ROOT / "docs/internals/threat-model.md").read_text()
 TEST_FILES = sorted((ROOT / "tests").rglob("test_*.py"))
 
 
@@ -75,7 +75,8 @@ def test_every_guarantee_names_what_holds_it():
 
 def test_every_threat_has_a_row():
     """The page quotes a part of each attacker, in the same order."""
-    attackers, quotes = list_attackers(SECURITY), list_attackers(PAGE)
+    attackers = list_attackers(THREAT_MODEL)
+    quotes = list_attackers(PAGE)
     assert attackers
     for attacker, quote in zip(attackers, quotes, strict=True):
         assert quote in attacker

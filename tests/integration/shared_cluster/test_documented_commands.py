@@ -114,7 +114,8 @@ ASK_FOR_SHARES = ("qkms backup verify", "qkms backup restore", "qkms recovery op
 # Phrases that begin with a program's name but are not commands.
 PROSE = {
     "qkms development CA",
-    "qkms tar -C",  # after sudo -u, as the name of a user
+    "qkms supports only Linux",
+    "qkms and gRPC need for their deadlines",
     "qkms dump.sql.age",  # the end of a command of age, with the plugin's name
     "qkms-node that is compatible with the cluster",
     "qkms-node qkms-client qkms-chaos",  # packages to uninstall

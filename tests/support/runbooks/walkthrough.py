@@ -12,17 +12,36 @@ from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from runbooks.documented_commands import ROOT, Block
+from runbooks.shown_output import find_missing
 
-_FENCED = re.compile(r"^( *)```\w*\n(.*?)^\1```$", re.MULTILINE | re.DOTALL)
+_FENCED = re.compile(r"^( *)```(\w*)\n(.*?)^\1```$", re.MULTILINE | re.DOTALL)
+
+
+def _read_section(page: str, heading: str) -> list[tuple[str, str]]:
+    """Returns the language and the text of each block between a heading, or the title, and the next heading."""
+    sections = re.split(r"\A# |^##+ ", (ROOT / "docs" / page).read_text(), flags=re.MULTILINE)
+    [section] = [text for text in sections if text.startswith(f"{heading}\n")]
+    return [(language, textwrap.dedent(body)) for _, language, body in _FENCED.findall(section)]
 
 
 def read_blocks(page: str, heading: str) -> list[str]:
-    """Returns the code blocks between a heading and the next one."""
-    sections = re.split(r"^##+ ", (ROOT / "docs" / page).read_text(), flags=re.MULTILINE)
-    [section] = [text for text in sections if text.startswith(f"{heading}\n")]
-    blocks = [textwrap.dedent(body) for _, body in _FENCED.findall(section)]
+    """Returns the code blocks of a section, without those that show output."""
+    blocks = [text for language, text in _read_section(page, heading) if language != "text"]
     assert blocks, f"{page} has no code under {heading!r}"
     return blocks
+
+
+def read_shown(page: str, heading: str) -> list[str]:
+    """Returns the blocks of a section that show output."""
+    blocks = [text for language, text in _read_section(page, heading) if language == "text"]
+    assert blocks, f"{page} shows no output under {heading!r}"
+    return blocks
+
+
+def require_shown(page: str, heading: str, output: str) -> None:
+    """Fails unless `output` has every line of output that a section shows."""
+    missing = find_missing("\n".join(read_shown(page, heading)), output)
+    assert not missing, f"{page} shows {missing} under {heading!r}, but the output was:\n{output}"
 
 
 def split_commands(block: str) -> list[str]:
@@ -49,6 +68,7 @@ class Shell:
     def __init__(self, folder: Path, programs: Path) -> None:
         self.folder = folder
         self.servers: dict[str, Process] = {}
+        self._outputs: list[str] = []
         # The pages use fixed ports, so each test needs addresses of its own. A reserved port is a unique number.
         self._network = "127.{}.{}.".format(*divmod(free_ports(1)[0], 256))
         path = f"{programs}:{os.environ['PATH']}"
@@ -79,6 +99,22 @@ class Shell:
                 raise NotYet(output)
 
         wait_for(f"{line} to show {pattern} {count} times", probe, 90, poll_s=0.5)
+
+    def wait_until_shown(self, line: str, page: str, heading: str, block: int = 0) -> None:
+        """Repeats a command that reports a state, until it prints one of the blocks that a section shows."""
+        shown = read_shown(page, heading)[block]
+
+        def probe() -> None:
+            output = self._execute(self.localize(line), ".", "").stdout
+            if missing := find_missing(shown, output):
+                raise NotYet(f"{missing} is not in:\n{output}")
+
+        wait_for(f"{line} to print what {page} shows under {heading!r}", probe, 90, poll_s=0.5)
+
+    def require_shown(self, page: str, *headings: str) -> None:
+        """Fails unless the commands so far have printed all the output that these sections show."""
+        for heading in headings:
+            require_shown(page, heading, "\n".join(self._outputs))
 
     def stop(self, at: str) -> None:
         """Stops the server that was started in a folder."""
@@ -114,7 +150,7 @@ class Shell:
     def _execute(self, line: str, at: str, typed: str) -> subprocess.CompletedProcess[str]:
         for server in self.servers.values():
             server.require_running()
-        return subprocess.run(
+        done = subprocess.run(
             ["bash", "-o", "pipefail", "-c", line],
             cwd=self.folder / at,
             env=self._environment,
@@ -125,3 +161,5 @@ class Shell:
             timeout=patient(120),
             start_new_session=True,  # without a terminal, prompts read `typed`
         )
+        self._outputs.append(done.stdout)
+        return done

@@ -9,9 +9,10 @@ from typing import Any
 import pytest
 
 from qkms_client import Client
-from qkms_client.errors import InvalidField, PlaintextTooLarge, QkmsError, RateLimited
+from qkms_client.errors import CiphertextRejected, InvalidField, PlaintextTooLarge, QkmsError, RateLimited
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
+from runbooks.walkthrough import require_shown
 
 pytestmark = pytest.mark.node
 
@@ -34,6 +35,14 @@ def kms() -> Iterator[Client]:
         yield client
 
 
+def test_the_first_program_prints_what_the_page_shows(page, monkeypatch, capsys) -> None:
+    with MemoryServer(timeout_s=patient(15)) as server:
+        client = server.client("shop")
+        monkeypatch.setattr(Client, "from_profile", lambda: client)
+        page["main"]()
+    require_shown("develop/sdk.md", "Connect", capsys.readouterr().out)
+
+
 def test_an_error_becomes_an_http_response(
     page: dict[str, Any], kms: Client, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -50,6 +59,9 @@ def test_a_key_refuses_a_context_without_the_tenant(page: dict[str, Any], kms: C
     with pytest.raises(InvalidField, match="lacks 'tenant'"):
         kms.encrypt("cards", b"4111")
     assert kms.encrypt("cards", b"4111", context={"tenant": "acme"}).version == 1
+    with pytest.raises(CiphertextRejected) as caught:
+        page["decrypt_card"](kms, "other", page["encrypt_card"](kms, "acme", b"4111"))
+    require_shown("develop/sdk.md", "Encrypt with a context", str(caught.value))
 
 
 def test_a_batch_returns_an_error_for_the_failed_item_only(page: dict[str, Any]) -> None:
