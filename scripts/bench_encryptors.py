@@ -20,14 +20,20 @@ from qkms_qkd.topology.examples import read_example
 ROUNDS = 100
 PAUSE_S = 0.1
 """Between a draw and its collection, in which the master tells the slave the key_ID."""
+CYCLE_S = 4.0
+"""Nodes that take turns have one turn each in this time."""
+ROUNDS_IN_TURNS = 10
 SITES = {"east": ["sae:fresh-a"], "west": ["sae:fresh-b"]}
 
 
-async def measure(world: World, rounds: int) -> dict[str, list[float]]:
-    """Milliseconds by kind of key and step. The two kinds take turns."""
+async def measure(world: World, *, takes_turns: bool) -> dict[str, list[float]]:
+    """Milliseconds by kind of key and step. The two kinds alternate."""
+    rounds = ROUNDS_IN_TURNS if takes_turns else ROUNDS
     times: dict[str, list[float]] = {}
     pairs = {kind: [encryptor_of(world, f"sae:{kind}-{end}") for end in "ab"] for kind in ("plain", "fresh")}
     for number in range(-rounds // 10, rounds):
+        if takes_turns:  # in a row, most keys would fall into the turn that the first one has waited for
+            await asyncio.sleep((CYCLE_S * number / rounds - time.time()) % CYCLE_S)
         for kind, (master, slave) in pairs.items():
             begun = time.perf_counter()
             drawn = await master.draw("east-1", slave.sae)
@@ -46,13 +52,13 @@ async def measure(world: World, rounds: int) -> dict[str, list[float]]:
 
 
 def main() -> None:
-    """Prints the medians without prefetching, with it, and with nodes that also take turns at their KMEs."""
+    """Prints the times without prefetching, with it, and with nodes that also take turns at their KMEs."""
     prefetch = {"prefetch": {"low": 16, "high": 48}}
-    for name, qkd, rounds in (
-        ("no prefetching", {}, ROUNDS),
-        ("prefetching", prefetch, ROUNDS),
-        ("prefetching, taking turns", {**prefetch, "take_turns": True}, ROUNDS // 5),
-        ("no prefetching, taking turns", {"take_turns": True}, ROUNDS // 5),
+    for name, qkd in (
+        ("no prefetching", {}),
+        ("prefetching", prefetch),
+        ("prefetching, taking turns", {**prefetch, "take_turns": True}),
+        ("no prefetching, taking turns", {"take_turns": True}),
     ):
         settings = {"node": {"northbound": {"sites": SITES}, "qkd": qkd}}
         with tempfile.TemporaryDirectory() as folder:
@@ -63,8 +69,10 @@ def main() -> None:
                     world.observer.wait_root(1)
                     saes = [f"sae:{kind}-{end}" for kind in ("plain", "fresh") for end in "ab"]
                     allow(world, "bench", [Rule(("northbound.*",), ("saePairs/*",))], *saes)
-                    times = asyncio.run(measure(world, rounds))
-        print(name, *(f"\n  {step}: {statistics.median(each):.1f} ms" for step, each in sorted(times.items())))
+                    times = asyncio.run(measure(world, takes_turns="take_turns" in qkd))
+        print(name)
+        for step, each in sorted(times.items()):
+            print(f"  {step}: median {statistics.median(each):.0f} ms, maximum {max(each):.0f} ms")
 
 
 if __name__ == "__main__":
