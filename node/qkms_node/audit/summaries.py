@@ -10,6 +10,7 @@ inode, size and change time.
 """
 
 import gzip
+import os
 import threading
 import zlib
 from collections.abc import Iterable, Mapping, Sequence
@@ -23,7 +24,16 @@ import structlog
 from qkms.audit import AuditBroken, Head, head_of
 from qkms.fs import lookup
 from qkms_node.audit.records import decode_fields, decode_intact
-from qkms_node.audit.segments import BLOCK_BYTES, Stamp, first_of, open_segment, read_block, segments, stamp_of
+from qkms_node.audit.segments import (
+    BLOCK_BYTES,
+    Stamp,
+    first_of,
+    name_compressed,
+    open_segment,
+    read_block,
+    segments,
+    stamp_of,
+)
 from qkms_qkd.unreadable import UNREADABLE
 
 log = structlog.get_logger(__name__)
@@ -53,6 +63,11 @@ class Summary(msgspec.Struct):
     codes: set[str]
     checksum: int = 0
     stamp: Stamp | None = None
+
+    @property
+    def is_small(self) -> bool:
+        """Whether the summary is small enough to keep."""
+        return sum(map(len, self.methods | self.codes)) <= MAX_NAME_BYTES
 
     def add_record(self, time_ms: int, method: str, code: str) -> None:
         """Widens the summary so that it covers a record."""
@@ -91,6 +106,20 @@ class Summaries:
         for record in records:
             summary.add_record(record.get("time_ms", 0), record.get("method", ""), record.get("code", ""))
         summary.add_lines(lines, end)
+
+    def note_compressed(self, path: Path) -> None:
+        """Summarizes a file that this node has just compressed, without reading it again. Raises OSError.
+
+        A gzip file ends with the CRC-32 of its content, and then its length.
+        """
+        name = _name_summary(path)
+        if (summary := self._written.pop(name, None)) is None:
+            return
+        with name_compressed(path).open("rb") as file:
+            summary.stamp = stamp_of(os.fstat(file.fileno()))
+            file.seek(-8, os.SEEK_END)
+            if file.read(4) == summary.checksum.to_bytes(4, "little") and summary.is_small:
+                self._store(name, summary)
 
     def find(self, path: Path) -> Summary | None:
         """Returns the summary of a closed file, unless the file has changed since, or cannot be examined."""
@@ -138,7 +167,7 @@ class Summaries:
         summary = None
         with suppress(OSError, AuditBroken, *UNREADABLE):
             summary = expected if expected and expected.checksum == _compute_checksum(path) else _scan(path)
-        if summary is not None and sum(map(len, summary.methods | summary.codes)) <= MAX_NAME_BYTES:
+        if summary is not None and summary.is_small:
             summary.stamp = stamp
         else:
             summary = None

@@ -131,6 +131,7 @@ class Retention:
                 if path.suffix != SUFFIX and not self._stopping:
                     with suppress(FileNotFoundError):  # archived meanwhile
                         compress(path)
+                        self._calls.summaries.note_compressed(path)
         finally:
             if not self._stopping:
                 self._delete_surplus()

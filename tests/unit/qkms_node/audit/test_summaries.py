@@ -122,6 +122,16 @@ def test_damage_outside_the_period_is_still_reported(tmp_path, damage, steps):
     assert found == query(log, RECENT, skips=False)
 
 
+def test_a_compressed_file_gets_the_writers_summary_only_if_it_has_what_was_written(tmp_path):
+    log = write_log(tmp_path, range(1, 51))
+    closed = segments(tmp_path, "calls")[:-1]
+    alter(closed[3])
+    for path in closed:
+        compress(path)
+        log.summaries.note_compressed(path)
+    assert [bool(log.summaries.find(path)) for path in segments(tmp_path, "calls")[:-1]] == [True] * 3 + [False]
+
+
 def test_once_a_query_has_met_silent_damage_every_query_reports_it(tmp_path, monkeypatch):
     """`keys retire` searches for refused calls, and then proves with another query that the log is intact."""
     monkeypatch.setattr(summaries, "stamp_of", lambda _: (0, 0, 0))
