@@ -23,6 +23,7 @@ REPLACED = (
     ("async for ", "for "),
     ("async with ", "with "),
     ("await ", ""),
+    ("anext(", "next("),
     ("aclosing", "closing"),
     ("StopAsyncIteration", "StopIteration"),
     ("__aenter__", "__enter__"),

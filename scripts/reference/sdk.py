@@ -10,6 +10,7 @@ from types import ModuleType
 from typing import Any
 
 import griffe
+from scripts.reference.docstrings import render_docstring
 from scripts.reference.markdown import code, fence, inline, prose, table
 from scripts.reference.source import find_definition, list_own_bases, parse_module, read_docstring
 
@@ -75,7 +76,7 @@ def render() -> Iterator[str]:
 def _render_client() -> Iterator[str]:
     client = qkms_client.Client
     members = _list_members(client)
-    yield from ("## Client", _format_constructor(client), prose(client.__doc__))
+    yield from ("## Client", _format_constructor(client), render_docstring(client.__doc__))
     yield _format_attributes(members)
     # A base class holds the methods of one subject, and its docstring says what they have in common.
     subjects = {
@@ -116,7 +117,7 @@ def _render_function(heading: str, function: griffe.Function) -> Iterator[str]:
         decorators += "@contextmanager\n"
     name = f"{decorators}{'async ' * ('async' in function.labels)}def {function.name}"
     yield fence(_format_signature(name, function, f" -> {function.returns}"), "python")
-    yield prose(read_docstring(function))
+    yield render_docstring(read_docstring(function))
 
 
 def _format_constructor(kind: type) -> str:

@@ -14,12 +14,7 @@ from qkms_client.types.access import AccessRole, Policy, Rule
 
 
 class AsyncAccessCalls(AsyncRunner):
-    """Methods of PolicyService. Name records `billing` or in full, `policies/billing`.
-
-    Pass the `etag` of a record to change or delete it only if nobody has changed it since; otherwise EtagMismatch
-    is raised. `request_id` and `timeout` work as for keys. A pattern that can match nothing raises
-    InvalidField, with a suggestion.
-    """
+    """Policies and roles. Name a record `billing`, or in full `policies/billing`."""
 
     async def create_policy(
         self,
@@ -30,7 +25,17 @@ class AsyncAccessCalls(AsyncRunner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> Policy:
-        """Creates a policy of 1 to 64 rules. Raises PolicyExists, InvalidField."""
+        """Creates a policy, which takes effect once a role names it.
+
+        Args:
+            policy_id: The name of the new policy.
+            rules: From 1 to 64 rules, each of which allows or denies actions.
+            description: A note for people who read the record.
+
+        Raises:
+            PolicyExists: A policy with this name exists.
+            InvalidField: An argument is invalid. For a pattern that can match nothing, the error suggests another.
+        """
         request = pb.CreatePolicyRequest(
             request_id=new_request_id(request_id),
             policy_id=flows.POLICIES.id_of(policy_id),
@@ -51,7 +56,20 @@ class AsyncAccessCalls(AsyncRunner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> Policy:
-        """Replaces the whole policy. Raises PolicyNotFound, EtagMismatch."""
+        """Replaces the whole policy, including its description.
+
+        Args:
+            policy: The policy or its name.
+            rules: From 1 to 64 rules, each of which allows or denies actions.
+            description: A note for people who read the record.
+            etag: The `etag` of the record as you have read it. The call then fails if somebody has changed the
+                record since.
+
+        Raises:
+            PolicyNotFound: The policy does not exist.
+            EtagMismatch: The record has changed since it had this `etag`.
+            InvalidField: An argument is invalid. For a pattern that can match nothing, the error suggests another.
+        """
         request = pb.UpdatePolicyRequest(
             request_id=new_request_id(request_id),
             name=flows.POLICIES.named(policy),
@@ -71,7 +89,21 @@ class AsyncAccessCalls(AsyncRunner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> bool:
-        """Deletes a policy; True if the request had already taken effect. Raises PolicyNotFound, PolicyInUse."""
+        """Deletes a policy.
+
+        Args:
+            policy: The policy or its name.
+            etag: The `etag` of the record as you have read it. The call then fails if somebody has changed the
+                record since.
+
+        Returns:
+            True if an earlier request with this `request_id` had already taken effect.
+
+        Raises:
+            PolicyNotFound: The policy does not exist.
+            PolicyInUse: A role still names the policy.
+            EtagMismatch: The record has changed since it had this `etag`.
+        """
         name = flows.POLICIES.named(policy)
         request = pb.DeletePolicyRequest(request_id=new_request_id(request_id), name=name, etag=etag or "")
         return await self._run(flows.delete(self._rules, request, pb.DeletePolicyResponse, timeout))
@@ -79,7 +111,14 @@ class AsyncAccessCalls(AsyncRunner):
     async def get_policy(
         self, policy: str | Policy, *, consistency: Consistency | None = None, timeout: float | None = None
     ) -> Policy:
-        """Returns a policy. Raises PolicyNotFound."""
+        """Returns a policy with its rules.
+
+        Args:
+            policy: The policy or its name.
+
+        Raises:
+            PolicyNotFound: The policy does not exist.
+        """
         request = pb.GetPolicyRequest(name=flows.POLICIES.named(policy))
         return await self._run(
             flows.get(self._rules, flows.POLICIES, request, pb.GetPolicyResponse, consistency, timeout)
@@ -88,7 +127,11 @@ class AsyncAccessCalls(AsyncRunner):
     async def list_policies(
         self, *, page_size: int = 100, consistency: Consistency | None = None, timeout: float | None = None
     ) -> AsyncIterator[Policy]:
-        """Returns all policies in order of name, fetched page by page."""
+        """Yields all policies, in order of name.
+
+        Args:
+            page_size: The number of records to fetch in each call.
+        """
         request = pb.ListPoliciesRequest(page_size=page_size)
         while True:
             page = flows.page(self._rules, flows.POLICIES, request, pb.ListPoliciesResponse, consistency, timeout)
@@ -108,7 +151,19 @@ class AsyncAccessCalls(AsyncRunner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> AccessRole:
-        """Creates a role, which gives policies to all matching principals. Raises RoleExists, PolicyNotFound."""
+        """Creates a role, which gives policies to all matching principals.
+
+        Args:
+            role_id: The name of the new role.
+            principals: Patterns of the principals that have the role.
+            policies: The names of the policies that apply to those principals.
+            description: A note for people who read the record.
+
+        Raises:
+            RoleExists: A role with this name exists.
+            PolicyNotFound: One of the policies does not exist.
+            InvalidField: An argument is invalid. For a pattern that can match nothing, the error suggests another.
+        """
         request = pb.CreateRoleRequest(
             request_id=new_request_id(request_id),
             role_id=flows.ROLES.id_of(role_id),
@@ -129,7 +184,21 @@ class AsyncAccessCalls(AsyncRunner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> AccessRole:
-        """Replaces the whole role. Raises RoleNotFound, EtagMismatch."""
+        """Replaces the whole role, including its description.
+
+        Args:
+            role: The role or its name.
+            principals: Patterns of the principals that have the role.
+            policies: The names of the policies that apply to those principals.
+            description: A note for people who read the record.
+            etag: The `etag` of the record as you have read it. The call then fails if somebody has changed the
+                record since.
+
+        Raises:
+            RoleNotFound: The role does not exist.
+            EtagMismatch: The record has changed since it had this `etag`.
+            InvalidField: An argument is invalid. For a pattern that can match nothing, the error suggests another.
+        """
         request = pb.UpdateRoleRequest(
             request_id=new_request_id(request_id),
             name=flows.ROLES.named(role),
@@ -148,7 +217,20 @@ class AsyncAccessCalls(AsyncRunner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> bool:
-        """Deletes a role. Returns True if the request had already taken effect. Raises RoleNotFound."""
+        """Deletes a role.
+
+        Args:
+            role: The role or its name.
+            etag: The `etag` of the record as you have read it. The call then fails if somebody has changed the
+                record since.
+
+        Returns:
+            True if an earlier request with this `request_id` had already taken effect.
+
+        Raises:
+            RoleNotFound: The role does not exist.
+            EtagMismatch: The record has changed since it had this `etag`.
+        """
         name = flows.ROLES.named(role)
         request = pb.DeleteRoleRequest(request_id=new_request_id(request_id), name=name, etag=etag or "")
         return await self._run(flows.delete(self._rules, request, pb.DeleteRoleResponse, timeout))
@@ -156,7 +238,14 @@ class AsyncAccessCalls(AsyncRunner):
     async def get_role(
         self, role: str | AccessRole, *, consistency: Consistency | None = None, timeout: float | None = None
     ) -> AccessRole:
-        """Returns a role. Raises RoleNotFound."""
+        """Returns a role with its principals and policies.
+
+        Args:
+            role: The role or its name.
+
+        Raises:
+            RoleNotFound: The role does not exist.
+        """
         request = pb.GetRoleRequest(name=flows.ROLES.named(role))
         return await self._run(
             flows.get(self._rules, flows.ROLES, request, pb.GetRoleResponse, consistency, timeout)
@@ -165,7 +254,11 @@ class AsyncAccessCalls(AsyncRunner):
     async def list_roles(
         self, *, page_size: int = 100, consistency: Consistency | None = None, timeout: float | None = None
     ) -> AsyncIterator[AccessRole]:
-        """Returns all roles in order of name, fetched page by page."""
+        """Yields all roles, in order of name.
+
+        Args:
+            page_size: The number of records to fetch in each call.
+        """
         request = pb.ListRolesRequest(page_size=page_size)
         while True:
             page = flows.page(self._rules, flows.ROLES, request, pb.ListRolesResponse, consistency, timeout)

@@ -15,11 +15,24 @@ class AsyncBatchCalls(AsyncRunner):
     """Sends many calls together; each has its own result."""
 
     async def batch(self, items: Iterable[Item[T]], *, timeout: float | None = None) -> list[T | QkmsError]:
-        """Makes any number of calls, built by `qkms_client.batch`, in as few messages as possible.
+        """Makes any number of calls in as few messages as possible.
 
-        Returns one result or error for each call, in order; a failed call does not affect the others. Each call is
-        retried as if it were made alone, until `timeout` seconds after the start. A message has up to 256 calls,
-        and each message gets its first attempt even after that time, so a long batch may take longer. Raises
-        ValueError for invalid arguments; nothing is sent then.
+        Args:
+            items: The calls, built with the functions of `qkms_client.batch`.
+            timeout: Each call is retried as if it were made alone, until this many seconds after the start. A
+                message has up to 256 calls, and gets its first attempt even after that time, so a long batch may
+                take longer.
+
+        Returns:
+            One result or error for each call, in order. A failed call does not affect the others.
+
+        Raises:
+            ValueError: An item has an invalid argument. Nothing is sent then.
+
+        Example:
+            >>> from qkms_client import batch
+            >>> results = await kms.batch([batch.encrypt("payments", b"4111"), batch.encrypt("missing", b"5500")])
+            >>> [type(result).__name__ for result in results]
+            ['Encrypted', 'KeyNotFound']
         """
         return await self._run(flows.run([item.flow(self._batch_rules, timeout) for item in items]))

@@ -24,10 +24,17 @@ class AsyncCertificateCalls(AsyncRunner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> RevocationResult:
-        """Revokes certificates for good, with their renewals and login tokens. `dry_run` only reports the impact.
+        """Revokes certificates for good, with their renewals and login tokens.
 
-        Raises RevocationUnsafe if the impact has risks and `force` is not set, or if no quorum would remain;
-        also UpgradeRequired, OutcomeUnknown.
+        Args:
+            selector: Says which certificates to revoke.
+            reason: Your explanation, which the cluster records.
+            force: Accepts the risks that the impact lists.
+            dry_run: Only reports the impact.
+
+        Raises:
+            RevocationUnsafe: The impact has risks and `force` is not set, or no quorum would remain.
+            UpgradeRequired: A node's release is too old for this call.
         """
         request = pb.RevokeCertificatesRequest(
             request_id=new_request_id(request_id),
@@ -41,7 +48,11 @@ class AsyncCertificateCalls(AsyncRunner):
     async def list_revocations(
         self, *, page_size: int = 0, consistency: Consistency | None = None, timeout: float | None = None
     ) -> AsyncIterator[Revocation]:
-        """Returns all revocations."""
+        """Yields all revocations.
+
+        Args:
+            page_size: The number of records to fetch in each call.
+        """
         request = pb.ListRevocationsRequest(page_size=page_size)
         while True:
             page = flows.page_revocations(self._rules, request, consistency, timeout)
@@ -59,7 +70,12 @@ class AsyncCertificateCalls(AsyncRunner):
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> AsyncIterator[KnownCertificate]:
-        """Returns the certificates that nodes have issued, met or been told of, or those of one principal."""
+        """Yields the certificates that nodes have issued or seen, and those that were registered.
+
+        Args:
+            principal: Selects the certificates of this principal.
+            page_size: The number of records to fetch in each call.
+        """
         request = pb.ListCertificatesRequest(principal=principal, page_size=page_size)
         while True:
             page = flows.page_certificates(self._rules, request, consistency, timeout)
@@ -70,5 +86,9 @@ class AsyncCertificateCalls(AsyncRunner):
                 return
 
     async def register_certificate(self, certificate: bytes, *, timeout: float | None = None) -> KnownCertificate:
-        """Adds a certificate of the cluster's CA (PEM, then any intermediates) to the inventory."""
+        """Adds a certificate of the cluster's CA to the inventory.
+
+        Args:
+            certificate: The certificate in PEM, followed by any intermediates.
+        """
         return await self._run(flows.register(self._rules, certificate, timeout))

@@ -53,16 +53,21 @@ class AsyncClient(
 ):
     """A connection to the cluster as one principal, for one event loop at a time.
 
-    The client retries at other nodes until the call's deadline, and retries a mutation only with the same
-    request_id. Reads are never older than what this client has already seen. Concurrent calls of CryptoService to
-    a node share a stream; with `streams=False`, each is a separate RPC.
+    It has the methods of `Client`, whose documentation explains the retries, the errors that every call can raise,
+    and the arguments `key`, `timeout`, `consistency` and `request_id`. Concurrent cryptographic calls to a node
+    share an RPC. With `streams=False`, each is a separate RPC.
     """
 
     @classmethod
     def from_profile(cls, path: str | Path | None = None) -> Self:
-        """Creates a client from a profile file: `path`, else $QKMS_PROFILE, else ~/.config/qkms/profile.toml.
+        """Creates a client from a profile file. The client connects at its first call.
 
-        If $QKMS_LOGIN is set, the variables of a login take the place of the last. Raises ProfileInvalid.
+        Args:
+            path: The profile. The default is $QKMS_PROFILE, or else the variables of a login if $QKMS_LOGIN is
+                set, or else ~/.config/qkms/profile.toml.
+
+        Raises:
+            ProfileInvalid: The profile or one of its files cannot be used; the error names the field.
         """
         return cls(load_profile(path))
 

@@ -10,17 +10,22 @@ from qkms_client.types import Link, LinkAlarm, LinkSample, NodeStatus, RootRotat
 
 
 class AsyncClusterCalls(AsyncRunner):
-    """Methods of ClusterService and QkdService. `node`: the id of a member; None: any healthy node."""
+    """The status of the nodes, their QKD links, and the root."""
 
     async def status(self, node: str | None = None, *, timeout: float | None = None) -> NodeStatus:
-        """Returns a node's view of itself and the cluster; also works without a quorum."""
+        """Returns a node's view of itself and of the cluster. This also works without a quorum.
+
+        Args:
+            node: The id of the member to ask; by default, any healthy one.
+        """
         return await self._run(flows.status(self._rules, self._check_node(node), timeout))
 
     async def status_of_all(self, *, timeout: float | None = None) -> dict[str, NodeStatus | QkmsError]:
         """Returns the status of every node in the profile and of every other member, or the error of its call.
 
-        `timeout` applies to each node. The default is the time limit of one attempt, and a third of it for the
-        connection to a node that the profile lacks, or that its peers do not reach either.
+        Args:
+            timeout: The time for each node. The default is the time limit of one attempt, and a third of it for
+                the connection to a node that the profile lacks, or that its peers do not reach either.
         """
         limit = self.profile.attempt_timeout_s if timeout is None else timeout
         hurried = timeout is None
@@ -46,43 +51,66 @@ class AsyncClusterCalls(AsyncRunner):
             found |= zip(new, results, strict=True)
 
     async def list_nodes(self, *, timeout: float | None = None) -> list[str]:
-        """Returns the ids of the members that have joined, including witnesses; those in the profile first.
+        """Returns the ids of the members that have joined, including witnesses. Those in the profile come first.
 
-        Returns the profile's nodes if it has `pin_endpoints`, and those known so far if no node responds
-        within `timeout`, by default the time limit of one attempt.
+        If the profile has `pin_endpoints`, returns only its nodes.
+
+        Args:
+            timeout: If no node responds within this time, the call returns the members known so far. The default
+                is the time limit of one attempt.
         """
         limit = self.profile.attempt_timeout_s if timeout is None else timeout
         return await self._run(flows.list_nodes(self._rules, limit))
 
     async def list_links(self, node: str | None = None, *, timeout: float | None = None) -> list[Link]:
-        """Returns the QKD links of a node."""
+        """Returns the QKD links of a node.
+
+        Args:
+            node: The id of the member to ask; by default, any healthy one.
+        """
         return await self._run(flows.list_links(self._rules, self._check_node(node), timeout))
 
     async def list_link_alarms(
         self, node: str | None = None, *, history: bool = False, timeout: float | None = None
     ) -> list[LinkAlarm]:
-        """Returns the active alarms of a node's links, most severe first.
+        """Returns the active alarms of a node's links, the most severe first.
 
-        With `history`, returns every recorded change of every alarm instead, oldest first.
+        Args:
+            node: The id of the member to ask; by default, any healthy one.
+            history: Returns every recorded change of every alarm instead, the oldest first.
         """
         flow = flows.list_link_alarms(self._rules, self._check_node(node), history=history, timeout=timeout)
         return await self._run(flow)
 
     async def list_link_samples(self, node: str, peer: str, *, timeout: float | None = None) -> list[LinkSample]:
-        """Returns samples of the link between `node` and `peer`: one per minute of the last day, then the latest
-        ones.
+        """Returns samples of a link's status: one per minute of the last day, and then the latest ones.
 
-        Raises LinkNotFound.
+        Args:
+            node: The id of the member at one end of the link.
+            peer: The other end of the link.
+
+        Raises:
+            LinkNotFound: There is no such link.
         """
         return await self._run(flows.list_link_samples(self._rules, self._check_node(node), peer, timeout))
 
     async def reset_link_baseline(
         self, node: str, peer: str, *, kme: str = "", timeout: float | None = None
     ) -> float | None:
-        """Lets `node` learn the QBER baseline of its link to `peer` again, and returns the old one, if any.
+        """Lets a node learn the usual error rate (QBER) of a link again.
 
-        Clears the alarm QBER_RISE at this end only; suspect keys stay so. `kme`: required if the link has several.
-        Raises LinkNotFound.
+        This clears the alarm QBER_RISE at this end only. Suspect keys remain suspect.
+
+        Args:
+            node: The id of the member at one end of the link.
+            peer: The other end of the link.
+            kme: The id of the KME, which is required if the link has several.
+
+        Returns:
+            The old baseline, or None if there was none.
+
+        Raises:
+            LinkNotFound: There is no such link.
         """
         return await self._run(flows.reset_link_baseline(self._rules, self._check_node(node), peer, kme, timeout))
 
@@ -93,8 +121,15 @@ class AsyncClusterCalls(AsyncRunner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> RootRotation:
-        """Requests a new root epoch. It becomes active once a quorum has confirmed it: watch, or poll the status.
+        """Requests a new root epoch.
 
-        Raises EpochConflict, StoreExhausted, OutcomeUnknown.
+        The epoch becomes active once a quorum has confirmed it. To learn when, watch the keys or poll the status.
+
+        Args:
+            expected_epoch: The epoch that must be active now.
+
+        Raises:
+            EpochConflict: The active epoch is not the expected one.
+            StoreExhausted: The KME has too few QKD keys.
         """
         return await self._run(flows.rotate_root(self._rules, new_request_id(request_id), expected_epoch, timeout))

@@ -16,12 +16,7 @@ from qkms_client.types.names import key_name, version_name
 
 
 class AsyncKeyCalls(AsyncRunner):
-    """Methods of KeyService. Name a key `payments` or `keys/payments`, or pass a Key.
-
-    Every method raises a subclass of QkmsError. `timeout` is in seconds and includes all attempts. A mutation
-    creates its own `request_id`. To retry a call after OutcomeUnknown, pass the request_id of that error with the
-    same arguments.
-    """
+    """Keys, their versions and their rotation."""
 
     async def create_key(
         self,
@@ -46,24 +41,48 @@ class AsyncKeyCalls(AsyncRunner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> Key:
-        """Creates a key with its first version. `algorithm` decides which calls it supports. RSA keys take seconds
-        to generate. The version's number is in `primary_version`: it is 1, but much higher after a restore.
+        """Creates a key with its first version.
 
-        `max_staleness`: how long a node without a quorum may use the key; 0: every use needs a quorum.
-        `rotation_period`: the cluster rotates the key automatically. `exportable` cannot be changed later.
-        `skip_initial_version`: the first version is staged or imported. `required_context`: names that a context
-        must have to encrypt, rewrap, generate a data key or derive from the primary version. `allow_leases`:
-        services may hold the key for a while (`leased_key`). `allow_older_versions`: `sign` and `mac` may use a
-        superseded version that the call names. `lead_time`: for keys that sign, how long the next version is in
-        `get_jwks` before it becomes primary; see `begin_rotation`.
+        Args:
+            key_id: The name of the new key, such as `payments`.
+            algorithm: Decides which operations the key supports. RSA keys take seconds to generate.
+            required_grade: Refuses versions of a lower grade.
+            max_staleness: How long a node without a quorum may still use the key. With 0, every use needs a
+                quorum.
+            labels: Your own pairs, by which `list_keys` can select keys.
+            rotation_period: The cluster rotates the key at this interval.
+            exportable: Allows exports of the key's material. This cannot be changed later.
+            deletion_protection: Refuses to destroy the key's versions, and to delete the key.
+            allow_compromised_decrypt: Lets compromised versions still decrypt.
+            skip_initial_version: Creates no version, so that you can stage or import the first one.
+            prefer_qkd: If the primary version was created without QKD, the cluster rotates the key once the root
+                has QKD again.
+            refuse_relays: Refuses versions under a root whose QKD keys have passed relays.
+            max_qber: Refuses versions under a root whose QKD keys came over a link with a higher or unreported
+                error rate (QBER). It is a fraction up to 0.11, and 0 allows any rate.
+            required_context: The names that a context must have to encrypt, rewrap, generate a data key or derive
+                from the primary version.
+            allow_leases: Lets services hold the key for a while; see `leased_key`.
+            allow_older_versions: Lets `sign` and `mac` use a superseded version that the call names.
+            lead_time: For a signing key, how long the next version is in `get_jwks` before it becomes primary; see
+                `begin_rotation`.
 
-        `prefer_qkd`: the cluster rotates the key when the root has QKD again, if the primary version was
-        created without. `required_grade`: refuses versions of a lower grade. `refuse_relays`: refuses
-        versions under a root whose QKD keys passed relays. `max_qber`: refuses versions under a root whose
-        QKD keys came over a link with a higher or unreported QBER; a fraction up to 0.11, 0: any.
+        Returns:
+            The key. Its `primary_version` is 1, but much higher in a cluster that has been restored.
 
-        Raises KeyExists, GradeTooLow, RelaysRefused, QberTooHigh, InvalidField, OutcomeUnknown, and ValueError for
-        an algorithm that this client does not know.
+        Raises:
+            KeyExists: A key with this name exists.
+            GradeTooLow: The version would not have the key's `required_grade`.
+            RelaysRefused: The version would violate the key's `refuse_relays`.
+            QberTooHigh: The version would violate the key's `max_qber`.
+            InvalidField: An argument is invalid; the error names it.
+            ValueError: This client does not know the algorithm.
+
+        Example:
+            >>> from datetime import timedelta
+            >>> key = await kms.create_key("cards", rotation_period=timedelta(days=90))
+            >>> key.name, key.primary_version
+            ('keys/cards', 1)
         """
         settings = {
             "required_grade": required_grade,
@@ -109,12 +128,45 @@ class AsyncKeyCalls(AsyncRunner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> Key:
-        """Changes the given settings. `labels` and `required_context` are replaced as a whole; a `rotation_period`
-        of 0 ends rotation, a `lead_time` of 0 removes it, and a `max_qber` of 0 allows any. `creator` hands the
-        key to another principal, and also needs the permission `policies.update`.
+        """Changes the given settings of a key, and keeps the others.
 
-        With the `etag` of a Key, changes it only if nobody has since. Raises EtagMismatch, GradeTooLow,
-        RelaysRefused, QberTooHigh, MinVersionTooHigh, InvalidField, and ValueError if nothing is given.
+        Args:
+            etag: The `etag` of the record as you have read it. The call then fails if somebody has changed the
+                record since.
+            labels: Replaces all labels.
+            required_grade: Refuses versions of a lower grade.
+            max_staleness: How long a node without a quorum may still use the key. With 0, every use needs a
+                quorum.
+            rotation_period: The cluster rotates the key at this interval. A period of 0 ends that.
+            min_decrypt_version: Lower versions can no longer decrypt, verify or derive.
+            min_encrypt_version: Lower versions can no longer encrypt, sign or derive for new use.
+            deletion_protection: Refuses to destroy the key's versions, and to delete the key.
+            allow_compromised_decrypt: Lets compromised versions still decrypt.
+            prefer_qkd: If the primary version was created without QKD, the cluster rotates the key once the root
+                has QKD again.
+            refuse_relays: Refuses versions under a root whose QKD keys have passed relays.
+            max_qber: Refuses versions under a root whose QKD keys came over a link with a higher or unreported
+                error rate (QBER). It is a fraction up to 0.11, and 0 allows any rate.
+            required_context: Replaces all names that a context must have.
+            allow_leases: Lets services hold the key for a while; see `leased_key`.
+            allow_older_versions: Lets `sign` and `mac` use a superseded version that the call names.
+            lead_time: How long the next version is published before it becomes primary. A time of 0 removes it.
+            creator: Hands the key to another principal. This also needs the permission `policies.update`.
+
+        Raises:
+            EtagMismatch: The record has changed since it had this `etag`.
+            GradeTooLow: The version would not have the key's `required_grade`.
+            RelaysRefused: The version would violate the key's `refuse_relays`.
+            QberTooHigh: The version would violate the key's `max_qber`.
+            MinVersionTooHigh: A minimum version is above the primary version.
+            InvalidField: An argument is invalid; the error names it.
+            ValueError: No setting is given.
+
+        Example:
+            >>> key = await kms.get_key("payments")
+            >>> key = await kms.update_key(key, etag=key.etag, deletion_protection=True)
+            >>> key.deletion_protection
+            True
         """
         settings = {
             "labels": labels,
@@ -140,7 +192,16 @@ class AsyncKeyCalls(AsyncRunner):
     async def get_key(
         self, key: str | Key, *, consistency: Consistency | None = None, timeout: float | None = None
     ) -> Key:
-        """Returns a key. Raises KeyNotFound."""
+        """Returns the settings and the state of a key, without its material.
+
+        Raises:
+            KeyNotFound: The key does not exist.
+
+        Example:
+            >>> key = await kms.get_key("payments")
+            >>> key.algorithm, key.primary_version
+            ('AES_256_GCM', 1)
+        """
         return await self._run(flows.get_key(self._rules, key, consistency, timeout))
 
     async def list_keys(
@@ -154,10 +215,18 @@ class AsyncKeyCalls(AsyncRunner):
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> AsyncIterator[Key]:
-        """Returns all keys that the caller may see, in order of name, fetched page by page; `timeout` applies to
-        each page.
+        """Yields the keys that the caller may see, in order of name.
 
-        The arguments select keys by labels, algorithm, prefix and state. Deleted keys are omitted by default.
+        Args:
+            labels: Selects the keys that have all these labels.
+            algorithm: Selects the keys of this algorithm.
+            prefix: Selects the keys whose ids begin with this text.
+            state: Selects the keys in this state. By default, only deleted keys are left out.
+            page_size: The number of records to fetch in each call.
+
+        Example:
+            >>> [key.name async for key in kms.list_keys(prefix="pay")]
+            ['keys/payments']
         """
         filter_ = flows.key_filter(labels, algorithm, prefix, state)
         token = ""
@@ -178,7 +247,19 @@ class AsyncKeyCalls(AsyncRunner):
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> list[KeyVersion]:
-        """Returns the versions of a key in order, optionally only those in `states`. Raises KeyNotFound."""
+        """Returns the versions of a key, the oldest first.
+
+        Args:
+            states: Selects the versions in these states; by default, all.
+
+        Raises:
+            KeyNotFound: The key does not exist.
+
+        Example:
+            >>> rotation = await kms.rotate_key("payments")
+            >>> [(each.version, each.state.name) for each in await kms.list_versions("payments")]
+            [(1, 'DEACTIVATED'), (2, 'ACTIVE')]
+        """
         return await self._run(flows.list_versions(self._rules, key, consistency, timeout, states))
 
     async def rotate_key(
@@ -192,13 +273,28 @@ class AsyncKeyCalls(AsyncRunner):
     ) -> Rotation:
         """Creates a new primary version. Earlier versions can still decrypt.
 
-        Without `expected_primary_version`, the client reads it first, and again after a VersionConflict, so that
-        there is one more version even if others rotate too. With it, a conflict is raised. Raises KeyNotFound,
-        VersionConflict, RotationPending, GradeTooLow, RelaysRefused, QberTooHigh, OutcomeUnknown. A call that
-        repeats a `request_id` does not rotate again: it returns the first result, with `replayed` set.
+        A call that repeats a `request_id` does not rotate again. It returns the first result, with `replayed` set.
 
-        While a key with a `lead_time` can sign, raises ActivationTooEarly unless its next version has been
-        published for that long: use `begin_rotation`, or `immediately` in an emergency.
+        Args:
+            expected_primary_version: The version that must be primary now. By default, the client reads it first,
+                and again after a conflict, so that the call adds a version even if others rotate too.
+            immediately: Ignores the key's `lead_time`, for emergencies.
+
+        Raises:
+            KeyNotFound: The key does not exist.
+            VersionConflict: The primary version is not the expected one.
+            RotationPending: The key already has a staged version.
+            ActivationTooEarly: The key can sign, and its next version has not been published for its `lead_time`.
+                Use `begin_rotation`.
+            GradeTooLow: The version would not have the key's `required_grade`.
+            RelaysRefused: The version would violate the key's `refuse_relays`.
+            QberTooHigh: The version would violate the key's `max_qber`.
+
+        Example:
+            >>> first = await kms.rotate_key("payments")
+            >>> retry = await kms.rotate_key("payments", request_id=first.request_id)
+            >>> retry.version.version, retry.replayed
+            (2, True)
         """
         identifier = new_request_id(request_id)
         return await self._run(
@@ -215,10 +311,21 @@ class AsyncKeyCalls(AsyncRunner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> Key:
-        """Has the cluster publish the next version of a key with a `lead_time`, and activate it after that time.
+        """Lets the cluster publish a key's next version, and activate it after the key's `lead_time`.
 
-        Returns at once; `next_rotation_time` estimates the activation. `abort_version` cancels the rotation.
-        Raises IllegalTransition without a lead time, VersionConflict, RotationPending, UpgradeRequired.
+        The call returns at once. `abort_version` cancels the rotation.
+
+        Args:
+            expected_primary_version: The version that must be primary now. By default, the client reads it first.
+
+        Returns:
+            The key, whose `next_rotation_time` estimates the activation.
+
+        Raises:
+            IllegalTransition: The key has no lead time.
+            VersionConflict: The primary version is not the expected one.
+            RotationPending: The key already has a staged version.
+            UpgradeRequired: A node's release is too old for this call.
         """
         identifier = new_request_id(request_id)
         return await self._run(
@@ -233,7 +340,19 @@ class AsyncKeyCalls(AsyncRunner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> KeyVersion:
-        """Suspends a version: it neither encrypts nor decrypts until it is enabled. Raises IllegalTransition."""
+        """Suspends a version, so that it neither encrypts nor decrypts until it is enabled.
+
+        Args:
+            version: The version's number. Leave it out if `key` is a KeyVersion.
+
+        Raises:
+            IllegalTransition: The version's state does not allow this.
+
+        Example:
+            >>> version = await kms.disable_version("payments", 1)
+            >>> version.state.name
+            'SUSPENDED'
+        """
         request = pb.DisableVersionRequest(request_id=new_request_id(request_id), name=version_name(key, version))
         return await self._run(flows.change_version(self._rules, request, pb.DisableVersionResponse, timeout))
 
@@ -245,7 +364,20 @@ class AsyncKeyCalls(AsyncRunner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> KeyVersion:
-        """Enables a suspended version. Raises IllegalTransition."""
+        """Makes a suspended version usable again.
+
+        Args:
+            version: The version's number. Leave it out if `key` is a KeyVersion.
+
+        Raises:
+            IllegalTransition: The version's state does not allow this.
+
+        Example:
+            >>> suspended = await kms.disable_version("payments", 1)
+            >>> version = await kms.enable_version(suspended)
+            >>> version.state.name
+            'ACTIVE'
+        """
         request = pb.EnableVersionRequest(request_id=new_request_id(request_id), name=version_name(key, version))
         return await self._run(flows.change_version(self._rules, request, pb.EnableVersionResponse, timeout))
 
@@ -258,10 +390,26 @@ class AsyncKeyCalls(AsyncRunner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> KeyVersion:
-        """Schedules the destruction of a version after `grace`. None: the cluster's default; 0: at once, and
-        final. Data under it is then lost, backups too: see `inspect_file` and `rewrap_file`.
+        """Schedules the destruction of a version.
 
-        Raises VersionIsPrimary, IllegalTransition.
+        All data under the version is then lost, including backups of that data. Find encrypted files with
+        `inspect_file`, and move them with `rewrap_file`.
+
+        Args:
+            version: The version's number. Leave it out if `key` is a KeyVersion.
+            grace: The time during which `restore_version` can cancel the destruction; by default, the cluster's
+                setting. With 0, the version is destroyed at once and for good.
+
+        Raises:
+            VersionIsPrimary: The version is the primary one. Rotate the key first.
+            IllegalTransition: The version's state does not allow this.
+
+        Example:
+            >>> from datetime import timedelta
+            >>> rotation = await kms.rotate_key("payments")
+            >>> version = await kms.destroy_version("payments", 1, grace=timedelta(days=30))
+            >>> version.state.name
+            'DESTROY_SCHEDULED'
         """
         request = pb.DestroyVersionRequest(
             request_id=new_request_id(request_id),
@@ -278,7 +426,14 @@ class AsyncKeyCalls(AsyncRunner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> KeyVersion:
-        """Cancels a scheduled destruction; the version is then SUSPENDED. Raises IllegalTransition."""
+        """Cancels a scheduled destruction. The version is then suspended, unless it was compromised.
+
+        Args:
+            version: The version's number. Leave it out if `key` is a KeyVersion.
+
+        Raises:
+            IllegalTransition: The version's state does not allow this.
+        """
         request = pb.RestoreVersionRequest(request_id=new_request_id(request_id), name=version_name(key, version))
         return await self._run(flows.change_version(self._rules, request, pb.RestoreVersionResponse, timeout))
 
@@ -289,11 +444,26 @@ class AsyncKeyCalls(AsyncRunner):
         resume_token: str | None = None,
         give_up_after: float | None = 60.0,
     ) -> AsyncKeyWatch:
-        """Returns the events of one key or of all keys, from now on or from `resume_token`.
+        """Returns an iterator over the events of one key, or of all keys.
 
-        Continues at another node if one fails. Raises the last error after `give_up_after` seconds without contact
-        (None: never), and HistoryCompacted if the token is too old. After a restore or `continue-alone`, it yields
-        HISTORY_STARTED and continues: read the keys again then.
+        The watch continues at another node if one fails. After a restore or `continue-alone`, it yields
+        HISTORY_STARTED and continues. Read the keys again then.
+
+        Args:
+            key: The key to watch; by default, all keys.
+            resume_token: Continues where an earlier watch had this token. By default, the watch begins now.
+            give_up_after: After this many seconds without contact, the watch raises the last error. With None, it
+                never gives up.
+
+        Raises:
+            HistoryCompacted: The watch raises this if its token is too old.
+
+        Example:
+            >>> async with kms.watch_keys("payments") as watch:
+            ...     rotation = await kms.rotate_key("payments")
+            ...     event = await anext(watch)
+            >>> event.name
+            'keys/payments'
         """
         name = "" if key is None else key_name(key)
         return AsyncKeyWatch(self, WatchState(self._rules, name, resume_token, give_up_after))

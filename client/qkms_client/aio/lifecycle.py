@@ -23,19 +23,27 @@ from qkms_client.types.secret import ExportedMaterial
 
 
 class AsyncLifecycleCalls(AsyncRunner):
-    """The lifecycle of keys and versions. `request_id` and `timeout` work as for keys."""
+    """Disabling and deleting keys, staged versions, import and export."""
 
     async def disable_key(
         self, key: str | Key, *, request_id: str | UUID | None = None, timeout: float | None = None
     ) -> Key:
-        """Disables a key: no version can be used until the key is enabled."""
+        """Disables a key, so that none of its versions can be used until the key is enabled.
+
+        Raises:
+            KeyNotFound: The key does not exist.
+        """
         request = pb.DisableKeyRequest(request_id=new_request_id(request_id), name=key_name(key))
         return await self._run(flows.change_key(self._rules, request, pb.DisableKeyResponse, timeout))
 
     async def enable_key(
         self, key: str | Key, *, request_id: str | UUID | None = None, timeout: float | None = None
     ) -> Key:
-        """Enables a disabled key."""
+        """Makes a disabled key usable again.
+
+        Raises:
+            KeyNotFound: The key does not exist.
+        """
         request = pb.EnableKeyRequest(request_id=new_request_id(request_id), name=key_name(key))
         return await self._run(flows.change_key(self._rules, request, pb.EnableKeyResponse, timeout))
 
@@ -47,10 +55,19 @@ class AsyncLifecycleCalls(AsyncRunner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> Key:
-        """Deletes a key whose versions are all destroyed, and returns its tombstone. The name cannot be used
-        again.
+        """Deletes a key whose versions are all destroyed. Its name cannot be used again.
 
-        Raises KeyHasVersions, DeletionProtected, EtagMismatch.
+        Args:
+            etag: The `etag` of the record as you have read it. The call then fails if somebody has changed the
+                record since.
+
+        Returns:
+            The record that remains of the key.
+
+        Raises:
+            KeyHasVersions: A version has not been destroyed yet.
+            DeletionProtected: The key has `deletion_protection`.
+            EtagMismatch: The record has changed since it had this `etag`.
         """
         request = pb.DeleteKeyRequest(request_id=new_request_id(request_id), name=key_name(key), etag=etag)
         return await self._run(flows.change_key(self._rules, request, pb.DeleteKeyResponse, timeout))
@@ -58,7 +75,11 @@ class AsyncLifecycleCalls(AsyncRunner):
     async def stage_version(
         self, key: str | Key, *, request_id: str | UUID | None = None, timeout: float | None = None
     ) -> KeyVersion:
-        """Creates a version that is not used until it is activated. Raises RotationPending."""
+        """Creates a version that is not used yet. Continue with `validate_version` and `activate_version`.
+
+        Raises:
+            RotationPending: The key already has a staged version.
+        """
         request = pb.StageVersionRequest(request_id=new_request_id(request_id), name=key_name(key))
         return await self._run(flows.change_version(self._rules, request, pb.StageVersionResponse, timeout))
 
@@ -73,11 +94,22 @@ class AsyncLifecycleCalls(AsyncRunner):
     ) -> PartnerStaging:
         """Stages a QKD key from the link to another organisation, which stages the same key.
 
-        Without `ticket`, draws the key; send the result's ticket to the partner. With the partner's ticket, or a
-        bare key_ID, collects it; repeating that changes nothing. The key then gets its versions in no other way.
-        `timeout` applies to each node that is asked for the link.
+        From then on, the key gets its versions in no other way. `timeout` applies to each node that is asked for
+        the link.
 
-        Raises TicketRejected, LinkUnusable, LinkNotFound, RotationPending, IllegalTransition, GradeTooLow.
+        Args:
+            partner: The id of the partner.
+            ticket: The partner's ticket, or a bare key_ID, to collect the QKD key that the partner has drawn.
+                Repeating that changes nothing. Without a ticket, the call draws a QKD key, and you send the
+                result's ticket to the partner.
+
+        Raises:
+            TicketRejected: The ticket is invalid, or does not match the QKD key.
+            LinkUnusable: The link cannot deliver an acceptable QKD key.
+            LinkNotFound: There is no such link.
+            RotationPending: The key already has a staged version.
+            IllegalTransition: The key cannot take a partner's version.
+            GradeTooLow: The version would not have the key's `required_grade`.
         """
         identifier = new_request_id(request_id)
         return await self._run(
@@ -93,11 +125,21 @@ class AsyncLifecycleCalls(AsyncRunner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> KeyVersion:
-        """Validates a staged version once a quorum of nodes has unwrapped it; see `staging` of the result.
+        """Validates a staged version, once a quorum of nodes has unwrapped it.
 
-        For a version that is shared with a partner, pass the `ticket` that the partner's side shows for its own
-        version; that needs `keys.get` too. Without it, nothing checks that the partner has the same key.
-        Raises VersionNotValidated if the nodes take more than a few seconds, TicketRejected and IllegalTransition.
+        Args:
+            version: The version's number. Leave it out if `key` is a KeyVersion.
+            ticket: For a version that is shared with a partner, the ticket that the partner's side shows for its
+                own version. This also needs `keys.get`. Without a ticket, nothing checks that the partner has the
+                same key.
+
+        Returns:
+            The version, whose `staging` shows the confirmations.
+
+        Raises:
+            VersionNotValidated: The nodes have not confirmed the version within a few seconds.
+            TicketRejected: The ticket does not match this version.
+            IllegalTransition: The version's state does not allow this.
         """
         request = pb.ValidateVersionRequest(request_id=new_request_id(request_id), name=version_name(key, version))
         if ticket is not None:
@@ -116,9 +158,16 @@ class AsyncLifecycleCalls(AsyncRunner):
     ) -> Activation:
         """Makes a validated version the primary one. Earlier versions can still decrypt.
 
-        Without `expected_primary_version`, the client reads it first. Raises VersionConflict, VersionNotValidated,
-        and ActivationTooEarly until the key's max_staleness has passed since the staging, and its lead_time since
-        the validation. `immediately` waits for neither, for emergencies.
+        Args:
+            version: The version's number. Leave it out if `key` is a KeyVersion.
+            expected_primary_version: The version that must be primary now. By default, the client reads it first.
+            immediately: Waits for neither `max_staleness` nor `lead_time`, for emergencies.
+
+        Raises:
+            VersionConflict: The primary version is not the expected one.
+            VersionNotValidated: The version has not been validated.
+            ActivationTooEarly: The key's `max_staleness` has not passed since the staging, or its `lead_time`
+                since the validation.
         """
         identifier = new_request_id(request_id)
         return await self._run(
@@ -136,7 +185,15 @@ class AsyncLifecycleCalls(AsyncRunner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> KeyVersion:
-        """Abandons a staged version: it is destroyed immediately, and its number is not used again."""
+        """Abandons a staged version. It is destroyed at once, and its number is not used again.
+
+        Args:
+            version: The version's number. Leave it out if `key` is a KeyVersion.
+            reason: Your explanation, which the cluster records.
+
+        Raises:
+            IllegalTransition: The version's state does not allow this.
+        """
         request = pb.AbortVersionRequest(
             request_id=new_request_id(request_id), name=version_name(key, version), reason=reason
         )
@@ -151,8 +208,17 @@ class AsyncLifecycleCalls(AsyncRunner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> KeyVersion:
-        """Marks a version as compromised, permanently. It can no longer encrypt, and decrypts only if the key has
-        allow_compromised_decrypt. If it was the primary version, rotate the key.
+        """Marks a version as compromised, permanently.
+
+        The version can no longer encrypt, and decrypts only if the key has `allow_compromised_decrypt`. If it was
+        the primary version, rotate the key.
+
+        Args:
+            version: The version's number. Leave it out if `key` is a KeyVersion.
+            reason: Your explanation, which the cluster records.
+
+        Raises:
+            IllegalTransition: The version's state does not allow this.
         """
         request = pb.CompromiseVersionRequest(
             request_id=new_request_id(request_id), name=version_name(key, version), reason=reason
@@ -167,8 +233,15 @@ class AsyncLifecycleCalls(AsyncRunner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> ImportParameters:
-        """Returns a one-time public key to wrap material with (`qkms.crypto.wrapping.wrap`). It replaces the
-        previous one.
+        """Returns a one-time public key for an import, which replaces the key's previous one.
+
+        Wrap your material with `qkms.crypto.wrapping.wrap`, and pass the result to `import_wrapped`.
+
+        Args:
+            method: The algorithm that wraps the material in transit.
+
+        Raises:
+            KeyNotFound: The key does not exist.
         """
         identifier = new_request_id(request_id)
         return await self._run(import_export.get_import_parameters(self._rules, key, method, identifier, timeout))
@@ -181,10 +254,20 @@ class AsyncLifecycleCalls(AsyncRunner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> KeyVersion:
-        """Stages material that was wrapped with import parameters, given as such or by name.
+        """Stages key material that you have wrapped with import parameters.
 
-        Raises ImportNotFound, WrappingRejected, MaterialRejected, RotationPending, GradeTooLow, RelaysRefused,
-        QberTooHigh.
+        Args:
+            parameters: The result of `get_import_parameters`, or its name.
+            wrapped_material: The material, wrapped with the public key of those parameters.
+
+        Raises:
+            ImportNotFound: The parameters are unknown, or no longer valid.
+            WrappingRejected: The material cannot be unwrapped.
+            MaterialRejected: The material is not a valid key of the key's algorithm.
+            RotationPending: The key already has a staged version.
+            GradeTooLow: The version would not have the key's `required_grade`.
+            RelaysRefused: The version would violate the key's `refuse_relays`.
+            QberTooHigh: The version would violate the key's `max_qber`.
         """
         name = parameters if isinstance(parameters, str) else parameters.name
         identifier = new_request_id(request_id)
@@ -200,10 +283,17 @@ class AsyncLifecycleCalls(AsyncRunner):
         *,
         timeout: float | None = None,
     ) -> KeyVersion:
-        """Wraps key material locally and stages it: the bytes of a key, or a private key as PKCS #8 in DER.
+        """Wraps key material in this process, and stages it as a version.
 
-        If you need to retry an import after an unknown outcome, use get_import_parameters and import_wrapped
-        instead. Raises the same errors as import_wrapped.
+        If you must be able to retry after an unknown outcome, use `get_import_parameters` and `import_wrapped`
+        instead.
+
+        Args:
+            material: The bytes of a symmetric key, or a private key as PKCS #8 in DER.
+            method: The algorithm that wraps the material in transit.
+
+        Raises:
+            QkmsError: Any error of `import_wrapped`.
         """
         ids = (new_request_id(None), new_request_id(None))
         return await self._run(import_export.import_version(self._rules, key, material, method, ids, timeout))
@@ -217,10 +307,18 @@ class AsyncLifecycleCalls(AsyncRunner):
         *,
         timeout: float | None = None,
     ) -> KeyVersion:
-        """Imports a private key from the content of a PEM or DER file, encrypted or not; see
-        `qkms_client.formats.private_keys`.
+        """Stages a private key from the content of its file.
 
-        Raises PrivateKeyInvalid before the key is sent, and the same errors as import_wrapped.
+        Args:
+            private_key: The content of a PEM or DER file, encrypted or not. `qkms_client.formats.private_keys`
+                lists the formats.
+            passphrase: The passphrase of an encrypted file.
+            method: The algorithm that wraps the material in transit.
+
+        Raises:
+            PrivateKeyInvalid: The private key cannot be read, or `key` is for MACs. The private key has not been
+                sent.
+            QkmsError: Any error of `import_wrapped`.
         """
         material = to_pkcs8(private_key, passphrase)
         if is_der(material):
@@ -241,12 +339,20 @@ class AsyncLifecycleCalls(AsyncRunner):
         exportable: bool = False,
         timeout: float | None = None,
     ) -> KeyImport:
-        """Creates a key with all versions of a backup from Vault's `transit/backup`, wrapped in transit.
+        """Creates a key with all versions of a backup from Vault. The material is wrapped in transit.
 
-        `backup` may also be the output of `vault read`. Repeating the call changes nothing, except that it adds
-        the versions that Vault has made since, and raises the minimum versions to the backup's. That needs
-        `keys.update`; if it is refused, the call logs a warning. `exportable` also allows Vault's backups here.
-        Raises KeyExists, MaterialRejected, InvalidField, UpgradeRequired.
+        Repeating the call adds the versions that Vault has made since, and raises the minimum versions to those of
+        the backup. Raising them needs `keys.update`; if that is refused, the call logs a warning.
+
+        Args:
+            backup: The backup from Vault's `transit/backup`, or the whole output of `vault read`.
+            exportable: Allows exports of the key, and backups through Vault's API of this cluster.
+
+        Raises:
+            KeyExists: Another key has this name.
+            MaterialRejected: The material is not a valid key of the key's algorithm.
+            InvalidField: An argument is invalid; the error names it.
+            UpgradeRequired: A node's release is too old for this call.
         """
         identifier = new_request_id(None)
         flow = vault_import.import_vault_backup(self._rules, key, backup, exportable, identifier, timeout)
@@ -264,11 +370,23 @@ class AsyncLifecycleCalls(AsyncRunner):
         may_wrap_locally: bool = False,
         timeout: float | None = None,
     ) -> CloudExport:
-        """Returns a version as the file that a cloud imports, wrapped by the node to the cloud's RSA key.
+        """Returns a version as the file that a cloud imports. The node wraps it with the cloud's RSA key.
 
-        `wrapping_key`: PEM or DER. `kid`: its identifier, for Azure. `method` is used if the cloud accepts it for
-        this key. `may_wrap_locally`: with an older node, get the key in clear and wrap it here.
-        Raises NotExportable, AlgorithmUnsuitable, WrappingRejected, InvalidField, UpgradeRequired.
+        Args:
+            version: The version's number. Leave it out if `key` is a KeyVersion.
+            cloud: The cloud that will import the file.
+            wrapping_key: The cloud's public key, in PEM or DER.
+            kid: The identifier of that public key, for Azure.
+            method: The wrapping algorithm, which is used if the cloud accepts it for this key.
+            may_wrap_locally: If the node is too old to wrap for this cloud, gets the key in clear and wraps it in
+                this process.
+
+        Raises:
+            NotExportable: The key is not exportable.
+            AlgorithmUnsuitable: The cloud does not import keys of this algorithm.
+            WrappingRejected: The public key cannot wrap this material.
+            InvalidField: An argument is invalid; the error names it.
+            UpgradeRequired: A node's release is too old for this call.
         """
         name = version_name(key, version)
         public = bytes(wrapping_key)
@@ -288,11 +406,22 @@ class AsyncLifecycleCalls(AsyncRunner):
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> bytes:
-        """Returns the material of a version, wrapped with the given public key.
+        """Returns the material of a version, wrapped with a public key.
 
-        The purpose of the wrapping is the name of the version. To move it to another cluster, pass the `method`,
-        `public_key` and `name` (as `import_name`) of that cluster's import parameters; its `import_wrapped` then
-        takes the result. Raises NotExportable, WrappingRejected, UpgradeRequired.
+        To move a version to another cluster, pass the `method`, `public_key` and `name` of that cluster's import
+        parameters. Its `import_wrapped` then takes the result.
+
+        Args:
+            version: The version's number. Leave it out if `key` is a KeyVersion.
+            method: The algorithm that wraps the material in transit.
+            public_key: The recipient's public key for that method.
+            import_name: The name of the recipient's import parameters, which the wrapping is bound to. By default,
+                it is bound to the name of the version.
+
+        Raises:
+            NotExportable: The key is not exportable.
+            WrappingRejected: The public key cannot wrap this material.
+            UpgradeRequired: A node's release is too old for this call.
         """
         flow = import_export.export_wrapped(
             self._rules, key, version, method, public_key, consistency, timeout, import_name
@@ -307,7 +436,14 @@ class AsyncLifecycleCalls(AsyncRunner):
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> ExportedMaterial:
-        """Returns the material of a version of an exportable key, wrapped in transit. Raises NotExportable."""
+        """Returns the material of a version in clear. It is wrapped in transit.
+
+        Args:
+            version: The version's number. Leave it out if `key` is a KeyVersion.
+
+        Raises:
+            NotExportable: The key is not exportable.
+        """
         return await self._run(import_export.export_version(self._rules, key, version, consistency, timeout))
 
     async def retire_version(
@@ -321,13 +457,20 @@ class AsyncLifecycleCalls(AsyncRunner):
         """Takes the next step towards destroying a version that is no longer needed. Call it again later.
 
         Before the first call, rotate the key and rewrap all data under the version. The first call disables the
-        version; `enable_version` reverts that. After `quiet`, if no member has refused a call that
-        needed it, the next call schedules the destruction with the cluster's grace period; `restore_version`
-        reverts that. Requires `audit.query`. Raises VersionIsPrimary, also for the first version of a KMIP object;
-        and AuditUnavailable, unless every member responds and has a complete log of its calls in that period.
+        version, which `enable_version` reverts. If no call has needed the version during `quiet`, the next call
+        schedules its destruction with the cluster's grace period, which `restore_version` reverts. The caller
+        needs `audit.query`.
 
         Only calls are checked, so backups and other data that nobody reads meanwhile are lost with the version.
         Find encrypted files with `inspect_file`, and move them with `rewrap_file`.
+
+        Args:
+            version: The version's number. Leave it out if `key` is a KeyVersion.
+            quiet: How long the version must be disabled without any member refusing a call that needed it.
+
+        Raises:
+            VersionIsPrimary: The version is the primary one, or the first version of a KMIP object.
+            AuditUnavailable: A member does not respond, or lacks a complete log of its calls in that period.
         """
         ids = (new_request_id(None), new_request_id(None))
         flow = retirement.retire_version(self._rules, key, version, quiet, datetime.now(UTC), ids, timeout)

@@ -9,10 +9,14 @@ class AsyncLoginCalls(AsyncRunner):
     """Logins with a platform's token."""
 
     async def login(self, *, timeout: float | None = None) -> LoginResult:
-        """Returns the client's current login; logs in if it has none.
+        """Returns the client's current login, and logs in if it has none.
 
-        Every call logs in when it has to. Use this one to fail at start-up rather than at the first request.
-        Raises LoginRefused, IssuerUnavailable, Unavailable, and ProfileInvalid if there is no token or the profile
-        has a certificate instead of a login.
+        Every call logs in when it has to. Use this method to fail at start-up rather than at the first request.
+
+        Raises:
+            LoginRefused: The cluster does not accept the token.
+            IssuerUnavailable: The nodes cannot get the public keys of the token's issuer.
+            Unavailable: No node has completed the login in time.
+            ProfileInvalid: There is no token, or the profile has a certificate instead of a login.
         """
         return (await self._run(flows.require_login(self._rules, timeout))).result

@@ -13,13 +13,14 @@ from qkms_client.types.invitation import Invitation
 
 
 class AsyncMemberCalls(AsyncRunner):
-    """Membership changes. Each is recorded once per request_id; the leader then applies it: see
-    `list_members`.
-    """
+    """Membership changes. A call records the change, and the leader then applies it, as `list_members` shows."""
 
     async def list_members(self, node: str | None = None, *, timeout: float | None = None) -> list[Member]:
-        """Returns the members as `node` sees them, by default the leader. Only the leader knows how far each one
-        lags.
+        """Returns the members as one node sees them.
+
+        Args:
+            node: The id of the member to ask. The default is the leader, which alone knows how far each member
+                lags.
         """
         return await self._run(flows.list_members(self._rules, self._check_node(node), timeout))
 
@@ -37,16 +38,28 @@ class AsyncMemberCalls(AsyncRunner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> Invitation:
-        """Adds a learner with two addresses (host:port) and returns its join token. Adding it again replaces the
-        token.
+        """Adds a learner, and returns the token with which it joins.
 
-        `site` is created if it is new, and required once links are declared. A `witness` only votes, and needs no
-        site. With either, the call first reads the status, which needs `cluster.status`. `replaces`: the member
-        whose settings it inherits, see `plan_replacement`; needs `cluster.members`.
+        Adding the member again replaces its token. A call that repeats a `request_id` changes nothing, and returns
+        an empty token. With `site` or `witness`, the call first reads the status, which needs `cluster.status`.
 
-        Raises MemberExists, MemberLimit, TopologyInvalid, UpgradeRequired, OutcomeUnknown. After OutcomeUnknown,
-        call again without a request_id: the member is added once, and the last token is valid. A call that
-        repeats a request_id changes nothing, and returns an empty token.
+        Args:
+            node_id: The id of the member.
+            raft_address: The new member's address for other nodes, as host:port.
+            rpc_address: The new member's address for clients, as host:port.
+            sae_id: The member's SAE id at the KMEs; by default, its node id.
+            site: The member's site, which is created if it is new. It is required once links are declared.
+            witness: The member only votes, and needs no site.
+            replaces: The member whose settings it inherits; see `plan_replacement`. This needs `cluster.members`.
+            token_ttl: How long the token is valid.
+
+        Raises:
+            MemberExists: The id or an address belongs to another member.
+            MemberLimit: The cluster has reached its limit of members.
+            TopologyInvalid: The member does not fit the declared sites and links.
+            UpgradeRequired: A node's release is too old for this call.
+            OutcomeUnknown: Call again without a `request_id`. The member is added once, and the last token is
+                valid.
         """
         return await self._run(
             flows.add_member(
@@ -78,11 +91,25 @@ class AsyncMemberCalls(AsyncRunner):
         site: str = "",
         timeout: float | None = None,
     ) -> ReplacementStep:
-        """Returns the next step of replacing the member `old` with `new`, and changes nothing. Take that step and
-        call again, until the action is DONE; `qkms cluster replace` does so.
+        """Returns the next step of replacing a member, and changes nothing.
 
-        `new` gets the ports of `old` at `host`, or the two addresses, and its site. Needs `cluster.members` and
-        `sites.get`. Raises InvalidField, MemberNotFound, MemberExists, UpgradeRequired.
+        Take that step and call again, until the action is DONE, as `qkms cluster replace` does. The caller needs
+        `cluster.members` and `sites.get`.
+
+        Args:
+            old: The id of the member to replace.
+            new: The id of its successor.
+            host: The new member's host, at which it gets the ports of the old one. Give this or the two addresses.
+            raft_address: The new member's address for other nodes, as host:port.
+            rpc_address: The new member's address for clients, as host:port.
+            sae_id: The new member's SAE id at the KMEs.
+            site: The new member's site; by default, that of the old one.
+
+        Raises:
+            InvalidField: An argument is invalid; the error names it.
+            MemberNotFound: There is no such member.
+            MemberExists: The new id or an address belongs to another member.
+            UpgradeRequired: A node's release is too old for this call.
         """
         request = Request(old, new, host, raft_address, rpc_address, sae_id, site)
         return await self._run(plan_replacement(self._rules, request, timeout))
@@ -90,16 +117,30 @@ class AsyncMemberCalls(AsyncRunner):
     async def promote_member(
         self, node_id: str, *, request_id: str | UUID | None = None, timeout: float | None = None
     ) -> MemberChange:
-        """Makes a learner a voter. It must have joined and, unless it is a witness, hold the root.
+        """Makes a learner a voter.
 
-        Raises MemberNotFound, MemberNotReady, MemberLimit.
+        Args:
+            node_id: The id of the member.
+
+        Raises:
+            MemberNotFound: There is no such member.
+            MemberNotReady: The learner has not joined, or it lacks the root and is no witness.
+            MemberLimit: The cluster has reached its limit of voters.
         """
         return await self._run(flows.promote_member(self._rules, new_request_id(request_id), node_id, timeout))
 
     async def remove_member(
         self, node_id: str, *, request_id: str | UUID | None = None, timeout: float | None = None
     ) -> MemberChange:
-        """Removes a member; a leader first hands over. Raises MemberNotFound, LastVoter."""
+        """Removes a member. If it is the leader, it first hands over its leadership.
+
+        Args:
+            node_id: The id of the member.
+
+        Raises:
+            MemberNotFound: There is no such member.
+            LastVoter: The member is the only voter.
+        """
         return await self._run(flows.remove_member(self._rules, new_request_id(request_id), node_id, timeout))
 
     async def transfer_leadership(
@@ -109,8 +150,15 @@ class AsyncMemberCalls(AsyncRunner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> MemberChange:
-        """Transfers leadership to `target`, or to any other voter. Raises MemberNotFound, MemberNotReady,
-        LastVoter.
+        """Makes another voter the leader.
+
+        Args:
+            target: The id of the new leader; by default, any other voter.
+
+        Raises:
+            MemberNotFound: There is no such member.
+            MemberNotReady: The target cannot lead now.
+            LastVoter: There is no other voter.
         """
         flow = flows.transfer_leadership(self._rules, new_request_id(request_id), target, timeout)
         return await self._run(flow)

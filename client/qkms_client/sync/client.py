@@ -51,17 +51,35 @@ class Client(
     RestoreCalls,
     RootCalls,
 ):
-    """A connection to the cluster as one principal. Safe for use by several threads, and after a fork.
+    """A connection to the cluster as one principal. It is safe for use by several threads, and after a fork.
 
-    The client retries at other nodes until the call's deadline, and retries a mutation only with the same
-    request_id. Reads are never older than what this client has already seen.
+    The client retries a call at other nodes until its deadline. Besides the errors that a method lists, any call
+    can raise PermissionDenied, or a Retryable error if no node has served it in time. A change can also raise
+    OutcomeUnknown. All of these are subclasses of QkmsError.
+
+    Common arguments:
+        key: A key's id such as `payments`, its full name `keys/payments`, or a Key.
+        timeout: The time limit in seconds for all attempts together; by default, the profile's `timeout_s`. A
+            method that yields records applies it to each page.
+        consistency: How fresh the node's state must be: `linearizable()`, `at_least(revision)`, `bounded(age)` or
+            `STALE_OK`. By default, a read is never older than what this client has already seen, and the use of a
+            key is also bounded by the key's `max_staleness`.
+        request_id: The UUID that makes a change take effect only once; by default, a new one. To retry after
+            OutcomeUnknown, pass that error's `request_id` with the same arguments.
+
+    In the examples, `kms` is a client of a cluster that has one key, `payments`.
     """
 
     @classmethod
     def from_profile(cls, path: str | Path | None = None) -> Self:
-        """Creates a client from a profile file: `path`, else $QKMS_PROFILE, else ~/.config/qkms/profile.toml.
+        """Creates a client from a profile file. The client connects at its first call.
 
-        If $QKMS_LOGIN is set, the variables of a login take the place of the last. Raises ProfileInvalid.
+        Args:
+            path: The profile. The default is $QKMS_PROFILE, or else the variables of a login if $QKMS_LOGIN is
+                set, or else ~/.config/qkms/profile.toml.
+
+        Raises:
+            ProfileInvalid: The profile or one of its files cannot be used; the error names the field.
         """
         return cls(load_profile(path))
 

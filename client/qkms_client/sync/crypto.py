@@ -13,9 +13,7 @@ from qkms_client.types.secret import DataKey, Decrypted, DerivedKey
 
 
 class CryptoCalls(Runner):
-    """Methods of CryptoService for secret keys. Pairs in `context` are bound into the derived key, and `aad` is
-    authenticated with the data. Neither is secret; decryption needs both again.
-    """
+    """Encryption, data keys, derived keys and random bytes."""
 
     def encrypt(
         self,
@@ -28,10 +26,30 @@ class CryptoCalls(Runner):
         timeout: float | None = None,
         correlation_id: str = "",
     ) -> Encrypted:
-        """Encrypts up to 65,536 bytes with the primary version.
+        """Encrypts data with the key's primary version.
 
-        `correlation_id`, if it is up to 80 of A-Z a-z 0-9 . _ -, becomes the request id in the audit record.
-        Raises KeyNotFound, PlaintextTooLarge, VersionDisabled.
+        Args:
+            plaintext: At most 65,536 bytes. For more, use `generate_data_key` or `seal_file`.
+            context: Public pairs that the ciphertext is bound to, such as a tenant. Decryption needs the same
+                pairs.
+            aad: Public bytes that are authenticated but not encrypted, such as a row's id. Decryption needs the
+                same bytes.
+            correlation_id: Your own id for this call, which becomes the request id in its audit record. It is used
+                if it has up to 80 letters, digits, dots, underscores and hyphens.
+
+        Returns:
+            The `ciphertext` to store, with the `version` and `grade` that protect it.
+
+        Raises:
+            KeyNotFound: The key does not exist.
+            PlaintextTooLarge: The plaintext exceeds the limit.
+            VersionDisabled: The primary version is disabled.
+
+        Example:
+            >>> encrypted = kms.encrypt("payments", b"4111", context={"tenant": "acme"})
+            >>> decrypted = kms.decrypt("payments", encrypted, context={"tenant": "acme"})
+            >>> decrypted.plaintext
+            b'4111'
         """
         return self._run(
             flows.encrypt(self._rules, key, plaintext, context, aad, consistency, timeout, correlation_id)
@@ -49,10 +67,28 @@ class CryptoCalls(Runner):
         timeout: float | None = None,
         correlation_id: str = "",
     ) -> Decrypted:
-        """Decrypts the ciphertext of encrypt or generate_data_key. `correlation_id`: as for encrypt.
+        """Decrypts a ciphertext of `encrypt` or `generate_data_key`.
 
-        A ciphertext names its version, except with RSA-OAEP: pass the Encrypted, or `version`. Raises
-        CiphertextMalformed, CiphertextRejected, VersionDisabled, VersionDestroyed.
+        Args:
+            ciphertext: The stored bytes, or the result of `encrypt`.
+            version: The version that encrypted. Only the bytes of an RSA-OAEP ciphertext need it, because all
+                others name their version.
+            context: The pairs that were given for the encryption.
+            aad: The bytes that were given for the encryption.
+            correlation_id: Your own id for this call, which becomes the request id in its audit record. It is used
+                if it has up to 80 letters, digits, dots, underscores and hyphens.
+
+        Raises:
+            CiphertextMalformed: The bytes do not have the form of a ciphertext.
+            CiphertextRejected: The ciphertext was altered, or the key, the context or `aad` is wrong.
+            VersionDisabled: The version is disabled.
+            VersionDestroyed: The version has been destroyed.
+
+        Example:
+            >>> encrypted = kms.encrypt("payments", b"4111", aad=b"row 7")
+            >>> decrypted = kms.decrypt("payments", encrypted.ciphertext, aad=b"row 7")
+            >>> decrypted.plaintext, decrypted.version
+            (b'4111', 1)
         """
         return self._run(
             flows.decrypt(
@@ -70,10 +106,28 @@ class CryptoCalls(Runner):
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> Rewrapped:
-        """Encrypts a ciphertext again with the primary version; the plaintext never leaves the node. Returns it
-        unchanged if it already uses that version. Raises the same errors as decrypt.
+        """Encrypts a ciphertext again with the primary version. The plaintext never leaves the node.
 
-        A quorum confirms which version is primary, unless you pass a weaker `consistency`.
+        A ciphertext that already uses that version is returned unchanged. A quorum confirms which version is
+        primary, unless you pass a weaker `consistency`.
+
+        Args:
+            ciphertext: The stored bytes, or the result of `encrypt`.
+            context: The pairs that were given for the encryption.
+            aad: The bytes that were given for the encryption.
+
+        Raises:
+            CiphertextMalformed: The bytes do not have the form of a ciphertext.
+            CiphertextRejected: The ciphertext was altered, or the key, the context or `aad` is wrong.
+            VersionDisabled: The version is disabled.
+            VersionDestroyed: The version has been destroyed.
+
+        Example:
+            >>> old = kms.encrypt("payments", b"4111")
+            >>> rotation = kms.rotate_key("payments")
+            >>> new = kms.rewrap("payments", old)
+            >>> new.source_version, new.version
+            (1, 2)
         """
         return self._run(flows.rewrap(self._rules, key, ciphertext, context, aad, consistency, timeout))
 
@@ -87,11 +141,23 @@ class CryptoCalls(Runner):
         in_flight: int = 8,
         timeout: float | None = None,
     ) -> Iterator[Rewrapped]:
-        """Rewraps many ciphertexts with the same context, in order, up to `in_flight` at once; `timeout` applies
-        to each.
+        """Rewraps many ciphertexts that have the same context, and yields the results in order.
 
-        Takes no more of `ciphertexts` than are in flight. Raises the first error after yielding all results before
-        it, so you can continue from there.
+        Args:
+            ciphertexts: Any iterable. The client takes no more from it than are in flight.
+            context: The pairs that were given for the encryption.
+            aad: The bytes that were given for the encryption.
+            in_flight: The number of concurrent calls. `timeout` applies to each.
+
+        Raises:
+            QkmsError: The first error of `rewrap`. All results before it have been yielded, so you can continue
+                from there.
+
+        Example:
+            >>> stored = [kms.encrypt("payments", card) for card in (b"4111", b"5500")]
+            >>> rotation = kms.rotate_key("payments")
+            >>> [new.version for new in kms.rewrap_all("payments", stored)]
+            [2, 2]
         """
 
         def one(ciphertext: Octets | Encrypted) -> Rewrapped:
@@ -109,7 +175,25 @@ class CryptoCalls(Runner):
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> DataKey:
-        """Returns a new data key of 32 bytes, in clear and encrypted. To recover it, use decrypt."""
+        """Returns a new data key of 32 bytes, both in clear and encrypted.
+
+        Encrypt your data with its `plaintext`, and store its `ciphertext` beside the data. `decrypt` recovers the
+        data key.
+
+        Args:
+            context: Public pairs that the encrypted data key is bound to. Decryption needs the same pairs.
+            without_plaintext: Returns only the encrypted form, for use at a later time.
+
+        Raises:
+            KeyNotFound: The key does not exist.
+            VersionDisabled: The version is disabled.
+
+        Example:
+            >>> data_key = kms.generate_data_key("payments")
+            >>> recovered = kms.decrypt("payments", data_key.ciphertext)
+            >>> recovered.plaintext == data_key.plaintext
+            True
+        """
         return self._run(
             flows.generate_data_key(self._rules, key, context, without_plaintext, consistency, timeout)
         )
@@ -124,11 +208,38 @@ class CryptoCalls(Runner):
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> DerivedKey:
-        """Derives a key of `length` bytes (16 to 1,024) from a version, by default the primary one, and a context
-        of at least one pair. Store the returned version to derive the same key after a rotation.
+        """Derives a key. The same version, context and length always give the same result.
+
+        Args:
+            context: At least one pair that says what the derived key is for.
+            version: By default, the primary version. Store the result's version to derive the same key after a
+                rotation.
+            length: From 16 to 1,024 bytes.
+
+        Raises:
+            KeyNotFound: The key does not exist.
+            VersionDisabled: The version is disabled.
+            InvalidField: An argument is invalid; the error names it.
+
+        Example:
+            >>> first = kms.derive_key("payments", {"tenant": "acme"})
+            >>> again = kms.derive_key("payments", {"tenant": "acme"}, version=first.version)
+            >>> first.key == again.key
+            True
         """
         return self._run(flows.derive_key(self._rules, key, context, version, length, consistency, timeout))
 
     def random_bytes(self, length: int, *, timeout: float | None = None) -> bytes:
-        """Returns 1 to 65,536 random bytes from the operating system of a node."""
+        """Returns random bytes from the operating system of a node.
+
+        Args:
+            length: From 1 to 65,536 bytes.
+
+        Raises:
+            InvalidField: The length is out of range.
+
+        Example:
+            >>> len(kms.random_bytes(16))
+            16
+        """
         return self._run(flows.random_bytes(self._rules, length, timeout))

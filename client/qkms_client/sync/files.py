@@ -43,10 +43,25 @@ class FileCalls(CryptoCalls):
         done: Callable[[int], None] = files.ignore_progress,
         timeout: float | None = None,
     ) -> None:
-        """Encrypts a file of any size, for `open_file` or `age -d -j qkms`. Of up to 64 keys, each opens it alone.
+        """Encrypts a file of any size, for `open_file` or `age -d -j qkms`.
 
-        `armor`: writes ASCII text. `done` is called with the size of each chunk in bytes. A path in `target` is
-        replaced once the file is complete. Raises the same errors as `encrypt`, and OSError.
+        Args:
+            key: One key, or up to 64. Each of them can decrypt the file alone.
+            source: The path or binary stream to encrypt.
+            target: A path, which is replaced once the file is complete, or a binary stream.
+            context: Public pairs that the file is bound to. Decryption needs the same pairs.
+            armor: Writes ASCII text instead of binary data.
+            done: A function that gets the size of each finished chunk in bytes, to show progress.
+
+        Raises:
+            OSError: A file cannot be read or written.
+            QkmsError: Any error of `encrypt`.
+
+        Example:
+            >>> kms.seal_file("payments", "report.csv", "report.csv.age")
+            >>> from pathlib import Path
+            >>> Path("report.csv.age").read_bytes()[:21]
+            b'age-encryption.org/v1'
         """
         names = list(dict.fromkeys(map(key_name, [key] if isinstance(key, str | Key) else key)))
         if not 1 <= len(names) <= MAX_RECIPIENTS:
@@ -68,18 +83,43 @@ class FileCalls(CryptoCalls):
         done: Callable[[int], None] = files.ignore_progress,
         timeout: float | None = None,
     ) -> None:
-        """Decrypts a file that `seal_file` or `age` encrypted, binary or armored, with any of its first 64 keys.
+        """Decrypts a file of `seal_file` or `age`, binary or armored, with any of its first 64 keys.
 
-        A path in `target` is replaced only if the whole file is intact. After an error, discard what was written
-        to a stream. Raises FileRejected, the same errors as `decrypt`, and OSError. If several keys fail, the
-        message lists them all, and the error is the first for which a retry may help, or else the first.
+        Args:
+            source: The path or binary stream of the encrypted file.
+            target: A path, which is replaced only if the whole file is intact, or a binary stream. After an error,
+                discard what was written to a stream.
+            context: The pairs that were given for the encryption.
+            done: A function that gets the size of each finished chunk in bytes, to show progress.
+
+        Raises:
+            FileRejected: The file is damaged, or is not encrypted for qkms.
+            OSError: A file cannot be read or written.
+            QkmsError: Any error of `decrypt`. If several keys fail, the message lists them all, and the error is
+                the first for which a retry may help, or else the first.
+
+        Example:
+            >>> import io
+            >>> kms.seal_file("payments", io.BytesIO(b"42 EUR"), "total.age")
+            >>> content = io.BytesIO()
+            >>> kms.open_file("total.age", content)
+            >>> content.getvalue()
+            b'42 EUR'
         """
         with closing(self._compute(files.EncryptedFile, source)) as file:
             file_key = self._unwrap_file_key(file.recipients, context, timeout)
             self._compute(file.decrypt, target, file_key, done)
 
     def inspect_file(self, source: str | Path | BinaryIO) -> SealedFile:
-        """Reads from a file's header which key versions open it. Makes no call. Raises FileRejected, OSError."""
+        """Reads from a file's header which key versions can decrypt it. This makes no call to the cluster.
+
+        Args:
+            source: The path or binary stream of the encrypted file.
+
+        Raises:
+            FileRejected: The file has no valid header.
+            OSError: A file cannot be read or written.
+        """
         return self._compute(files.inspect_file, source)
 
     def rewrap_file(
@@ -93,13 +133,32 @@ class FileCalls(CryptoCalls):
         done: Callable[[int], None] = files.ignore_progress,
         timeout: float | None = None,
     ) -> RewrappedFile:
-        """Moves an encrypted file to the primary version of `key`, or from `key` to the key `to`. Its payload, its
-        armor and its other recipients stay as they are.
+        """Moves an encrypted file to the primary version of its key, or to another key.
 
-        Without `target`, the file is replaced atomically, with the same owner and mode, unless it is already under
-        that version. Requires `crypto.rewrap`, and `crypto.decrypt` because the header's MAC needs the file key;
-        with `to`, `crypto.decrypt` on both keys and `crypto.encrypt` on the new one. Raises FileRejected, also
-        for a file that is not under `key`, the same errors as `rewrap`, and OSError.
+        The file's payload, its armor and its other recipients stay as they are. The caller needs `crypto.rewrap`,
+        and also `crypto.decrypt`, because the header's MAC needs the file key.
+
+        Args:
+            key: The key that the file is encrypted under.
+            source: The path or binary stream of the encrypted file.
+            target: Where to write the result. By default, the file is replaced atomically, with the same owner and
+                mode, unless it is already under the primary version.
+            to: The key that takes the place of `key`. The caller then needs `crypto.decrypt` on both keys, and
+                `crypto.encrypt` on this one.
+            context: The pairs that were given for the encryption.
+            done: A function that gets the size of each finished chunk in bytes, to show progress.
+
+        Raises:
+            FileRejected: The file is damaged, or is not encrypted under `key`.
+            OSError: A file cannot be read or written.
+            QkmsError: Any error of `rewrap`.
+
+        Example:
+            >>> kms.seal_file("payments", "report.csv", "report.csv.age")
+            >>> rotation = kms.rotate_key("payments")
+            >>> moved = kms.rewrap_file("payments", "report.csv.age")
+            >>> moved.version
+            2
         """
         old = key_name(key)
         new = key_name(key if to is None else to)

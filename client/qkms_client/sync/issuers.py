@@ -16,9 +16,7 @@ from qkms_client.types.issuers import Issuer
 
 
 class IssuerCalls(Runner):
-    """Issuers of the tokens with which services log in. Names, `etag`, `request_id` and `timeout` work as for
-    policies.
-    """
+    """Issuers of the tokens with which services log in."""
 
     _warns_of_claims = True
 
@@ -38,12 +36,26 @@ class IssuerCalls(Runner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> Issuer:
-        """Accepts the tokens whose `iss` is `url`, whose `aud` has `audience`, and whose claims match `claims`.
+        """Lets services log in with the tokens of a platform, such as Kubernetes or GitHub Actions.
 
-        `claims`: for each claim one or more patterns; a nested one is named like `/kubernetes.io/namespace`.
-        `principal`: a template, such as `spiffe://qkms.dev/service/ci/{repository}`. `ttl`: how long a login
-        lasts; default: an hour. The public keys are `jwks`, as a JWK Set or in PEM; or else at `jwks_url`;
-        or else found by OpenID Connect Discovery. `ca`: in PEM, for those requests. Raises IssuerExists.
+        Without `jwks` and `jwks_url`, nodes find the public keys by OpenID Connect Discovery.
+
+        Args:
+            issuer_id: The name of the new issuer.
+            url: The value that a token's `iss` must have.
+            audience: A value that a token's `aud` must contain.
+            claims: One or more patterns for each claim that a token must match. Name a nested claim like
+                `/kubernetes.io/namespace`.
+            principal: A template for the principal of a login, such as
+                `spiffe://qkms.dev/service/ci/{repository}`.
+            ttl: How long a login lasts; by default, an hour.
+            jwks: The issuer's public keys, as a JWK Set or in PEM.
+            jwks_url: The URL from which nodes fetch the public keys.
+            ca: The CA, in PEM, that nodes trust when they fetch the public keys.
+            description: A note for people who read the record.
+
+        Raises:
+            IssuerExists: An issuer with this name exists.
         """
         keys = {"jwks": jwks, "jwks_url": jwks_url, "ca": ca}
         settings = encode_settings(
@@ -74,14 +86,34 @@ class IssuerCalls(Runner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> Issuer:
-        """Replaces the given settings. `jwks` and `jwks_url` replace each other; both empty select discovery.
+        """Changes the given settings of an issuer, and keeps the others.
 
-        `claims` replaces all required claims, and logs a warning if more tokens can then log in. `add_claims` and
-        `remove_claims` keep the others, also those of a concurrent update, and need nodes of 0.3.0. A new claim
-        narrows access; another pattern for a required claim widens it. `remove_claims` comes first, and has the
-        patterns to remove, or None for the whole claim: `{"ref": None}`.
+        `jwks` and `jwks_url` replace each other, and if both are empty, nodes use discovery. `add_claims` and
+        `remove_claims` keep all other claims, also those of a concurrent update, and need nodes of 0.3.0.
 
-        Existing logins stay valid, unless `revoke_logins` ends them. Raises IssuerNotFound, EtagMismatch.
+        Args:
+            issuer: The issuer or its name.
+            url: The value that a token's `iss` must have.
+            audience: A value that a token's `aud` must contain.
+            claims: Replaces all required claims. The call logs a warning if more tokens can then log in.
+            add_claims: The patterns to add. A new claim narrows access, and another pattern for a required claim
+                widens it.
+            remove_claims: The patterns to remove, or None for a whole claim, as in `{"ref": None}`. This is
+                applied before `add_claims`.
+            principal: A template for the principal of a login, such as
+                `spiffe://qkms.dev/service/ci/{repository}`.
+            ttl: How long a login lasts.
+            jwks: The issuer's public keys, as a JWK Set or in PEM.
+            jwks_url: The URL from which nodes fetch the public keys.
+            ca: The CA, in PEM, that nodes trust when they fetch the public keys.
+            description: A note for people who read the record.
+            revoke_logins: Ends the existing logins, which otherwise stay valid.
+            etag: The `etag` of the record as you have read it. The call then fails if somebody has changed the
+                record since.
+
+        Raises:
+            IssuerNotFound: The issuer does not exist.
+            EtagMismatch: The record has changed since it had this `etag`.
         """
         keys = {"jwks": jwks, "jwks_url": jwks_url, "ca": ca}
         settings = encode_settings(
@@ -106,8 +138,19 @@ class IssuerCalls(Runner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> bool:
-        """Deletes an issuer and ends its logins. Returns True if the request had already taken effect. Raises
-        IssuerNotFound.
+        """Deletes an issuer, and ends its logins.
+
+        Args:
+            issuer: The issuer or its name.
+            etag: The `etag` of the record as you have read it. The call then fails if somebody has changed the
+                record since.
+
+        Returns:
+            True if an earlier request with this `request_id` had already taken effect.
+
+        Raises:
+            IssuerNotFound: The issuer does not exist.
+            EtagMismatch: The record has changed since it had this `etag`.
         """
         name = flows.ISSUERS.named(issuer)
         request = pb.DeleteIssuerRequest(request_id=new_request_id(request_id), name=name, etag=etag or "")
@@ -116,7 +159,14 @@ class IssuerCalls(Runner):
     def get_issuer(
         self, issuer: str | Issuer, *, consistency: Consistency | None = None, timeout: float | None = None
     ) -> Issuer:
-        """Returns an issuer. Raises IssuerNotFound."""
+        """Returns an issuer with its settings.
+
+        Args:
+            issuer: The issuer or its name.
+
+        Raises:
+            IssuerNotFound: The issuer does not exist.
+        """
         request = pb.GetIssuerRequest(name=flows.ISSUERS.named(issuer))
         return self._run(
             flows.get(self._rules, flows.ISSUERS, request, pb.GetIssuerResponse, consistency, timeout)
@@ -125,7 +175,7 @@ class IssuerCalls(Runner):
     def list_issuers(
         self, *, consistency: Consistency | None = None, timeout: float | None = None
     ) -> Iterator[Issuer]:
-        """Returns all issuers in order of name, fetched page by page."""
+        """Yields all issuers, in order of name."""
         request = pb.ListIssuersRequest()
         while True:
             page = flows.page(self._rules, flows.ISSUERS, request, pb.ListIssuersResponse, consistency, timeout)

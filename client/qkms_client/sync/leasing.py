@@ -37,12 +37,18 @@ class LeaseCalls(CryptoCalls, BatchCalls):
     _leases: LeaseBook | None = None
 
     def leased_key(self, key: str | Key) -> "LeasedKey":
-        """Returns a key that encrypts and decrypts in this process under a lease, far faster than a call to a
-        node.
+        """Returns a key that encrypts and decrypts in this process, far faster than a call to a node.
 
         The key must have `allow_leases`, and the caller needs `crypto.lease` besides `crypto.encrypt` and
         `crypto.decrypt`. Otherwise, and whenever no lease is available, its methods call the cluster. Revoking the
         key or the permission ends the lease within the key's `max_staleness`.
+
+        Example:
+            >>> cards = kms.leased_key(kms.create_key("cards", allow_leases=True))
+            >>> encrypted = cards.encrypt(b"4111", context={"tenant": "acme"})
+            >>> decrypted = cards.decrypt(encrypted, context={"tenant": "acme"})
+            >>> decrypted.plaintext
+            b'4111'
         """
         leases = self._leases or vars(self).setdefault("_leases", LeaseBook())  # atomic: all callers get one book
         return LeasedKey(self, leases, key_name(key))
@@ -72,7 +78,14 @@ class LeasedKey:
     def encrypt(
         self, plaintext: Octets, *, context: Mapping[str, str] | None = None, aad: Octets = b""
     ) -> Encrypted:
-        """Encrypts up to 65,536 bytes like `Client.encrypt`, with the same ciphertext format and errors."""
+        """Encrypts data like `Client.encrypt`, with the same ciphertext format and errors.
+
+        Args:
+            plaintext: At most 65,536 bytes.
+            context: Public pairs that the ciphertext is bound to. Each distinct context needs a lease of its own.
+            aad: Public bytes that are authenticated but not encrypted. They may differ from call to call at no
+                cost.
+        """
         assert isinstance(plaintext, bytes)  # `checked` has copied any other buffer
         assert isinstance(aad, bytes)
         begun = time.monotonic()
@@ -95,7 +108,13 @@ class LeasedKey:
     def decrypt(
         self, ciphertext: Octets | Encrypted, *, context: Mapping[str, str] | None = None, aad: Octets = b""
     ) -> Decrypted:
-        """Decrypts a ciphertext of this class or of `Client.encrypt`. Raises the errors of `Client.decrypt`."""
+        """Decrypts a ciphertext like `Client.decrypt`, with the same errors.
+
+        Args:
+            ciphertext: The stored bytes, or the result of an encryption with or without a lease.
+            context: The pairs that were given for the encryption.
+            aad: The bytes that were given for the encryption.
+        """
         data = ciphertext.ciphertext if isinstance(ciphertext, Encrypted) else bytes(ciphertext)
         begun = time.monotonic()
         try:

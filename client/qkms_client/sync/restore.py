@@ -44,7 +44,7 @@ class _Sources:
 
 
 class RestoreCalls(Runner):
-    """Restores of backups. `node`: a node id of the profile."""
+    """Restores of backups. `timeout` applies to each part that is sent."""
 
     def restore_backup(
         self,
@@ -63,17 +63,34 @@ class RestoreCalls(Runner):
         progress: Callable[[str, int, int], object] | None = None,
         timeout: float | None = None,
     ) -> RestoreResult:
-        """Restores a backup into a new cluster through one node. `timeout` applies to each part.
+        """Restores a backup into a new cluster, through one of its nodes.
 
-        `segments`: the folder of that name beside a scheduled backup; its changes are restored too. `audit`: files
-        or folders with the audit log after those; what it withdrew stays withdrawn. Both end before `audit_until`,
-        but later revocations, denies and compromises stay in effect, unless `skip_records` has their numbers.
-        `renew_tokens`: gives issued tokens that have expired since the backup their TTL again.
-        `branch` says whose segments to take if a clone has written to the folder; `qkms backup check` has the ids.
-        The last state of each history in the backup `folders` is compared with the restored one, and the report
-        has what it withdrew. By default, these are the folders that contain `segments` and `audit`.
-        `progress` gets a stage, how much of it is done, and its total.
-        Raises ClusterNotEmpty, BackupInvalid, BackupNotAccepted, RecoveryFailed, ExportInvalid, UpgradeRequired.
+        Args:
+            file: The backup, as a binary stream.
+            node: The id of the node that gets the backup.
+            passphrase: The backup's passphrase, if it was made with one.
+            shares: Recovery shares, if the backup is encrypted to the recovery key.
+            segments: The folder of that name beside a scheduled backup, which has the changes since the backup.
+            branch: Says whose segments to take, if a clone has written to the folder. `qkms backup check` shows
+                the ids.
+            audit: Files or folders with the audit log after the backup and its segments. What the log has
+                withdrawn stays withdrawn.
+            folders: Backup folders. The last state of each history in them is compared with the restored state,
+                and the report shows what it withdrew. By default, these are the folders that contain `segments`
+                and `audit`.
+            audit_until: Ends the segments and the audit log before this time. Later revocations, denies and
+                compromises stay in effect.
+            skip_records: The numbers of such later audit records that should not stay in effect.
+            renew_tokens: Gives issued tokens that have expired since the backup their TTL again.
+            progress: A function that gets a stage, how much of it is done, and its total.
+
+        Raises:
+            ClusterNotEmpty: The cluster is already in use.
+            BackupInvalid: The backup is damaged, or cannot be decrypted.
+            BackupNotAccepted: The node refuses the backup's content.
+            RecoveryFailed: The shares are too few, damaged, or from another recovery set.
+            ExportInvalid: The files of the audit log are not valid.
+            UpgradeRequired: A node's release is too old for this call.
         """
         options = build_options(audit_until, skip_records, has_audit=bool(audit), renew_tokens=renew_tokens)
         sources = _Sources(passphrase, shares, segments, branch, audit, folders)
@@ -106,8 +123,33 @@ class RestoreCalls(Runner):
     ) -> RestoreReport:
         """Reports what `restore_backup` would do with these arguments, and changes nothing.
 
-        Works on any cluster; the report says whether this one would refuse.
-        Raises BackupInvalid, BackupNotAccepted, RecoveryFailed, ExportInvalid, UpgradeRequired.
+        This works on any cluster. The report says whether this one would refuse the restore.
+
+        Args:
+            file: The backup, as a binary stream.
+            node: The id of the node that gets the backup.
+            passphrase: The backup's passphrase, if it was made with one.
+            shares: Recovery shares, if the backup is encrypted to the recovery key.
+            segments: The folder of that name beside a scheduled backup, which has the changes since the backup.
+            branch: Says whose segments to take, if a clone has written to the folder. `qkms backup check` shows
+                the ids.
+            audit: Files or folders with the audit log after the backup and its segments. What the log has
+                withdrawn stays withdrawn.
+            folders: Backup folders. The last state of each history in them is compared with the restored state,
+                and the report shows what it withdrew. By default, these are the folders that contain `segments`
+                and `audit`.
+            audit_until: Ends the segments and the audit log before this time. Later revocations, denies and
+                compromises stay in effect.
+            skip_records: The numbers of such later audit records that should not stay in effect.
+            renew_tokens: Gives issued tokens that have expired since the backup their TTL again.
+            progress: A function that gets a stage, how much of it is done, and its total.
+
+        Raises:
+            BackupInvalid: The backup is damaged, or cannot be decrypted.
+            BackupNotAccepted: The node refuses the backup's content.
+            RecoveryFailed: The shares are too few, damaged, or from another recovery set.
+            ExportInvalid: The files of the audit log are not valid.
+            UpgradeRequired: A node's release is too old for this call.
         """
         options = build_options(audit_until, skip_records, has_audit=bool(audit), renew_tokens=renew_tokens)
         sources = _Sources(passphrase, shares, segments, branch, audit, folders)
@@ -137,14 +179,35 @@ class RestoreCalls(Runner):
         progress: Callable[[str, int, int], object] | None = None,
         timeout: float | None = None,
     ) -> VersionRecovery:
-        """Brings key versions from a backup into the running cluster, suspended or compromised.
+        """Brings key versions from a backup into the running cluster, as suspended or compromised.
 
-        `names`: versions such as `payments/versions/2`, or keys for all their versions. `segments` continue the
-        backup up to `at`; compromises also come from `audit`, and from each history in `folders`. A missing key
-        comes back disabled. `branch` and `folders` are as in `restore_backup`.
-        `replace_destroyed`: also undoes destructions and deletions in this cluster. Repeating the call is safe.
-        `skip_missing`: leaves out the names that the backup lacks, which nodes before 0.5.0 refuse.
-        Raises VersionDestroyed, KeyDeleted, KeyExists, BackupInvalid, BackupNotAccepted, UpgradeRequired.
+        A key that the cluster lacks comes back disabled. Repeating the call is safe.
+
+        Args:
+            file: The backup, as a binary stream.
+            node: The id of the node that gets the backup.
+            names: Versions, such as `payments/versions/2`, or keys for all their versions.
+            passphrase: The backup's passphrase, if it was made with one.
+            shares: Recovery shares, if the backup is encrypted to the recovery key.
+            segments: The folder of that name beside a scheduled backup, which has the changes since the backup.
+            branch: Says whose segments to take, if a clone has written to the folder. `qkms backup check` shows
+                the ids.
+            audit: Files or folders with the audit log after the backup, from which compromises are taken.
+            folders: Backup folders, from whose histories compromises are taken too. By default, these are the
+                folders that contain `segments` and `audit`.
+            at: The time up to which the segments continue the backup.
+            replace_destroyed: Also undoes destructions and deletions in this cluster.
+            skip_missing: Leaves out the names that the backup lacks. Nodes before 0.5.0 refuse such names.
+            dry_run: Only reports what would be recovered.
+            progress: A function that gets a stage, how much of it is done, and its total.
+
+        Raises:
+            VersionDestroyed: This cluster has destroyed a version, and `replace_destroyed` is not set.
+            KeyDeleted: This cluster has deleted a key, and `replace_destroyed` is not set.
+            KeyExists: Another key has the same name in this cluster.
+            BackupInvalid: The backup is damaged, or cannot be decrypted.
+            BackupNotAccepted: The node refuses the backup's content.
+            UpgradeRequired: A node's release is too old for this call.
         """
         if isinstance(names, str) or not names:
             raise ValueError("names must be a list of at least one key or version")

@@ -16,22 +16,40 @@ from qkms_client.types.roots import RecoveryInfo, RecoveryShares
 
 
 class RootCalls(Runner):
-    """Seals, recovery and backups. `node`: the id of a member."""
+    """Seals, recovery and backups."""
 
     def seal(self, node: str, *, even_if_last: bool = False, timeout: float | None = None) -> SealStatus:
-        """Wipes all roots and keys from a node's memory until it is unsealed. Raises LastHolder."""
+        """Wipes all roots and keys from a node's memory, until it is unsealed.
+
+        Args:
+            node: The id of the member.
+            even_if_last: Seals the node even if only recovery shares can then bring the root back.
+
+        Raises:
+            LastHolder: No other node is known to hold the root, and this node does not store it on disk.
+        """
         return self._run(flows.seal(self._rules, self._require_node(node), even_if_last, timeout))
 
     def unseal(self, node: str, secret: bytes = b"", *, timeout: float | None = None) -> SealStatus:
-        """Unseals a node's root store with its passphrase or PIN. Raises UnsealRejected, SealUnusable.
+        """Unseals a node's root store.
 
-        The secret is sent only once, because a token locks after a few wrong PINs. Without a response within
-        `timeout` or 45 seconds, this raises OutcomeUnknown.
+        Args:
+            node: The id of the member.
+            secret: The passphrase or PIN. It is sent only once, because a token locks after a few wrong PINs.
+
+        Raises:
+            UnsealRejected: The secret is wrong.
+            SealUnusable: The node cannot use its seal, such as its key file or HSM.
+            OutcomeUnknown: No response came within `timeout`, by default 45 seconds.
         """
         return self._run(flows.unseal(self._rules, self._require_node(node), secret, timeout))
 
     def get_recovery(self, node: str | None = None, *, timeout: float | None = None) -> RecoveryInfo:
-        """Returns the cluster's recovery key and the root epochs that it can recover."""
+        """Returns the cluster's recovery key, and the root epochs that it can recover.
+
+        Args:
+            node: The id of the member to ask; by default, any.
+        """
         return self._run(flows.get_recovery(self._rules, self._check_node(node), timeout))
 
     def init_recovery(
@@ -44,15 +62,24 @@ class RootCalls(Runner):
         progress: Callable[[str], object] | None = None,
         timeout: float | None = None,
     ) -> RecoveryShares:
-        """Creates a recovery key. Only the result contains its shares. `replace`: the id of the current recovery
-        set. `node` gets the recovery secret, and should be in your site; by default, it is the profile's first.
+        """Creates a recovery key, and returns its shares. They exist nowhere else.
 
-        With QKD, this may first remove the current set and wait for a new root, for `timeout` or 60 seconds.
-        `progress` gets each reason to wait. If no root comes, the result has a `warning`. After an error, the
-        cluster may have no recovery key: repeat the call.
+        With QKD, this may first remove the current recovery set and wait for a new root, for `timeout` or 60
+        seconds. If no root comes, the result has a `warning`. After an error, the cluster may have no recovery
+        key, so repeat the call.
 
-        After OutcomeUnknown, the shares are lost: get the current recovery set and replace it. Raises
-        RecoveryConflict, OutcomeUnknown, and ValueError unless 2 <= threshold <= shares <= 255.
+        Args:
+            shares: The number of shares to create, at most 255.
+            threshold: The number of shares that a recovery needs, from 2 to `shares`.
+            replace: The id of the current recovery set, if there is one.
+            node: The member that gets the recovery secret, which should be in your site; by default, the profile's
+                first.
+            progress: A function that gets each reason to wait.
+
+        Raises:
+            RecoveryConflict: `replace` does not name the current recovery set.
+            OutcomeUnknown: The shares are lost. Get the current recovery set, and replace it.
+            ValueError: `shares` or `threshold` is out of range.
         """
         new = flows.NewRecovery(
             self._rules, shares, threshold, replace or "", self._check_node(node), progress, timeout
@@ -60,16 +87,33 @@ class RootCalls(Runner):
         return self._run(new.create(new_request_id(None)))
 
     def open_recovery(self, node: str, shares: Sequence[str], *, timeout: float | None = None) -> tuple[int, ...]:
-        """Recovers the roots with recovery shares and sends them to a node.
+        """Recovers the roots with recovery shares, and sends them to a node.
 
-        Returns the epochs that the node then holds. Raises RecoveryFailed, Sealed.
+        Args:
+            node: The id of the member.
+            shares: The texts of at least as many recovery shares as the threshold.
+
+        Returns:
+            The epochs that the node then holds.
+
+        Raises:
+            RecoveryFailed: The shares are too few, damaged, or from another recovery set.
+            Sealed: The node is sealed.
         """
         return self._run(flows.open_recovery(self._rules, self._require_node(node), shares, timeout))
 
     def verify_recovery(
         self, shares: Sequence[str], *, node: str | None = None, timeout: float | None = None
     ) -> tuple[int, ...]:
-        """Returns the epochs that the recovery shares would recover. Changes nothing. Raises RecoveryFailed."""
+        """Returns the epochs that the recovery shares would recover, and changes nothing.
+
+        Args:
+            shares: The texts of at least as many recovery shares as the threshold.
+            node: The id of the member to ask; by default, any.
+
+        Raises:
+            RecoveryFailed: The shares are too few, damaged, or from another recovery set.
+        """
         return self._run(flows.verify_recovery(self._rules, self._check_node(node), shares, timeout))
 
     def save_backup(
@@ -83,17 +127,26 @@ class RootCalls(Runner):
         write_signature: Callable[[bytes], object] | None = None,
         allow_superseded: bool = False,
     ) -> int:
-        """Passes a backup to `write` in pieces, and returns its size in bytes. The backup is encrypted to
-        `passphrase`, else to the recovery key. Then `write_signature` gets the content of the signature file for
-        `qkms backup check`, if the node has signed the backup. `timeout` limits the wait for each piece, not the
-        whole backup; without it, only a lost connection ends the wait.
+        """Downloads an encrypted backup. After an error, the data written so far is not a usable backup.
 
-        With QKD, a secret from the passphrase goes to `node` alone, which should be in your site; by default, it
-        is the profile's first. A node whose cluster was given up refuses, unless you name it and set
-        `allow_superseded`.
+        Args:
+            write: A function that gets each piece of the backup. The `write` method of a stream may be raw or
+                non-blocking; any other function must take the whole piece.
+            passphrase: Encrypts the backup. Without it, the backup is encrypted to the recovery key.
+            argon2_memory_kib: The memory that Argon2 uses to derive a key from the passphrase.
+            node: The member that makes the backup. With QKD, a secret from the passphrase goes to this node alone,
+                so it should be in your site; the default is then the profile's first.
+            timeout: Limits the wait for each piece, not for the whole backup. Without it, only a lost connection
+                ends the wait.
+            write_signature: A function that gets the content of the signature file for `qkms backup check`, if the
+                node has signed the backup.
+            allow_superseded: Takes the backup from the named node even if its cluster was given up.
 
-        The `write` method of a stream may be raw or non-blocking; any other function must take the whole piece.
-        If this raises, the data written so far is not a usable backup. Raises RecoveryFailed and other QkmsError.
+        Returns:
+            The size of the backup in bytes.
+
+        Raises:
+            RecoveryFailed: There is no passphrase, and the cluster has no usable recovery key.
         """
         node = self._check_node(node)
         source = flows.BackupStream(self._rules, node, passphrase, argon2_memory_kib, allow_superseded)

@@ -29,16 +29,26 @@ class SessionCalls(Runner):
         announce: Callable[[str], None] | None = None,
         timeout: float = 30.0,
     ) -> EstablishedSession:
-        """Offers a session to the principal `responder`, and waits until both ends have confirmed their keys.
+        """Offers a session to another service, and waits until both ends have confirmed their keys.
 
-        `announce` receives the session id once the offer is recorded: send it to the peer. Pass a PendingSession
-        as `session` to be able to retry the call after SessionNotEstablished or OutcomeUnknown. `ttl`: 1 s to 24
-        h, by default 1 h.
+        Args:
+            responder: The principal of the other service.
+            session: The id of the session; by default, a new one. Pass a PendingSession to be able to retry the
+                call after SessionNotEstablished or OutcomeUnknown.
+            required_grade: Refuses a session of a lower grade.
+            require_authentication: Fails unless the peer has signed the session with the key of its certificate.
+                Otherwise, check `authenticated` of the result, because peers and nodes of older releases cannot
+                sign.
+            ttl: The session's lifetime, from one second to 24 hours; by default, one hour.
+            announce: A function that gets the session's id once the offer is recorded. It should send the id to
+                the peer.
 
-        Each end signs the session with the key of its certificate. With `require_authentication`, the call fails
-        with SessionNotAuthenticated unless the responder's signature is valid. Otherwise check `authenticated` of
-        the result: peers and nodes of older releases cannot sign. Raises SessionRejected if the peer's message
-        does not match the request, SessionExists, GradeTooLow.
+        Raises:
+            SessionNotEstablished: The peer has not confirmed its keys in time.
+            SessionNotAuthenticated: Authentication is required, and the peer has no valid signature.
+            SessionRejected: The peer's message does not match the request.
+            SessionExists: Another session has this id.
+            GradeTooLow: The cluster cannot provide the required grade.
         """
         pending = session if isinstance(session, PendingSession) else PendingSession(session)
         own = self._run(resolve_profile(self._rules, self.profile, timeout))
@@ -65,11 +75,20 @@ class SessionCalls(Runner):
         require_authentication: bool = False,
         timeout: float = 30.0,
     ) -> EstablishedSession:
-        """Joins a session offered to this principal, and waits until both ends have confirmed their keys.
+        """Waits for a session's offer, joins it, and waits until both ends have confirmed their keys.
 
-        Also waits for the offer. Name the expected `initiator`: a session with anyone else is rejected.
-        `require_authentication`: as in open_session, for the initiator. Raises SessionNotEstablished,
-        SessionRejected.
+        Args:
+            session: The id that the initiator has sent. Pass it as a PendingSession to be able to retry the call.
+            initiator: The principal that you expect. A session with anyone else is rejected.
+            required_grade: Refuses a session of a lower grade.
+            require_authentication: Fails unless the peer has signed the session with the key of its certificate.
+                Otherwise, check `authenticated` of the result, because peers and nodes of older releases cannot
+                sign.
+
+        Raises:
+            SessionNotEstablished: The peer has not confirmed its keys in time.
+            SessionNotAuthenticated: Authentication is required, and the peer has no valid signature.
+            SessionRejected: The peer's message does not match the request.
         """
         pending = session if isinstance(session, PendingSession) else PendingSession(session)
         own = self._run(resolve_profile(self._rules, self.profile, timeout))
@@ -92,10 +111,24 @@ class SessionCalls(Runner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> Session:
-        """Closes a session in the cluster. Both ends must discard their keys themselves."""
+        """Closes a session in the cluster. Both ends must discard their keys themselves.
+
+        Args:
+            session: The id of the session.
+
+        Raises:
+            SessionNotFound: The session does not exist.
+        """
         identifier = new_request_id(request_id)
         return self._run(flows.close_session(self._rules, session, identifier, timeout))
 
     def get_session(self, session: str | UUID, *, timeout: float | None = None) -> Session:
-        """Returns the public state of a session. Raises SessionNotFound."""
+        """Returns the public state of a session.
+
+        Args:
+            session: The id of the session.
+
+        Raises:
+            SessionNotFound: The session does not exist.
+        """
         return self._run(flows.get_session(self._rules, session, timeout))

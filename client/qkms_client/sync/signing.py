@@ -12,9 +12,7 @@ from qkms_client.types.secret import Decapsulated, Encapsulated
 
 
 class SigningCalls(Runner):
-    """Signatures, MACs, public keys and key encapsulation. To verify or decapsulate, pass the result of `sign`,
-    `mac` or `encapsulate`, or its bytes and `version`.
-    """
+    """Signatures, MACs, public keys and key encapsulation."""
 
     def sign(
         self,
@@ -31,18 +29,34 @@ class SigningCalls(Runner):
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> Signature:
-        """Signs up to 65,536 bytes with the primary version.
+        """Signs a message with the key's primary version.
 
-        `version`: signs with this version or not at all, for messages that name their version, such as a JWT with
-        its `kid`; a superseded one raises VersionConflict unless the key has `allow_older_versions`. `digested`:
-        `message` is already a digest, which allows messages of any length (the hash of ECDSA and RSA, mu for
-        ML-DSA). `context`: up to 255 bytes for ML-DSA and SLH-DSA. `p1363`: returns ECDSA signatures as r || s
-        instead of DER.
+        Args:
+            message: At most 65,536 bytes.
+            version: Signs with this version or not at all. Use it for a message that names its version, such as a
+                JWT with its `kid`.
+            digested: The message is already a digest: the hash for ECDSA and RSA, or mu for ML-DSA. This allows
+                messages of any length.
+            context: Up to 255 bytes that the signature is bound to, for ML-DSA and SLH-DSA.
+            p1363: An ECDSA signature has the form r || s instead of DER.
+            hash_algorithm: "sha256", "sha384" or "sha512", for ECDSA and for RSA_2048, RSA_3072 and RSA_4096. The
+                default for these RSA keys is "sha256".
+            padding: "pss" (the default) or "pkcs1v15", for these RSA keys.
+            salt_length: The length of the PSS salt in bytes; by default, that of the hash.
 
-        For RSA_2048, RSA_3072 and RSA_4096, `hash_algorithm` is "sha256" (default), "sha384" or "sha512",
-        `padding` is "pss" (default) or "pkcs1v15", and `salt_length` is in bytes, by default those of the hash.
-        ECDSA takes a `hash_algorithm` too. Raises KeyNotFound, AlgorithmUnsuitable, VersionDisabled, InvalidField,
-        and UpgradeRequired if the node lacks these three options.
+        Raises:
+            KeyNotFound: The key does not exist.
+            AlgorithmUnsuitable: The key's algorithm does not support this operation.
+            VersionDisabled: The version is disabled.
+            InvalidField: An argument is invalid; the error names it.
+            VersionConflict: `version` is superseded, and the key lacks `allow_older_versions`.
+            UpgradeRequired: The node is too old for `hash_algorithm`, `padding` or `salt_length`.
+
+        Example:
+            >>> key = kms.create_key("receipts", algorithm="ED25519")
+            >>> signed = kms.sign(key, b"42 EUR")
+            >>> len(signed.signature), signed.version
+            (64, 1)
         """
         options = signing.SignatureOptions(digested, context, p1363, hash_algorithm, padding, salt_length)
         return self._run(signing.sign(self._rules, key, message, version, options, consistency, timeout))
@@ -63,9 +77,37 @@ class SigningCalls(Runner):
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> Verification:
-        """Verifies a signature; the result is true or false accordingly. Options as for sign.
+        """Verifies a signature. Pass the same options as to `sign`.
 
-        Raises ValueError without a version, VersionNotFound, VersionDisabled, AlgorithmUnsuitable.
+        Args:
+            message: The message that was signed.
+            signature: The result of `sign`, or its bytes.
+            version: The version that produced the bytes. A whole result already names it.
+            digested: The message is already a digest: the hash for ECDSA and RSA, or mu for ML-DSA. This allows
+                messages of any length.
+            context: Up to 255 bytes that the signature is bound to, for ML-DSA and SLH-DSA.
+            p1363: An ECDSA signature has the form r || s instead of DER.
+            hash_algorithm: "sha256", "sha384" or "sha512", for ECDSA and for RSA_2048, RSA_3072 and RSA_4096. The
+                default for these RSA keys is "sha256".
+            padding: "pss" (the default) or "pkcs1v15", for these RSA keys.
+            salt_length: The length of the PSS salt in bytes; by default, that of the hash.
+
+        Returns:
+            A result that is true only if the signature is valid. An invalid signature raises no error.
+
+        Raises:
+            ValueError: Bytes were given without their version.
+            VersionNotFound: The key has no such version.
+            VersionDisabled: The version is disabled.
+            AlgorithmUnsuitable: The key's algorithm does not support this operation.
+
+        Example:
+            >>> key = kms.create_key("receipts", algorithm="ML_DSA_65")
+            >>> signed = kms.sign(key, b"42 EUR")
+            >>> bool(kms.verify(key, b"42 EUR", signed))
+            True
+            >>> bool(kms.verify(key, b"43 EUR", signed.signature, version=signed.version))
+            False
         """
         options = signing.SignatureOptions(digested, context, p1363, hash_algorithm, padding, salt_length)
         return self._run(
@@ -81,19 +123,50 @@ class SigningCalls(Runner):
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> Mac:
-        """Computes a MAC of up to 65,536 bytes with the primary version. `version`: as for sign. Raises
-        AlgorithmUnsuitable.
+        """Computes a message authentication code (MAC) with the key's primary version.
+
+        Args:
+            data: At most 65,536 bytes.
+            version: Uses this version or none at all.
+
+        Raises:
+            KeyNotFound: The key does not exist.
+            AlgorithmUnsuitable: The key's algorithm does not support this operation.
+            VersionConflict: `version` is superseded, and the key lacks `allow_older_versions`.
+
+        Example:
+            >>> key = kms.create_key("webhooks", algorithm="HMAC_SHA256")
+            >>> tag = kms.mac(key, b"order 7")
+            >>> len(tag.mac), tag.version
+            (32, 1)
         """
         return self._run(signing.mac(self._rules, key, data, version, consistency, timeout))
 
     def mac_all_versions(
         self, key: str | Key, data: Octets, *, consistency: Consistency | None = None, timeout: float | None = None
     ) -> list[Mac]:
-        """Computes the MACs by the primary version and all older ones, newest first, to search an index.
+        """Computes the MACs with the primary version and all older ones, to search an index.
 
-        The key must have `allow_older_versions`; the caller needs only `crypto.mac`. Leaves out destroyed versions
-        and those below the key's minimum versions. So that no search misses rows silently, raises VersionDisabled
-        or VersionCompromised if another version cannot be used, and InvalidField for more than 100 versions.
+        The key must have `allow_older_versions`; the caller needs only `crypto.mac`. Destroyed versions, and those
+        below the key's minimum versions, are left out. Any other unusable version raises an error, so that no
+        search misses rows silently.
+
+        Args:
+            data: At most 65,536 bytes.
+
+        Returns:
+            One MAC for each version, the newest first.
+
+        Raises:
+            VersionDisabled: One of the versions is disabled.
+            VersionCompromised: One of the versions is compromised.
+            InvalidField: There are more than 100 versions.
+
+        Example:
+            >>> key = kms.create_key("emails", algorithm="HMAC_SHA256", allow_older_versions=True)
+            >>> rotation = kms.rotate_key(key)
+            >>> [tag.version for tag in kms.mac_all_versions(key, b"ada@example.com")]
+            [2, 1]
         """
         return self._run(signing.mac_all_versions(self._rules, key, data, consistency, timeout))
 
@@ -107,7 +180,27 @@ class SigningCalls(Runner):
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> Verification:
-        """Verifies a MAC; the result is true or false accordingly. Raises ValueError without a version."""
+        """Verifies a message authentication code.
+
+        Args:
+            data: At most 65,536 bytes.
+            mac: The result of `mac`, or its bytes.
+            version: The version that produced the bytes. A whole result already names it.
+
+        Returns:
+            A result that is true only if the MAC is valid. An invalid MAC raises no error.
+
+        Raises:
+            ValueError: Bytes were given without their version.
+            VersionNotFound: The key has no such version.
+            AlgorithmUnsuitable: The key's algorithm does not support this operation.
+
+        Example:
+            >>> key = kms.create_key("webhooks", algorithm="HMAC_SHA256")
+            >>> tag = kms.mac(key, b"order 7")
+            >>> bool(kms.verify_mac(key, b"order 7", tag.mac, version=tag.version))
+            True
+        """
         return self._run(signing.verify_mac(self._rules, key, data, mac, version, consistency, timeout))
 
     def get_public_key(
@@ -118,7 +211,22 @@ class SigningCalls(Runner):
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> PublicKey:
-        """Returns the public half of a version, by default the primary one, for use with other libraries."""
+        """Returns the public key of a version, for use with other libraries.
+
+        Args:
+            version: By default, the primary version.
+
+        Raises:
+            KeyNotFound: The key does not exist.
+            VersionNotFound: The key has no such version.
+            AlgorithmUnsuitable: The key's algorithm does not support this operation.
+
+        Example:
+            >>> key = kms.create_key("receipts", algorithm="ED25519")
+            >>> public = kms.get_public_key(key)
+            >>> public.name, public.jwk()["crv"]
+            ('keys/receipts/versions/1', 'Ed25519')
+        """
         return self._run(signing.get_public_key(self._rules, key, version, consistency, timeout))
 
     def get_jwks(
@@ -130,9 +238,22 @@ class SigningCalls(Runner):
     ) -> signing.Jwks:
         """Returns a JWK Set (RFC 7517) to publish, with the public keys of all versions that may verify.
 
-        It includes the next version of a key that signs, once that is validated. Each JWK has the `kid` of its
-        PublicKey. Needs `crypto.public_key`, and at older nodes `keys.get`. Raises KeyNotFound,
-        AlgorithmUnsuitable, and ValueError for an algorithm that has no JWK.
+        The set includes the next version of a signing key, once that version is validated. Each JWK has the `kid`
+        of its PublicKey. The caller needs `crypto.public_key`, and at older nodes `keys.get`.
+
+        Args:
+            keys: One key, or several.
+
+        Raises:
+            KeyNotFound: The key does not exist.
+            AlgorithmUnsuitable: The key's algorithm does not support this operation.
+            ValueError: A key's algorithm has no JWK.
+
+        Example:
+            >>> key = kms.create_key("tokens", algorithm="ECDSA_P256_SHA256")
+            >>> jwks = kms.get_jwks(key)
+            >>> [jwk["alg"] for jwk in jwks["keys"]]
+            ['ES256']
         """
         several = [keys] if isinstance(keys, str | Key) else keys
         return self._run(signing.get_jwks(self._rules, several, consistency, timeout))
@@ -140,7 +261,18 @@ class SigningCalls(Runner):
     def encapsulate(
         self, key: str | Key, *, consistency: Consistency | None = None, timeout: float | None = None
     ) -> Encapsulated:
-        """Returns a new shared secret and its ciphertext for the primary version. Raises AlgorithmUnsuitable."""
+        """Returns a new shared secret, and a ciphertext from which the primary version can recover it.
+
+        Raises:
+            KeyNotFound: The key does not exist.
+            AlgorithmUnsuitable: The key's algorithm does not support this operation.
+
+        Example:
+            >>> key = kms.create_key("inbox", algorithm="ML_KEM_768")
+            >>> sent = kms.encapsulate(key)
+            >>> len(sent.shared_secret), len(sent.ciphertext)
+            (32, 1088)
+        """
         return self._run(signing.encapsulate(self._rules, key, consistency, timeout))
 
     def decapsulate(
@@ -152,7 +284,22 @@ class SigningCalls(Runner):
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> Decapsulated:
-        """Returns the shared secret of a ciphertext. An altered ciphertext gives a different secret. Raises
-        ValueError without a version, CiphertextMalformed for a wrong length.
+        """Recovers the shared secret of a ciphertext. An altered ciphertext gives a different secret, not an
+        error.
+
+        Args:
+            ciphertext: The result of `encapsulate`, or its bytes.
+            version: The version that produced the bytes. A whole result already names it.
+
+        Raises:
+            ValueError: Bytes were given without their version.
+            CiphertextMalformed: The ciphertext has the wrong length.
+
+        Example:
+            >>> key = kms.create_key("inbox", algorithm="ML_KEM_768")
+            >>> sent = kms.encapsulate(key)
+            >>> received = kms.decapsulate(key, sent.ciphertext, version=sent.version)
+            >>> received.shared_secret == sent.shared_secret
+            True
         """
         return self._run(signing.decapsulate(self._rules, key, ciphertext, version, consistency, timeout))

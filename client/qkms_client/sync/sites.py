@@ -14,7 +14,11 @@ class SiteCalls(Runner):
     """The topology. To change it, read it, modify its `declared`, and write that with its `revision`."""
 
     def get_topology(self, *, consistency: Consistency | None = None, timeout: float | None = None) -> Topology:
-        """Returns the sites, links, witnesses and root policy in effect. Raises UpgradeRequired."""
+        """Returns the sites, links, witnesses and root policy that are in effect.
+
+        Raises:
+            UpgradeRequired: A node's release is too old for this call.
+        """
         return self._run(flows.get_topology(self._rules, consistency, timeout))
 
     def set_topology(
@@ -26,13 +30,20 @@ class SiteCalls(Runner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> Topology:
-        """Replaces all declarations, if `Topology.revision` is still `expected_revision`.
+        """Replaces all declarations of the topology.
 
-        `intent`: the edit in your own words. A call with the same request id and intent is a replay, even if you
-        have derived the other arguments from a later topology. A replay returns the current topology.
+        Nodes that it puts into one site pass the root to each other without QKD.
 
-        Nodes that it puts into one site pass the root to each other without QKD. Raises TopologyConflict,
-        TopologyInvalid, UpgradeRequired, OutcomeUnknown.
+        Args:
+            declared: The new declarations.
+            expected_revision: The `revision` of the topology that you have read.
+            intent: The edit in your own words. A call with the same request id and intent is a replay, even if you
+                have derived the other arguments from a later topology. A replay returns the current topology.
+
+        Raises:
+            TopologyConflict: The topology has changed since that revision.
+            TopologyInvalid: The declarations contradict each other, or the members.
+            UpgradeRequired: A node's release is too old for this call.
         """
         flow = flows.set_topology(
             self._rules, new_request_id(request_id), declared, expected_revision, intent, timeout

@@ -17,7 +17,7 @@ from qkms_client.types.enums import Grade
 
 
 class TenantCalls(Runner):
-    """Tenants and grants. Names, `etag`, `request_id` and `timeout` work as for policies."""
+    """Tenants, grants, and explanations of access decisions."""
 
     def create_tenant(
         self,
@@ -31,9 +31,19 @@ class TenantCalls(Runner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> Tenant:
-        """Creates a tenant, with quotas (0: none) on its keys.
+        """Creates a tenant, which puts quotas on a group of keys.
 
-        Those are the keys whose ids begin with `{tenant_id}.` or `{tenant_id}:`. Raises TenantExists.
+        Args:
+            tenant_id: The name of the new tenant. Its keys are those whose ids begin with `{tenant_id}.` or
+                `{tenant_id}:`.
+            max_keys: The quota of keys. For each quota, 0 means no limit.
+            max_versions: The quota of versions that are not destroyed.
+            max_sessions: The quota of open sessions.
+            principals: Patterns of the principals whose sessions and KMIP objects count towards the quotas.
+            description: A note for people who read the record.
+
+        Raises:
+            TenantExists: A tenant with this name exists.
         """
         request = pb.CreateTenantRequest(
             request_id=new_request_id(request_id),
@@ -59,7 +69,22 @@ class TenantCalls(Runner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> Tenant:
-        """Replaces the whole tenant. Raises TenantNotFound, EtagMismatch."""
+        """Replaces the whole tenant. A quota that you leave out is removed.
+
+        Args:
+            tenant: The tenant or its name.
+            max_keys: The quota of keys. For each quota, 0 means no limit.
+            max_versions: The quota of versions that are not destroyed.
+            max_sessions: The quota of open sessions.
+            principals: Patterns of the principals whose sessions and KMIP objects count towards the quotas.
+            description: A note for people who read the record.
+            etag: The `etag` of the record as you have read it. The call then fails if somebody has changed the
+                record since.
+
+        Raises:
+            TenantNotFound: The tenant does not exist.
+            EtagMismatch: The record has changed since it had this `etag`.
+        """
         request = pb.UpdateTenantRequest(
             request_id=new_request_id(request_id),
             name=flows.TENANTS.named(tenant),
@@ -80,7 +105,20 @@ class TenantCalls(Runner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> bool:
-        """Deletes a tenant. Returns True if the request had already taken effect. Raises TenantNotFound."""
+        """Deletes a tenant.
+
+        Args:
+            tenant: The tenant or its name.
+            etag: The `etag` of the record as you have read it. The call then fails if somebody has changed the
+                record since.
+
+        Returns:
+            True if an earlier request with this `request_id` had already taken effect.
+
+        Raises:
+            TenantNotFound: The tenant does not exist.
+            EtagMismatch: The record has changed since it had this `etag`.
+        """
         name = flows.TENANTS.named(tenant)
         request = pb.DeleteTenantRequest(request_id=new_request_id(request_id), name=name, etag=etag or "")
         return self._run(flows.delete(self._rules, request, pb.DeleteTenantResponse, timeout))
@@ -88,7 +126,14 @@ class TenantCalls(Runner):
     def get_tenant(
         self, tenant: str | Tenant, *, consistency: Consistency | None = None, timeout: float | None = None
     ) -> Tenant:
-        """Returns a tenant. Raises TenantNotFound."""
+        """Returns a tenant with its quotas and its current usage.
+
+        Args:
+            tenant: The tenant or its name.
+
+        Raises:
+            TenantNotFound: The tenant does not exist.
+        """
         request = pb.GetTenantRequest(name=flows.TENANTS.named(tenant))
         return self._run(
             flows.get(self._rules, flows.TENANTS, request, pb.GetTenantResponse, consistency, timeout)
@@ -97,7 +142,11 @@ class TenantCalls(Runner):
     def list_tenants(
         self, *, page_size: int = 100, consistency: Consistency | None = None, timeout: float | None = None
     ) -> Iterator[Tenant]:
-        """Returns all tenants in order of name, fetched page by page."""
+        """Yields all tenants, in order of name.
+
+        Args:
+            page_size: The number of records to fetch in each call.
+        """
         request = pb.ListTenantsRequest(page_size=page_size)
         while True:
             page = flows.page(self._rules, flows.TENANTS, request, pb.ListTenantsResponse, consistency, timeout)
@@ -118,10 +167,21 @@ class TenantCalls(Runner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> Grant:
-        """Delegates permissions on keys that the caller has through policies. The grant never allows more than the
-        rules do when it is used.
+        """Delegates some of the caller's permissions on keys, for a limited time.
 
-        `grant_id` defaults to the request id. Raises PermissionDenied, GrantExists.
+        The grant never allows more than the caller's policies do at the time of its use.
+
+        Args:
+            grantee: The principal that gets the permissions.
+            actions: Actions on keys, such as `crypto.decrypt`, without wildcards.
+            keys: The names of the keys, without wildcards.
+            ttl: The time until the grant expires.
+            context_keys: The names that the context of the grantee's calls must have.
+            grant_id: The UUID of the new grant; by default, the request id.
+
+        Raises:
+            PermissionDenied: The caller's policies do not give it these permissions.
+            GrantExists: A grant with this id exists.
         """
         identifier = new_request_id(request_id)
         request = pb.CreateGrantRequest(
@@ -138,14 +198,28 @@ class TenantCalls(Runner):
     def revoke_grant(
         self, grant: str | Grant, *, request_id: str | UUID | None = None, timeout: float | None = None
     ) -> bool:
-        """Revokes a grant. Returns True if the request had already taken effect. Raises GrantNotFound."""
+        """Revokes a grant.
+
+        Args:
+            grant: The grant or its name.
+
+        Returns:
+            True if an earlier request with this `request_id` had already taken effect.
+
+        Raises:
+            GrantNotFound: The grant does not exist.
+        """
         request = pb.RevokeGrantRequest(request_id=new_request_id(request_id), name=flows.GRANTS.named(grant))
         return self._run(flows.delete(self._rules, request, pb.RevokeGrantResponse, timeout))
 
     def list_grants(
         self, *, page_size: int = 100, consistency: Consistency | None = None, timeout: float | None = None
     ) -> Iterator[Grant]:
-        """Returns the grants that this caller gave or received, or all grants if policy allows it."""
+        """Yields the grants that the caller has given or received, or all grants if its policies allow that.
+
+        Args:
+            page_size: The number of records to fetch in each call.
+        """
         request = pb.ListGrantsRequest(page_size=page_size)
         while True:
             page = flows.page(self._rules, flows.GRANTS, request, pb.ListGrantsResponse, consistency, timeout)
@@ -165,7 +239,15 @@ class TenantCalls(Runner):
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> Explanation:
-        """Returns the rule that decides whether `principal` may perform `action`, and the reason."""
+        """Returns whether a call would be allowed, with the rule that decides it and the reason.
+
+        Args:
+            principal: The principal that would make the call.
+            action: The action, such as `crypto.decrypt`.
+            key: The key of the call, if the action concerns one.
+            context_keys: The names in the call's context.
+            grade: The grade of the version that the call would use.
+        """
         return self._run(
             flows.explain_policy(self._rules, principal, action, key, context_keys, grade, consistency, timeout)
         )

@@ -32,14 +32,20 @@ class TokenCalls(Runner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> IssuedToken:
-        """Creates a token that authenticates as `principal` until `ttl` has passed. The cluster keeps only its
-        hash.
+        """Creates an access token. The cluster keeps only its hash.
 
-        Renewals can extend its total lifetime to `max_ttl`; without that, indefinitely. A token for the caller
-        itself also ends with the caller's certificate or CA.
+        A token for the caller itself also ends with the caller's certificate or CA.
 
-        To make the call repeatable, pass your own `token` with the request_id: the cluster cannot return a secret
-        that it never had. Raises PermissionDenied, TokenExists.
+        Args:
+            principal: The principal that the token authenticates as.
+            ttl: The time until the token expires, unless it is renewed.
+            max_ttl: The longest total lifetime that renewals can reach; by default, there is no limit.
+            token: Your own secret; by default, a random one. Pass it with a `request_id` to be able to retry the
+                call, because the cluster cannot return a secret that it never had.
+
+        Raises:
+            PermissionDenied: The caller may not create tokens for this principal.
+            TokenExists: A token with this secret exists.
         """
         is_drawn = not token
         token = token or f"qkms.{secrets.token_urlsafe(32)}"
@@ -74,10 +80,18 @@ class TokenCalls(Runner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> AccessToken:
-        """Renews a token, given by its name, so that it expires `ttl` from now.
+        """Extends the lifetime of a token, at most until its `max_expire_time`.
 
-        Grants at most the TTL that the token was issued with, which is the default, and nothing beyond its
-        `max_expire_time`; the result has the new expiry. Raises PermissionDenied, TokenNotFound.
+        Args:
+            token: The token's record or its name, not its secret.
+            ttl: The time from now until the token expires. The TTL that it was issued with is the default and the
+                maximum.
+
+        Returns:
+            The token's record, with its new expiry.
+
+        Raises:
+            TokenNotFound: The token does not exist.
         """
         request = pb.RenewTokenRequest(
             request_id=new_request_id(request_id),
@@ -89,14 +103,28 @@ class TokenCalls(Runner):
     def revoke_token(
         self, token: str | AccessToken, *, request_id: str | UUID | None = None, timeout: float | None = None
     ) -> bool:
-        """Revokes a token by its name. True if the request had already taken effect. Raises TokenNotFound."""
+        """Revokes a token.
+
+        Args:
+            token: The token's record or its name, not its secret.
+
+        Returns:
+            True if an earlier request with this `request_id` had already taken effect.
+
+        Raises:
+            TokenNotFound: The token does not exist.
+        """
         request = pb.RevokeTokenRequest(request_id=new_request_id(request_id), name=flows.TOKENS.named(token))
         return self._run(flows.delete(self._rules, request, pb.RevokeTokenResponse, timeout))
 
     def list_tokens(
         self, *, page_size: int = 0, consistency: Consistency | None = None, timeout: float | None = None
     ) -> Iterator[AccessToken]:
-        """Returns all tokens that are valid, without their secrets."""
+        """Yields all valid tokens, without their secrets.
+
+        Args:
+            page_size: The number of records to fetch in each call.
+        """
         request = pb.ListTokensRequest(page_size=page_size)
         while True:
             page = flows.page(self._rules, flows.TOKENS, request, pb.ListTokensResponse, consistency, timeout)
