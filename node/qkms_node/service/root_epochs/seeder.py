@@ -1,7 +1,7 @@
 """Makes new root epochs. It runs on the leader.
 
-A new root is a mix of the previous root, fresh random bytes, and one QKD key for each neighbour, so it stays
-secret while any one of those does. The leader stores the root on disk, and then stages it with an envelope for
+A new root is a mix of the previous root, fresh random bytes, and one QKD key for each neighbour, so one bad
+source cannot make it predictable. The leader stores the root on disk, and then stages it with an envelope for
 each neighbour. The neighbours pass it on (`redistribution`).
 
 All progress is in the ledger. If the leader dies after staging epoch 5, its successor finds that epoch, counts the

@@ -5,6 +5,7 @@ import random
 
 import pytest
 
+from ledger_models.exposures import protected
 from ledgers.audit_replay import begin, save
 from ledgers.ledger_world import HOUR_MS, request
 from qkms.audit import Head
@@ -16,8 +17,10 @@ from qkms_node.ledger.certificates.records import Selector
 from qkms_node.ledger.history.records import HistoryCause
 from qkms_node.ledger.issuers.records import IssuerSettings
 from qkms_node.ledger.keys.records import VersionState
+from qkms_node.ledger.sessions.records import OfferRecord
 from qkms_node.ledger.store.references import missing_record
 from qkms_node.ledger.store.snapshot import restore, snapshot
+from qkms_node.service.restore.comparison import compare
 from qkms_node.service.restore.draft import Draft
 from qkms_node.service.restore.later import is_needed
 from qkms_node.service.restore.replay.records import Tail
@@ -216,3 +219,25 @@ def test_a_deny_is_listed_with_each_branch_unless_a_wider_one_is_in_force(keys, 
         draft.compare(deny(("a",)), is_clone=True, branch=branch)
     sources = [each.text.partition(" in ")[2] for each in draft.findings.unapplied]
     assert sources == [f"branch {branch} of history 0" for branch in branches]
+
+
+OFFER = OfferRecord(b"m", b"x", b"n")
+
+
+@pytest.mark.parametrize(
+    ("resource", "creation", "withdrawal"),
+    [
+        ("sessions/s", c.OpenSession(request(), "s", "bob", 1, OFFER, 0, HOUR_MS), c.CloseSession(request(), "s")),
+        ("mounts/m", c.EnableMount(request(), "m", {}), c.DisableMount(request(), "m")),
+        ("recovery", None, c.RemoveRecovery(request(), "s1")),
+        ("roots", None, c.ExposeRoots(request())),
+    ],
+)
+def test_withdrawals_beside_keys_and_access_are_named(resource, creation, withdrawal):
+    world = protected()
+    if creation is not None:
+        do(world, creation)
+    backup = save(world)
+    assert not list(compare(backup, world.state))
+    do(world, withdrawal)
+    assert resource in list_named(plan(backup, [world], is_clone=True))
