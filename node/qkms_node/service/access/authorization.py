@@ -1,9 +1,11 @@
 """Authorises a read twice: when it arrives, and again on the ledger state that it is answered from.
 
-The first decision precedes any work, so unauthorised calls at the bounded levels, the busy ones, cost nothing. A
-denial counts only if the ledger is as fresh as the call demands: a call that demands an exact state is not denied
-because this node has yet to learn of a new permission. The second ensures that one revoked at another node
-ends here within the staleness bound.
+The first decision comes before any work. Most calls ask for bounded consistency, so an unauthorised one costs
+nothing. A denial counts only if the ledger is as fresh as the call demands: a call that demands an exact state is
+not denied just because this node has yet to learn of a new permission.
+
+The second decision ensures that a permission which was revoked at another node ends here within the staleness
+bound.
 """
 
 from collections.abc import Awaitable, Callable
@@ -37,10 +39,14 @@ async def admit(
 async def authorize_twice(
     require: Callable[[], None], fresh: Callable[[], Awaitable[_Fresh]], still: Callable[[], None], *, exact: bool
 ) -> _Fresh:
-    """Calls `require`, which counts against a rate limit, then `fresh`, then `still`. Returns the result of
-    `fresh`.
+    """Authorizes a call, waits for a fresh ledger, and authorizes the call again. Returns the result of `fresh`.
 
-    `exact`: the call demands an exact ledger state, so an earlier denial does not count.
+    Args:
+        require: Makes the first decision, which counts against a rate limit.
+        fresh: Waits until the ledger is fresh enough.
+        still: Makes the second decision.
+        exact: Whether the call demands an exact ledger state. A denial before the wait is then not final, and
+            `require` decides again after the wait.
     """
     try:
         require()

@@ -141,7 +141,11 @@ class Access:
             return [state.policies[name] for name in islice(state.policies.after(after), limit)]
 
     def check_capitals(self, policy: PolicyRecord) -> list[str]:
-        """Returns warnings about a policy that the caller may read; checks its first patterns with capitals."""
+        """Returns warnings about the patterns in a policy that have capital letters.
+
+        Only the first MAX_CHECKED such patterns are checked. This method authorizes nothing, so pass only a policy
+        that the caller may read.
+        """
         with self._store.view() as state:
             found = [check_capitals(state, *each) for each in islice(list_capitalized(policy), MAX_CHECKED)]
         return list(filter(None, found))
@@ -207,7 +211,10 @@ class Access:
         return confine(call.action, found) if call.principal.startswith(self._foreign) else found
 
     def select_allowed(self, principal: str, wanted: list[tuple[str, str]]) -> set[tuple[str, str]]:
-        """Returns those pairs of action and key_id that are allowed; a caller could find that out by trying."""
+        """Returns those pairs of action and key_id in `wanted` that the principal is allowed.
+
+        The question needs no permission, because a caller could find the answer by trying each action.
+        """
         return {pair for pair in wanted if self._guard.allows(principal, *pair)}
 
 

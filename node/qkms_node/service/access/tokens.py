@@ -84,9 +84,14 @@ class Tokens:
         get_cas: Callable[[], KnownCas] = KnownCas,
         client_names: ExternalNames | None = None,
     ) -> None:
-        """The three containers hold the fingerprints of CAs: in `tls.ca`, in the `client_ca` of the listener for
-        tokens, and of each foreign trust domain by `trustDomains/NAME`. `get_cas` returns the CAs of all files.
-        `client_names`: whom that listener accepts from its `client_ca`.
+        """Takes the CAs that may vouch for a login as containers of their fingerprints.
+
+        Args:
+            cluster_cas: The CAs in `tls.ca`.
+            client_cas: The CAs in the `client_ca` of the listener for tokens.
+            domain_cas: The CAs of each foreign trust domain, by `trustDomains/NAME`.
+            get_cas: Returns the CAs of all files.
+            client_names: The names that the listener for tokens accepts from its `client_ca`.
         """
         self._get_cas = get_cas
         self._client_names = client_names
@@ -143,7 +148,8 @@ class Tokens:
     async def renew(self, command: RenewToken, holder: str = "") -> Outcome:
         """Renews a token for at most the TTL that it was issued with. Raises QkmsError.
 
-        `holder`: the id of the token that the caller has shown, if any. Only it and its descendants are its own.
+        `holder` is the id of the token that the caller has authenticated with, if any. Such a caller owns only
+        that token and its descendants.
         """
         token, is_own = await self._look_up(command, holder)
         if is_own:
@@ -224,7 +230,7 @@ class Tokens:
         if moment != (token.token_id, self._store.applied, self._now_ms()):
             current = self._find_valid(token.token_id)
         if current is None or current.principal != token.principal:
-            # Vault Agent and Vault Proxy log in again on the first two words.
+            # Vault Agent and Vault Proxy log in again when they see the words "invalid token".
             raise Unidentified(f"invalid token: tokens/{token.token_id} ended during this request; log in again")
         return current.expire_ms / 1000
 
@@ -249,7 +255,11 @@ class Tokens:
         return record
 
     def _is_revoked(self, state: State, token: TokenRecord) -> bool:
-        """A revocation deletes its logins. But a restore may bring one back, and one may not name all its CAs."""
+        """Whether the token is a login whose certificate is revoked.
+
+        A revocation deletes the logins that it covers, so this check is seldom true. But a restore may bring a
+        login back, and a login's record may not name all CAs of its certificate.
+        """
         if not (token.is_login and token.certificate):
             return False
         return find_revocation(state, self._get_cas().complete(token.certificate, token.ca or "")) is not None
@@ -262,7 +272,9 @@ class Tokens:
         return not is_accepted and all(each.is_login for each in list_lineage(state, token))
 
     def _select_cas(self, login: TokenRecord) -> Container[str]:
-        """The CAs that may vouch for a login."""
+        """Returns the fingerprints of the CAs that may vouch for this login, which depend on its kind of
+        principal.
+        """
         if login.platform.startswith(TRUST_DOMAINS):
             return self._domain_cas.get(login.platform, ())
         return self._client_cas if login.principal.startswith(EXTERNAL) else self._cluster_cas
@@ -286,7 +298,10 @@ class Tokens:
             return token, _is_own(state, token, command.request.principal, holder)
 
     def _is_version_5(self) -> bool:
-        """Whether the cluster has tokens, but members that know neither their limits nor `Request.forget`."""
+        """Whether the cluster version is 5, the first with tokens.
+
+        Members at that version know neither the limits on tokens nor `Request.forget`.
+        """
         with self._store.view() as state:
             return cluster_version(state) == 5
 

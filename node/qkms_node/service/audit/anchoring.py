@@ -36,7 +36,10 @@ RETRY_S = 1.0
 
 
 class Anchorer:
-    """Signs and anchors the head of the call chain. `key`: the audit key, once it is loaded."""
+    """Signs the head of this node's chain of calls, and stores it in the ledger as an anchor.
+
+    The attribute `key` is the audit key; it is None until the key has been loaded.
+    """
 
     def __init__(
         self,
@@ -136,7 +139,7 @@ class Anchorer:
         self._compared = True
 
     def _reaches(self, last: Head) -> bool:
-        """Whether the files, or the archived ones, have the record that was anchored last."""
+        """Whether the chain of calls still has the record that was anchored last. An archived record counts."""
         start = self.read_start()
         if last.length <= start.length:
             return last.length < start.length or last == start
@@ -154,7 +157,8 @@ class Anchorer:
     async def anchor(self, request: Request) -> Outcome:
         """Anchors the current head. Raises QkmsError, such as AUDIT_BROKEN.
 
-        A witness may write only in its own name, so its call log alone names the caller.
+        A witness may propose commands only in its own name, so it replaces the caller's request by its own. The
+        caller then appears only in the witness's log of calls.
         """
         with self._store.view() as state:
             is_witness = self.node_id in get_declaration(state).witnesses

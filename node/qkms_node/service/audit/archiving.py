@@ -31,8 +31,8 @@ def archive_older(
 ) -> Iterator[Path]:
     """Moves the audit files that were last written more than `days` ago into `folder`; yields each copy.
 
-    `also_before_s`: by chain, a Unix time before which files move whatever their age. The folder must exist. The
-    node may be running. Raises AuditBroken, OSError.
+    The folder must exist. The node may be running. `also_before_s` gives a Unix time for each chain: files from
+    before that time move too, even if they are younger than `days`. Raises AuditBroken, OSError.
     """
     audit = config.node.data_dir / FOLDER
     genesis = Head(0, calls_genesis(config.cluster.id, config.node.id))
@@ -47,9 +47,10 @@ def archive_folder(config: Config, target: Path) -> Path:
 
 
 class Archiver:
-    """Archives regularly, as [audit] says; does nothing without an `archive_dir`.
+    """Archives old audit files regularly, as [audit] says. Archives nothing without an `archive_dir`.
 
-    `ledger_s`: the ledger's time. This node's clock alone decides no deletion, because it may be ahead.
+    `ledger_s` returns the ledger's time. An archived file is deleted only when it is too old by both that time and
+    this node's clock, because the clock may be ahead.
     """
 
     def __init__(self, config: Config, ledger_s: Callable[[], float], retention: Retention) -> None:
@@ -66,7 +67,10 @@ class Archiver:
         return Archived(self._files, bool(self.failure))
 
     async def run(self) -> None:
-        """Runs forever, and so does the budget. Each has its own thread, because an archive's disk may hang."""
+        """Runs the archiving and the `Retention` of the audit files, forever.
+
+        Each works in a thread of its own, because the archive's disk may hang.
+        """
         async with asyncio.TaskGroup() as group:
             group.create_task(self.retention.run())
             await self._archive_regularly()
@@ -88,7 +92,10 @@ class Archiver:
             self._stopping = True
 
     def _step(self, folder: Path) -> None:
-        """Deletes what is too old first, because a full archive takes no file. Keeps the reason of a failure."""
+        """Deletes expired files from the archive, and then moves old audit files into it.
+
+        Deleting comes first, because a full archive takes no more files. If the step fails, `failure` says why.
+        """
         section = self._config.audit
         failure = ""
         try:

@@ -112,7 +112,11 @@ def call_page(
 
 
 def _mark_missing_end(blocks: Iterator[Block], number: int, end: Head) -> Iterator[Block]:
-    """No later record reveals that the last ones are missing, so an empty line stands for them."""
+    """Yields the blocks, and then an empty line if they stop before the record `end`.
+
+    A missing record is normally revealed by the next one. The last records have no next one, so the empty line
+    stands for them, and is reported as damaged.
+    """
     for block in blocks:
         number = block.number + len(block.texts) - 1
         yield block
@@ -171,7 +175,10 @@ def check_line(before: Head | None, line: Line, *, gaps: bool) -> Head:
 
 
 class _Scan:
-    """Finds the records of one page, which begins after record `after` of a chain that begins after `start`."""
+    """Finds the records of one page of a query.
+
+    The page begins after record number `after`. `start` is the head before the chain's first record.
+    """
 
     def __init__(self, start: Head, after: int, wanted: Filter, summaries: Summaries, *, gaps: bool) -> None:
         self._after = max(after, start.length)
@@ -182,13 +189,18 @@ class _Scan:
 
     @property
     def position(self) -> int:
-        """The record after which to read. While no head is known, record `after` must be read for its hash."""
+        """The number of the record after which reading continues.
+
+        While the scan knows no head, this is one record before the page: record `after` must be read too, because
+        the page's first record is checked against its hash.
+        """
         return self._after - 1 if self._head is None else self._head.length
 
     def skip_files(self, files: Iterator[tuple[Path, int]], last: int) -> bool:
-        """Moves past the next files that have no match, up to record `last`. Returns whether it skipped records.
+        """Skips the next files whose summaries show no match, up to record `last`. Returns whether it skipped
+        records.
 
-        The page then ends, because a client that reads a range may not need what follows.
+        If it did, the page ends there, because a client that reads a range may not need the records that follow.
         """
         for path, end in files:
             summary = self._summaries.find(path) if end < MAX_NUMBER else None

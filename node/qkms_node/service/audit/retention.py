@@ -39,11 +39,15 @@ log = structlog.get_logger(__name__)
 PERIOD_S = 10.0
 WARN_DAYS = 30
 ARCHIVE_FILL = 0.75
-"""The archive takes files early, so that the budget need not delete them."""
+"""Above this share of the budget, files are archived early, so that the budget need not delete them."""
 
 
 class Retention:
-    """`ledger_s`: the ledger's time. This node's clock alone ends no minimum age, because it may be ahead."""
+    """Compresses and deletes old audit files, so that they stay within the budget.
+
+    `ledger_s` returns the ledger's time. A file has reached its minimum age only if both that time and this node's
+    clock say so, because the clock may be ahead.
+    """
 
     def __init__(self, section: AuditSection, calls: CallLog, spool: Spool, ledger_s: Callable[[], float]) -> None:
         self._section = section
@@ -154,7 +158,10 @@ class Retention:
         self._shortage = describe_shortage(room) if self._deleted and room < section.max_bytes else ""
 
     def _delete(self, stem: str, file: File) -> None:
-        """Records the deletion first. Only a disk that is too full for the record gets it afterwards."""
+        """Deletes an audit file, after recording the deletion in the log of calls.
+
+        If the disk is too full for that record, the file is deleted first and the record is written afterwards.
+        """
         head = _read_end(file)
         details = {"first": str(first_of(file.path)), "last": str(head.length), "head": head.digest.hex()}
         self._unrecorded.append({"method": "audit/deleted", "resource": f"audit/{stem}", "metadata": details})
@@ -168,7 +175,11 @@ class Retention:
             self._unrecorded = []
 
     def _describe_lack(self, usage: Usage, surplus: Surplus) -> str:
-        """Without a minimum age, the node writes on: it has deleted all that it can."""
+        """Returns why the audit log is full; empty if it is not.
+
+        The log is full if `audit.min_keep_days` protects files that would have to be deleted to make room. Without
+        a minimum age, the node has deleted all that it can, and goes on writing.
+        """
         days = self._section.min_keep_days
         is_protecting = any(file.end for file in (*usage.calls[len(surplus.calls) :], *usage.mutations))
         if not (days and surplus.missing_bytes and is_protecting):

@@ -57,9 +57,9 @@ class Audit:
             raise QkmsError("AUDIT_UNAVAILABLE", why) from None
 
     async def verify(self, principal: str, progress: Progress, limit: int) -> Progress:
-        """Verifies up to `limit` more records against the ledger and its anchors; 0: all.
+        """Verifies up to `limit` more records against the ledger and its anchors; all of them if `limit` is 0.
 
-        It works in parts even then, so that queries get their turn, and a cancelled call ends.
+        Even a complete verification works in parts, so that queries get their turn and a cancelled call ends.
         """
         self._guard.require(principal, "audit.verify")
         while not progress.is_done:
@@ -103,7 +103,7 @@ class Audit:
         return await self._anchorer.anchor(request)
 
     def _page(self, chain: str, wanted: Filter, after: int, limit: int) -> Page:
-        """Reads again if a file left meanwhile."""
+        """Reads a page, and starts again if a file was archived or deleted during the read."""
         self._calls.repair()
         while True:
             oldest = find_oldest(self._folder, chain)

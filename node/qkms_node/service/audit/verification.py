@@ -21,12 +21,20 @@ from qkms_node.service.ledger.store import LedgerStore
 MAX_PART = 50_000
 STEP = 10_000
 PART_S = 0.5
-"""A busy node verifies fewer records per part, so that the caller's attempt does not time out."""
+"""The time limit of one part. A busy node thus verifies fewer records, and the caller's attempt does not time
+out."""
 
 
 @dataclass(frozen=True)
 class Progress:
-    """`after_mutation`, `after_call`: the records after which to begin. `verdicts`: of the chains begun so far."""
+    """How far a verification has come. The caller passes it back to continue.
+
+    Attributes:
+        after_mutation: The number of the mutation after which the verification begins.
+        after_call: The number of the call after which the verification begins.
+        verdicts: A verdict for each chain that has been begun.
+        remaining: The number of records that are still to be verified.
+    """
 
     after_mutation: int = 0
     after_call: int = 0
@@ -45,7 +53,7 @@ class Progress:
 
     @property
     def is_plausible(self) -> bool:
-        """Whether `advance` can have returned this, with more to do."""
+        """Whether this could be an unfinished progress that `advance` has returned."""
         numbers = [self.after_mutation, self.after_call]
         for each in self.verdicts:
             numbers += each.records, each.anchors, each.broken, each.first, (each.rest or GENESIS).length
@@ -88,7 +96,11 @@ class Verification:
         return replace(progress, remaining=self._count_remaining(progress))
 
     def _verify_part(self, chain: str, start: Head | None, limit: int) -> Verdict:
-        """Verifies again if files left meanwhile: they would count as missing."""
+        """Verifies one part of a chain.
+
+        If it finds damage and a file was archived or deleted meanwhile, it starts again, because the records of
+        that file would count as missing.
+        """
         while True:
             oldest = self._find_oldest(chain)
             if chain == CALLS:
@@ -99,7 +111,10 @@ class Verification:
                 return part
 
     def _rebuild_summaries(self, part: Verdict) -> None:
-        """Queries trust the summaries, and no anchor covers them. So those of the verified files are made anew."""
+        """Rebuilds the summaries of the files that `part` has verified.
+
+        Queries trust the summaries, but no anchor protects them against changes.
+        """
         last = part.broken or (part.rest.length if part.rest else MAX_NUMBER)
         with suppress(OSError):  # the verdict names the error
             files = files_after(self._folder, part.chain, part.first - 1)
@@ -114,7 +129,10 @@ class Verification:
             return None
 
     def _read_head(self, chain: str, number: int) -> Head | None:
-        """The head that a record claims. None if there is none, so that the whole chain is verified."""
+        """Returns the head that record `number` claims, from which a verification can start.
+
+        Returns None if there is no such record, or it cannot be read. The whole chain is then verified.
+        """
         with suppress(OSError, AuditBroken):
             if chain == MUTATIONS:  # those in the ledger are few, and always verified
                 number = min(number, read_window(self._store).base.length)
@@ -147,7 +165,10 @@ class Verification:
         return verify_calls(self._folder, self._cluster_id, start, self._calls.head, keys, anchors, limit)
 
     def _find_key_id(self, registered: list[AuditKeyRecord]) -> str:
-        """The id of the present audit key. A node that cannot open it takes the one that it registered last."""
+        """Returns the id of this node's audit key.
+
+        If the node cannot open the key, returns the id that it registered last; empty if it has registered none.
+        """
         if self._anchorer.key is not None:
             return self._anchorer.key.public.key_id
         own = sorted((key.register_ms, key.key_id) for key in registered if key.node_id == self.node_id)

@@ -28,9 +28,11 @@ GENESIS = Head(0, MUTATIONS_GENESIS)
 
 @dataclass(frozen=True)
 class Verdict:
-    """Result of verifying one chain, or its part from record `first`.
+    """The result of verifying one chain, or the part of it that begins with record `first`.
 
-    `broken`: number of the first wrong record; 0: intact. `rest`: the head from which to continue; None if done.
+    Attributes:
+        broken: The number of the first wrong record; 0 if all are intact.
+        rest: The head from which the verification continues; None if it is done.
     """
 
     chain: str

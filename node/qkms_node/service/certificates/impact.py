@@ -121,7 +121,11 @@ def _has_admin(admins: tuple[str, ...], principals: Iterable[str]) -> bool:
 
 
 def _find_start_ms(state: State, selector: Selector, revoked: Sequence[CertificateRecord]) -> int:
-    """Since when the covered certificates exist. Only a serial number rules out unknown, older ones."""
+    """Returns the time since which the covered certificates have existed; 0 if that is unknown.
+
+    It is known only if the selector has a serial number. Any other selector may also cover older certificates that
+    the inventory lacks.
+    """
     first_ms = min((record.id.first_issue_ms for record in revoked), default=0) - SKEW_MS
     return first_ms if selector.serial and 0 < first_ms <= state.time_ms else 0
 

@@ -1,8 +1,8 @@
 """Reports the certificates that this node issues, meets and uses itself to the ledger's inventory.
 
-Reports wait in memory and go out together, so that neither a handshake nor a renewal waits for a quorum. One that
-is lost with the process is made up for at the certificate's next use. Only a renewal that hides the CA
-of its first certificate waits.
+Reports wait in memory and are proposed together, so that neither a handshake nor a renewal waits for a quorum. If
+a report is lost with the process, the certificate is reported again at its next use. Only one kind of renewal
+waits for the quorum: one whose new certificate no longer shows the CA of the lineage's first certificate.
 """
 
 import asyncio
@@ -99,8 +99,9 @@ class Inventory:
     ) -> None:
         """Notes a certificate that renews `old`, which expires at `expires_s`. Raises QkmsError.
 
-        One whose lineage has left a CA is recorded at once, or refused. A revocation of that CA then either finds
-        it in the inventory, or came earlier and refuses the caller here.
+        If the new certificate is no longer under a CA of its lineage's first certificate, the renewal is recorded
+        at once, or refused. So a revocation of that CA cannot miss it: a later revocation finds the new
+        certificate in the inventory, and an earlier one makes this call fail.
         """
         reported = self.describe(certificates, Source.RENEWED)
         if reported is None or old is None:
@@ -171,7 +172,11 @@ class Inventory:
 
 
 def _succeed(own: ReportedCertificate, earlier: CertificateId | None) -> ReportedCertificate:
-    """A node's own certificate, as the renewal of the one that it used before if it continues that lineage."""
+    """Marks a report as this node's own certificate.
+
+    If the certificate has the same lineage as `earlier`, the one that the node used before, it is also marked as
+    the renewal of that one.
+    """
     if earlier is not None and read_lineage(earlier.serial) == read_lineage(own.id.serial):
         own = replace(own, source=Source.RENEWED, renews=earlier.fingerprint)
     return replace(own, is_own=True)

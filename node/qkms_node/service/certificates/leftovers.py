@@ -23,11 +23,13 @@ _CHANGE = re.compile(rb'"method":"(?:(?:create|update)_(?:issuer|policy|role)|se
 
 @dataclass(frozen=True)
 class Suspects:
-    """Whom a revocation concerns.
+    """The principals that a revocation concerns, and what they could do.
 
-    `since_ms`: when their first covered lineage began; 0 if that is unknown. `may_forge`: they had a CA's key, and
-    so perhaps other names. `ended`: the records that end with the revocation. `allows`: whether a principal has an
-    action now.
+    Attributes:
+        since_ms: When the first of their covered lineages began; 0 if that is unknown.
+        may_forge: Whether they had a CA's key, and so may have acted under other names.
+        ended: The names of the records that end with the revocation.
+        allows: Tells whether a principal is allowed an action now.
     """
 
     principals: set[str]
@@ -46,7 +48,10 @@ class _Search:
         self._suspects = suspects
 
     def list_join_tokens(self) -> Iterable[str]:
-        """Older join tokens name no author, and a thief can get one for any member."""
+        """Yields the join tokens that a suspect may have created.
+
+        A thief can get a join token for any member. Older tokens name no author, so they are all listed.
+        """
         suspects = self._suspects
         for token in self._state.join_tokens.values():
             if suspects.may_forge or not token.invited_by or token.invited_by in suspects.principals:
@@ -79,21 +84,27 @@ class _Search:
         return (f"grants/{each.grant_id}" for each in grants if each.grantee in self._suspects.principals)
 
     def list_held_tokens(self) -> Iterable[str]:
-        """Without logins: each ends with its certificate, which the impact lists if it stays valid."""
+        """Yields the tokens that stand for a suspect, except logins.
+
+        A login ends with its certificate. If that certificate stays valid, the impact already lists it.
+        """
         for token in self._state.tokens.values():
             is_login = token.certificate and token.certificate.principal == token.principal
             if token.principal in self._suspects.principals and not is_login:
                 yield f"tokens/{token.token_id}"
 
     def list_held_issuers(self) -> Iterable[str]:
-        """Those at which a suspect may log in again."""
+        """Yields the issuers through which a suspect could log in again."""
         for issuer in self._state.issuers.values():
             pattern = _CLAIM.sub("*", issuer.settings.principal)
             if any(matches(pattern, principal) for principal in self._suspects.principals):
                 yield f"issuers/{issuer.issuer_id}"
 
     def list_changed(self, collection: str) -> Iterable[str]:
-        """Issuers, policies and roles name no author, and an update can give as much access as a new record."""
+        """Yields the issuers, policies or roles that a suspect may have created or updated.
+
+        These records do not name their author, and an update can give as much access as a new record.
+        """
         may_manage = self._may_do(f"{collection}.create", f"{collection}.update")
         for identifier, record in getattr(self._state, collection).items():
             if self._is_suspect(name := f"{collection}/{identifier}", record.update_ms, may_manage):
@@ -105,20 +116,31 @@ class _Search:
                 yield f"{_RECOVERY}/{record.set_id}"
 
     def _is_suspect(self, name: str, update_ms: int, may_manage: bool) -> bool:
-        """Audit records tell the authors. Of older changes, all count if the suspects may make them."""
+        """Whether a suspect may have created or changed the record `name`.
+
+        The audit records in the ledger name the authors of recent changes. An older change has no known author, so
+        it counts if it could be from the suspects' time and they are allowed to make it (`may_manage`).
+        """
         authors, created, start_ms = self._history
         if not self._suspects.principals.isdisjoint(authors.get(name, ())):
             return True
         return may_manage and name not in created and self._suspects.since_ms <= min(start_ms, update_ms)
 
     def _may_do(self, *actions: str) -> bool:
-        """Whoever manages policies or roles can give itself any action, and take it away again."""
+        """Whether a suspect is allowed one of these actions, or could have allowed itself one.
+
+        Whoever manages policies or roles can give itself any action, and take it away again afterwards.
+        """
         every = (*actions, "policies.create", "policies.update", "roles.create", "roles.update")
         return any(self._suspects.allows(name, action) for name in self._suspects.principals for action in every)
 
     @cached_property
     def _history(self) -> tuple[dict[str, set[str]], set[str], int]:
-        """From the audit records in the ledger: the authors of changes, what was created, and when they begin."""
+        """Reads the audit records that the ledger still has.
+
+        Returns the authors of the changes to each resource since `since_ms`, the resources whose creation is among
+        the records, and the time of the oldest record.
+        """
         audit = self._state.audit
         authors: dict[str, set[str]] = defaultdict(set)
         created = set()
@@ -137,7 +159,12 @@ _Lister = Callable[[_Search], Iterable[str]]
 
 @dataclass(frozen=True)
 class _Access:
-    """What lists the records that the suspects have made, and those that they hold, or why none needs that."""
+    """How to search one table whose records give access.
+
+    Attributes:
+        made: Lists the records that the suspects have made.
+        held: Lists the records that the suspects hold, or is a text that says why no such list is needed.
+    """
 
     made: _Lister
     held: _Lister | str

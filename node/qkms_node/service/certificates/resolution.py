@@ -23,16 +23,19 @@ from qkms_node.ledger.members.cluster_version import RELEASE_0_3, cluster_versio
 from qkms_node.ledger.state import State
 
 LONG_SERIAL_DIGITS = 16
-"""From this length on, no two certificates have the two readings of one number."""
+"""From this length on, the hexadecimal and the decimal reading of a number never name two different
+certificates."""
 
 _BEFORE_UPGRADE = f"telling CAs apart needs cluster version {RELEASE_0_3}"
 
 
 @dataclass(frozen=True)
 class Target:
-    """What a request names. `decimal`: the other reading of its serial number, if that could be decimal.
+    """What a request asks to revoke.
 
-    `certificates`: the one that the selector names, if the caller has it, then related CAs.
+    Attributes:
+        decimal: If the selector's serial number could be decimal, that reading of it, converted to hexadecimal.
+        certificates: The certificate that the selector names, if the caller has it, followed by related CAs.
     """
 
     selector: Selector
@@ -42,7 +45,11 @@ class Target:
 
 @dataclass(frozen=True)
 class Resolution:
-    """The first selector answers the request. See RevocationImpact in the protocol for the rest."""
+    """The selectors that together cover a target.
+
+    The revocation of the first selector is the response to the request. RevocationImpact in the protocol explains
+    the other fields.
+    """
 
     selectors: list[Selector]
     is_recognised: bool
@@ -51,7 +58,7 @@ class Resolution:
 
 
 def resolve(state: State, cas: KnownCas, target: Target) -> Resolution:
-    """Raises InvalidField if the target is ambiguous."""
+    """Returns the selectors that cover a target. Raises InvalidField if the target is ambiguous."""
     selector = target.selector
     if not selector.serial and not selector.issuer:
         return Resolution([selector], _may_be_principal(state, cas, selector.principal))
@@ -63,7 +70,11 @@ def resolve(state: State, cas: KnownCas, target: Target) -> Resolution:
 
 
 def _may_be_principal(state: State, cas: KnownCas, principal: str) -> bool:
-    """The inventory has neither platform identities nor, after a restore, the lost nodes."""
+    """Whether anybody known to the cluster could have this principal.
+
+    The inventory alone cannot tell: it has no platform identities and, after a restore, lacks the lost nodes. So
+    any name counts that a foreign trust domain, an issuer or a node could have.
+    """
     prefixes = [f"spiffe://{name.removeprefix(TRUST_DOMAINS)}/" for name in cas.domains]
     prefixes += [issuer.settings.principal.partition("{")[0] for issuer in state.issuers.values()]
     is_known = principal in state.certificates.by_principal or principal in state.tokens.logins
@@ -71,9 +82,10 @@ def _may_be_principal(state: State, cas: KnownCas, principal: str) -> bool:
 
 
 def _resolve_ca(state: State, cas: KnownCas, selector: Selector, supplied: Sequence[Certificate]) -> Resolution:
-    """Also revokes the CAs under it whose chains can do without it.
+    """Resolves the revocation of a CA.
 
-    Nodes of 0.2.0, their login tokens, and nodes that lack this CA's certificate see only such shorter chains.
+    A CA under it gets a selector of its own if its clients can present a chain without the revoked CA. Nodes of
+    0.2.0, their login tokens, and nodes that lack the revoked CA's certificate see only such shorter chains.
     """
     every = list(dict.fromkeys((*cas.all, *supplied)))
     tops = [ca for ca in every if ca.key_hash == selector.issuer]
@@ -119,7 +131,10 @@ def _resolve_ca(state: State, cas: KnownCas, selector: Selector, supplied: Seque
 def _list_unlinked(
     cas: KnownCas, every: Sequence[Certificate], family: Sequence[Certificate]
 ) -> list[Certificate]:
-    """The intermediates that this node trusts without knowing their roots, except in or above `family`."""
+    """Returns the intermediate CAs that this node trusts without knowing their roots.
+
+    The CAs in `family`, and those above it, are left out.
+    """
     related = {*family, *(ca for top in family[:1] for ca in list_above(top, every))}
     return [
         ca
@@ -160,7 +175,11 @@ def _resolve_serial(state: State, cas: KnownCas, selector: Selector, decimal: st
 
 
 def _check_not_ca(cas: KnownCas, selectors: Sequence[Selector]) -> list[str]:
-    """Revoking a CA's serial number refuses none of its clients. Raises InvalidField if it must mean a CA."""
+    """Returns a risk for each selector whose serial number may be that of a CA.
+
+    Revoking a CA's serial number refuses none of its clients. Raises InvalidField if the selector's issuer shows
+    that it does mean a CA.
+    """
     risks = []
     for selector in (each for each in selectors if not each.principal):
         for ca in (each for each in cas.all if each.serial == selector.serial and each.is_ca):
@@ -173,7 +192,11 @@ def _check_not_ca(cas: KnownCas, selectors: Sequence[Selector]) -> list[str]:
 
 
 def _include_renewals(state: State, cas: KnownCas, selector: Selector) -> list[Selector]:
-    """Nodes renew the certificates of the cluster's CAs with other CAs, under the same principal."""
+    """Returns selectors that also cover the renewals of the certificate that `selector` names.
+
+    A node may renew a certificate from one of the cluster's CAs with another CA, under the same principal. A
+    selector that names the first CA would miss that renewal. Raises InvalidField if the renewals cannot be found.
+    """
     cluster_keys = {ca.key_hash for ca in cas.cluster}
     chains = (record.id.issuers for record in state.certificates.values())
     if not selector.issuer or not (
@@ -195,7 +218,12 @@ def _include_renewals(state: State, cas: KnownCas, selector: Selector) -> list[S
 
 
 def _choose_readings(state: State, selector: Selector, decimal: str) -> list[Selector]:
-    """A number without letters may be decimal. Revoking both readings of a short one could hit a bystander."""
+    """Returns a selector for each reading of a serial number that should be revoked.
+
+    A number without letters may be hexadecimal or decimal: "10" is 0x10 or 0x0a. A long number is generally
+    revoked in both readings. For a short one that could hit an unrelated certificate, so it counts as hexadecimal,
+    and InvalidField is raised if a known certificate has the decimal reading.
+    """
     if not decimal:
         return [selector]
     other = replace(selector, serial=decimal)
@@ -216,7 +244,11 @@ def _choose_readings(state: State, selector: Selector, decimal: str) -> list[Sel
 def _resolve_certificate(
     state: State, cas: KnownCas, selector: Selector, supplied: Sequence[Certificate]
 ) -> Resolution:
-    """A certificate is known by its serial number and its CA; the renewals of the cluster's by their principal."""
+    """Resolves the revocation of a certificate that the caller has supplied. Raises InvalidField.
+
+    The certificate itself is identified by its serial number and its CA. If it is from one of the cluster's CAs,
+    its renewals may have another CA, so they are identified by their serial number and principal.
+    """
     leaf = supplied[0]
     every = [*cas.all, *supplied[1:]]
     others = [each.id for key, each in state.certificates.items() if key != leaf.fingerprint]
@@ -266,7 +298,11 @@ def _resolve_certificate(
 
 
 def _is_other(known: CertificateId, leaf: Certificate) -> bool:
-    """Not an earlier certificate of a device that signs its own, and keeps its key."""
+    """Whether `known` belongs to somebody other than the owner of `leaf`.
+
+    A device may sign its own certificates and keep its key. Its earlier certificates then look as if `leaf` had
+    issued them, but that does not make `leaf` a CA.
+    """
     with suppress(Unidentified):
         name = certificate_principal(Chain((leaf.der,), 0), None, first_name=True)
         return not known.principal.endswith(name)
@@ -284,7 +320,11 @@ def _list_principals(cas: KnownCas, leaf: Certificate, chain: set[str], is_renew
 def _widen(
     state: State, selectors: Sequence[Selector], meant: Sequence[CertificateId], is_recognised: bool, why: str
 ) -> Resolution:
-    """Falls back to the serial number under every CA, which all nodes can apply."""
+    """Drops the issuer from the selectors, so that they cover their serial number under every CA.
+
+    All nodes can apply such a revocation. Known certificates that it covers but that were not `meant` become
+    risks. `why` gives the operator the reason for the fallback.
+    """
     wide = [replace(each, issuer="") for each in selectors]
     bystanders = [each for each in _list_covered(state, wide) if each not in meant]
     owner = f" for {wide[0].principal}" if wide[0].principal else ""

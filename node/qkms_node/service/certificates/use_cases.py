@@ -118,7 +118,8 @@ class Revocations:
                 "REVOCATION_UNSAFE",
                 f"nothing was revoked: {'; '.join(impact.risks)}. To revoke anyway, use force (--yes)",
             )
-        # A retry proposes the others again, because only the first may have been committed. A reused id does not.
+        # A retry proposes the other selectors again, because perhaps only the first was committed. A different
+        # request that reuses the id must not propose them.
         is_safe = not impact.obstacle and (force or not resolution.risks)
         others = selectors[1:] if earlier is None or (is_retry and is_safe) else []
         requests = [request, *(make_single_request(request.principal) for _ in others)]
@@ -134,7 +135,11 @@ class Revocations:
         return done, impact
 
     def build_command(self, request: Request, asked: Selector, fixed: Selector, reason: str) -> RevokeCertificates:
-        """Leaves "now" to the ledger, if every member can do that. `fixed` has this node's time for it."""
+        """Builds the command that revokes one selector.
+
+        `asked` is the selector of the request, in which a time may mean "now". `fixed` has this node's time in its
+        place. If every member supports it, the command leaves it to the ledger to fill in "now".
+        """
         with self._store.view() as state:
             if cluster_version(state) < RELEASE_0_5:
                 return RevokeCertificates(request, fixed, reason)
@@ -207,7 +212,10 @@ def make_single_request(principal: str) -> Request:
 
 
 def _with_first_times(target: Target, first: Outcome | None) -> Target:
-    """In a repeated request, "now" is the time of the first: it has not revoked what was issued since."""
+    """Returns the target of a retry, with "now" replaced by the time of the first attempt.
+
+    The first attempt has not revoked the certificates that were issued after it, so the retry must not cover them.
+    """
     assert first is not None
     assert first.revocation is not None
     asked = target.selector

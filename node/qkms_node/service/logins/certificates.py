@@ -24,8 +24,9 @@ from qkms_node.service.cluster.signing import Signing
 from qkms_node.service.logins.verification import ACTION, Logins
 
 TURNS = 8
-"""Turns of the event loop per login. grpcio takes in one call in two or three, at each listener alike, and every
-login leads to calls at `rpc.listen`: at the same pace, a burst would queue there, ahead of established clients."""
+"""How many turns of the event loop each login waits, which paces the logins. grpcio accepts one call every two or
+three turns, at each listener alike, and every login leads to further calls at `rpc.listen`. Without pacing, a
+burst of logins would queue there, ahead of established clients."""
 
 _ANYONE = Subject("spiffe://login", "login")
 

@@ -112,7 +112,10 @@ def _find_proxy(address: str) -> str | None:
 
 
 def _name_proxy(address: str) -> str:
-    """Not by its address, which may have a password."""
+    """Returns a remark for error messages if a proxy is used for `address`.
+
+    The remark leaves out the proxy's URL, which may contain a password.
+    """
     return " (through the proxy in HTTPS_PROXY)" if _find_proxy(address) else ""
 
 

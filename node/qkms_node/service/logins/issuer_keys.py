@@ -43,7 +43,7 @@ MAX_AGE_MS = 24 * 3_600_000
 FETCHES, WINDOW_S = 3, 15.0
 """Tokens with unknown keys cause at most this many fetches in this time."""
 MAX_AT_ONCE = 8
-"""Of the fetches that no login waits for."""
+"""The limit on concurrent fetches in the background. A fetch that a login waits for starts regardless."""
 
 
 class Origin(NamedTuple):
@@ -63,7 +63,10 @@ class _Saved(msgspec.Struct):
 
 @dataclass(eq=False)
 class _Source:
-    """The keys of one origin. `generation`: the highest of its issuers when they were fetched."""
+    """The keys of one origin, and the state of fetching them.
+
+    `generation` is the highest generation among the origin's issuers at the time when the keys were fetched.
+    """
 
     origin: Origin
     keys: KeySet | None = None
@@ -77,7 +80,10 @@ class _Source:
 
 
 class IssuerKeys:
-    """For the event loop. `is_needed`: whether this node verifies tokens itself."""
+    """Fetches, saves and supplies the public keys of the issuers. Use it on the event loop.
+
+    `is_needed` returns whether this node verifies tokens itself.
+    """
 
     def __init__(
         self,

@@ -14,7 +14,7 @@ MAX_COMPARED = 8
 
 
 class UnsafeIssuers:
-    """Looks again only after the issuers have changed."""
+    """Finds unsafe issuers. It keeps its findings until the issuers change."""
 
     def __init__(self, store: LedgerStore) -> None:
         self._store = store
@@ -36,7 +36,11 @@ class UnsafeIssuers:
 
 
 def _find_problems(issuers: list[Terms]) -> Iterator[str]:
-    """Two issuers can overlap only if the fixed beginning of one principal begins the other."""
+    """Yields the first problem of each issuer that has one.
+
+    Two issuers can give the same principal only if the fixed prefix of one's template is a prefix of the other's.
+    So the issuers are sorted by that prefix, and each is compared only with those that follow it.
+    """
     ordered = sorted(issuers, key=lambda each: (_read_prefix(each), each.issuer_id))
     for at, issuer in enumerate(ordered):
         following = ordered[at + 1 : at + 1 + MAX_COMPARED]

@@ -89,7 +89,7 @@ class Logins:
             message = f"{self._node_id} has reached its limit of {self._limit} concurrent logins; retry"
             raise QkmsError("RESOURCE_EXHAUSTED", message, RETRY_AFTER_S)
         call = trail.get() or Trail()
-        # a refused call may run again
+        # A refused call may run again, so clear what its first run has noted for the audit record.
         call.principal = ""
         call.metadata = None
         self._pending += 1
@@ -136,7 +136,11 @@ class Logins:
         return token, sorted(issuers, key=lambda each: each.issuer_id)
 
     def _decide(self, token: Token, issuers: list[IssuerRecord], refreshed: set[str] | None) -> Login:
-        """`refreshed`: the issuers whose keys are current; None before a refresh, which _KeysNeeded asks for."""
+        """Returns the login for a token, if exactly one of the issuers accepts it.
+
+        `refreshed` has the ids of the issuers whose keys are current, or is None if no refresh has been tried. In
+        that case, the method raises _KeysNeeded if newer keys might change the result.
+        """
         signed, unsure = self._check_signature(token, issuers)
         outcomes = {each.issuer_id: _name_principal(each, token) for each in signed}
         accepting = [each for each in signed if isinstance(outcomes[each.issuer_id], str)]
