@@ -88,7 +88,7 @@ class AuditCopy:
             self.failure = failure
 
     def compact(self, own: set[Series], now_s: float, *, is_forked: bool) -> None:
-        """Joins this node's small files of these series. Blocks; raises OSError."""
+        """Joins the small files that this node has written for the series in `own`. Blocks; raises OSError."""
         prefixes = tuple(f"{self._name_own(series)}@" for series in own)
 
         def is_own(stem: str) -> bool:
@@ -99,9 +99,10 @@ class AuditCopy:
             self._parts.compact(is_own, growing, FILE_RECORDS, now_s)
 
     def delete_before(self, revision: int, own: set[Series], may_delete: Callable[[Place], bool]) -> None:
-        """Deletes the files of these series, by any node, that end before `revision` and have nothing lasting.
+        """Deletes the files of the series in `own` that end before `revision`, whichever node wrote them.
 
-        Blocks; raises OSError.
+        A file stays if it records a compromise or the revocation of certificates (`_LASTING`). Blocks; raises
+        OSError.
         """
         for series in own:
             for path in set(lookup.list_folder(self._parts.path, f"{self._name(series)}@*.jsonl")) - self._lasting:
@@ -137,7 +138,10 @@ class AuditCopy:
         return last
 
     def _find_end(self, name: str, branch: Branch) -> int:
-        """Looks each time, because another program may have moved the files."""
+        """Returns the number of the last record in this node's files of the log `name`; 0 if there is none.
+
+        It lists the folder each time, because another program may have moved the files.
+        """
         own = [part for part in self._parts.list_parts() if f"{part.stem}@".startswith(f"{name}@")]
         if self._written is not None and self._written in own:
             return self._written.last

@@ -76,9 +76,9 @@ class Branching:
         return list_branches([place for _, place in self._list_foreign().values()])
 
     def list_marks_since_start(self) -> tuple[Mark, ...] | None:
-        """Returns this start's mark and the later ones; None if the cluster version has no marks.
+        """Returns the mark of this node's start and all later marks; None if the cluster version has no marks.
 
-        If this node is a clone, a file with none of them may be production's.
+        This node may be a clone. A file that has none of these marks may then have been written by production.
         """
         with self._store.view() as state:
             if not _has_marks(state):
@@ -175,7 +175,10 @@ class Branching:
         return await asyncio.to_thread(select)
 
     async def _mark_fork(self, other: Branch) -> None:
-        """Shows the other side and a restore that this branch goes on, even if it is idle."""
+        """Adds a fork mark to the ledger, unless it has one that the branch `other` lacks.
+
+        The mark shows the other side, and a later restore, that this branch goes on, even if it is idle.
+        """
         with self._store.view() as state:
             own = read_branch(state)
             if not _has_marks(state) or any(mark not in other.marks for mark in own.forks):

@@ -27,7 +27,11 @@ class Waiting:
 
 
 class FrameBuffer:
-    """`waiting`: frames of `lineage` that follow each other. What does not fit is dropped, which leaves a gap."""
+    """Collects the ledger's changes as frames, until they have been written to the backup folder.
+
+    `waiting` holds consecutive frames, all of the same `lineage`. Frames that exceed the memory limit are dropped,
+    which leaves a gap in the segments.
+    """
 
     def __init__(self, state: State, now_s: float) -> None:
         begin_frame(state, CHANGES_BYTES)
@@ -37,7 +41,8 @@ class FrameBuffer:
         """The memory that the frames take."""
         self._end = read_position(state)
         self._cut_s = now_s
-        # The changes up to each position are not known to be in the folder, and none is older than the time.
+        # Each mark is a position and a time. The changes up to that position are not known to be in the folder,
+        # and none of them is older than that time.
         self._marks = deque([(self._end, now_s)])
 
     @property
@@ -47,7 +52,7 @@ class FrameBuffer:
 
     @property
     def unwritten_since_s(self) -> float | None:
-        """The time of the oldest change that the folder lacks, at the earliest."""
+        """A time that is no later than the oldest change that the folder lacks; None if it lacks none."""
         return self._marks[0][1] if self._marks else None
 
     def cut(self, state: State, now_s: float) -> None:

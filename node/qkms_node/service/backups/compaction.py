@@ -26,7 +26,11 @@ def plan_joins(parts: Iterable[Part], full_span: int, *, is_growing: bool) -> It
 
 
 def _choose_newest(run: list[Part]) -> list[Part]:
-    """A part is copied only into one of at least twice its span, so each byte is copied a few times at most."""
+    """Returns the newest parts of a growing log that are worth joining; none while the log has few parts.
+
+    A part is copied only into one of at least twice its span, so each byte is copied a few times at most. For
+    example, if the spans end in 8, 2, 1, 1, the last three can be joined, but the part of span 8 has to wait.
+    """
     if len(run) <= MAX_LOOSE:
         return []
     return next((run[place:] for place, part in enumerate(run) if part.span <= run[-1].last - part.last), [])

@@ -129,7 +129,8 @@ class ContinuousBackup:
         """Writes the waiting frames, or only the oldest `limit` of them."""
         async with self._writing:
             if (branch := self._branching.own) != self._branch:
-                # A header must have every mark of its frames, and files that seemed to be ours may not be.
+                # The branch has changed. Begin a new segment, because its header must have every mark of its
+                # frames. Measure the folder again, because files that seemed to be of this branch may not be.
                 self._branch = branch
                 self._open = None
                 self._reach = None

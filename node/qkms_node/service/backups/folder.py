@@ -32,7 +32,7 @@ from qkms_node.service.folder_identity import FolderIdentity, describe_failure
 JOURNAL_RESERVE_BYTES = 256 * 1024 * 1024
 """Space that stays free if the folder is on the disk of the node's journal."""
 WRITING_S = 30
-"""Nobody waits for a partial file that has not changed for this long."""
+"""A partial file that has not changed for this long no longer counts as another node's backup in progress."""
 ABANDONED_S = 86_400
 REREAD_S = 3_600
 """Files are verified again after this time, because a disk that decays does not change their times."""
@@ -40,9 +40,10 @@ REREAD_S = 3_600
 
 @dataclass(frozen=True, order=True)
 class Stored:
-    """A scheduled backup. The order is that of the ledger, whatever the clocks of the nodes said.
+    """A scheduled backup in the folder.
 
-    `position` is None if an earlier release made it.
+    Backups sort by the ledger's revision first, whatever the clocks of the nodes said. `position` is None if an
+    earlier release made the backup.
     """
 
     revision: int
@@ -92,10 +93,10 @@ class BackupFolder:
         return sorted(filter(None, (self._read(path, is_strict) for path in paths)), reverse=True)
 
     def list_intact(self, is_wanted: Callable[[Stored], bool]) -> Iterator[Stored]:
-        """Yields intact backups, newest first.
+        """Yields the intact backups for which `is_wanted` holds, newest first.
 
-        A vanished backup is made again once. If that one vanishes too, a program moves them away, and it counts
-        as intact: otherwise this node would make one after the other.
+        A backup that vanishes is made again once. If the second one vanishes too, some program is moving backups
+        away. That backup then counts as intact, or this node would make one backup after the other.
         """
         backups = self.list_backups()
         moved = self._list_moved(backups)
@@ -104,7 +105,7 @@ class BackupFolder:
                 yield each
 
     def is_emptied(self, lineage: Lineage) -> bool:
-        """Whether the only backups of a lineage are those that were moved away."""
+        """Whether a backup of this lineage was moved away, and the folder has no intact one left."""
         backups = self.list_backups()
         has_moved = any(each.lineage == lineage for each in self._list_moved(backups))
         return has_moved and not any(each.lineage == lineage and self.is_intact(each) for each in backups)

@@ -24,7 +24,13 @@ _COPY_BYTES = 1024 * 1024
 
 
 class PartFolder:
-    """The files `*suffix` in the subfolder `name`. `measure_header`: the bytes that each part of a log repeats."""
+    """A subfolder of the backup folder that stores logs as parts.
+
+    Args:
+        name: The name of the subfolder.
+        suffix: The ending of the parts' file names.
+        measure_header: Returns the size in bytes of the header that each part of a log repeats.
+    """
 
     def __init__(
         self,
@@ -75,13 +81,21 @@ class PartFolder:
         return part
 
     def has_written(self, stem: str) -> bool:
-        """Whether this process has written to a log. A clone's node has the same id, so names do not tell."""
+        """Whether this process has written a part of the log `stem`.
+
+        The names of the files cannot tell, because the node of a clone has the same id as this one.
+        """
         return stem in self._written_stems
 
     def compact(self, is_own: Callable[[str], bool], growing: str, full_span: int, now_s: float) -> None:
-        """Joins and deletes parts of the logs whose stem `is_own`. Only the log `growing` gets further parts.
+        """Joins small parts, and deletes the parts that joined ones have replaced.
 
-        Parts that are new since the last call wait for the next.
+        A part that has appeared since the last call is left alone until the next call.
+
+        Args:
+            is_own: Selects the logs to compact, by their stems.
+            growing: The stem of the only log that will get further parts.
+            full_span: The span from which a part is no longer joined with others.
         """
         earlier = self._seen_s
         self._seen_s = {part: earlier.get(part, now_s) for part in self.list_parts() if is_own(part.stem)}

@@ -12,9 +12,11 @@ MAX_EXTRA = 8
 def list_expired(
     backups: Sequence[Stored], made: Stored, keep: int, is_intact: Callable[[Stored], bool]
 ) -> Iterator[Stored]:
-    """Yields those of `backups`, newest first, that are older than the one just made, and than `keep` intact ones.
+    """Yields the backups to delete. `backups` must be sorted newest first.
 
-    Extra backups have their own count, so that root rotations cannot push the regular ones out of the folder.
+    A backup expires if it is older than `made`, the one just made, and `keep` intact regular backups are newer.
+    Extra backups are counted separately, so that root rotations cannot push the regular ones out of the folder. An
+    extra backup also expires once `keep` intact extra ones, or MAX_EXTRA, are newer.
     """
     kept: Counter[bool] = Counter()
     for each in backups:
@@ -25,9 +27,10 @@ def list_expired(
 
 
 def list_overdue(backups: Sequence[Stored], branch: Branch, before_ms: int) -> list[Stored]:
-    """Returns the backups from before a time after which nodes have started at least MAX_STARTS times.
+    """Returns the backups from before `before_ms` since which nodes have started at least MAX_STARTS times.
 
-    Retention among these does not wait, because a node that keeps restarting would never finish its wait.
+    After a start, retention normally waits to see whether this node is a clone. It does not wait for these
+    backups, because a node that keeps restarting would never finish its wait.
     """
     starts = [mark for mark in branch.marks if not mark.is_fork]
     if len(starts) < MAX_STARTS:

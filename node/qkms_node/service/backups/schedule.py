@@ -293,9 +293,10 @@ class BackupSchedule:
         return made
 
     def _delete_old(self, made: Stored, marks: tuple[Mark, ...] | None) -> None:
-        """Deletes old backups, and the segments and audit records before the oldest that stays. Blocks.
+        """Deletes old backups, and the segments and audit records before the oldest backup that stays. Blocks.
 
-        If `marks` are given, a file must have one of them, or else be overdue.
+        If `marks` are given, a file is deleted only if it has one of these marks, or if it is overdue
+        (`list_overdue`).
         """
         with self._store.view() as state:
             own = list_own_series(state)
@@ -334,7 +335,7 @@ class BackupSchedule:
             lambda state: (read_series(state), self._read_news()) != (series, news), seconds
         )
         if self._read_series() != series:
-            # its reason may be gone, and a large backup takes a while
+            # Clear the failure now: its cause may be gone, and the new series' first backup may take a while.
             self._failure = ""
             self._delayed_ms = 0
 

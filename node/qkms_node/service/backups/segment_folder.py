@@ -42,7 +42,11 @@ _Spans = list[tuple[Position, Position]]
 
 
 class OpenSegment:
-    """A segment that this node writes. After an error it must be given up, since its next frames are numbered."""
+    """A segment that this node is writing.
+
+    Its frames are numbered as they are encrypted. So after a failed write it must be abandoned, or the next frame
+    would follow a missing one.
+    """
 
     def __init__(self, header: pb.BackupHeader, file_key: bytes, branch: bytes) -> None:
         self.lineage = Lineage(Series(header.history, header.recovery_set_id), header.active_epoch)
@@ -129,7 +133,10 @@ class SegmentFolder:
         return reach
 
     def delete_before(self, oldest: Stored, own: set[Series], may_delete: Callable[[Place], bool]) -> None:
-        """Deletes the segments of these series that add nothing to a backup, and old ones without any frame."""
+        """Deletes the segments of the series in `own` whose changes are all in the backup `oldest`.
+
+        Also deletes old files that have no readable frame.
+        """
         for series in own:
             for path in list_paths(self.path, self._cluster_id, series.history, series.recovery_set):
                 with suppress(FileNotFoundError):

@@ -16,7 +16,10 @@ class Series:
 
 @dataclass(frozen=True)
 class Lineage:
-    """A series and an active root epoch. Segments hold no root, so they continue only a backup of theirs."""
+    """A series together with an active root epoch.
+
+    A segment holds no root, so it can continue only a backup of the same lineage.
+    """
 
     series: Series
     epoch: int
@@ -33,7 +36,7 @@ def read_series(state: State) -> Series:
 
 
 def find_latest_series(state: State) -> Series:
-    """Like `read_series`. While there is no recovery key, it names the one that was last backed up to, if any."""
+    """Like `read_series`, but without a recovery key it uses the recovery set of the latest backup, if any."""
     earlier = [(record.create_ms, name) for name, record in state.backups.items() if name]
     return Series(state.history_id, present_set(state) or max(earlier, default=(0, ""))[1])
 
@@ -41,7 +44,8 @@ def find_latest_series(state: State) -> Series:
 def list_own_series(state: State) -> set[Series]:
     """Returns the series whose files retention may delete.
 
-    Those of another history may hold what this one has lost. Those with a recovery key that this ledger never
-    backed up to are of another cluster with the same id.
+    These are the series of the current history, with each recovery key that the ledger has or has backed up to.
+    Files of another history may hold changes that this one has lost. Files with any other recovery key belong to
+    another cluster with the same id.
     """
     return {Series(state.history_id, each) for each in (*state.backups, *state.recovery) if each}

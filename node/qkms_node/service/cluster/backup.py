@@ -122,17 +122,22 @@ class Backup:
 
     @property
     def consistency(self) -> Consistency:
-        """That of a saved backup."""
+        """The consistency of a backup that is saved here: linearizable, unless this node is superseded."""
         return LINEARIZABLE if self._supersession.claim is None else STALE_OK
 
     async def save(
         self, principal: str, key: PassphraseKey | str, address: str = "", *, allow_superseded: bool = False
     ) -> AsyncIterator[tuple[bytes, bytes | None]]:
-        """Yields the file in pieces, and then an empty piece with the signature. See `capture` for `key`.
+        """Yields the backup file in pieces, and then an empty piece with the signature.
 
-        `address`: the caller's. Without `allow_superseded`, a node that was given up refuses: a routine backup
-        would silently lack every change since.
-        Raises QkmsError only before the first piece: NO_QUORUM, ROOT_NOT_READY, and those of `capture`.
+        Args:
+            key: See `capture`.
+            address: The caller's network address.
+            allow_superseded: Whether a node that was given up may save a backup. By default it refuses, because a
+                routine backup would silently lack every change since then.
+
+        Raises:
+            QkmsError: NO_QUORUM, ROOT_NOT_READY, or an error of `capture`; only before the first piece.
         """
         ledger = self._store
         if not allow_superseded:
@@ -158,7 +163,11 @@ class Backup:
         yield b"", capture.sign(signer) if signer else b""
 
     def _admit_at_superseded(self, principal: str, key: PassphraseKey | str, address: str) -> None:
-        """This ledger lacks the revocations since, so a permission in it alone must not open every key."""
+        """Authorizes a backup at a superseded node. Raises QkmsError.
+
+        This node's ledger lacks all later revocations, so a permission in it must not be enough to get every key.
+        A backup under the caller's own passphrase is therefore allowed only from this node's machine.
+        """
         if not isinstance(key, PassphraseKey):
             self._guard.require(principal, "backup.save_to_recovery_key")
             return

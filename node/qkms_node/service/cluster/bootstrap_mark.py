@@ -37,7 +37,10 @@ def save_mark(config: Config) -> None:
 
 
 def demand_permit(config: Config, permit: Path) -> None:
-    """Links to the place of the permit, which need not exist. Raises OSError if no place can be written."""
+    """Makes bootstrapping depend on the file `permit`, by creating a symbolic link to it.
+
+    The permit need not exist yet. Raises OSError if none of the places for the link can be written.
+    """
 
     def link(path: Path) -> None:
         path.unlink(missing_ok=True)
@@ -83,7 +86,11 @@ def require_data(config: Config) -> None:
 
 
 def _list_places(config: Config) -> list[Path]:
-    """Best first. Several nodes may share a folder, and a place in `data_dir` would vanish with it."""
+    """Returns the paths at which the mark may be, the preferred one first.
+
+    The file's name has the ids of cluster and node, because several nodes may share a folder. No path is inside
+    `data_dir`, because the mark would vanish with it.
+    """
     name = f"{config.cluster.id}.{config.node.id}.bootstrapped"
     data_dir = config.node.data_dir
     beside_certificate = config.tls.certificate.with_name(name)

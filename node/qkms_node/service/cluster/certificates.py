@@ -37,7 +37,8 @@ EXPIRING = "certificate-expiring"
 PERIOD_S = 0.5
 RETRY_MAX = timedelta(hours=1)
 RETRY_MOVING = timedelta(minutes=1)
-"""While another CA replaces this certificate's, until the signing nodes sign under the new CA."""
+"""The pause between renewal attempts while another CA is replacing this certificate's CA. The attempts go on until
+the signing nodes sign under the new CA."""
 WARN_EVERY = timedelta(hours=6)
 
 Renew = Callable[[bytes], Awaitable[Issued]]
@@ -171,7 +172,7 @@ def describe_expiry(whose: str, begin: datetime, end: datetime, now: datetime) -
 
 
 class KmeCertificates:
-    """The certificates for KMEs that have one of their own."""
+    """Watches the expiry of the client certificates that this node has for particular KMEs."""
 
     def __init__(self, kmes: Sequence[KmeSection]) -> None:
         self._files = {

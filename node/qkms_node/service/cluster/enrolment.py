@@ -132,7 +132,11 @@ class Enrolment:
         return issued, outcome.replayed or not outcome.changed
 
     async def _complete(self, certificate: bytes, application: Application, *, forward: bool) -> Issued:
-        """Adds the chain to a certificate from the ledger. Perhaps only the node that signed it has that."""
+        """Adds the chain of CAs to a certificate that the ledger has stored for a join token.
+
+        Perhaps only the node that signed the certificate has that chain. If this node lacks it, it forwards the
+        application, or raises CA_NOT_HERE if it may not `forward`.
+        """
         authority = self.signing.find_authority()
         leaf = x509.load_der_x509_certificate(certificate)
         trusted = x509.load_pem_x509_certificates(self.ca_pem())

@@ -35,7 +35,10 @@ class ExposureView:
 
 
 class ExposureReport:
-    """Searches the ledger once for each exposure, and again when one of its keys returns from the deleted ones."""
+    """Finds the keys that need a rotation because their root was exposed.
+
+    It searches the ledger once for each exposure, and again when a deleted key from that time is recovered.
+    """
 
     def __init__(self, guard: Guard, store: LedgerStore) -> None:
         self._guard = guard
@@ -43,7 +46,7 @@ class ExposureReport:
         self._searched = (0, 0)
         """The history, and the time at which its last exposure ended."""
         self._revision = 0
-        """Up to which the keys that returned are in the list."""
+        """The revision up to which recovered keys have been added to the list."""
         self._key_ids: list[str] = []
 
     async def search(self) -> None:
@@ -136,7 +139,10 @@ def _find_end_ms(state: State) -> int:
 
 
 def _is_exposed(roots: Mapping[int, RootRecord], version: VersionRecord, end_ms: int) -> bool:
-    """QKD never protects a private key from an attacker who can break its public key."""
+    """Whether a version had the protection of QKD, and has lost it through the exposure that ended at `end_ms`.
+
+    A private key never counts, because QKD cannot protect it from an attacker who can break its public key.
+    """
     since_ms = version.staging.stage_ms if version.staging else version.create_ms  # an import may be older
     is_from_then = bool(version.wrapped) and since_ms <= end_ms and not version.public_key
     return is_from_then and find_protection_grade(roots, version) is Grade.QKD_PQC

@@ -87,7 +87,10 @@ def _is_alone(config: Config, survivor: Survivor) -> bool:
 
 
 def _locate_unconfirmed(config: Config) -> Path:
-    """This file lists the old voters, from `continue-alone` until the node's next start."""
+    """Returns the path of the file that lists the old voters.
+
+    The file exists from `continue-alone` until the node's next start.
+    """
     return config.node.data_dir / "raft" / "unconfirmed"
 
 

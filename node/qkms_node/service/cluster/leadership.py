@@ -47,7 +47,10 @@ class _Term:
 
 
 class Leadership:
-    """`chosen_term` returns the last term in which this node led at an operator's request."""
+    """Checks regularly whether this node, if it leads, should transfer leadership, and does so.
+
+    `chosen_term` returns the last term in which this node led at an operator's request.
+    """
 
     def __init__(
         self,
@@ -73,7 +76,9 @@ class Leadership:
         self._preferred_at = float("-inf")
 
     async def run(self) -> None:
-        """Runs forever; beside the maintenance loop, whose steps may wait for seconds."""
+        """Runs forever. It is separate from the maintenance loop, because the steps of that loop may wait for
+        seconds.
+        """
         while True:
             with self._store.view() as state:
                 witnesses = frozenset(self._members.topology(state).witnesses)

@@ -1,8 +1,10 @@
-"""Gives up log entries that only lost nodes or disks held, and starts a new history for it.
+"""Gives up log entries that only lost nodes or disks held, and starts a new history to record that loss.
 
-`continue_alone` writes that into the stopped node's journal. After `accept_loss` there is no leader yet, so a
-file in the data folder remembers the loss until the running node has recorded it. It has a request id and, except
-for a witness's loss, two times that date the fork: since when the disk is new, and when the loss was accepted.
+`continue_alone` writes the start of the history into the stopped node's journal.
+
+After `accept_loss` there is no leader yet, so a file in the data folder remembers the loss until the running node
+has recorded it. The file holds a request id and two times that date the fork: since when the disk is new, and when
+the loss was accepted. For the loss of a witness, it has no times.
 """
 
 import hashlib
@@ -156,7 +158,12 @@ class AcceptedLoss:
         remove(self._mark)
 
     def _find_fork(self, new_ms: int, accept_ms: int) -> tuple[int, int] | UnsetType:
-        """Returns the last change before the cluster went on, which another node may have allowed earlier."""
+        """Returns the revision and time of the last change before the cluster continued after the loss.
+
+        Normally the cluster continued at `accept_ms`, when this node's operator accepted the loss. But if another
+        node has accepted the same loss, it may have continued earlier, so `new_ms`, the time since which this disk
+        is new, is used. Returns UNSET if the ledger has no audit record from before that time.
+        """
         with self._ledger.view() as state:
             last = state.history
             is_same_loss = last is not None and last.cause is HistoryCause.LOSS_ACCEPTED and last.start_ms > new_ms
@@ -165,7 +172,10 @@ class AcceptedLoss:
             return next(((x["revision"], x["time_ms"]) for x in records if x["time_ms"] < before_ms), UNSET)
 
     async def _overtake(self, history: int) -> None:
-        """Clients have seen the revisions and version numbers of the other side, so this one must skip them."""
+        """Starts a history later than `history`, that of the other side, after the operator has kept this side.
+
+        Clients have seen the revisions and version numbers of the other side, so this side must skip them.
+        """
 
         def is_due() -> bool:
             with self._ledger.view() as state:

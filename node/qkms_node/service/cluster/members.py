@@ -17,7 +17,10 @@ from qkms_node.service.cluster.site_file import KnownSites
 
 
 class Members:
-    """The members of this cluster, and this node among them. `remembered`, `sites`: from their files."""
+    """The members of this cluster, and this node among them.
+
+    `remembered` is the content of the member file, and `sites` that of the site file.
+    """
 
     def __init__(
         self, config: Config, remembered: tuple[Member, ...] = (), sites: KnownSites | None = None
@@ -36,7 +39,7 @@ class Members:
         self._declared = _declaration(config.cluster)
         configured = (member.id for member in config.cluster.members if member.witness)
         self.remembered_witnesses = frozenset((*configured, *(sites.witnesses if sites else ())))
-        """Those that this node knows of without a ledger."""
+        """The witnesses that this node knows of without a ledger."""
         self._joining = config.cluster.joining
         self._topology: tuple[object, Topology] | None = None
 
@@ -66,9 +69,10 @@ class Members:
         return not state.members or (self._joining and self._node_id not in state.members)
 
     def find_unlinked(self, state: State) -> frozenset[str]:
-        """The peers that are known to have no QKD link to this node's site.
+        """Returns the peers that are known to have no QKD link to this node's site.
 
-        The site file decides while it is newer than the ledger, unless [cluster] has been edited since.
+        While the site file is newer than the ledger, the answer comes from that file, unless [cluster] has been
+        edited since the file was written.
         """
         sites = self.sites
         if sites is not None and state.revision < sites.revision and sites.configured == self._declared:
@@ -76,7 +80,10 @@ class Members:
         return _find_unlinked(self.topology(state), self._node_id)
 
     def select_sites(self, state: State) -> KnownSites | None:
-        """What to remember of a current ledger; None if neither it nor the configuration has a peer unlinked."""
+        """Returns what the site file should hold for this state, which must be current.
+
+        Returns None if no file is needed: no peer is unlinked, and the configuration declares no topology.
+        """
         topology = self.topology(state)
         unlinked = _find_unlinked(topology, self._node_id)
         if not unlinked and self._declared is None:
@@ -119,7 +126,11 @@ class Members:
 
 
 def _find_unlinked(topology: Topology, me: str) -> frozenset[str]:
-    """Ignores which KMEs the nodes have, or a mistake in one's [qkd] would waive `require_qkd` at both ends."""
+    """Returns the peers to which the topology gives this node no QKD link.
+
+    It ignores which KMEs the nodes have configured. Otherwise a mistake in one node's [qkd] section would waive
+    `require_qkd` at both ends of its links.
+    """
     links = topology.declaration.links
 
     def is_unlinked(peer: str) -> bool:

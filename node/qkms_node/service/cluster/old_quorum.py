@@ -61,7 +61,7 @@ async def find_live_quorum(config: Config, members: Sequence[Member], voters: Co
 
 
 async def is_in_use(config: Config, members: Sequence[str], addresses: Collection[str]) -> bool:
-    """Whether another cluster works at the addresses `members`, and sends its clients to one of `addresses`."""
+    """Whether another cluster with a quorum answers at `members`, and lists one of `addresses` as an endpoint."""
 
     def overlaps(listed: set[str]) -> bool:  # a node that lists nothing else is one of ours, under another name
         return not listed.isdisjoint(addresses) and not listed.issubset(addresses)
@@ -79,7 +79,12 @@ async def _question(config: Config, member: Member) -> _Answer:
 
 
 async def _ask(config: Config, address: str, is_meant: Callable[[set[str]], bool] = lambda _: True) -> _Answer:
-    """Only a quorum after the question counts: a member still names its leader just after all voters have died."""
+    """Asks the node at `address` whether it has a quorum, and polls for as long as an election may take.
+
+    Only a contact with the quorum after the first question counts, because a member still names its leader just
+    after all other voters have died. The answer is NONE if the node cannot be asked, or if `is_meant` rejects the
+    addresses of its endpoints.
+    """
     began_s = time.monotonic()
     pem = tls_files.read(config.tls)
     with suppress(NotANode, grpc.aio.AioRpcError):

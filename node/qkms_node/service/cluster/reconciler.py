@@ -36,9 +36,11 @@ HANDOVER_TIMEOUT_S = 3.0
 
 
 class Membership:
-    """Takes this leader's next membership step. `troubles`: by member, why its change is pending.
+    """Takes the leader's next step in a change of the membership.
 
-    `chosen_term`: the last term in which this node led at an operator's request.
+    Attributes:
+        troubles: By member, why its change is still pending.
+        chosen_term: The last term in which this node led at an operator's request.
     """
 
     def __init__(

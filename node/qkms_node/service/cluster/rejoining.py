@@ -20,7 +20,10 @@ PERIOD_S = 0.5
 
 
 class Rejoining:
-    """`warning`: for the node's status; empty if there is none."""
+    """Updates the member file, the site file and the bootstrap mark from the ledger.
+
+    `warning` is a text for the node's status; it is empty if nothing is wrong.
+    """
 
     def __init__(
         self, config: Config, members: Members, store: LedgerStore, freshness: Freshness, replica: Replica

@@ -35,7 +35,7 @@ from qkms_node.service.ledger.store import LedgerStore
 
 _IN_USE = (EpochState.ACTIVE, EpochState.RETIRED)
 ROOT_S = 1.5
-"""Below the time that a client allows for one attempt."""
+"""How long a promotion waits for the learner to get the root. It is less than a client allows for one attempt."""
 
 
 @dataclass(frozen=True)

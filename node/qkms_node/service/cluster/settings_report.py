@@ -13,11 +13,14 @@ from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.ledger.store import LedgerStore
 
 MAX_BYTES = 48 * 1024
-"""Keeps the log entry under 64 KiB."""
+"""The maximum size of the inherited settings, which keeps the log entry under 64 KiB."""
 
 
 class SettingsReporter:
-    """`signs`: whether this node can sign certificates, which may change while it runs."""
+    """Records this node's settings and duties in the ledger.
+
+    `signs` returns whether this node can sign certificates, which may change while it runs.
+    """
 
     def __init__(self, config: Config, store: LedgerStore, proposer: Proposer, signs: Callable[[], bool]) -> None:
         self._node_id = config.node.id

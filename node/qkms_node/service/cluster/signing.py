@@ -30,7 +30,10 @@ MAX_CHAIN_BYTES = 65_536
 
 
 class Signing:
-    """`is_revoked`: whether the ledger revokes one of these CAs (DER). Raises AuthorityUnusable."""
+    """This node's CA, and the checks of whether it may sign. The constructor raises AuthorityUnusable.
+
+    `is_revoked` takes the certificates of CAs (DER), and returns whether the ledger revokes one of them.
+    """
 
     def __init__(
         self,

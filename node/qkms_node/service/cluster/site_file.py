@@ -20,7 +20,13 @@ log = structlog.get_logger(__name__)
 
 
 class KnownSites(msgspec.Struct, frozen=True):
-    """`unlinked`: the peers without a link at `revision` of the ledger. `configured`: [cluster] at that time."""
+    """The content of the site file.
+
+    Attributes:
+        revision: The revision of the ledger that the file was written from.
+        unlinked: The peers that had no QKD link to this node at that revision.
+        configured: The topology that [cluster] declared at that time.
+    """
 
     revision: int
     unlinked: tuple[str, ...]

@@ -70,9 +70,13 @@ class NodeView:
 
 @dataclass(frozen=True)
 class Diagnostics:
-    """What other parts report: what the root epochs wait for, why the audit fails, and findings.
+    """The sources from which the status gets what other parts of the node report.
 
-    Released clients get the `warnings` as texts too. They do not get the `notices`, for which they have no names.
+    Attributes:
+        waiting: Returns what the root epochs are waiting for.
+        audit_failure: Returns why the audit fails.
+        warnings: Returns findings that clients of earlier releases also get, as plain texts.
+        notices: Returns findings that those clients do not get, because they have no names for them.
     """
 
     waiting: Callable[[], str]

@@ -13,7 +13,7 @@ from qkms_node.service.cluster.members import Members
 from qkms_node.service.ledger.store import LedgerStore
 
 HAND_OVER_S = 1.0
-"""Writes wait during a transfer."""
+"""The time limit of a leadership transfer. It is short, because writes wait during a transfer."""
 
 
 class Report(Protocol):
@@ -53,7 +53,11 @@ class Successors:
         self._report_of = report_of
 
     def rank(self) -> list[Successor]:
-        """Those that stay, are connected and have caught up: first the able, then those of the preferred site."""
+        """Returns the voters that could take over, the best first.
+
+        A candidate must not be on its way out, and must be connected and caught up. Able voters come first, and
+        within each group those of the preferred site.
+        """
         status = self._replica.status()
         with self._store.view() as state:
             topology = self._members.topology(state)

@@ -41,8 +41,9 @@ def save_mark(data_dir: Path, mark: Mark) -> None:
 
 
 def locate_rehearsal_mark(data_dir: Path) -> Path:
-    """While this file exists, the node tells no caller to stop.
+    """Returns the path of the file that marks this node as a rehearsal.
 
-    Release 0.5.0 wrote it when `continue-alone` ran in a copied folder, and promised that to its operator.
+    While the file exists, the node tells no caller to stop. Release 0.5.0 wrote it when `continue-alone` ran in a
+    copied folder, and promised the operator this behaviour.
     """
     return data_dir / "raft" / "rehearsal"

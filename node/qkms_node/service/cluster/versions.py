@@ -69,6 +69,9 @@ class ClusterVersions:
         return [f"cluster version {current} stays until {who} is connected and supports version {SUPPORTED}"]
 
     def _supported(self, state: State) -> dict[str, int]:
-        """The newest version that each other member supports, as far as this node does; 0 if not connected."""
+        """Returns, for each other member, the newest cluster version that both it and this node support.
+
+        The version is 0 for a member that is not connected.
+        """
         versions = self._replica.status().versions
         return {peer: versions.get(peer, 0) for peer in self._members.peers(state)}

@@ -19,7 +19,8 @@ from qkms_node.service.audit.anchoring import make_own_request
 
 MAX_BYTES = 64 * 1024
 MAX_CERTIFICATES = 500
-"""Of one witness in the inventory, whose limits spare a node's own."""
+"""The most certificates that one witness may have in the inventory. The inventory's own limits do not apply to a
+node's own certificates."""
 _MAX_RECORDS = 2**62
 _LAST_DATE_MS = 253_402_300_799_000
 """The end of the year 9999, for X.509 and Python alike."""

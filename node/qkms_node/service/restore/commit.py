@@ -73,7 +73,14 @@ class _Progress:
 
 @dataclass(frozen=True)
 class Restored:
-    """Offset of the next part, or the log entries that are left; at the end, the cluster's new contents."""
+    """The response to one step of a restore.
+
+    Attributes:
+        next_offset: The offset in the backup file at which the next part begins.
+        parts_left: The number of log entries that are still to be committed.
+        key_count: The number of keys in the cluster, once the restore has finished.
+        epochs: The cluster's root epochs, once the restore has finished.
+    """
 
     next_offset: int
     parts_left: int = 0

@@ -29,7 +29,8 @@ from qkms_node.service.restore.leftovers import LOST_NODE
 from qkms_node.service.restore.replay.narrowing import narrow_policy, narrow_role
 
 _RESTART_MS = 2_000
-"""A base that is this close to the start of its history is from after the election that followed the loss."""
+"""A fork point this close to the start of its history is not trusted. It dates from after the election that
+followed the loss."""
 _ENDED = (VersionState.DESTROY_SCHEDULED, VersionState.DESTROYED)
 _STRICTER_IF_HIGHER = ("min_decrypt", "min_encrypt", "required_grade", "refuse_relays", "deletion_protection")
 _STRICTER_IF_LOWER = ("allow_leases", "allow_older_versions", "allow_compromised_decrypt", "max_staleness_ms")
@@ -53,7 +54,10 @@ class Withdrawal(NamedTuple):
 
 
 class _Fork(NamedTuple):
-    """Both states have the changes up to `revision`, and none from after `time_ms` in common."""
+    """The point at which two states parted.
+
+    Both have all changes up to `revision`. They have no change in common that is later than `time_ms`.
+    """
 
     revision: int
     time_ms: int

@@ -1,7 +1,9 @@
-"""Decides which withdrawals of the folder's histories a restore applies, and names the rest. Pure.
+"""Decides which withdrawals from the backup folder's histories a restore applies, and reports the rest. Pure.
 
-A defence applies if it continues the restored history, or follows the time that the restore goes back to. Anything
-else may come from a rehearsal, or may have been undone on purpose, so the operator decides.
+A defence is a withdrawal that keeps somebody out, such as a revocation (see `later`). The restore applies a
+defence if it comes from the continuation of the restored history, or if it is later than the time that the restore
+goes back to. Any other withdrawal may come from a rehearsal, or may have been undone on purpose, so the operator
+decides.
 """
 
 import hashlib

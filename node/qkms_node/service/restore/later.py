@@ -83,7 +83,12 @@ def _explain(record: Mutation) -> str:
 def defend(
     state: State, defences: Sequence[Mutation], later: Sequence[Mutation], now_ms: int, findings: Findings
 ) -> None:
-    """Replays defences, and handles what the replay cannot know: a later rotation or recovery is undone."""
+    """Replays the defences among the `later` records, and repairs what undoing the others would break.
+
+    The replay does not know that the restore undoes later rotations and recoveries of keys. If a rotation is
+    undone, a compromised version may be primary again, so the key needs a new version. If a recovery is undone,
+    the compromised version belongs to a deleted key, and is marked there.
+    """
     kept = replay(state, defences, now_ms)
     findings.applied += kept.applied
     findings.lost += kept.lost

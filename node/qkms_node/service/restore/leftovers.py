@@ -20,7 +20,10 @@ LOST_NODE = "lost before a restore"
 def note_preferences(
     backup: State, own: Topology, records: Sequence[Mutation], now_ms: int, findings: Findings, *, adopts: bool
 ) -> None:
-    """Names the root policy and the preferred site. `adopts`: the cluster's version takes them from a backup."""
+    """Adds findings about the root policy and the preferred site, where the backup and this cluster differ.
+
+    `adopts` says whether the cluster version is high enough to take these settings from a backup.
+    """
     lost = read_topology(backup)
     before = own.declaration
     after = adopt_preferences(own, lost.declaration) if adopts else before
@@ -52,9 +55,10 @@ def revoke_lost_members(
     now_ms: int,
     findings: Findings,
 ) -> None:
-    """Their certificates let them act as nodes. Revokes witnesses and those whose ids new members have.
+    """Revokes the certificates of the lost cluster's members, or tells the operator how to do so.
 
-    Names the others.
+    Those certificates would let their holders act as nodes. Witnesses, and members whose ids new members have
+    taken, are revoked at once. For each other member, a finding gives the command.
     """
     before = datetime.fromtimestamp(backup_s + 1, UTC)
     for node_id in sorted(backup.members):

@@ -13,9 +13,12 @@ from qkms_node.service.restore.upload import Upload, read_header
 
 
 class Merger:
-    """`state`: the backup's ledger, which `frames` frames have changed. Slow for a large backup; no IO.
+    """Applies the frames of segments to a backup's ledger. It does no IO, but is slow for a large backup.
 
-    `rejection`: why the last frame was not merged. The rest of its segment is then ignored.
+    Attributes:
+        state: The backup's ledger, with the frames merged so far.
+        frames: The number of those frames.
+        rejection: Why the last frame was not merged. The rest of its segment is then ignored.
     """
 
     def __init__(self, upload: Upload, state: State) -> None:

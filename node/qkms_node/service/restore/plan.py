@@ -126,7 +126,10 @@ def require_no_lockout(backup: State, target: Target) -> None:
 
 
 def _widen_revocations(backup: State, findings: Findings) -> None:
-    """Nodes of 0.2.0 cannot apply a replayed revocation by issuer and serial, so it covers every CA's serial."""
+    """Drops the issuer from each revocation that names both an issuer and a serial number.
+
+    Nodes of 0.2.0 cannot apply such a replayed revocation. Afterwards it covers that serial number under every CA.
+    """
     for key, record in sorted(backup.revocations.items(), key=lambda item: item[0]):
         if record.selector.serial and record.selector.issuer:
             del backup.revocations[key]
@@ -136,7 +139,11 @@ def _widen_revocations(backup: State, findings: Findings) -> None:
 
 
 def _settle_tokens(backup: State, now_ms: int, findings: Findings, *, renews: bool) -> None:
-    """Drops the tokens that have expired since. A client repeats a login; an issued token may be renewed."""
+    """Deletes the tokens that have expired by now, or renews them if `renews` is set.
+
+    Only a token that was still valid at the time of the backup can be renewed. A login is never renewed or
+    reported, because its client simply logs in again.
+    """
     for token in [token for token in backup.tokens.values() if token.expire_ms <= now_ms]:
         name = f"tokens/{token.token_id}"
         expire_ms = expiry_after(token, now_ms, token.ttl_ms)
@@ -152,7 +159,10 @@ def _settle_tokens(backup: State, now_ms: int, findings: Findings, *, renews: bo
 
 
 def _stage_again(backup: State, voters: tuple[str, ...]) -> None:
-    """The backup's voters are gone, so the new ones confirm the versions that are not validated yet."""
+    """Assigns the staged versions that are not validated yet to the new `voters`.
+
+    The backup's voters are gone, so the new ones must confirm these versions from the start.
+    """
     backup.unconfirmed.become({})
     for key in backup.keys.values():
         version = backup.versions.get((key.key_id, key.staged))
@@ -222,7 +232,11 @@ def _fill(report: pb.RestoreReport, name: str, findings: list[Finding]) -> None:
 
 
 def _fill_later(report: pb.RestoreReport, until_ms: int, later: list[Decision], tail: Tail | None) -> None:
-    """Lists or counts every record. If they are too many, logins do not displace the rest."""
+    """Adds the records after `until_ms` to the report, so that each is either listed or counted.
+
+    At most MAX_LISTED are listed. Records about tokens are left out first, so that logins do not displace the
+    rest.
+    """
     report.until.FromMilliseconds(until_ms)
     for method, times in tail.dropped.items() if tail else ():
         if count := sum(time_ms >= until_ms for time_ms in times):

@@ -201,7 +201,7 @@ def _select(
 
 
 def _keep_revocations(state: State, draft: RecoverVersions) -> RecoverVersions:
-    """Adds what this cluster had revoked of a key before it deleted that."""
+    """Adds the revocations that this cluster had made of a KMIP object's versions before it deleted the key."""
     deleted = state.tombstones.get(draft.key_id)
     key = draft.key
     if deleted is None or deleted.create_ms != key.create_ms or not is_object(deleted):

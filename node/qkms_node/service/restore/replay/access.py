@@ -35,7 +35,7 @@ class AccessReplay:
 
     def __init__(self, state: State) -> None:
         self._state = state
-        # As the log has them. Only `finish` changes the state.
+        # These copies follow the log exactly. Only `finish` changes the state.
         self.policies = dict(state.policies.items())
         self.roles = dict(state.roles.items())
         self._times: dict[str, int] = {}

@@ -112,7 +112,10 @@ class CredentialReplay:
             self._note(self._applied, record, f"revoked{rest}")
 
     def _drop_recovery_key(self, record: Mutation) -> None:
-        """Its shares may have been stolen, and must not open the roots to come."""
+        """Removes the backup's recovery key, which was replaced or removed after the backup.
+
+        Its shares may have been stolen, and must not open future roots.
+        """
         state = self._state
         self._recovery_ms = record.time_ms
         for set_id in state.recovery:

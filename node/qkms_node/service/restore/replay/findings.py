@@ -14,9 +14,13 @@ class Finding(NamedTuple):
 
 @dataclass
 class Findings:
-    """`applied`: in effect after the restore. `lost`: added after the backup. `unapplied`: left to the operator.
+    """The findings of a replay, by kind.
 
-    `rotations`: by key id, the primary version that needs a successor, because its own is lost.
+    Attributes:
+        applied: The changes that are in effect after the restore.
+        lost: What was added after the backup, and does not come back.
+        unapplied: The changes that are left to the operator.
+        rotations: By key id, the primary version that needs a new successor, because its successor is lost.
     """
 
     applied: list[Finding] = field(default_factory=list)

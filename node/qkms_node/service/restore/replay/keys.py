@@ -35,7 +35,7 @@ from qkms_node.service.restore.replay.findings import Finding, Findings
 from qkms_node.service.restore.replay.records import MAX_TIME_MS, Mutation, Number
 
 UNKNOWN_GRACE_MS = 30 * 86_400_000
-"""From the restore on, for a destruction whose record does not state its grace period."""
+"""The grace period of a destruction whose record does not state one. It counts from the time of the restore."""
 
 _NOBODY = c.Request("", b"", "")
 _ADDS_VERSION = frozenset({"rotate_key", "stage_version", "stage_partner_version", "import_version", "import_key"})
@@ -187,7 +187,11 @@ class KeyReplay:
                 findings.unapplied.append(Finding(name, text, trace.unknown_update_ms))
 
     def _compromise_copies(self, record: Mutation) -> None:
-        """For a lost import. The log does not tell whether a discarded key had the same material."""
+        """Replays the compromise of a version whose key was imported after the backup, and so is lost.
+
+        The log does not tell whether a deleted key of the same name had the same material. So the version with
+        that number is marked as compromised in every such key.
+        """
         state = self._state
         key_id = record.resource_id
         number = record.version
@@ -245,7 +249,10 @@ class KeyReplay:
         rules.touch(self._state, rules.with_next_rotation(self._state, requested))
 
     def _restrict(self, trace: _Trace, detail: _Detail) -> None:
-        """Of the attributes of a KMIP object, the log has those that restrict its use."""
+        """Replays a change of a KMIP object's attributes.
+
+        The log has only the attributes that restrict the object's use. A change of any other is noted as lost.
+        """
         key = self._state.keys[trace.key.key_id]
         with suppress(DamagedLabels):
             record = read_record(key)
@@ -255,7 +262,11 @@ class KeyReplay:
                 trace.attributes_ms = trace.time_ms
 
     def _update(self, key: KeyRecord, record: Mutation, changes: c.KeyChanges) -> None:
-        """Not by the rule, which compares the settings with a primary version that may be lost."""
+        """Replays a change of a key's settings. Raises AuditBroken.
+
+        It does not use the ledger's rule, because that compares the settings with the primary version, which may
+        be lost.
+        """
         given: dict[str, Any] = {n: value for n in _SETTINGS if (value := getattr(changes, n)) is not None}
         numbers = [value for value in given.values() if isinstance(value, int | float)]
         if not all(0 <= value <= MAX_TIME_MS for value in numbers) or changes.required_grade not in (
@@ -328,7 +339,10 @@ class KeyReplay:
                 versions.erase(state, key, replace(version, destroy_ms=state.time_ms), Step.ERASE)
 
     def _unprotect(self, key_id: str) -> None:
-        """A destruction proves that the protection was off, even if no record says so."""
+        """Turns off a key's deletion protection.
+
+        A logged destruction proves that the protection was off by then, even if no record says so.
+        """
         self._state.keys[key_id] = replace(self._state.keys[key_id], deletion_protection=False)
 
     def _add_lost_version(self, trace: _Trace, record: Mutation, detail: _Detail) -> None:
@@ -362,7 +376,11 @@ class KeyReplay:
             trace.stops.add(record.method)
 
     def _keep_shared(self, trace: _Trace, partner_id: str) -> None:
-        """The partner could not decrypt what a local version encrypts, so none stands in, and none can be made."""
+        """Marks a key as shared with a partner.
+
+        The partner could not decrypt what a local version encrypts. So no local version may stand in for a lost
+        one, and the cluster must not generate a new one.
+        """
         state = self._state
         key = self._state.keys[trace.key.key_id]
         primary = state.versions.get((key.key_id, key.primary))
@@ -391,7 +409,11 @@ class KeyReplay:
             versions.store(state, replace(key, deactivate_ms=UNSET), primary)
 
     def _resume(self, trace: _Trace, findings: Findings) -> None:
-        """For a key that was encrypting with a lost version."""
+        """Handles a key whose primary version at the end of the log is lost.
+
+        The backup's primary version becomes active again, if it can stand in. If the lost version came from a
+        rotation, the key is rotated again where possible. Otherwise a finding tells the operator what to do.
+        """
         state = self._state
         key = self._state.keys[trace.key.key_id]
         primary = state.versions.get((key.key_id, key.primary))
@@ -428,7 +450,11 @@ def _cancels_request(record: Mutation) -> bool:
 
 
 def _can_stand_in(state: State, key: KeyRecord, primary: VersionRecord) -> bool:
-    """With a lead time it would sign for that long, so it must meet the settings that were made for a lost one."""
+    """Whether the backup's primary version may be used again until the lost one has been replaced.
+
+    If the key has a lead time, that version would sign for the whole lead time. So it must also meet the key's
+    current settings, which may have been chosen for the lost version.
+    """
     if key.lead_time_ms:
         try:
             require_recent(key, primary, Use.PROTECT)

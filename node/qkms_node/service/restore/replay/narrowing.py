@@ -1,4 +1,7 @@
-"""Combines the policies and roles of a backup with later ones: all later denies, and the allows of both."""
+"""Combines the policies and roles of a backup with their later forms.
+
+The result has all later denies, but allows only what both the backup and the later form allow.
+"""
 
 from collections.abc import Callable, Iterator, Mapping
 
@@ -25,9 +28,10 @@ def narrow_policy(old: PolicyRecord | None, new: PolicyRecord) -> PolicyRecord:
 def narrow_role(
     old: RoleRecord | None, new: RoleRecord, policies: Policies
 ) -> tuple[RoleRecord, tuple[RuleRecord, ...]]:
-    """Returns `new` without what it allows beyond `old`, and the denies that it loses by that.
+    """Returns the role `new`, reduced so that it allows no more than `old` did.
 
-    `policies` are narrowed already.
+    Reducing a role removes policies or principals, and with them denies. So it also returns the denies that no
+    longer apply to all principals of `new`. The `policies` must have been narrowed already.
     """
     named = [name for name in new.policies if name in policies]
     allowing = {name for name in named if any(map(_allows, policies[name].rules))}

@@ -50,7 +50,10 @@ _decoder = msgspec.json.Decoder(Mutation)
 
 
 class Tail:
-    """The records after `start`, the head of a backup. Keeps those whose method `is_kept`."""
+    """Verifies the audit records that follow `start`, the head of a backup's chain.
+
+    It keeps the records for whose method `is_kept` returns True, and only the times of the others.
+    """
 
     def __init__(self, start: Head, is_kept: Callable[[str], bool]) -> None:
         self.start = self.head = start
