@@ -130,7 +130,11 @@ class PartnerStaging:
         return _require_same(outcome, ticket)
 
     def count_skipped(self, key_id: str, version: int) -> int:
-        """Returns how many numbers directly below a version its ticket has made the key skip."""
+        """Returns how many version numbers the key skipped just before `version`, to match the number in its
+        ticket.
+
+        For example, if a key with versions 1 and 2 got version 5 from a ticket, the result is 2.
+        """
         with self._store.view() as state:
             key = state.keys.get(key_id)
             if key is None or version not in (key.run_starts or ()):
@@ -139,7 +143,10 @@ class PartnerStaging:
             return version - 1 - max(earlier, default=0)
 
     async def _find_staged_elsewhere(self, draft: StagePartnerVersion, ticket: Ticket) -> Outcome | None:
-        """The KME may lack a key because another node with this link got the same ticket a moment earlier."""
+        """Waits a moment, and returns the outcome if another node has staged this ticket's key; otherwise None.
+
+        The KME may lack the key because another node with this link got the same ticket a moment earlier.
+        """
         await asyncio.sleep(OTHER_NODE_S)
         await self._freshness.ensure(LINEARIZABLE)
         self._guard.still(draft.request.principal, "keys.import", draft.key_id)
@@ -181,7 +188,10 @@ class PartnerStaging:
             return qkd_key_id.lower() in state.partner_keys or qkd_key_id in state.qkd_key_epochs
 
     def _require_own_saes(self, state: State, link: PartnerLink) -> None:
-        """The configuration was checked against its own members, but others may have joined since."""
+        """Raises QkmsError LINK_UNUSABLE if the partner's link uses the SAE id of a present or former member.
+
+        The configuration was checked only against the members that it lists, and others may have joined since.
+        """
         members = *state.members.values(), *(former.member for former in state.former_members.values())
         if sae := find_borrowed_sae(link.section, (member.sae_id for member in members), self._config.qkd):
             raise QkmsError(
@@ -199,7 +209,11 @@ def _read(text: str, key_id: str, algorithm: str) -> Ticket:
 
 
 def _require_same(outcome: Outcome, ticket: Ticket) -> Outcome:
-    """The ledger recognises a QKD key by its key_ID, so an earlier call may have given it another number."""
+    """Returns the outcome, or raises QkmsError TICKET_REJECTED if its version was staged with another ticket.
+
+    The ledger recognises a QKD key by its key_ID, so an earlier call may have staged the same key under another
+    version number.
+    """
     assert outcome.version is not None
     assert outcome.version.partner is not None
     if ticket.text and not is_same(outcome.version.partner.ticket, ticket.text):

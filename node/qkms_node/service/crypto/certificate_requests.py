@@ -10,7 +10,7 @@ _SCHEMES = {algorithm: SIGNATURES[algorithm] for algorithm in HASHES}
 
 
 class CertificateRequests(KeyUseCases):
-    """A request is a signature like any other, and needs the same permission."""
+    """Signs certificate requests with the cluster's keys. This needs `crypto.sign`, like any other signature."""
 
     def sign(self, principal: str, key_id: str, number: int, template: str) -> tuple[str, str]:
         """Returns the request in PEM, and the key's algorithm. `number` 0: primary. Raises QkmsError."""

@@ -55,10 +55,17 @@ class Target(Generic[T]):
 
 
 class DirectCrypto(KeyUseCases):
-    """Methods raise QkmsError. The callers of those that protect data count it against the Usage Limits."""
+    """Encrypts, signs and computes MACs with the material of a key itself. Methods raise QkmsError.
+
+    Whoever calls a method that protects data must count that use against the object's Usage Limits.
+    """
 
     def encrypt(self, target: Target[Aes | Oaep], plaintext: bytes, *, wraps: bool) -> Encrypted:
-        """Parameters that would let the caller decrypt or forge other data need `crypto.decrypt` as well."""
+        """Encrypts with AES or RSA-OAEP.
+
+        Some parameters would let the caller decrypt or forge other data. With those, it needs `crypto.decrypt` as
+        well.
+        """
         selection = self._admit_target(target, "crypto.encrypt")
         family = _STORED if _has_type(selection, PUBLIC_KEY) else _list_ciphers(selection)
         used = self._versions.to_protect_over_kmip(selection, family, "wrap" if wraps else "encrypt")
@@ -75,7 +82,9 @@ class DirectCrypto(KeyUseCases):
             return aes_modes.encrypt(_reveal_aes_key(used), how, plaintext, secrets.token_bytes)
 
     def decrypt(self, target: Target[Aes | Oaep], ciphertext: bytes, tag: bytes, *, unwraps: bool) -> bytes:
-        """Without a `tag`, that of GCM ends the ciphertext."""
+        """Decrypts with AES or RSA-OAEP. With GCM and an empty `tag`, the tag is taken from the end of the
+        ciphertext.
+        """
         selection = self._admit_target(target, "crypto.decrypt")
         used = self._versions.to_process(selection, _list_ciphers(selection), "unwrap" if unwraps else "decrypt")
         how = _choose(target, used)
@@ -130,7 +139,11 @@ class DirectCrypto(KeyUseCases):
 
 
 def _find_implying_action(selection: Selection) -> str:
-    """A call for a key that this node does not know yet waits for the ledger, and is then admitted again."""
+    """Returns `keys.export` if that permission implies the use of this key; otherwise empty.
+
+    It does if the key can be exported in clear. That is also assumed of a key that this node does not know yet,
+    which is safe because such a call waits for the ledger and is then admitted again.
+    """
     key = selection.key
     is_readable = key is None or (key.exportable and not (key.kmip and key.kmip.restrictions.sensitive))
     return "keys.export" if is_readable else ""
@@ -146,7 +159,10 @@ def _list_ciphers(selection: Selection) -> Mapping[str, Scheme]:
 
 
 def _list_mac_keys(selection: Selection) -> Mapping[str, Scheme]:
-    """Any symmetric object will do, since its usage mask decides."""
+    """Returns the algorithms with which the selected key may compute an HMAC.
+
+    Any symmetric KMIP object may, whatever its algorithm, because its usage mask decides.
+    """
     return {**MACS, **AES, **_STORED} if _has_type(selection, SYMMETRIC_KEY) else MACS
 
 

@@ -239,9 +239,10 @@ def missing_pairs(key: KeyRecord, context: Collection[str]) -> list[str]:
 
 
 def _draw_nonces() -> Iterator[bytes]:
-    """Draws many at once, because each system call hands the GIL to the audit thread and back.
+    """Yields random nonces.
 
-    They expire soon, so that the clones of a virtual machine do not share them.
+    It draws many at once, because each system call hands the GIL to the audit thread and back. Unused nonces
+    expire soon, so that the clones of a virtual machine do not use the same ones.
     """
     while True:
         expires_s = time.monotonic() + NONCES_S

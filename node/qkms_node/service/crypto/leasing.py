@@ -28,9 +28,12 @@ from qkms_node.service.work.queue import WorkQueue
 
 @dataclass(frozen=True, repr=False)
 class Lease:
-    """`key`: 32 bytes, empty if the caller holds it. `lifetime_ms`: counted from the start of the call.
+    """A granted or renewed lease.
 
-    `primary`: see `primary_for`.
+    Attributes:
+        key: The 32 bytes of the leased key; empty if the caller already holds them.
+        primary: The version to encrypt with; see `primary_for`.
+        lifetime_ms: How long the lease lasts, counted from the start of the call.
     """
 
     key: bytes
@@ -64,7 +67,8 @@ class Leasing(KeyUseCases):
         self._guard.unlimited(principal, "crypto.lease", key_id, context, selection.grade, selection.key)
         self._guard.unlimited(principal, "crypto.encrypt", key_id, context, selection.grade, selection.key)
         self._guard.unlimited(principal, "crypto.decrypt", key_id, context, selection.grade, selection.key)
-        # With a state at most half as old as allowed, at least half of the time is left.
+        # If the ledger is at most half as stale as the key allows, the lease gets at least half of
+        # `max_staleness`.
         wanted = Consistency(Level.BOUNDED, 0, max(1, selection.key.max_staleness_ms // 2 if selection.key else 0))
         effective = self._versions.is_fresh(selection, wanted) or self._wait_until_fresh(key_id, number, wanted)
         if number:
@@ -99,16 +103,21 @@ class Leasing(KeyUseCases):
 
 
 def _is_same_material(used: Usable[Any], check_value: bytes) -> bool:
-    """The version may have been salted since it was leased."""
+    """Whether the caller's check value is that of this version's material.
+
+    The unsalted check value counts too, because the version may have been salted since it was leased.
+    """
     if check_value == used.version.check_value:
         return True
     return compare_digest(check_value, unsalted_check_value(used.material, used.key.key_id, used.version.version))
 
 
 def primary_for(key: KeyRecord, version: VersionRecord, context: Collection[str]) -> int:
-    """The version that the holder of a lease is to encrypt with; 0 if it would be the leased one and must not.
+    """Returns the number of the version with which the holder of a lease should encrypt.
 
-    A lease to decrypt needs less: the version may be compromised, and the context may lack required pairs.
+    This is the key's primary version. The result is 0 if the leased version is the primary one, but must not
+    encrypt. That can happen because a lease for decryption has fewer conditions: the version may be compromised,
+    and the context may lack required pairs.
     """
     if version.version != key.primary:
         return key.primary
@@ -123,5 +132,8 @@ def record_uses(encrypted: int, decrypted: int) -> None:
 
 
 def _refused(key: KeyRecord, why: str, **metadata: str) -> QkmsError:
-    """`setting` in the metadata tells the SDK that no version or context of the key can be leased."""
+    """Returns the error LEASE_REFUSED.
+
+    If the metadata has `setting`, the SDK concludes that no version or context of this key can be leased.
+    """
     return QkmsError("LEASE_REFUSED", f"keys/{key.key_id} {why}", None, name=f"keys/{key.key_id}", **metadata)

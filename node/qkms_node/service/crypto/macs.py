@@ -89,9 +89,10 @@ class Macs(KeyUseCases):
     def mac_transit(
         self, principal: str, key_id: str, number: int, messages: Iterable[bytes], hash_name: str, former_hash: str
     ) -> Iterator[tuple[bytes, int]]:
-        """Yields the HMAC of each message by any key, and the number of the version.
+        """Yields the HMAC of each message, with the number of the version. Works with any key, as in Vault.
 
-        `former_hash`: a hash that Vault would ignore; keys without Vault's defaults have always used it.
+        `former_hash` is a hash that the request names in a way that Vault ignores. Keys without Vault's defaults
+        have always used that hash, so for them it replaces `hash_name`.
         """
         selection = self._admit_transit(principal, "crypto.mac", key_id, number)
         used = self._versions.to_protect_with(selection, WITH_HMAC_KEY, "mac")

@@ -34,7 +34,12 @@ from qkms_node.service.ledger.freshness import Consistency
 
 @dataclass(frozen=True, slots=True)
 class Signed:
-    """`public_key`: raw, if it is derived. `ignored_salt`: it is as long as the hash, despite the request."""
+    """A signature for Vault's API.
+
+    Attributes:
+        public_key: The raw public key if the key pair was derived from a context; otherwise empty.
+        ignored_salt: Whether the salt is as long as the hash, although the request asked for another length.
+    """
 
     signature: bytes
     version: int
@@ -88,7 +93,8 @@ class Signing(KeyUseCases):
         """Returns the algorithm, and the version with its public key; `number` 0: primary."""
         known = self._versions.select(key_id, number)
         if known.key and known.version and is_published(known.key, known.version):
-            # No quorum is needed to tell whether it is active by now: its public key is the same.
+            # A published version may have been activated by now, but its public key stays the same. So no quorum
+            # is needed.
             self._guard.require(principal, "crypto.public_key", key_id, grade=known.grade, key=known.key)
             effective = self._wait_until_fresh(key_id, 0, wanted)
         else:

@@ -53,9 +53,11 @@ class Item(Opaque):
 
 
 class Result(Opaque):
-    """`ignored_context`: the caller has sent a context that the ciphertext is not bound to.
+    """The result for one message.
 
-    `ignored_padding`: it has named a padding, and the key has none.
+    Attributes:
+        ignored_context: Whether the caller has sent a context that the ciphertext is not bound to.
+        ignored_padding: Whether the caller has named a padding, although the key uses none.
     """
 
     plaintext: bytes
@@ -67,7 +69,7 @@ class Result(Opaque):
 
 
 class _Decrypted(Opaque):
-    """`bound`: the context that the ciphertext is bound to."""
+    """A decrypted message. `bound` is the context that its ciphertext is bound to."""
 
     used: Usable[Scheme]
     bound: Context
@@ -88,7 +90,10 @@ class TransitEncryption(Encryption):
         return self._versions.knows_key(key_id)
 
     async def should_create(self, principal: str, key_id: str, item: Item) -> bool:
-        """Whether a key is missing that the principal may both create and use. Takes no token, and is no call."""
+        """Whether the key is missing, and the principal may both create it and encrypt with it.
+
+        The question does not count against a rate limit, and is not a call of its own.
+        """
         allows = partial(self._guard.allows, principal, key_id=key_id)
         if (
             allows("keys.create")
@@ -174,7 +179,11 @@ class TransitEncryption(Encryption):
     def _read(
         self, principal: str, action: str, key_id: str, messages: Messages, wanted: Consistency | None = None
     ) -> Iterator[_Decrypted]:
-        """Decrypts. It stops where a message needs a call of its own, to wait or to get a further decision."""
+        """Decrypts messages, and may stop before the last one.
+
+        It stops when the next message needs a call of its own: to wait in the work queue, or to get a further
+        decision from the guard.
+        """
         (ciphertext, first), messages = peek(messages)
         context = first.context and _choose_context(self._versions.select(key_id, first.source), first.context)
         selection, _ = self._admit(principal, action, key_id, first.source, wanted, context)
@@ -194,7 +203,7 @@ class TransitEncryption(Encryption):
             except CiphertextRejected:
                 if context == first.context or formats.has_vault_format(used.version):
                     raise
-                # CryptoService binds the context with every key.
+                # The ciphertext may come from CryptoService, which binds the context with every key.
                 self._guard.still(principal, action, key_id, first.context, selection.grade)
                 decrypted = _decrypt_each(used, [(ciphertext, first)], binds=True)
             yield from decrypted
@@ -202,7 +211,10 @@ class TransitEncryption(Encryption):
             raise refuse_ciphertext(error) from error
 
     def _write_native(self, write: Write, plaintext: bytes, context: Context, aad: bytes) -> bytes:
-        """Refuses during a rolling upgrade what earlier nodes would refuse to decrypt."""
+        """Encrypts in the native format.
+
+        During a rolling upgrade, it refuses a context or plaintext that is too long for older nodes to decrypt.
+        """
         is_long = context and len(context[formats.VAULT_PAIR]) > _EARLIER_CONTEXT_CHARACTERS
         if is_long or len(plaintext) > MAX_BYTES:
             self._require_integrations("context" if is_long else "plaintext")
@@ -223,9 +235,11 @@ def _choose_context(selection: Selection, given: Context) -> Context:
 
 
 def _binds_context(selection: Selection) -> bool:
-    """Not so a key from Vault, whose data was made without a context; policies then do not count it.
+    """Whether the ciphertexts of this version are bound to the context of a request.
 
-    All other keys bind it, and so do derived keys and the native versions of keys that require it.
+    Most keys bind the context. A key that came from Vault does not, because its data was encrypted without one,
+    and policies then do not count the context either. Even such a key binds it if the key is derived, or if the
+    key requires a context and the version has the native format.
     """
     key = selection.key
     version = selection.version

@@ -79,7 +79,9 @@ def integrity(parts: Parts, aad: bytes) -> bytes:
 
 
 def _build_aad(aad: bytes, header: bytes) -> bytes:
-    """Both with their lengths, so that neither can pass for a part of the other."""
+    """Joins the caller's AAD and the header, each after its length, so that neither can pass for part of the
+    other.
+    """
     return len(aad).to_bytes(2, "big") + aad + bytes((len(header),)) + header
 
 

@@ -36,7 +36,13 @@ AT_ONCE = 32
 
 @dataclass
 class _Holding:
-    """`record`: as it was last read. `problem`: why there is no `key`. `settled`: set once no attempt follows."""
+    """This node's QKD key for one fresh key, or its attempt to collect it.
+
+    Attributes:
+        record: The fresh key's record, as it was last read from the ledger.
+        settled: Is set once no further attempt will follow.
+        problem: Why `key` is None.
+    """
 
     record: SaeKeyRecord
     settled: asyncio.Event
@@ -61,7 +67,10 @@ def find_share(record: SaeKeyRecord, node_id: str) -> ShareRecord | None:
 
 
 class Collector:
-    """Run it on every node that has links, whether or not it serves encryptors now."""
+    """Collects and holds this node's QKD keys for fresh keys.
+
+    Run it on every node that has links, whether or not the node serves encryptors now.
+    """
 
     def __init__(
         self, node_id: str, store: LedgerStore, links: Links, roots: RootStore, erasure: ErasureCheck
@@ -116,7 +125,10 @@ class Collector:
         return state.sae_keys.get(newest) != self._seen.get(newest) or self._identify(state) != self._table
 
     def _identify(self, state: State) -> object:
-        """Changes when the table is replaced as a whole, and its order tells nothing."""
+        """Returns a value that changes when the table of SAE keys is replaced as a whole.
+
+        The order of the table then no longer shows which records are new, so all of them must be scanned.
+        """
         return id(state), state.history_id
 
     def _follow_ledger(self) -> None:

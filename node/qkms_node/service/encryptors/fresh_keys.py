@@ -36,7 +36,8 @@ log = structlog.get_logger(__name__)
 
 MAX_PER_REQUEST = 16
 MAX_SHARES = 8
-"""With MAX_PER_REQUEST, this keeps a draw within one log entry."""
+"""The most nodes that get a share of one fresh key. With MAX_PER_REQUEST, this keeps a draw within one log
+entry."""
 LATE_S = 5.0
 """How long a collection waits for a QKD key. Taking turns at a KME alone may cost three seconds."""
 REPORTED_S = 300.0
@@ -48,14 +49,17 @@ different keys, another node or a retry may still deliver the key, or nothing ca
 
 @dataclass(frozen=True)
 class Freshener:
-    """What makes one key fresh: the secret to wrap it with, and that secret's shares."""
+    """What makes one SAE key fresh: the secret to wrap it with, and a record with the shares of that secret."""
 
     secret: bytes = field(repr=False)
     record: FreshRecord
 
 
 class FreshKeys:
-    """`counts` has the keys for pairs in two sites that this node was asked for, by their RESULTS."""
+    """Adds the protection of a QKD key to SAE keys for pairs in two sites.
+
+    `counts` has the number of such keys that this node was asked for, for each outcome in RESULTS.
+    """
 
     def __init__(
         self,
@@ -110,7 +114,11 @@ class FreshKeys:
         return any(not self._links.explain_no_spare(peer, len(receivers)) for peer in receivers)
 
     async def draw(self, site: str, key_ids: Sequence[str]) -> list[Freshener]:
-        """Returns one for each key, or none at all if the policy allows that. Raises QkmsError QKD_UNAVAILABLE."""
+        """Draws QKD keys for the nodes of `site`, and returns a Freshener for each of `key_ids`.
+
+        If no link has keys, it returns an empty list, or raises QkmsError QKD_UNAVAILABLE if the policy requires
+        QKD.
+        """
         receivers, problems = self._choose_receivers(site)
         values = [secrets.token_bytes(32) for _ in key_ids]
 
@@ -189,7 +197,11 @@ class FreshKeys:
             self.counts[result] += 1
 
     def _require_slaves_site(self, record: SaeKeyRecord, slave: str) -> None:
-        """A key that fell back still has the grade of the root, so it must not cross under TLS alone either."""
+        """Raises QkmsError SAE_KEY_ELSEWHERE if the pair spans two sites and this node is not in the slave's site.
+
+        This also holds for a key that is not fresh because no QKD key was available. It still has the grade of the
+        root, so it must not travel between sites under TLS alone.
+        """
         if not self.spans_sites(record.master, slave):
             return
         site = self._placement.find_site(slave)

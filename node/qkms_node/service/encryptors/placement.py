@@ -40,7 +40,11 @@ class Placement:
         return found[0] if found else ""
 
     def record_draw(self, parties: Sequence[str]) -> None:
-        """Remembers the parties without a site. Beside a party that has one, that is probably a mistake."""
+        """Remembers which parties of a draw have no site, for the findings.
+
+        If another party of the same draw has a site, the missing one is probably a mistake, and gets another
+        finding.
+        """
         unplaced = [sae for sae in parties if self.sites and not self.find_site(sae)]
         latest = self._unplaced["encryptor-sites" if len(unplaced) < len(parties) else "encryptors-without-site"]
         for sae in unplaced:
@@ -70,7 +74,11 @@ class Placement:
                 yield Report("encryptor-sites", text)
 
     def _forget_used_patterns(self, state: State) -> None:
-        """Another tool may have signed certificates with other names. A key in the ledger proves that."""
+        """Stops warning about each pattern that matches an SAE with a key in the ledger.
+
+        A pattern may seem to match nobody although another tool has signed certificates with matching names. A key
+        in the ledger proves that such an SAE exists.
+        """
         records = islice(state.sae_keys.values(), MAX_SEARCHED)
         saes = {sae for record in records for sae in (record.master, *record.slaves)}
         for pattern in list(self._idle_patterns):

@@ -14,7 +14,11 @@ from qkms_node.service.ledger.store import LedgerStore
 
 
 def authorize_removal(guard: Guard, principal: str, key_id: str, *, guarded: bool) -> None:
-    """Removing a key destroys its versions. A `guarded` key also needs the permission to lift its guard."""
+    """Requires the permissions to remove a key. Raises QkmsError.
+
+    Removing a key destroys its versions, so it needs `keys.destroy` as well as `keys.delete`. A `guarded` key also
+    needs `keys.update`, the permission with which the caller could lift the guard.
+    """
     guard.require(principal, "keys.delete", key_id)
     guard.require(principal, "keys.destroy", key_id)
     if not guarded:

@@ -61,7 +61,10 @@ class VersionValidator:
     def _owed(
         self, state: State, staged: Iterable[tuple[str, int]]
     ) -> Iterator[tuple[KeyRecord, VersionRecord, RootRecord, int]]:
-        """The staged versions that this node can unwrap, with their revision of the ledger."""
+        """Yields the staged versions that await this node's evidence, if it holds their root.
+
+        Each comes with its key, its root epoch, and the revision of the ledger at which it was read.
+        """
         for key_id, number in staged:
             version = state.versions[key_id, number]
             root = state.roots[version.epoch]

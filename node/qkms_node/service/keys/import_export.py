@@ -41,9 +41,12 @@ _NO_VERSION = NewVersion(0, 0, b"", b"")
 
 @dataclass(frozen=True)
 class Recipient:
-    """Whom an export is wrapped for. With `cloud`, the method is only a preference, and may be None.
+    """The party for whom an export is wrapped.
 
-    `import_name`: the one import that can unwrap it. Without it, no import can, unless the method is RSA.
+    Attributes:
+        method: The wrapping method. If `cloud` is set, it is only a preference, and may be None.
+        import_name: The name of the only import that can unwrap the export. If it is empty, no import can, unless
+            the method is RSA.
     """
 
     public: bytes

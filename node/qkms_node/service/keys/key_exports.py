@@ -136,7 +136,10 @@ class KeyExports:
     async def _open_each(
         self, principal: str, key: KeyRecord, records: list[VersionRecord]
     ) -> AsyncIterator[tuple[VersionRecord, VersionSecret]]:
-        """Raises at the end if the key, or the permission, has changed meanwhile."""
+        """Yields each version with its unwrapped material.
+
+        After the last one, it raises QkmsError if the key has changed or the permission was withdrawn meanwhile.
+        """
         for count, record in enumerate(records, start=1):
             self._guard.still(principal, "keys.export", key.key_id, (), int(record.grade))
             with self._store.view() as state:
@@ -152,7 +155,7 @@ class KeyExports:
 
 
 def _predict_import(key: KeyRecord, record: VersionRecord, chain: str) -> ImportedVersion:
-    """A version that is as large as this one when it is restored under another name."""
+    """Returns a stand-in that is as large as this version will be when it is restored under another key name."""
     # A native version with a public key travels in Vault's format, which has a separate HMAC key.
     origin = record.origin or Origin(Format.NATIVE, key.key_id, bytes(48 if record.public_key else 0))
     return ImportedVersion(

@@ -39,9 +39,10 @@ from qkms_node.service.work.queue import WorkQueue
 MAX_VERSIONS = 3_700
 """Ten years of daily rotations."""
 MAX_MATERIAL_BYTES = 256 * 1024
-"""Of all versions together: about 100 of RSA-4096."""
+"""The maximum size of the material of all versions together: about 100 versions of RSA-4096."""
 MAX_ENTRY_BYTES = 750 * 1024
-"""Of all versions as the log has them. The rest of Raft's limit is for their salts and the key's settings."""
+"""The maximum size of all versions as they are encoded in the log. The rest of Raft's limit is for their salts and
+the key's settings."""
 PER_TURN = 16
 """Versions to handle before other calls get the event loop."""
 

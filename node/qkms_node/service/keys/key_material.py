@@ -78,9 +78,10 @@ class Materials:
         return self._mark(new, algorithm)
 
     def adopt(self, backup: State, key_id: str, version: VersionRecord, material: VersionSecret) -> VersionRecord:
-        """Returns a backup's version with its protection grade, and gives its material the salt that it has here.
+        """Prepares a version from a backup for this cluster. Raises QkmsError ROOT_NOT_READY, WrapRejected.
 
-        Raises QkmsError ROOT_NOT_READY, WrapRejected.
+        It gives `material` the salt that the version must have here (`choose_salt`). It returns the version's
+        record with the matching check value, and with its protection grade.
         """
         place = (key_id, version.version, version.public_key)
         is_imported = version.grade is Grade.IMPORTED
@@ -126,7 +127,7 @@ class Materials:
         A `request` that has taken effect is replayed first: making material again may be slow, or impossible.
         """
         for attempt in range(STALE_ATTEMPTS):
-            # New material must fit the current state. That of this node is rarely behind, and asking the leader
+            # New material must fit the current state. This node's copy is rarely behind, and asking the leader
             # costs as much as the write itself.
             if attempt or not self._freshness.within(RECENT_S):
                 await self._freshness.ensure(LINEARIZABLE)

@@ -39,10 +39,10 @@ _PROCESSING = {
 
 
 def find_restrictions(state: State, key: KeyRecord, number: int) -> Restrictions | None:
-    """Returns what restricts a version; None unless its key is an object.
+    """Returns the restrictions on the use of a version; None unless its key is a KMIP object.
 
-    An object is the first version of its key, so its dates do not concern versions that were added by
-    earlier releases. Those end with its destruction.
+    An object is the first version of its key. Earlier releases may have added further versions, and the object's
+    dates do not apply to those. They become unusable when the object is destroyed.
     """
     if not is_object(key):
         return None
@@ -76,7 +76,11 @@ def require_permitted(
 
 
 def _is_leasable(given: Restrictions, now_s: float) -> bool:
-    """A leased key both encrypts and decrypts, whichever it was asked for, and its holder checks nothing."""
+    """Whether the restrictions allow a lease.
+
+    A leased key both encrypts and decrypts, whichever it was asked for, and its holder checks no restrictions. So
+    the object must allow both uses now, and must have neither an end date nor usage limits.
+    """
     ends = (given.protect_stop_s, given.deactivate_s, given.revoke_s, given.limits)
     has_begun = not given.is_pre_active(now_s) and (given.process_start_s or 0) <= now_s
     return has_begun and given.allows(Usage.ENCRYPT | Usage.DECRYPT) and all(each is None for each in ends)

@@ -115,7 +115,7 @@ class Rotator:
                 yield due
 
     def _choose(self, state: State, key: KeyRecord, due_ms: int) -> Due | None:
-        """The step that can be taken now, unless one has failed lately."""
+        """Returns the next step for a key; None if it must wait, or if an attempt has recently failed."""
         if self._retry_ms.get(key.key_id, 0) > self._monotonic_ms():
             return None
         return choose_step(state, key, due_ms, self._now_ms())

@@ -45,7 +45,12 @@ class Action(Enum):
 
 @dataclass(frozen=True)
 class Due:
-    """A step of a rotation. `due_ms`: since when; 0: the primary version lacks QKD. `reason`: of an abort."""
+    """A step of a rotation that is due.
+
+    Attributes:
+        due_ms: Since when the rotation is due; 0 if it is due only because the primary version lacks QKD.
+        reason: Why the version is aborted, if the action is ABORT.
+    """
 
     key: KeyRecord
     due_ms: int
@@ -104,9 +109,10 @@ def choose_step(state: State, key: KeyRecord, due_ms: int, now_ms: int) -> Due |
 
 
 def is_in_use(state: State, key: KeyRecord) -> bool:
-    """Whether no operator has stopped the key, which an automatic rotation would undo, and it may be rotated.
+    """Whether the cluster may rotate a key automatically.
 
-    A KMIP object may still have a schedule from an earlier release.
+    It may not if an operator has stopped the key or its primary version, because a rotation would undo that. Nor
+    may it rotate a KMIP object, although one may still have a schedule from an earlier release.
     """
     return not (key.disabled or is_fixed(key) or state.versions[key.key_id, key.primary].state in STOPPED)
 

@@ -30,10 +30,11 @@ def choose_salt(
     *,
     is_imported: bool = True,
 ) -> VersionSalt | None:
-    """The salt for material that comes from outside the ledger. Raises QkmsError ROOT_NOT_READY.
+    """Returns the salt for material that comes from outside the ledger. Raises QkmsError ROOT_NOT_READY.
 
-    It gets none while a member could not unwrap it, or while a copy lacks one: `salting` then salts both. A
-    private key needs none, because its public key confirms guesses anyway.
+    If the ledger has a salted copy of the material, the result is the salt of that copy. The material gets no new
+    salt in these cases: while a member could not unwrap a salt; while the ledger has an unsalted copy, because
+    `salting` will then salt both; and if it is a private key, because its public key confirms guesses anyway.
     """
     if cluster_version(state) < RELEASE_0_5:
         return material.salt
@@ -49,7 +50,10 @@ def choose_salt(
 def find_salt(
     state: State, roots: RootStore, namesakes: Iterable[VersionRecord], key_id: str, unsalted: bytes
 ) -> VersionSalt | None:
-    """The salt of the namesake that has the material of this check value. Raises QkmsError ROOT_NOT_READY."""
+    """Returns the salt of the version among `namesakes` that has the same material; None if there is none.
+
+    `unsalted` is the check value of that material without a salt. Raises QkmsError ROOT_NOT_READY.
+    """
     for version in namesakes:
         if not is_salted(version.check_value):
             continue

@@ -143,7 +143,11 @@ class TransitKeys:
         raise QkmsError("VERSION_CONFLICT", f"keys/{key_id} was rotated by others at every attempt; retry")
 
     async def configure(self, command: ConfigureKey) -> KeyView:
-        """Changes a key. A key without Vault's defaults keeps its own rules, and never becomes exportable."""
+        """Changes the settings of a key.
+
+        A key that was not created with Vault's defaults is changed by the rules of the native API, and cannot be
+        made exportable.
+        """
         principal = command.request.principal
         key_id = command.key_id
         key = await self._admit(principal, "keys.update", key_id)
@@ -218,7 +222,10 @@ class TransitKeys:
 
 
 def _downgrade(command: CreateKey) -> CreateKey:
-    """The key as earlier releases create it, if they can. Otherwise the proposer refuses the command."""
+    """Returns the command in the form with which earlier releases create the same key.
+
+    If they cannot create such a key, it returns the command unchanged, and the proposer then refuses it.
+    """
     settings = command.transit or TransitRecord()
     if settings.key_size == 32:
         settings = replace(settings, key_size=0)

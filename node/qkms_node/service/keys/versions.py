@@ -59,7 +59,7 @@ class Usable(Generic[S_co]):
     material: VersionSecret
     derived: ContextKeys
     restrictions: Restrictions | None = None
-    """Of a KMIP object. They depend on the operation and the time, so each use checks them."""
+    """The restrictions of a KMIP object. They depend on the operation and the time, so each use checks them."""
 
 
 @dataclass(slots=True, eq=False)
@@ -77,7 +77,7 @@ class Selection:
     grade: int
     default: Consistency | None
     usable: dict[bool, Usable[Scheme]] = field(default_factory=dict)
-    """By whether the version applies protection."""
+    """The loaded version, cached separately for uses that protect data (True) and for the others (False)."""
 
 
 class Versions:
@@ -222,7 +222,11 @@ class Versions:
         return used
 
     def to_protect_over_kmip(self, selection: Selection, family: Mapping[str, S], operation: str) -> Usable[S]:
-        """Like `to_protect` with `counted`. An object stays in use if an earlier release has rotated its key."""
+        """Like `to_protect` with `counted=True`, for calls over KMIP.
+
+        An object is the first version of its key. That version may still protect data if an earlier release has
+        rotated the key.
+        """
         if selection.key is not None and is_object(selection.key):
             return self.to_protect_with(selection, family, operation, counted=True)
         return self.to_protect(selection, family, operation, counted=True)

@@ -22,9 +22,10 @@ class Voters:
         return tuple(sorted(self._replica.status().configuration.voters.keys() - set(witnesses)))
 
     def have_reported(self, state: State, key_id: str, number: int) -> bool:
-        """Whether a validation need not wait for further evidence.
+        """Whether enough voters have reported on a staged version, so that its validation need not wait longer.
 
-        With a witness, the cluster outlives a majority of these voters; it then waits for all that are left.
+        Normally that takes a quorum of the version's voters. A cluster with a witness keeps working after it has
+        lost a majority of those voters, so there it is enough that all reachable ones have confirmed.
         """
         version = state.versions.get((key_id, number))
         if version is None or version.staging is None or (key_id, number) not in state.unconfirmed:

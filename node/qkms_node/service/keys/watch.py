@@ -100,7 +100,8 @@ class Watch:
         """Yields deliveries forever. Raises QkmsError, such as HISTORY_COMPACTED."""
         if resume_token:
             after = revision_of(resume_token)
-            # First, or a cluster that waits for its restore would refuse for good.
+            # Wait before authorizing. Otherwise a cluster that waits for its restore would deny the watch, and the
+            # client would take that as final.
             await self._freshness.ensure(Consistency(Level.AT_LEAST, after))
             self._guard.require(principal, "keys.watch", key_id)
         else:

@@ -22,9 +22,10 @@ class ObjectMaterial(KeyUseCases):
     """Methods raise QkmsError."""
 
     def get(self, principal: str, uid: str, number: int, *, wrapped: bool) -> bytes:
-        """Returns the material, if any, in its external encoding. `wrapped`: it leaves the node only so.
+        """Returns the material in its external encoding; empty if the object has no value.
 
-        Linearizable while there is a quorum, and otherwise within the key's staleness bound: see `reads`.
+        `wrapped` says that the caller will wrap the material before it leaves the node. The read is linearizable
+        while there is a quorum, and otherwise within the key's staleness bound: see `reads`.
         """
         wait_for("catch up", self._start_catching_up)
         selection, _ = self._admit(principal, "keys.export", uid, number, None)

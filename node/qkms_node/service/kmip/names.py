@@ -30,7 +30,11 @@ class ObjectNames:
         self._freshness = freshness
 
     def require_free(self, principal: str, names: Iterable[str], replaces: str = "") -> int:
-        """Returns the revision at which the names are free, or belong to the object that gives them up."""
+        """Raises QkmsError KEY_EXISTS if one of the names is taken. Returns the revision at which it has checked
+        them.
+
+        A name counts as free if it belongs to the object `replaces`, which gives it up.
+        """
         with self._store.view() as state:
             revision = state.revision
             holders = {
@@ -93,6 +97,10 @@ class ObjectNames:
                 return
 
     def _reaches(self, principal: str, key: KeyRecord) -> bool:
-        """An object of another owner or tenant neither blocks a name, nor shows by that that it exists."""
+        """Whether this key's name counts as taken for the principal.
+
+        The object of another owner or tenant does not block a name, because the refusal would reveal that it
+        exists.
+        """
         actions = ("keys.list", "keys.create")
         return key.creator == principal or any(self._guard.allows(principal, each, key.key_id) for each in actions)

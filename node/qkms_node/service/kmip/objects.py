@@ -29,7 +29,7 @@ from qkms_node.service.ledger.proposer import Proposer, require_accepted
 from qkms_node.service.ledger.store import LedgerStore
 
 ATTEMPTS = 32
-"""Of a change that other changes get ahead of."""
+"""How often a change of an object is attempted when concurrent changes keep getting ahead of it."""
 TURN_S = 0.005
 """How long Locate compares objects before other calls get their turn."""
 
@@ -57,7 +57,11 @@ class ManagedObject:
 
 @dataclass(frozen=True)
 class Candidates:
-    """Narrows a search to one identifier, else to one name, else to objects with all `terms` of the index."""
+    """Narrows a search for objects.
+
+    If `uid` is set, only that object is a candidate. Otherwise, if `name` is set, only the objects with that name
+    are. Otherwise the candidates are the objects that have all `terms` in the index.
+    """
 
     uid: str | None = None
     name: str | None = None
@@ -183,7 +187,10 @@ class ManagedObjects:
     async def change(
         self, request: Request, action: str, uid: str, change: Callable[[ManagedObject], KmipRecord]
     ) -> None:
-        """Replaces the record by what `change` makes of the current object; again if that changed meanwhile."""
+        """Replaces an object's record by the one that `change` derives from the current object.
+
+        If the object changes before the command is applied, it reads the object and calls `change` again.
+        """
         principal = request.principal
         if action.startswith("crypto."):  # counts a use, which has passed the rate limit already
             self._guard.still(principal, action, uid, implied_by="keys.export")
@@ -211,7 +218,11 @@ class ManagedObjects:
         raise _give_up(uid)
 
     def _adapt_to_version(self, record: KmipRecord) -> KmipRecord:
-        """Until the ledger can stamp dates, they stay as this node's clock has given them."""
+        """Returns the record in a form that every member can apply.
+
+        Before the cluster version in which the ledger fills in "now", dates keep the values from this node's
+        clock.
+        """
         with self._store.view() as state:
             if cluster_version(state) >= RELEASE_0_5:
                 return record
@@ -219,7 +230,11 @@ class ManagedObjects:
 
 
 def _inherit_settings(command: CreateKey, old: KeyRecord) -> CreateKey:
-    """ReKey takes the place of a rotation, so it keeps the protection that operators have given the object."""
+    """Copies the protective settings of the `old` key into the command that creates its replacement.
+
+    KMIP's ReKey takes the place of a rotation, so it must keep the protection that operators have given the
+    object.
+    """
     return replace(
         command,
         deletion_protection=old.deletion_protection,
