@@ -45,7 +45,11 @@ class Fleet:
         return statuses
 
     def _has_root(self, peer: MemberView) -> bool:
-        """The ledger only knows that a peer has once confirmed the root. Nodes before 0.2.0 send no report."""
+        """Whether a peer responds, is unsealed, and holds the active root.
+
+        The ledger only knows that the peer once confirmed the root, so the peer's report must agree. Nodes before
+        0.2.0 send no report, and for them the ledger decides.
+        """
         if not peer.connected or self.reports.may_hang(peer.node_id) or not peer.holds_root:
             return False
         report = self.reports.of(peer.node_id)

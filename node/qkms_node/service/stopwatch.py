@@ -8,7 +8,7 @@ from collections.abc import Callable, Hashable
 
 
 class Stopwatch:
-    """`monotonic_ms`: a monotonic clock."""
+    """Measures the wait for one subject at a time. `monotonic_ms` reads a monotonic clock."""
 
     def __init__(self, monotonic_ms: Callable[[], int]) -> None:
         self._monotonic_ms = monotonic_ms

@@ -1,10 +1,13 @@
 """Limits the size of the ledger: warns when it is 80% full, and refuses to add to it when it is full.
 
 Commands are checked before they are proposed, against this node's copy of the ledger, so concurrent calls may
-exceed a limit slightly. A principal may hold at most SHARE times as many requests and scheduled actions as are
-still free: alone it stops at 90% of a limit, and the rest stays for those that hold little.
+exceed a limit slightly.
 
-Withdrawing access is not refused. Beyond `max_requests` its outcome is not remembered, so it takes no room.
+A principal may hold at most SHARE times as many requests and scheduled actions as are still free. With a limit of
+1,000, a single principal stops at 900, and the other 100 remain for principals that hold few.
+
+A command that withdraws access is never refused. Beyond `max_requests` its outcome is not remembered, so it takes
+no room.
 """
 
 import structlog
@@ -25,7 +28,8 @@ log = structlog.get_logger(__name__)
 WARN_AT = 0.8
 SHARE = 9
 RESERVE = 10_000
-"""Before cluster version 6, nothing is forgotten: a principal's withdrawals may exceed the limit by this."""
+"""How far a principal's withdrawals may exceed `max_requests` before cluster version 6. Until then, the ledger
+remembers the outcome of every request."""
 
 _REMEMBERED = (Room.REQUEST, Room.KEY, Room.SESSION, Room.WITHDRAWAL)
 # By name of the limit: what counts against it, and advice for the operator.

@@ -81,7 +81,7 @@ class Freshness:
         wanted = bounded(wanted, bound_ms)
         await self.ensure(wanted)
         if wanted.level is Level.AT_LEAST:
-            # A revision implies no time: a partitioned node keeps satisfying it forever.
+            # A minimum revision sets no bound on staleness: a partitioned node satisfies it forever.
             await self._bound(bound_ms / 1000)
         return wanted
 

@@ -77,7 +77,10 @@ class RefusalCheck:
             raise (self._mark_if_empty(refusal) if current else self._qualify(refusal, revision)) from None
 
     def _mark_if_empty(self, refusal: QkmsError) -> QkmsError:
-        """A cluster without keys may await a restore, so the clients of the lost one should keep trying."""
+        """Marks a refusal with EMPTY_AT_REVISION if this cluster has never had keys.
+
+        Such a cluster may be waiting for a restore, so the clients of the lost cluster should keep trying.
+        """
         with self._store.view() as state:
             if not (state.keys or state.tombstones or state.histories):
                 refusal.metadata[EMPTY_AT_REVISION] = str(state.revision)

@@ -26,9 +26,12 @@ T = TypeVar("T")
 
 
 class Search:
-    """The searches of one background loop. `now_s`: a monotonic clock.
+    """Runs the searches of one background loop, and decides how long the loop pauses between them.
 
-    `spent_s`: the CPU time of this thread. Unlike time, it does not grow while the process stands still.
+    Args:
+        now_s: A monotonic clock.
+        spent_s: Returns the CPU time of this thread, which measures the cost of a search. Unlike elapsed time, it
+            does not grow while the process is suspended.
     """
 
     def __init__(

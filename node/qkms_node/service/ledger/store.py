@@ -200,7 +200,10 @@ class LedgerStore:
 
     @property
     def applied(self) -> int:
-        """Number of commands and snapshots that this process has applied: while it stays, so does the ledger."""
+        """The number of commands and snapshots that this process has applied.
+
+        As long as this number stays the same, the ledger has not changed.
+        """
         return self._applied
 
     async def wait_for(self, condition: Callable[[State], object], timeout_s: float) -> bool:

@@ -35,7 +35,11 @@ _Mark = tuple[int, ...]
 
 @dataclass
 class Pass:
-    """One run of all tasks. `problem`: the last one, if any; the other fields date from its start."""
+    """One run of all maintenance tasks.
+
+    `problem` is the last problem that a step has met, if any. The other fields describe the node at the start of
+    the pass.
+    """
 
     status: ReplicaStatus
     is_member: bool
@@ -53,7 +57,11 @@ class Pass:
         return self.has_leader and self.status.role is Role.LEADER
 
     async def attempt(self, step: str, work: Awaitable[None]) -> None:
-        """Runs a step. A QkmsError ends the pass; after any other, as over a bad record, the next steps run."""
+        """Runs one step of the pass.
+
+        A QkmsError is raised again, and ends the pass. Any other error, such as one caused by a bad record, is
+        logged and kept in `problem`, and the next steps still run.
+        """
         try:
             await work
         except QkmsError:
@@ -133,7 +141,7 @@ class MaintenanceLoop:
 
 
 def _mark(state: State) -> _Mark:
-    """Changes with everything that the steps work on, other than keys."""
+    """Returns a value that changes whenever something changes that the steps work on, apart from keys."""
     tables = (
         *(state.roots, state.nodes, state.members, state.join_tokens, state.handovers, state.root_refusals),
         *(state.link_alarms, state.cluster_versions, state.recovery, state.restores, state.unconfirmed),

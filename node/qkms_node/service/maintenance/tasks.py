@@ -39,7 +39,10 @@ class KeyMaintenance:
         self._validator = validator
 
     async def sweep(self, _: Pass) -> None:
-        """Needs no leader. Run it first, so that no failing task holds it up."""
+        """Wipes the cached versions that must no longer be used.
+
+        It needs no leader. Run it first, so that no failing task holds it up.
+        """
         self._versions.sweep()
 
     async def validate(self, current: Pass) -> None:
@@ -87,7 +90,10 @@ class LinkMaintenance:
                 await current.attempt("reporting link alarms", reporter.step())
 
     async def refresh(self, current: Pass) -> None:
-        """Runs right before the leader seeds, which must know of every KME recorded during this pass."""
+        """Updates the leader's links just before it seeds a root.
+
+        The seeder must know of every KME that was recorded during this pass.
+        """
         if current.leads:
             self._attachment.follow()
 
@@ -203,7 +209,8 @@ class SnapshotAfterSalting:
     """
 
     PERIOD_S = 10.0
-    """Salting takes many entries, and a large ledger must not be written after each of them."""
+    """The minimum time between two snapshots. Salting takes many log entries, and a large ledger must not be
+    written to disk after each of them."""
 
     def __init__(self, store: LedgerStore, replica: Replica, now_s: Callable[[], float]) -> None:
         self._store = store

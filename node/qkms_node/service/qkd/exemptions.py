@@ -13,7 +13,11 @@ PERIOD_S = 0.5
 
 
 def find_exempt_peers(config: Config, members: Members, state: State) -> frozenset[str]:
-    """The peers in no linked site; unless keys are required, also those for which this node can get none."""
+    """Returns the peers with which Raft may communicate without QKD keys.
+
+    These are the peers that have no link to this node's site. Unless `raft.link_keys` is `require_qkd`, they also
+    include the peers for which this node can get no keys.
+    """
     unlinked = members.find_unlinked(state)
     if config.raft.link_keys == "require_qkd":
         return unlinked
@@ -26,9 +30,10 @@ def find_exempt_peers(config: Config, members: Members, state: State) -> frozens
 
 
 async def follow_exemptions(config: Config, members: Members, store: LedgerStore, replica: Replica) -> None:
-    """Passes on the exempt peers of the ledger on disk, and then of the current one, forever.
+    """Keeps telling the consensus engine which peers are exempt. Runs forever.
 
-    A node that catches up passes through old topologies, which could cut the connection that it catches up on.
+    It begins with the ledger from the disk, and then waits until the node has caught up. A node that is catching
+    up passes through old topologies, and those could cut the very connection over which it catches up.
     """
     while True:
         with store.view() as state:

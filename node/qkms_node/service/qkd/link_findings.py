@@ -16,7 +16,7 @@ def name_link(node_id: str, peer: str) -> str:
 
 
 def list_link_findings(node_id: str, links: Links, now: datetime) -> Iterator[Report]:
-    """A text with a subject begins with it."""
+    """Yields the findings about this node's links. The text of a finding begins with its subject, if any."""
     in_use = links.monitor.raised_in_use
     for alarm in links.monitor.raised:
         is_standby = alarm not in in_use

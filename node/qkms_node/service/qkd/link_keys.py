@@ -16,10 +16,11 @@ from qkms_qkd.errors import NOT_ARRIVED, LinkError
 
 
 class LinkKeySource:
-    """Satisfies `consensus.net.peer_keys.PeerKeys`. Create it on the node's event loop.
+    """Draws and collects keys for `consensus.net.peer_keys.PeerKeys`. Create it on the node's event loop.
 
-    `open_demanded` opens a link for one key, if a peer requires keys although this node's topology has no link
-    to it. One of the two has missed a change, and can learn of it only once they are connected.
+    A peer may require keys although this node's topology has no link to it. Then one of the two nodes has missed a
+    change, and can learn of it only once they are connected. For that case, `open_demanded` opens a link for a
+    single key.
     """
 
     def __init__(self, links: Links, open_demanded: Callable[[str], Links | None] = lambda _: None) -> None:

@@ -49,12 +49,15 @@ class EndQber(NamedTuple):
 class LinkTerms:
     """What the topology says about the link to one peer.
 
-    `declared`: the only KMEs to use, each with its declared relays; None: the link is not declared. `peer_kmes`:
-    the identities of the peer's KMEs; None before the cluster has sites, when every key counts as a QKD key.
-    `is_optional`: no KME has reported this link and others reach the peer, so a failure is no alarm.
-    `other_kmes`: the identities of the KMEs in all other sites than the peer's. `allow_shared_kme`: whether a
-    declared link counts although one KME is at both of its ends. `same_url`: the identities of those KMEs of
-    the peer that have the URL of one of this node's.
+    Attributes:
+        declared: The only KMEs to use, each with its declared relays. None if the link is not declared.
+        peer_kmes: The identities of the peer's KMEs. None before the cluster has sites; until then every key
+            counts as a QKD key.
+        is_optional: Whether no KME has reported this link, and other links reach the peer. A failure then raises
+            no alarm.
+        other_kmes: The identities of the KMEs in all sites except the peer's.
+        allow_shared_kme: Whether a declared link counts although the same KME is at both of its ends.
+        same_url: The identities of those KMEs of the peer that have the same URL as a KME of this node.
     """
 
     declared: Mapping[str, tuple[str, ...]] | None = None
@@ -149,10 +152,11 @@ class LinkPolicy:
         return key
 
     def is_shared(self, status: LinkStatus) -> bool:
-        """Whether the KME with this status is also the peer's.
+        """Whether the KME with this status is also the peer's KME.
 
-        On a declared link, equal ids suffice only until the peer has reported its KME: two devices may have both
-        kept their maker's default id. A server at one URL may also show each caller another id.
+        A status with the same id for both ends suggests that. But two devices may both have kept their maker's
+        default id, so on a declared link equal ids count only until the peer has reported its own KME. Different
+        ids do not rule it out either, because a server at one URL may show each caller another id.
         """
         peer_kmes = self.terms.peer_kmes or frozenset()
         has_one_id = status.source_kme == status.target_kme and (self.terms.declared is None or not peer_kmes)
@@ -161,7 +165,11 @@ class LinkPolicy:
         return has_one_id or is_one_server or identify_kme(status) in peer_kmes
 
     def _leads_elsewhere(self, status: LinkStatus) -> bool:
-        """Whether a KME answers for any SAE, as some do. A sole KME may name a relay, so another must fit."""
+        """Whether this KME's link ends in another site than the peer's, although the KME answers for the peer.
+
+        Some KMEs answer for any SAE. A node's only KME may name a relay as its far end, so the result is true only
+        if another of this node's KMEs does lead to the peer.
+        """
         fitting = list_kme_ids(self.terms.peer_kmes or ())
         is_foreign = status.target_kme in list_kme_ids(self.terms.other_kmes) - fitting
         return is_foreign and any(other.target_kme in fitting for other in self._last_answers.values())

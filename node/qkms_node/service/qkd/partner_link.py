@@ -22,7 +22,10 @@ _FOREIGN_IDS = {
 
 
 class PartnerLink:
-    """`links` has this link alone, so that roots and sites never see it."""
+    """Fetches QKD keys from the link to one partner, and holds them until they are staged.
+
+    Its `links` object has only this link, so that the code for roots and sites never sees it.
+    """
 
     def __init__(self, section: PartnerSection, links: Links) -> None:
         self.section = section
@@ -94,7 +97,10 @@ class PartnerLink:
         return await self.links.draw(self.peer, is_used)
 
     def _require_no_alarm(self) -> None:
-        """Even for a key from before the alarm: nothing else protects a partner's version."""
+        """Raises LinkError while the link refuses its keys, as during an alarm.
+
+        That holds even for a key from before the alarm, because nothing but QKD protects a partner's version.
+        """
         alarm = self.links.view(self.peer).refusal
         if alarm is not None or self.links.refuses(self.peer):
             why = self.describe_problem() or f"alarm {alarm.kind.name if alarm else ''} is raised"

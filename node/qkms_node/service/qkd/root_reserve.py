@@ -14,17 +14,20 @@ from qkms_qkd.link import LinkStatus
 RESERVED = 4
 """Keys are scarce from this number down. A root takes one key for each node at the far site."""
 SCARCE_S = 300.0
-"""They also are for this long after a draw found none, because some KMEs report no true count."""
+"""Keys also count as scarce for this long after a draw found none, because some KMEs report no true count."""
 YIELD_S = 10.0
 """Without a count, encryptors leave the link to Raft for this long after a draw found no key."""
 KEPT_S = 120.0
-"""Far less than the time for which KMEs keep a key for the peer to collect."""
+"""How long an unused key is kept for the root. KMEs keep a key far longer for the peer to collect."""
 
 Key = TypeVar("Key")
 
 
 class RootReserve(Generic[Key]):
-    """`is_root_due`: whether some node waits for a root, or the cluster for a new one."""
+    """Decides how many of a link's keys are left for purposes other than the root.
+
+    `is_root_due` returns whether some node is waiting for a root, or the cluster for a new one.
+    """
 
     def __init__(self, is_root_due: Callable[[], bool]) -> None:
         self._is_root_due = is_root_due
@@ -44,9 +47,10 @@ class RootReserve(Generic[Key]):
         return is_scarce and (status.up is False or self._is_root_due())
 
     def count_spare(self, status: LinkStatus) -> int | None:
-        """How many keys encryptors may take, who never get the last ones. None: only a draw can tell.
+        """Returns how many keys encryptors may take; None if only a draw can tell.
 
-        A link that is down makes no new keys, so it spares only what its KME is known to have.
+        Encryptors never get the last RESERVED keys. A link that is down makes no new keys, so only the keys that
+        its KME is known to have count.
         """
         has_count = status.stored_key_count is not None and not status.may_have_more
         if has_count or status.failure is not None or status.up is False:

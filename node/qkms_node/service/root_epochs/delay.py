@@ -4,7 +4,11 @@ from qkms_node.service.root_epochs.routes import Routes
 
 
 def explain_delay(routes: Routes, active_epoch: int, reason: str) -> str:
-    """Empty unless this node leads and has a `reason` (`SeedKeys.waiting`). The first root has its own finding."""
+    """Returns the warning that the next root epoch is waiting; empty if there is nothing to report.
+
+    Only the leader warns, and only if it has a `reason` (`SeedKeys.waiting`). A wait for the first root is not
+    reported here, because it has a finding of its own.
+    """
     if not reason or not active_epoch or routes.leader != routes.me:
         return ""
     # A reason names a site only if that would stop serving keys, and otherwise its voters.

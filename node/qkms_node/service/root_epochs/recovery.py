@@ -65,7 +65,8 @@ class Recovery:
 
     async def step(self, routes: Routes) -> None:
         """Wraps roots for the recovery key, and its secret under the active root, where it is this node's turn."""
-        # From one state, so that no root meets the key or secret of another time.
+        # Read all of this from one state, so that no root is wrapped with a recovery key or secret from another
+        # revision.
         with self._store.view() as state:
             recovery = exposure.get_recovery(state)
             if recovery is None:

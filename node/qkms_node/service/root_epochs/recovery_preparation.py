@@ -1,7 +1,10 @@
-"""Gets the cluster a root for the secret of a new recovery key: one with QKD that is neither exposed nor used.
+"""Prepares a root under which the secret of a new recovery key can be stored.
 
-The current shares would open any new root, so their key is removed first, but only while the links work. Each call
-derives its step from the ledger, so an interrupted replacement continues with the next call.
+That root must have the protection of QKD, and be neither exposed nor already used. The shares of the current
+recovery key would open any new root, so that key is removed first. It is removed only while the links work, so
+that a new root can follow.
+
+Each call derives its step from the ledger, so an interrupted replacement continues with the next call.
 """
 
 import uuid

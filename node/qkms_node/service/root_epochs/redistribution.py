@@ -69,10 +69,12 @@ class _Attempts:
 
 
 class Redistribution:
-    """Makes root envelopes. `waiting` says which node lacks a root and why. `now_s`: a monotonic clock.
+    """Makes root envelopes for the nodes that lack a root. `now_s` is a monotonic clock.
 
-    `empty_stores`: by peer, the error of a draw that found no key. Some KMEs report no count, so the leader would
-    otherwise not know what it waits for.
+    Attributes:
+        waiting: Says which node lacks a root, and why.
+        empty_stores: By peer, the error of a draw that found no key. Some KMEs report no key count, so without
+            this the leader would not know what it is waiting for.
     """
 
     def __init__(
@@ -182,7 +184,8 @@ class Redistribution:
     async def _send_directly(self, root: RootRecord, node: NodeRecord) -> None:
         with self._store.view() as state:
             commitment = root.commitment if cluster_version(state) >= INTEGRATIONS else UNSET
-        # First, so that the ledger decides whether both are in one site, and not this node's copy of it.
+        # Record the hop before sending, so that the committed ledger decides whether both nodes are in one site.
+        # This node's copy may be behind.
         await self._proposer.execute(RecordDirectHop(root.epoch, self._node_id, node.node_id, commitment))
         made = self.make_envelope(self._roots.root(root), root.epoch, node, None, has_sites=True)
         envelope = DirectEnvelope(root.epoch, made.mlkem_ciphertext, made.x25519_public, made.sealed)

@@ -39,7 +39,12 @@ class Seeds(NamedTuple):
 
 
 class SeedKeys:
-    """Draws keys for the leader. `trouble`: why the last attempt failed; `waiting`: why there are no keys now."""
+    """Draws the QKD keys with which the leader seeds a root epoch.
+
+    Attributes:
+        trouble: Why the last attempt failed.
+        waiting: Why there are no keys now.
+    """
 
     def __init__(
         self,

@@ -36,7 +36,7 @@ class Survey:
             leader=status.leader_id or "",
             topology=topology,
             has_sites=is_recorded,
-            # A member may have registered anything.
+            # A member may have registered an invalid public key.
             receivers={
                 n: r for n, r in registered.items() if r and _is_valid_key(r.mlkem_public, r.x25519_public)
             },

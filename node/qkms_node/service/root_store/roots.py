@@ -85,10 +85,14 @@ class _Opened:
 
 
 class RootStore:
-    """Roots in wipeable memory. Raises RootStoreError if the store cannot be opened, unless it needs a secret.
+    """Holds this node's roots in memory that can be wiped.
 
-    A rejected PIN leaves it sealed too: a supervisor would restart the node until the token locks.
-    `token_problem`: why the token cannot be used; empty if it can, or if the store waits for an operator.
+    The constructor opens the store, and raises RootStoreError if that fails. In two cases the store stays sealed
+    instead: if it needs a secret from an operator, and if the token rejects the PIN. An error over a PIN would
+    make a supervisor restart the node again and again, until the token locks.
+
+    `token_problem` says why the token cannot be used. It is empty if the token works, or if the store is waiting
+    for an operator.
     """
 
     def __init__(self, folder: Path, factory: SealFactory, cluster_id: str, node_id: str) -> None:
@@ -322,7 +326,10 @@ class RootStore:
         self.on_seal()
 
     def _open(self, secret: bytes, wiped: threading.Event) -> _Opened:
-        """Changes nothing, so that it can run in a thread. Raises SealError."""
+        """Reads and decrypts the store, or prepares a new one. Raises SealError.
+
+        It does not change this object, so it can run in a thread. `_adopt` puts the result to use.
+        """
         if not self._factory.stores:
             return _Opened(None, HybridPrivateKey.generate(), {})
         stored = lookup.read_optional(self._path)

@@ -25,7 +25,8 @@ from qkms_node.service.qkd.links import Links
 log = structlog.get_logger(__name__)
 
 MAX_IDENTITIES = 32
-"""Of one KME, which may have an id for each link. Nodes see its new certificate at different times."""
+"""The most identities that are kept for one KME. A KME may have an id for each link, and nodes see its new
+certificate at different times."""
 
 
 class Attachment:
@@ -140,14 +141,18 @@ class Attachment:
         return LinkTerms(declared, peer_kmes, allow_shared_kme=is_allowed, same_url=same_url) if declared else None
 
     def _list_at_own_urls(self, peer: AttachmentRecord) -> frozenset[str]:
-        """The identities that a peer has seen at the URLs of this node's KMEs, whatever it calls these."""
+        """Returns the KME identities that a peer has seen at the URLs of this node's KMEs.
+
+        The peer may have other names for those KMEs in its configuration.
+        """
         addresses = (_digest_address(name, kme) for name in peer.kmes for kme in self._sources)
         return frozenset(identity for address in addresses for identity in peer.identities.get(address, ()))
 
     def _describe(self, known: AttachmentRecord | None, state: State) -> AttachmentRecord:
-        """Adds what the KMEs say now to what they said before, so that an outage changes nothing.
+        """Returns this node's attachment: the `known` record, together with what the KMEs report now.
 
-        A node that is given another KME may have moved, so nothing carries over from one to the next.
+        Earlier reports are kept, so that the outage of a KME changes nothing. But a node that is given another KME
+        may have moved, so nothing carries over from the old KME to the new one.
         """
         seen: dict[str, set[str]] = {address: set() for address in self.addresses}
         links = {peer: kme for peer, kme in (known.links if known else {}).items() if kme in self._kmes}

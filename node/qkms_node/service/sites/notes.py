@@ -20,10 +20,15 @@ EXPIRES_S = 15.0
 
 
 class LinkCondition(msgspec.Struct, frozen=True):
-    """One end of a link. `problem`: why no key can be drawn, if so. `exhausted`: only keys are lacking.
+    """The condition of a link, as one of its ends sees it.
 
-    `relayed`: relays are declared for it, or saw its last key. `down`: it supplies only its stock. `refuses`:
-    an alarm or a setting forbids its keys. `qbers`: as this end measures them, by KME.
+    Attributes:
+        problem: Why no key can be drawn; empty if one can.
+        exhausted: Whether the only problem is a lack of keys.
+        relayed: Whether relays are declared for the link, or have seen its last key.
+        down: Whether the link makes no new keys, and supplies only its stock.
+        refuses: Whether an alarm or a setting forbids using its keys.
+        qbers: The QBERs that this end measures, by KME.
     """
 
     responds: bool
@@ -36,9 +41,14 @@ class LinkCondition(msgspec.Struct, frozen=True):
 
 
 class Report(msgspec.Struct, frozen=True, tag="report"):
-    """A node's condition: the epochs whose root it holds, its links by peer, and why it cannot pass a root on.
+    """The condition of a node.
 
-    `addresses`: of its KMEs. While they differ from its attachment, the ledger may have it in the wrong site.
+    Attributes:
+        epochs: The epochs whose root the node holds.
+        links: The condition of its links, by peer.
+        trouble: Why it cannot pass a root on.
+        addresses: The digests of its KMEs' addresses. While they differ from those in its attachment, the ledger
+            may have the node in the wrong site.
     """
 
     sealed: bool = False

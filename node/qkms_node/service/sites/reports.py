@@ -16,10 +16,11 @@ MAX_EPOCHS = 1_000
 
 
 class Reports:
-    """The reports of this node and its connected peers. Other parts set these fields of its own:
+    """The reports of this node and its connected peers.
 
-    `addresses`, `trouble`, `serves_encryptors`: see Report.
-    `empty_stores`: by peer, the error of a draw that found no key.
+    Other parts of the node set the attributes from which its own report is made. `addresses`, `trouble` and
+    `serves_encryptors` are the fields of Report. `empty_stores` has, by peer, the error of a draw that found no
+    key.
     """
 
     def __init__(

@@ -32,7 +32,10 @@ class Sites:
         return self._read()
 
     def recall(self, request: Request) -> Outcome | None:
-        """The outcome of a request that has taken effect. Only its own principal has the fingerprint."""
+        """Returns the outcome of a request that has already taken effect; otherwise None.
+
+        The fingerprint must match. It includes the principal, so nobody can read the outcome of another's request.
+        """
         with self._store.view() as state:
             known = state.requests.get(request.request_id)
             return replay(state, request) if known and known.fingerprint == request.fingerprint else None
@@ -42,7 +45,9 @@ class Sites:
     ) -> tuple[Outcome, Topology]:
         """Replaces the declaration. Raises QkmsError TOPOLOGY_CONFLICT, TOPOLOGY_INVALID.
 
-        `by_intent` replaces the command's request, unless a retry could reach a node that identifies it otherwise.
+        `by_intent` identifies the request by the caller's stated intent, and not by the whole declaration. It
+        replaces the command's own request, with two exceptions in which a retry would not be recognised: while the
+        cluster version is below RELEASE_0_4, and if the command's own request has already taken effect.
         """
         self._guard.require(command.request.principal, "sites.set")
         with self._store.view() as state:

@@ -24,7 +24,12 @@ class _Account(Generic[J]):
 
 
 class FairQueue(Generic[J]):
-    """`budget`: the cost of one principal's unfinished jobs. `share`: how many of them may run at once."""
+    """A queue of jobs that gives each principal an equal share.
+
+    Args:
+        budget: The maximum total cost of one principal's unfinished jobs.
+        share: The maximum number of one principal's jobs that run at once.
+    """
 
     def __init__(self, budget: float, share: int) -> None:
         self.cost = 0.0

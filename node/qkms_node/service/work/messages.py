@@ -52,7 +52,11 @@ def _tag(value: object) -> tuple[str, object]:
 
 
 def _name(function: Callable[..., Any]) -> str:
-    """A method belongs to an object that knows its `name` in its module."""
+    """Returns the name by which a worker finds a function, as `module:function`.
+
+    A method is named `module:owner.method`. Its object must have an attribute `name`, which is the name of that
+    object in the module.
+    """
     owner = f"{vars(function.__self__)['name']}." if inspect.ismethod(function) else ""
     return f"{function.__module__}:{owner}{function.__name__}"
 

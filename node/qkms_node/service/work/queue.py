@@ -134,7 +134,11 @@ class _Lane:
 
 
 def _deliver(job: _Job, value: object, error: Exception | None) -> None:
-    """Runs on the event loop, as wiping does: a result that may come from a half-wiped key never leaves."""
+    """Completes a job's future with its value or error. If nobody wants the value, wipes it.
+
+    This runs on the event loop, where keys are wiped too. So it sees every wipe that happened during the job, and
+    a result that may come from a half-wiped key never reaches the caller.
+    """
     if job.wanted() and job.lost_secret():
         why = "the key version was wiped from this node's memory while the call was queued; retry"
         job.future.set_exception(QkmsError("ROOT_NOT_READY", why, retry_after_s=0.05))

@@ -20,7 +20,10 @@ from qkms_node.service.qkd.monitoring.link_view import PastAlarm
 
 
 class AlarmInheritance:
-    """`follow`: opens the links that the ledger asks for."""
+    """Copies the alarms that the ledger knows into a new link history.
+
+    `follow` opens the links that the ledger asks for.
+    """
 
     def __init__(
         self, node_id: str, links: Links, store: LedgerStore, freshness: Freshness, follow: Callable[[], None]

@@ -109,7 +109,10 @@ class LinkMonitor:
         self.save(time_s)
 
     def inherit(self, past: Mapping[str, Iterable[PastAlarm]]) -> None:
-        """Completes a new history, by peer. The ledger names no KME, so an alarm applies to all of its link."""
+        """Adds past alarms from the ledger, given by peer, to a new history.
+
+        The ledger does not name the KME of an alarm, so each alarm applies to all KMEs of the link to that peer.
+        """
         time_s = time.time()
         for peer, alarms in past.items():
             views = [view for view in self.views.values() if view.peer == peer] or [self.view(peer)]
@@ -119,7 +122,10 @@ class LinkMonitor:
         self.save(time_s)
 
     def suspend(self, peer: str, time_s: float) -> None:
-        """Like `forget`, but a link that refuses its keys goes on doing so if a node of that id returns."""
+        """Like `forget`, but keeps the history of a link whose alarm forbids its keys.
+
+        If a node with that id returns, the link still refuses those keys.
+        """
         kept = {name: view.kept() for name, view in self.views.items() if view.peer == peer and view.refusal}
         self.forget(peer, time_s)
         if kept:

@@ -76,7 +76,11 @@ class AlarmReporter:
                 self._reported_s[alarm_id] = self._monotonic_s()
 
     def _covers(self, peer: str) -> bool:
-        """No reporter covers a partner whose section is missing, so its alarms wait in the ledger."""
+        """Whether this reporter is responsible for the alarms of the link to `peer`.
+
+        A partner whose section is missing from the configuration has no reporter, so its alarms stay in the
+        ledger.
+        """
         return peer == self._partner if self._partner else not peer.startswith(PARTNERS)
 
     def _may_raise(self, alarm_id: _AlarmId) -> bool:

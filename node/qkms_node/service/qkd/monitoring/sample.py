@@ -6,13 +6,22 @@ from qkms_qkd.link import LinkStatus
 
 
 class LinkSample(msgspec.Struct, frozen=True, gc=False):
-    """A status or an error. Times in Unix seconds; `stored` and `capacity` in keys of `key_bits`; `qber` a
-    fraction.
+    """The status of a link at one time, or the error that the KME returned instead.
 
-    `problem`: the error code if the KME returned no status; then all other fields but `prefetched` are None.
-    `prefetched`: number of prefetched keys. `untried`: `stored` is 0, but keys may be available.
-    `telemetry_lost`: a configured source of a figure fails; `qber_lost`: that of the QBER. `detail`: the message
-    of either failure. `draw_error`: why draws fail despite this status. The history keeps neither text.
+    The history stores neither `detail` nor `draw_error`.
+
+    Attributes:
+        time_s: The time in Unix seconds.
+        problem: The error code if the KME returned no status. All measurements but `prefetched` are then None.
+        qber: The QBER, as a fraction.
+        stored: The number of keys in the KME's store, each of `key_bits` bits.
+        capacity: The number of such keys that the store can hold.
+        prefetched: The number of keys that this node has prefetched.
+        untried: Whether keys may be available although `stored` is 0.
+        telemetry_lost: Whether the configured source of any figure fails.
+        qber_lost: Whether the configured source of the QBER fails.
+        detail: The message of the failure, whether of the KME or of a source.
+        draw_error: Why draws fail despite this status.
     """
 
     time_s: float

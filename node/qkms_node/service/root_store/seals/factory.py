@@ -28,8 +28,10 @@ Result = TypeVar("Result")
 class SealFactory:
     """Creates the seal of one node each time its root store is opened.
 
-    `outlasting`: another sealed file, which must still open after the root store was lost. `folder`: the root
-    store's, where the key's id on a token and a rejection of the PIN are recorded.
+    Args:
+        outlasting: Another sealed file, such as the audit key, that must still open after the root store was lost.
+        folder: The root store's folder. The id of the key on a token, and a rejection of the PIN, are recorded
+            there.
     """
 
     def __init__(

@@ -98,7 +98,11 @@ class TokenSeal:
     def _ask(
         self, worker: Worker, step: Callable[..., Any], *args: object, silence: type[SealError] = SealError
     ) -> Any:
-        """Runs one step of a login. Raises `silence` if its outcome is unknown."""
+        """Runs one step of a login in the worker process.
+
+        If the worker crashes or does not answer, the outcome is unknown, and an error of the class `silence` is
+        raised.
+        """
         try:
             worker.send(step, args)
             self._wait(worker, silence)
@@ -154,7 +158,8 @@ class TokenSeal:
                 self._overdue = False
             except (OSError, EOFError):
                 raise SessionLost(f"the library of {self._where} has crashed") from None
-        # Libraries disagree on the code for a lost session, and this one has worked before.
+        # Libraries disagree on the error code for a lost session. This session has worked before, so any failure
+        # but a rejection counts as its loss.
         if isinstance(error, SealError) and not isinstance(error, SealRejected):
             raise SessionLost(str(error))
         if error is not None:

@@ -55,7 +55,11 @@ class PinFile:
                 self._remember(b"")
 
     def _identify(self) -> bytes:
-        """Leaves out the owner and mode, which a supervisor may set again at each start."""
+        """Returns a value that changes when the PIN file is written or replaced; empty if the file cannot be
+        found.
+
+        The file's owner and mode are left out, because a supervisor may set them again at each start.
+        """
         try:
             status = self._path.stat()
         except OSError:

@@ -42,9 +42,11 @@ def log_in(pin: bytes) -> None:
 
 
 def choose_key(sample: bytes | None, key_id: bytes) -> tuple[bytes, bytes]:
-    """`sample`: something that the key has wrapped; None for a new store. `key_id`: its CKA_ID, if known.
+    """Chooses the token's key for this store. Returns a new sample, and the key's CKA_ID. Raises SealError.
 
-    Returns both for the chosen key. Raises SealError.
+    Args:
+        sample: Data that the key has wrapped earlier; None for a new store.
+        key_id: The key's CKA_ID, if it is known.
     """
     key_id = _session.choose_key(sample, key_id)
     return _session.probe(), key_id  # detects an unsuitable token now, not at the first root
@@ -151,7 +153,10 @@ class _Session:
         return bytes(iv) + bytes(wrapped)
 
     def unwrap(self, wrapped: bytes) -> bytes:
-        """Also tries the label's other keys: the audit key may date from a store that was lost."""
+        """Unwraps data with the store's key, or else with another key that has the same label.
+
+        The other keys are tried because the audit key may have been sealed for an earlier store, which was lost.
+        """
         with suppress(pkcs11.PKCS11Error):
             return self._decrypt(self._key, wrapped)
         self.probe()  # a lost session must not pass for altered data, which callers discard
@@ -204,7 +209,7 @@ class _Session:
 
 
 def _read_id(key: Any) -> bytes:
-    """Empty for a key without CKA_ID, as releases up to 0.3.0 created them."""
+    """Returns a key's CKA_ID; empty if it has none, like the keys that releases up to 0.3.0 created."""
     try:
         return bytes(key.id)
     except pkcs11.PKCS11Error:
