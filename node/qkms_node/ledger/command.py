@@ -42,7 +42,7 @@ class Command(msgspec.Struct, frozen=True, tag_field="t", forbid_unknown_fields=
     """Base of all commands."""
 
     FACTS: ClassVar[Facts]
-    """Each command declares its own; `commands` cannot be imported otherwise."""
+    """Each command must declare its own FACTS. If one does not, importing `commands` raises TypeError."""
 
 
 class ClientCommand(Command, frozen=True):

@@ -59,7 +59,7 @@ AnyCommand = Command
 
 
 def _kinds(parent: type[Command]) -> Iterator[type[Command]]:
-    """The commands themselves: types that no other one extends."""
+    """Yields the concrete commands below `parent`, which are the classes without subclasses."""
     children = parent.__subclasses__()
     if not children:
         if "FACTS" not in vars(parent):
@@ -74,7 +74,10 @@ COMMANDS = tuple(_kinds(Command))
 
 
 def select_methods(*restores: Restore) -> frozenset[str]:
-    """The commands that a restore treats in one of these ways, as the `method` of their audit records."""
+    """Returns the tags of the commands whose `FACTS.restore` is one of `restores`.
+
+    A command's tag is also the `method` of its audit record.
+    """
     return frozenset(str(kind.__struct_config__.tag) for kind in COMMANDS if kind.FACTS.restore in restores)
 
 

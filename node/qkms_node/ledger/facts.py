@@ -23,18 +23,21 @@ class Room(Enum):
     SESSION = auto()
     """Like REQUEST, and it adds a session."""
     WITHDRAWAL = auto()
-    """It may withdraw access, so even a full ledger accepts it.
+    """The command may withdraw access, so even a full ledger accepts it.
 
-    That includes every change of a policy or role, which may add a deny or remove an allow. Their number has its
-    own limit.
+    That includes every change of a policy or role, because it may add a deny or remove an allow. The number of
+    policies and roles has a limit of its own.
     """
 
 
 class Restore(Enum):
-    """What a restore to an earlier time does with the command, if it came later (`service.restore.later`)."""
+    """How a restore to an earlier time treats a command from after that time (`service.restore.later`)."""
 
     IGNORED = auto()
-    """Only counts it: the restored cluster has its own members and roots, or the effect ends by itself."""
+    """The restore only counts the command, which does not matter to the restored cluster.
+
+    That cluster has its own members and roots, and other effects, such as a session, end by themselves.
+    """
     LISTED = auto()
     """It has no effect on the restored cluster either, but the operator should see it."""
     UNDONE = auto()

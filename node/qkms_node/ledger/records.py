@@ -35,10 +35,13 @@ class EventType(IntEnum):
 
 
 class EventRecord(Record, frozen=True):
-    """An event sent to watchers; metadata only. `state`: of the version or epoch, or an alarm's severity.
+    """An event that is sent to watchers. It holds only metadata.
 
-    `creator`: that of the key at the time, if it has one. Its name may belong to another's key by now.
-    `suspect_ms`: for a cleared alarm, that of its LinkAlarmRecord.
+    Attributes:
+        state: The new state of the version or epoch, or the severity of the alarm.
+        creator: The creator that the key had at the time, if any. It is stored here because the name may belong to
+            another principal's key by the time the event is read.
+        suspect_ms: For a cleared alarm, the `suspect_ms` of its LinkAlarmRecord.
     """
 
     revision: int

@@ -89,8 +89,11 @@ def record_effect(state: State, command: AnyCommand) -> None:
 
 
 def record_root_change(state: State) -> None:
-    """Adds a record, at the same revision, if the command made the cluster fall back from QKD or resume it, or
-    added relays or a higher QBER to an epoch in use."""
+    """Adds an audit record for each change that the current command made to the protection of the root.
+
+    These changes are a fallback from QKD, the return to QKD, and new relays or a higher QBER in an epoch that is
+    in use. The records have the same revision as that of the command.
+    """
     for event in reversed(state.events):
         if event.revision <= state.revision:
             break
@@ -137,7 +140,10 @@ def resource_of(command: AnyCommand) -> str:
 
 
 def _sae_keys(key_ids: Sequence[str]) -> str:
-    """The first key_ID and the number of others: a record is bounded, and the call log has every key_ID."""
+    """Returns the resource name for several SAE keys: `saeKeys/FIRST+2` stands for FIRST and two more.
+
+    An audit record has a bounded size, so it names only the first key_ID. The call log has all of them.
+    """
     more = f"+{len(key_ids) - 1}" if len(key_ids) > 1 else ""
     return f"saeKeys/{key_ids[0]}{more}"
 
@@ -155,9 +161,10 @@ def register_audit_key(state: State, command: RegisterAuditKey) -> Outcome:
 
 @applies(AnchorAudit)
 def anchor_audit(state: State, command: AnchorAudit) -> Outcome:
-    """Keeps a signed head of a node's call log.
+    """Stores the signed head of a node's call log as an anchor.
 
-    Refuses with AUDIT_BROKEN if it is behind an earlier anchor: the log was truncated or replaced.
+    Refuses with AUDIT_BROKEN if the log is shorter than at an earlier anchor, or has another head at the same
+    length. The log was then truncated or replaced.
     """
     anchor = command.anchor
     key = state.audit_keys.get(anchor.key_id)

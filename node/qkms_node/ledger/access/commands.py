@@ -155,10 +155,15 @@ class RevokeGrant(Mutation, frozen=True, tag="revoke_grant"):
 
 
 class CreateToken(Mutation, frozen=True, tag="create_token"):
-    """Adds an access token for `principal`, known by the first half of its SHA-256.
+    """Adds an access token that stands for `principal`.
 
-    No renewal lets it live longer than `max_ttl_ms`, or beyond the time `not_after_ms`. `ca`, `certificate`,
-    `options`: as in TokenRecord; a child takes the first two from its parent.
+    Attributes:
+        token_id: The first half of the token's SHA-256.
+        max_ttl_ms: The longest that the token can live, including all renewals.
+        not_after_ms: The time beyond which no renewal extends the token.
+        ca: As in TokenRecord. A child token takes it from its parent instead.
+        certificate: As in TokenRecord. A child token takes it from its parent instead.
+        options: As in TokenRecord.
     """
 
     token_id: str
@@ -176,7 +181,10 @@ class CreateToken(Mutation, frozen=True, tag="create_token"):
 
 
 class RenewToken(Mutation, frozen=True, tag="renew_token"):
-    """Lets an access token expire `ttl_ms` from now, or at its `max_expire_ms`; 0: its own TTL."""
+    """Sets the expiry of an access token to `ttl_ms` from now, but not beyond its `max_expire_ms`.
+
+    If `ttl_ms` is 0, the token gets the TTL with which it was created.
+    """
 
     token_id: str
     ttl_ms: int

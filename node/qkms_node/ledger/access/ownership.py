@@ -11,9 +11,10 @@ from qkms_node.ledger.state import Refusal, State
 
 
 def is_owner(claim: Ownership, creator: str) -> bool:
-    """Whether a key of `creator` meets the condition. Nobody owns a key without one.
+    """Returns whether `claim` accepts a key that `creator` has created. A key without a creator has no owner.
 
-    Another CA chooses the names of its clients, so only patterns that begin with `external:` match them.
+    An external CA can give its clients any name. So a creator that begins with `external:` matches only patterns
+    that begin with `external:` too, and not, for example, `*`.
     """
     return bool(creator) and (
         creator == claim.principal
@@ -25,14 +26,20 @@ def is_owner(claim: Ownership, creator: str) -> bool:
 
 
 def check_ownership(state: State, request: Request) -> None:
-    """Refuses a request that was allowed on its caller's own keys, if one of them is another's."""
+    """Refuses a request that the policy allowed only on the caller's own keys, if the caller does not own one.
+
+    A key that does not exist passes, because the request may be about to create it.
+    """
     for claim in request.owned or ():
         if (key := state.keys.get(claim.key_id)) is not None:
             check_creator(request, claim.key_id, key.creator or "")
 
 
 def check_creator(request: Request, key_id: str, creator: str) -> None:
-    """The same for one id, which may also be that of a mount or of a discarded key."""
+    """Refuses a request that has to own `key_id`, if its claim does not accept `creator`.
+
+    The caller looks up the creator, so this also works for a mount or a discarded key.
+    """
     if any(claim.key_id == key_id and not is_owner(claim, creator) for claim in request.owned or ()):
         raise Refusal(
             "PERMISSION_DENIED",

@@ -29,7 +29,11 @@ def any_matches(patterns: tuple[str, ...], value: str) -> bool:
 
 
 def patterns_overlap(one: str, other: str) -> bool:
-    """Returns True if some value matches both patterns. If both have a `*`, only their two ends can disagree."""
+    """Returns True if some value matches both patterns.
+
+    If both patterns have a `*`, it is enough to compare their prefixes and suffixes, because the wildcards can
+    absorb everything in between. `app*` and `*-eu` overlap in `app-eu`, while `app*` and `web*` do not overlap.
+    """
     if "*" not in one or "*" not in other:
         return matches(one, other) or matches(other, one)
     short_start, long_start = sorted((each.partition("*")[0] for each in (one, other)), key=len)
@@ -38,9 +42,11 @@ def patterns_overlap(one: str, other: str) -> bool:
 
 
 def allows_key(pattern: str, key_id: str) -> bool:
-    """Like `matches`, for an allow. Only `*` and patterns with a colon reach into mounts: `app*` is not `app:*`.
+    """Returns True if the pattern of an allow rule covers a key.
 
-    `key_id` may also name a pair of SAEs, which has a slash.
+    This is `matches`, with one exception: a key in a mount, whose id has a colon, is covered only by `*` or by a
+    pattern with a colon. So `app*` does not cover `app:orders`, but `app:*` does. `key_id` may also name a pair of
+    SAEs. Such a name has a slash, and the exception does not apply to it.
     """
     if ":" in key_id and ":" not in pattern and "/" not in key_id:
         return pattern == "*"
@@ -48,5 +54,8 @@ def allows_key(pattern: str, key_id: str) -> bool:
 
 
 def denies_key(pattern: str, key_id: str) -> bool:
-    """Like `matches`, for a deny, which ignores the case of key ids, but not that of SAEs."""
+    """Returns True if the pattern of a deny rule covers a key.
+
+    Key ids are compared without regard to case. The name of a pair of SAEs, which has a slash, is case-sensitive.
+    """
     return matches(pattern, key_id) if "/" in key_id else matches(pattern.lower(), key_id.lower())

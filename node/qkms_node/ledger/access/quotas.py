@@ -1,9 +1,8 @@
 """Tenant quotas, checked before every command that adds a key, version or session.
 
-They are exact, because every addition passes here. A key belongs to the tenant
-whose id precedes the first dot of its key_id, a session to every tenant whose
-patterns match its initiator. A repeated command that adds nothing passes; its
-own rule reports the retry.
+The quotas are exact, because every addition passes here. A key belongs to the tenant whose id precedes the first
+dot or colon of its key_id. A session belongs to every tenant whose patterns match its initiator. A repeated
+command that adds nothing passes, and its own rule reports the retry.
 """
 
 from collections import Counter
@@ -48,7 +47,10 @@ def check_quota(state: State, command: AnyCommand) -> None:
 
 
 def check_recoveries(state: State, commands: Iterable[RecoverVersions]) -> None:
-    """Refuses with QUOTA_EXCEEDED if these commands, each of another key, would together exceed a quota."""
+    """Refuses with QUOTA_EXCEEDED if the commands together would put a tenant over its quota.
+
+    Each command must recover a different key.
+    """
     keys = Counter[str]()
     versions = Counter[str]()
     for command in commands:

@@ -13,11 +13,13 @@ from qkms_node.ledger.since import Since
 
 
 class RuleRecord(Record, frozen=True):
-    """One rule of a policy. Patterns may contain `*`. `grades` holds numbers of Grade; empty means any.
+    """One rule of a policy. Its patterns may contain `*`.
 
-    `per_minute` 0 means no rate limit; otherwise a token bucket of `burst` calls refills at that rate.
-    `own_keys`: only keys that the caller, or a principal that matches `creators`, has created. Both need cluster
-    version 9.
+    Attributes:
+        grades: The grades to which the rule applies, as numbers of Grade. If it is empty, any grade matches.
+        per_minute: The rate at which a token bucket of `burst` calls refills. 0 means no rate limit.
+        own_keys: Limits the rule to keys that the caller has created. Needs cluster version 9.
+        creators: Patterns of further principals whose keys count for `own_keys`. Needs cluster version 9.
     """
 
     actions: tuple[str, ...]
@@ -92,11 +94,16 @@ class TokenOptions(Record, frozen=True):
 
 
 class TokenRecord(Record, frozen=True):
-    """An access token, which stands for `principal`. `ttl_ms`: as first given; `issuer`: who created it.
+    """An access token, which stands for `principal`.
 
-    `max_expire_ms`: no renewal goes beyond it. `ca`: SHA-256, in hexadecimal, of the CA certificate that must
-    still be trusted. `certificate`: the one that its issuer called with, or its login with a JWT.
-    These and `options` are omitted from the encoding while unset: older nodes cannot read them.
+    Older nodes cannot read the last four fields, so each is omitted from the encoding while it is unset.
+
+    Attributes:
+        ttl_ms: The lifetime with which the token was created.
+        issuer: The principal that created the token.
+        max_expire_ms: The time beyond which no renewal extends the token.
+        ca: The SHA-256, in hexadecimal, of a CA certificate. The token is valid only while that CA is trusted.
+        certificate: The certificate with which `issuer` called, or the description of its login with a JWT.
     """
 
     token_id: str
@@ -118,7 +125,7 @@ class TokenRecord(Record, frozen=True):
 
     @property
     def platform(self) -> str:
-        """Who vouches for its principal, if that is a platform identity."""
+        """The issuer or trust domain that vouches for the principal; empty unless it is a platform identity."""
         return (self.certificate.platform or "") if self.certificate else ""
 
     @property
@@ -128,7 +135,7 @@ class TokenRecord(Record, frozen=True):
 
     @property
     def is_login(self) -> bool:
-        """Whether its principal created it."""
+        """Whether the principal created this token for itself, instead of getting it from another principal."""
         return self.issuer == self.principal
 
 

@@ -270,7 +270,11 @@ def _find_limit(state: State) -> int:
 
 
 def _require_understood(old: PolicyRecord, command: UpdatePolicy) -> None:
-    """Clients before 0.2.0 read a rule for own keys as a deny. Refuses to store that in its place."""
+    """Refuses an update in which an old client may have turned an `own_keys` rule into a deny.
+
+    Clients before 0.2.0 read such a rule as a deny, and would write that deny back with their next edit. So the
+    update may not add a deny with the same actions and keys as an existing `own_keys` rule.
+    """
     misread = [_fold(rule) for rule in old.rules if rule.own_keys]
     for number, rule in enumerate(command.rules):
         if rule.effect == "deny" and rule not in old.rules and _fold(rule) in misread:

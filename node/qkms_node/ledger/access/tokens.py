@@ -1,16 +1,18 @@
 """Rules for access tokens: secrets that stand for a principal where a protocol has no client certificates.
 
-Only the SHA-256 of a token is stored: a token has 256 random bits, so neither a salt nor slow hashing would add
-anything. Its first half is the token's id.
+The ledger stores only a token's id, which is the first half of its SHA-256. A token has 256 random bits, so
+neither a salt nor slow hashing would add anything.
 
-From cluster version 6 on, logins and the tokens issued to a principal by others have separate limits, and a login
-at the limit evicts another login instead of being refused.
+A *login* is a token that a principal has created for itself. From cluster version 6 on, a principal's logins and
+the tokens that others have issued to it have separate limits. At the limit, a new login evicts another login
+instead of being refused.
 
-From version 9 on, a token can create a child for the same principal. A child counts as a login, and is valid only
-while all its ancestors are.
+From version 9 on, a token can create a child token for the same principal. A child counts as a login, and is valid
+only while all its ancestors are.
 
-From version 10 on, a platform identity may have more logins: all replicas of a workload share its principal, and
-beyond the limit each would evict another, which would log in again.
+From version 10 on, a platform identity has a higher limit of logins, because all replicas of a workload share one
+principal. With more replicas than the limit, each login would evict that of another replica, which would then log
+in again.
 """
 
 from msgspec import UNSET
@@ -83,14 +85,15 @@ def revoke_token(state: State, command: RevokeToken) -> Outcome:
 
 
 def expiry_after(token: TokenRecord, now_ms: int, ttl_ms: int) -> int:
-    """When a token expires that gets `ttl_ms` at `now_ms`."""
+    """Returns the expiry of a token that is created or renewed at `now_ms` for `ttl_ms`, within its maximum."""
     return min(now_ms + ttl_ms, token.max_expire_ms) if token.max_expire_ms else now_ms + ttl_ms
 
 
 def first_expired(state: State) -> Due | None:
-    """The expiry of the token that expired first, or None.
+    """Returns the action that drops the token with the earliest expiry, or None if no token has expired.
 
-    Before cluster version 6, every expiry is also a scheduled action; ask only when none of those is due.
+    Before cluster version 6, every expiry is also in the ledger's schedule. So call this only when no scheduled
+    action is due.
     """
     for expire_ms, token_id in state.tokens.by_expiry[:1]:
         if expire_ms <= state.time_ms:
@@ -152,7 +155,10 @@ def drop_with_descendants(state: State, token: TokenRecord) -> None:
 
 
 def _inherit(state: State, child: TokenRecord) -> TokenRecord:
-    """Limits a new child to what its parent has."""
+    """Returns a new child token, bound by its parent's maximum expiry, CA and certificate.
+
+    Refuses a child for another principal, and one with more than MAX_ANCESTORS ancestors.
+    """
     parent = find_token(state, child.parent)
     if parent.principal != child.principal or not child.is_login:
         raise Refusal("PERMISSION_DENIED", f"tokens/{child.parent} can create tokens only for its own principal")
@@ -175,9 +181,11 @@ def _require_room(token: TokenRecord, own: int, total: int) -> None:
 
 
 def _make_room(state: State, new: TokenRecord) -> None:
-    """At a limit, evicts the login that expires first: the principal's own, or one of whoever has the most.
+    """Evicts a login if the new one would exceed a limit.
 
-    Spares the ancestors of the new token.
+    At the principal's limit, one of its own logins is evicted. At the cluster's limit, the login is taken from the
+    principal that has the most. Either way it is the login that expires first, but never an ancestor of the new
+    token.
     """
     logins = state.tokens.logins
     principal = new.principal

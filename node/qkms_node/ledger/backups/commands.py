@@ -1,4 +1,4 @@
-"""The commands that record a backup, and that tell its files from those of a clone."""
+"""The command that records a backup, and the one that lets a cluster tell its backup files from a clone's."""
 
 from qkms_node.ledger.command import ClientCommand, Command
 from qkms_node.ledger.facts import Facts, Restore, Room, Safeguard
@@ -20,9 +20,11 @@ class ReportBackup(ClientCommand, frozen=True, tag="report_backup"):
 
 
 class MarkBranch(Command, frozen=True, tag="mark_branch"):
-    """Adds a random mark, which a clone of this ledger will lack (`qkms.branches`).
+    """Adds a random mark to the ledger. A clone that was copied earlier lacks the mark (`qkms.branches`).
 
-    The mark dates the changes from `since_ms` on, which is when its node started.
+    Attributes:
+        is_fork: Whether the node adds the mark because it has found another branch, and not because it started.
+        since_ms: When the node started, or found that branch. The mark records the first change since then.
     """
 
     mark_id: bytes

@@ -1,8 +1,10 @@
 """Cuts the ledger's changed rows into frames, and merges frames into a backup's ledger.
 
-A frame has the last value of each row that changed between two positions. So it turns the state at any position
-in between into that at its end: frames of different nodes may overlap, and no rule runs in a merge. Frames omit
-the events, and the keys for encryptors, which must not outlive their delivery.
+A frame has the last value of each row that changed between two positions in the log. Merging it only overwrites
+rows, and runs no rule. So a frame from position 10 to 20 brings a state at 10 to 20, and also a state at 15. That
+is why the frames of different nodes may overlap.
+
+Frames omit the events, and the keys for encryptors, which must not outlive their delivery.
 """
 
 import hashlib
@@ -33,7 +35,10 @@ class FrameRejected(Exception):
 
 @dataclass(frozen=True)
 class Frame:
-    """The changes after `start`, up to `end`. `time_ms`: the ledger's time at `end`; no change is later."""
+    """The changes after the position `start`, up to and including `end`.
+
+    `time_ms` is the ledger's time at `end`. No change in the frame is later than that.
+    """
 
     start: Position
     end: Position
@@ -42,7 +47,13 @@ class Frame:
 
 
 class _Content(msgspec.Struct, frozen=True, array_like=True):
-    """`header`: of the state at the end, with the sum of the rows that frames cover. `audit`: its newest lines."""
+    """The decoded content of a frame.
+
+    Attributes:
+        header: The header of the state at the frame's end. Its sum leaves out the tables that frames omit.
+        rows: The table, encoded key and encoded record of each changed row. A deleted row has an empty record.
+        audit: The newest audit records, which were added during the frame.
+    """
 
     header: SnapshotHeader
     rows: list[tuple[str, bytes, bytes]]
@@ -56,14 +67,15 @@ def read_position(state: State) -> Position:
 
 
 def begin_frame(state: State, limit: int) -> None:
-    """Notes the changes from now on, while they take up to `limit` bytes."""
+    """Starts to collect changed rows for the next frame. If they exceed `limit` bytes, that frame is dropped."""
     state.changes.begin(read_position(state), state.audit_length, limit)
 
 
 def cut_frame(state: State) -> Frame | None:
-    """Returns the changes since the last frame, and begins the next one.
+    """Returns a frame with the changes since the last one, and begins the next frame.
 
-    Returns None if there are none, or if they were too many; the next frame then starts after a gap.
+    Returns None if nothing has changed. It also returns None if the changes exceeded the limit and were dropped,
+    which leaves a gap before the next frame.
     """
     changes = state.changes
     frame = None
@@ -148,7 +160,11 @@ def _merge_rows(state: State, name: str, records: dict[Any, Any]) -> None:
 
 
 def _list_dropped(queue: Queue[Any, Any], records: dict[Any, Any]) -> Iterator[Any]:
-    """A queue's rows never change, so one with another record was dropped, and added again at the end."""
+    """Yields the keys at the front of a queue that were dropped during the frame.
+
+    The frame shows a dropped row as deleted, or with a different record. A queue's rows never change, so a
+    different record means that the row was dropped, and its key was added again at the end.
+    """
     for key in queue:
         if key not in records or records[key] == queue[key]:
             return

@@ -1,4 +1,7 @@
-"""Records the newest backup to each recovery key, and to any passphrase, so that every node knows its age."""
+"""Records the newest backups, so that every node knows how old they are.
+
+There is one record for each recovery key, and one for all backups that are encrypted with a passphrase.
+"""
 
 from qkms_node.ledger.backups.records import BackupRecord
 from qkms_node.ledger.commands import Outcome, ReportBackup

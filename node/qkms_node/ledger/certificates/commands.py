@@ -20,8 +20,8 @@ def _names_serial_and_issuer(selector: Selector) -> bool:
 class RevokeCertificates(Mutation, frozen=True, tag="revoke_certificates"):
     """Revokes the certificates that `selector` covers, and their login tokens.
 
-    `at_most_now`: the ledger replaces later times of the selector, such as NOW, by its own. Needs cluster version
-    13.
+    With `at_most_now`, the ledger lowers each time in the selector to its own time if that is earlier. A proposer
+    can then give NOW to mean "up to the moment when this is applied". It needs cluster version 13.
     """
 
     selector: Annotated[Selector, Since(11, when=_names_serial_and_issuer)]
@@ -32,7 +32,12 @@ class RevokeCertificates(Mutation, frozen=True, tag="revoke_certificates"):
 
 
 class ReportedCertificate(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """`renews`: the fingerprint of its predecessor. `is_own`: the reporting node uses it now."""
+    """A certificate that a node reports to the inventory.
+
+    Attributes:
+        renews: The fingerprint of the certificate from which this one was renewed, if any.
+        is_own: Whether the reporting node now uses it as its own certificate.
+    """
 
     id: CertificateId
     expire_ms: int

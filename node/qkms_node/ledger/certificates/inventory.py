@@ -1,8 +1,12 @@
 """Rules for the inventory: the certificates that nodes have issued, met, or been told of, until they expire.
 
-Like the memory of requests, it changes without a new revision or an audit record: it only notes what the call logs
-show. At a limit, a renewal replaces an earlier certificate of its lineage, and any other is left out. So nobody
-can push out an honest certificate, or the record that ties a renewed forgery to the stolen CA.
+The inventory only notes what the call logs show anyway. So, like the remembered requests, it changes without a new
+revision or an audit record.
+
+When a limit is reached, a renewed certificate replaces an earlier one of its own lineage, and any other new
+certificate is left out, except a node's own. So an attacker who fills the inventory cannot push out an honest
+certificate. Nor can the attacker push out the record which shows that a renewed certificate descends from a
+forgery under a stolen CA.
 """
 
 from msgspec.structs import replace
@@ -16,7 +20,7 @@ from qkms_node.ledger.state import State
 
 MAX_CERTIFICATES = 50_000
 MAX_EXTERNAL = 25_000
-"""Of those, how many may come from the listeners' own CAs."""
+"""How many of the MAX_CERTIFICATES may be from external CAs, which single listeners trust."""
 MAX_CERTIFICATES_OF_ONE = 1_000
 MAX_REVOKED = 100
 PRUNED_AT_ONCE = 500
@@ -41,7 +45,11 @@ def find_member_certificate(state: State, node_id: str) -> CertificateRecord | N
 
 
 def find_first_issuers(state: State, certificate: CertificateId) -> tuple[str, ...]:
-    """Those of a certificate without a known predecessor: it may descend from any of its lineage under its CA."""
+    """Returns the `first_issuers` for a certificate whose predecessor is not known.
+
+    The certificate may have been renewed from any known one that has the same lineage and the same CAs. So it gets
+    the first issuers of all those, in addition to its own issuers.
+    """
     relatives = (
         each for each in state.certificates.list_lineage(certificate) if each.id.issuers == certificate.issuers
     )
@@ -83,7 +91,11 @@ def _record(state: State, node_id: str, reported: ReportedCertificate) -> None:
 
 
 def _find_known_ms(state: State, certificate: CertificateId) -> int:
-    """Now; but not before a revocation of its CA, which would keep it, if the time has gone back since."""
+    """Returns the `known_ms` for a certificate that is new to the inventory, which is normally the present time.
+
+    A revocation of a CA spares the certificates that were known before its cut-off. If the ledger's time has gone
+    back, the present may be before that cut-off. The certificate then gets the cut-off, so that it is not spared.
+    """
     found = (find_revoked_issuer(state, [issuer]) for issuer in (certificate.issuers if state.rewinds else ()))
     return max([state.time_ms, *(each.selector.keep_known_before_ms for each in found if each)])
 
@@ -98,7 +110,11 @@ def _is_full(state: State, principal: str) -> bool:
 
 
 def _evict_for(state: State, renewal: CertificateRecord) -> bool:
-    """Removes a record of the lineage that tells no more than its renewal does; returns False if there is none."""
+    """Makes room for a renewed certificate by removing a redundant record of its lineage.
+
+    A record is redundant if it tells nothing that the renewal does not. In particular, both must have the same
+    `known_ms` and `first_issuers`, on which revocations rely. Returns False if there is no such record.
+    """
     redundant = [
         (each.expire_ms, each.id.fingerprint)
         for each in state.certificates.list_lineage(renewal.id)

@@ -16,7 +16,7 @@ from qkms_node.ledger.state import State
 
 COLLECTION = "revocations/"
 LOGIN_ENDED = RevocationRecord(Selector(), "its issuer was deleted, or its logins were revoked", "", 0)
-"""Stands for a revocation, and is never stored."""
+"""Reported like a revocation for a login whose issuer has ended it. It is never stored."""
 
 _NODE = re.compile(r"spiffe://[^/]+/node/([^/]+)")
 _KEY_HASH = re.compile(r"[0-9a-f]{64}")
@@ -32,7 +32,7 @@ _FORMS = (
 
 
 def node_principal(node_id: str) -> str:
-    """The principal of a member in any trust domain: the ledger does not know the cluster's."""
+    """Returns a member's principal with `*` as its trust domain, because the ledger does not know the domain."""
     return f"spiffe://*/node/{node_id}"
 
 
@@ -43,7 +43,11 @@ def read_node_id(principal: str) -> str:
 
 
 def key_of(selector: Selector) -> str:
-    """The key of a revocation in the table. Of two with the same key, one covers all that the other does."""
+    """Returns the key under which the table stores a revocation with this selector.
+
+    The key leaves out the selector's times. So two revocations with the same key differ only in their cut-off, and
+    the table needs to keep only the one that covers more.
+    """
     if selector.serial and selector.issuer:
         return f"signed/{selector.issuer}/{read_lineage(selector.serial)}/{selector.principal}"
     if selector.serial:
@@ -52,13 +56,17 @@ def key_of(selector: Selector) -> str:
 
 
 def any_covers(state: State, selectors: Mapping[str, Selector], certificate: CertificateId) -> bool:
-    """Whether a revocation with one of these selectors, which are given by their keys, covers the certificate."""
+    """Returns whether any of the selectors covers the certificate. `selectors` maps `key_of` to each selector."""
     found = (selectors[key] for key in _list_keys(certificate) if key in selectors)
     return any(not _is_spared(state, selector, certificate) for selector in found)
 
 
 def find_revocations(state: State, certificate: CertificateId) -> Iterator[RevocationRecord]:
-    """Yields the revocations that cover a certificate; first LOGIN_ENDED, if its issuer has ended it."""
+    """Yields the revocations that cover a certificate.
+
+    If the certificate is from a login, and its issuer was deleted or has had its logins revoked since, the first
+    result is LOGIN_ENDED.
+    """
     if certificate.generation and (name := certificate.platform or "").startswith("issuers/"):
         issuer = state.issuers.get(name.removeprefix("issuers/"))
         if issuer is None or issuer.generation != certificate.generation:
@@ -75,7 +83,10 @@ def find_revocation(state: State, certificate: CertificateId) -> RevocationRecor
 
 
 def find_revoked_issuer(state: State, issuers: Iterable[str]) -> RevocationRecord | None:
-    """The revocation of one of these CA keys, or None. It may keep known certificates valid, but no new one."""
+    """Returns the revocation of one of these CA keys, or None if none is revoked.
+
+    Such a revocation may spare certificates that the inventory already knew, but it covers every new one.
+    """
     return next(filter(None, (state.revocations.get(f"issuer/{issuer}") for issuer in issuers)), None)
 
 

@@ -10,12 +10,15 @@ from qkms_node.ledger.since import Since
 
 
 class CertificateId(Record, frozen=True):
-    """What decides whether a certificate is revoked.
+    """The facts about a certificate that decide whether it is revoked.
 
-    `fingerprint`: SHA-256 of its DER. `issuers`: SHA-256 of the public key of each CA in its verified chain, the
-    root last. Both are hexadecimal. `first_issue_ms`: when its lineage began. `platform`: who vouches for a
-    platform identity, `issuers/ID` or `trustDomains/NAME`. `generation`: that of the issuer at the login. Both
-    need cluster version 10.
+    Attributes:
+        fingerprint: The SHA-256 of the certificate's DER, in hexadecimal.
+        first_issue_ms: When the first certificate of its lineage was issued.
+        issuers: The SHA-256, in hexadecimal, of the public key of each CA in its verified chain, the root last.
+        platform: Who vouches for a platform identity: `issuers/ID` or `trustDomains/NAME`. Needs cluster version
+            10.
+        generation: The generation that the token's issuer had at the login. Needs cluster version 10.
     """
 
     fingerprint: str
@@ -28,12 +31,15 @@ class CertificateId(Record, frozen=True):
 
 
 class Selector(Record, frozen=True, omit_defaults=True):
-    """The certificates that a revocation covers, in one of three ways.
+    """Selects the certificates that a revocation covers, in one of three ways.
 
-    `serial`: the lineage of that certificate. The serial numbers of different CAs may be equal: with `principal`,
-    only under that name; with `issuer`, which needs cluster version 11, only what that CA key has signed itself.
-    `principal` and `issued_before_ms`: the principal's lineages that began before that time.
-    `issuer`: all with that CA key in their chain, except those in the inventory before `keep_known_before_ms`.
+    - `serial` selects the certificate with that serial number, and the rest of its lineage. Different CAs may use
+      the same number, so two fields can narrow the selection. With `principal`, it covers only certificates for
+      that name. With `issuer`, which needs cluster version 11, it covers only those that this CA key has signed
+      directly.
+    - `principal` with `issued_before_ms` selects the principal's lineages that began before that time.
+    - `issuer` selects all certificates that have this CA key in their chain. It spares those that were in the
+      inventory before `keep_known_before_ms`.
     """
 
     serial: str = ""
@@ -62,10 +68,16 @@ class Source(IntEnum):
 
 
 class CertificateRecord(Record, frozen=True):
-    """An entry of the inventory. `node_id`: the node that reported it.
+    """An entry of the inventory.
 
-    `known_ms` and `first_issuers`: when the inventory first had it, and its issuers. A certificate that a node has
-    renewed inherits both from its predecessor. `in_use_ms`: when its node last began to use it; 0 for a client's.
+    A certificate that a node has renewed inherits `known_ms` and `first_issuers` from its predecessor. So a
+    renewal does not hide when and under which CA a lineage first appeared.
+
+    Attributes:
+        node_id: The node that reported the certificate.
+        known_ms: When the inventory first had the certificate.
+        first_issuers: The CA keys in its chain at that time.
+        in_use_ms: When a node last began to use it as its own certificate; 0 for that of a client.
     """
 
     id: CertificateId
@@ -78,5 +90,8 @@ class CertificateRecord(Record, frozen=True):
 
     @property
     def has_moved(self) -> bool:
-        """Whether renewals took it out from under a CA, so that only this record ties it to that CA."""
+        """Whether the lineage began under a CA that is no longer in this certificate's chain.
+
+        Renewals can have that effect. Only this record then ties the certificate to that CA.
+        """
         return not set(self.first_issuers) <= set(self.id.issuers)

@@ -62,7 +62,11 @@ def revoke_member(state: State, node_id: str, request: Request) -> None:
 
 
 def revoke_predecessors(state: State, request: Request) -> None:
-    """After a restore under the same CA, revokes the certificates of the lost nodes whose ids members now have."""
+    """Revokes the certificates of lost nodes whose ids the members of a restored cluster have taken over.
+
+    If the restored cluster has the same CA, those certificates would still be accepted. For each member, this
+    revokes the lineages that began before that of its current certificate.
+    """
     for node_id in sorted(state.members):
         if (own := find_member_certificate(state, node_id)) is None:
             continue
@@ -102,9 +106,11 @@ def list_ended_logins(state: State, selectors: Mapping[str, Selector]) -> list[s
 
 
 def list_ended_invitations(state: State, selectors: Mapping[str, Selector]) -> list[str]:
-    """The nodes with an unused join token from a principal that is about to lose a known certificate.
+    """Returns the nodes whose unused join tokens have to end with these revocations.
 
-    Such a token would give a thief a node's certificate, and with it the root.
+    A token ends if the principal that created it is about to lose a certificate that the inventory knows. A thief
+    may have created the token with that certificate, and could use it to get a node's certificate, and with that
+    the root.
     """
 
     def loses_certificate(principal: str) -> bool:
@@ -116,9 +122,13 @@ def list_ended_invitations(state: State, selectors: Mapping[str, Selector]) -> l
 
 
 def find_selectors(state: State, selector: Selector) -> dict[str, Selector]:
-    """By key: the selector, then those of the lineages that left its CA by renewal, and are not to be kept.
+    """Returns the selector, followed by those of the revocations that must accompany it, each under its `key_of`.
 
-    For a principal, those of the lineages that its time would miss, because they are dated in the future.
+    A selector can miss certificates that it is meant to cover. Their lineages are then revoked by serial number:
+
+    - The revocation of a CA misses a certificate that has since been renewed under another CA. If the revocation
+      has a cut-off, such a lineage is added unless it was known before the cut-off.
+    - The revocation of a principal misses a lineage that a wrong clock has dated in the future.
     """
     moved = (
         Selector(serial=record.id.serial, principal=record.id.principal)
@@ -131,9 +141,10 @@ def find_selectors(state: State, selector: Selector) -> dict[str, Selector]:
 
 
 def find_replaced(state: State, selector: Selector) -> RevocationRecord | None:
-    """The revocation that one of a principal up to now replaces, because a wrong clock has dated it in the future.
+    """Returns the misdated revocation that this selector replaces, or None.
 
-    It would refuse every new certificate until then.
+    A wrong clock may have put the cut-off of a principal's revocation in the future, so that it refuses every new
+    certificate until then. Revoking the same principal again, up to the present, replaces that revocation.
     """
     earlier = state.revocations.get(key_of(selector))
     if earlier is None or selector.issued_before_ms < state.time_ms - TOLERANCE_MS:

@@ -1,8 +1,11 @@
 """Corrects the records that are dated in the future after the ledger's time went back.
 
-What was made at a wrong time keeps the rest of its lifetime, and a period that began then begins now. Older
-deadlines were right, and stay. Large tables are corrected in parts, each a scheduled action.
-`stored_times` declares what happens to each field.
+Suppose that the time goes back from 15:00 to 12:00. A grant that was created at 14:50 to expire at 15:30 has 30
+minutes left, so it now expires at 12:30. A rotation period that began at 14:50 now begins at 12:00. A grant from
+11:00 was created while the clocks were right, so its expiry stays.
+
+Large tables are corrected in parts, and each part is a scheduled action. `stored_times` declares what happens to
+each field.
 """
 
 from collections.abc import Callable
@@ -28,7 +31,7 @@ from qkms_node.ledger.store.tables import SHARDS, Table
 
 REDATE = "redate_after_rewind"
 AT_ONCE = 1_000
-"""A part ends with the shard in which it has visited this many records."""
+"""The size of one part. Once it has visited this many records, a part finishes its shard and stops."""
 
 Move = Callable[[int], int]
 R = TypeVar("R", bound=Record)
@@ -39,7 +42,7 @@ _EXPIRING = {
     "sae_keys": {sae_keys.EXPIRE: 0},
     "wrappings": {EXPIRE_IMPORT: 0},
 }
-"""By table: the scheduled actions of a record, each with its delay after the expiry."""
+"""For each table: the kinds of actions that a record schedules, each with its delay after the expiry."""
 
 
 def begin(state: State, rewind: RewindRecord) -> None:
@@ -85,7 +88,10 @@ def redate_due(state: State, first_shard: str) -> bool:
 
 
 def _plan_move(rewind: RewindRecord) -> Move:
-    """Returns a function that gives a deadline the time that it had left, and never postpones it."""
+    """Returns a function that moves a deadline back, so that as much time is left as before the rewind.
+
+    The function never makes a deadline later.
+    """
     return lambda end_ms: min(end_ms, rewind.to_ms + max(0, end_ms - rewind.from_ms))
 
 
@@ -147,7 +153,7 @@ def _redate_key(state: State, key_id: str, move: Move) -> None:
 
 
 def _redate_object(record: KmipRecord, now_s: int) -> KmipRecord:
-    """The dates that its client has chosen stay."""
+    """Moves a KMIP object's future dates to the present, except those that its client has chosen."""
     given = record.restrictions
     given = _limit(given, now_s, "revoke_s", *(["activate_s"] if given.activated else []))
     return _limit(replace(record, restrictions=given), now_s, "change_s", "destroy_s")
@@ -163,12 +169,16 @@ def _redate_version(version: VersionRecord, now_ms: int, move: Move) -> VersionR
 
 
 def _limit_in_order(table: Table[str, R], keys: list[str], now_ms: int, field: str) -> None:
-    """Like `_limit`, for records of which the latest counts."""
+    """Moves the future times in `field` to the present, and keeps the records in their order.
+
+    This is for tables in which the record with the latest time is the current one. The latest record is limited to
+    `now_ms`, the one before it to a millisecond earlier, and so on.
+    """
     for age, key in enumerate(sorted(keys, key=lambda key: (getattr(table[key], field), key), reverse=True)):
         table[key] = _limit(table[key], now_ms - age, field)
 
 
 def _limit(record: R, now: int, *fields: str) -> R:
-    """Returns the record with these times at `now` at the latest."""
+    """Returns the record with each of `fields` lowered to `now` if it is later."""
     future = [field for field in fields if (getattr(record, field) or 0) > now]
     return replace(record, **dict.fromkeys(future, now)) if future else record

@@ -1,10 +1,12 @@
 """Moves the ledger's time to that of a log entry.
 
-A time that stood still until the clocks caught up would end no lifetime and start no rotation. So from cluster
-version 12 on, it follows the leader back, and `redating` corrects what is then dated in the future.
+Suppose that the clocks were a day ahead, and are then corrected. If the ledger's time stood still for that day,
+nothing would expire and no key would rotate. So from cluster version 12 on, the time follows the leader's clock
+back. This is a *rewind*, and `redating` corrects the records that it leaves dated in the future.
 
-Nobody knows whether the clocks were ahead before, or are behind now. So nothing that cannot be undone depends on
-it: no revocation shrinks, and if the clocks jump forward again, every destruction keeps its grace period.
+The ledger cannot tell whether the clocks were ahead before the rewind, or are behind after it. So a rewind causes
+nothing that cannot be undone. No revocation shrinks, and if the clocks jump forward again, every scheduled
+destruction is postponed by the jump, so that it keeps its grace period.
 """
 
 from msgspec.structs import replace
@@ -24,13 +26,19 @@ from qkms_node.ledger.state import REQUEST_MEMORY_MS, State
 REWIND = "rewind_time"
 POSTPONE = "postpone_after_rewind"
 CAUGHT_UP = "end_rewind"
-"""Does nothing. It makes the leader write an entry, so that an idle ledger's next one is no jump."""
+"""A scheduled action that does nothing but make the leader write a log entry.
+
+Without these entries, a long idle time after a rewind would look like a jump of the clock.
+"""
 TICK_MS = 300_000
-"""Until the ledger has reached its highest time again, it gets an entry this often. Twice that is a jump."""
+"""After a rewind, the interval between CAUGHT_UP actions, until the ledger is back at its highest time.
+
+A step of more than twice this interval counts as a jump of the clock.
+"""
 
 
 def set_time(state: State, time_ms: int) -> None:
-    """Follows the leader's `time_ms`."""
+    """Sets the ledger's time to the leader's `time_ms`. An earlier time is ignored unless it causes a rewind."""
     if is_ahead(state, time_ms):
         _rewind(state, time_ms)
     else:
@@ -40,7 +48,12 @@ def set_time(state: State, time_ms: int) -> None:
 
 
 def allow_for_jump(state: State, before_ms: int) -> None:
-    """Call it when the time has advanced from `before_ms`. After a step back, that may correct a clock."""
+    """Protects grace periods and revocations if the time jumps forward after a rewind.
+
+    Call it whenever the time has advanced from `before_ms`. A jump may mean that the rewind was the mistake, and
+    that the skipped time has not really passed. So destructions are postponed, and recent revocations extended, by
+    the length of the step. The step that brings the ledger back to its highest time is treated likewise.
+    """
     rewind = find_open_rewind(state, before_ms)
     if rewind is None:
         return
@@ -52,7 +65,10 @@ def allow_for_jump(state: State, before_ms: int) -> None:
 
 
 def find_open_rewind(state: State, time_ms: int) -> RewindRecord | None:
-    """The last step back, if the ledger has had a later time than `time_ms`. The clocks may then be behind."""
+    """Returns the last rewind if `time_ms` is still behind the ledger's highest time, and otherwise None.
+
+    While a rewind is open in this sense, the clocks may be behind.
+    """
     rewind = state.rewinds.get(LATEST) if state.rewinds else None
     return rewind if rewind is not None and time_ms < rewind.highest_ms - TOLERANCE_MS else None
 
@@ -63,7 +79,11 @@ def is_ahead(state: State, time_ms: int) -> bool:
 
 
 def has_aged(state: State, request: RequestRecord) -> bool:
-    """Whether a request was remembered long enough. One from the future must not hold up all after it."""
+    """Returns whether a remembered request is old enough to be forgotten.
+
+    Requests are forgotten oldest first, so one that is dated in the future would block all that follow it. After a
+    rewind, such a request therefore counts as made at the time of the rewind.
+    """
     is_future = request.time_ms > state.time_ms and LATEST in state.rewinds
     return (state.rewinds[LATEST].to_ms if is_future else request.time_ms) < state.time_ms - REQUEST_MEMORY_MS
 
@@ -88,9 +108,11 @@ def _schedule_tick(state: State) -> None:
 
 
 def _extend_revocations(state: State, rewind: RewindRecord, step_ms: int) -> None:
-    """Moves the cut-off of each platform identity that was revoked meanwhile. Its workloads log in again.
+    """Moves the cut-off of each platform identity that was revoked since the rewind forward by `step_ms`.
 
-    Other principals have certificates in the inventory, which their revocation has covered by serial number.
+    The cut-off came from a clock that may have been behind, so it may miss certificates that it was meant to
+    cover. The identity's workloads simply log in again. Other principals need no extension: their certificates are
+    in the inventory, so their revocation has covered the misdated ones by serial number.
     """
     for _, record in sorted(state.revocations.items()):
         selector = record.selector

@@ -1,6 +1,7 @@
-"""Gives "now" in a command the ledger's time, before its rule and its audit record see it.
+"""Replaces "now" in a command by the ledger's time, before the command's rule and audit record see it.
 
-Any node proposes commands, also one whose clock is wrong. Only the time of the log entry is that of a majority.
+Any node can propose a command, even one whose clock is wrong. Only the time of the log entry agrees with the
+clocks of a majority.
 """
 
 from msgspec.structs import replace
@@ -10,7 +11,7 @@ from qkms_node.ledger.kmip.records import KmipRecord, count_from_now
 
 
 def stamp(command: AnyCommand, time_ms: int) -> AnyCommand:
-    """Returns the command with the times that it means at `time_ms`."""
+    """Returns the command with the times that are relative to the present computed from `time_ms`."""
     match command:
         case RevokeCertificates(selector=selector, at_most_now=True):
             end_ms = time_ms + 1  # "before" includes the present millisecond

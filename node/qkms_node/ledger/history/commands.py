@@ -11,10 +11,14 @@ from qkms_node.ledger.since import Since
 
 
 class StartHistory(Mutation, frozen=True, tag="start_history"):
-    """Starts a history: the operator of `node_id` has given up log entries. `now_ms`: that node's clock.
+    """Starts a history, after the operator of `node_id` has given up log entries.
 
-    `doubtful`: key ids with the numbers of versions that the lost history may have made too (see `doubtful`).
-    `base`: the revision and time of the last change before the loss, if the cluster has gone on since.
+    Attributes:
+        now_ms: The time by that node's clock.
+        doubtful: The key id and number of each version whose number the lost history may have given to other
+            material. The module `doubtful` explains this.
+        base: The revision and time of the last change before the loss. It is set if the cluster has made more
+            changes between the loss and this command.
     """
 
     node_id: str

@@ -1,7 +1,9 @@
-"""Versions from a survivor's last log entries, which it does not know to be committed.
+"""Handles the versions from a survivor's last log entries, which may never have been committed.
 
-The lost majority may have given their numbers to other material. They are kept, because they may have been
-acknowledged, but they must not go on protecting data under a number that has two meanings.
+Suppose that the survivor's log ends with a rotation to version 4. If that entry was committed, clients may have
+encrypted data with the version, so it must be kept. If it was not, the lost majority may have made another version
+4. So such a *doubtful* version is kept, but must not go on protecting new data under a number that may have two
+meanings.
 """
 
 from collections.abc import Iterable, Iterator
@@ -20,7 +22,7 @@ from qkms_node.ledger.state import State
 
 
 class Doubtful(NamedTuple):
-    """A version, and what becomes of it."""
+    """A doubtful version. `remedy` tells the operator what happens to it, or what to do about it."""
 
     key_id: str
     number: int
@@ -28,7 +30,10 @@ class Doubtful(NamedTuple):
 
 
 def list_doubtful(commands: Iterable[c.AnyCommand]) -> Iterator[Doubtful]:
-    """Yields the versions that commands add. A KMIP object has a random id, which nobody else has given out."""
+    """Yields the versions that these possibly uncommitted commands add.
+
+    The creation of a KMIP object is left out. Its id is random, so the lost history cannot have used it too.
+    """
     for command in commands:
         match command:
             case c.CreateKey(new=c.NewVersion() as new) if not command.kmip:
@@ -43,7 +48,11 @@ def list_doubtful(commands: Iterable[c.AnyCommand]) -> Iterator[Doubtful]:
 
 
 def set_aside(state: State, key_id: str, number: int) -> None:
-    """Has a primary version replaced, and keeps a staged one from becoming primary."""
+    """Keeps a doubtful version from protecting new data.
+
+    A staged version is suspended, so that it cannot become primary. For a primary version, this requests a
+    rotation, unless the version is imported or the key is shared with a partner. KMIP objects are left alone.
+    """
     key = state.keys.get(key_id)
     version = state.versions.get((key_id, number))
     if key is None or version is None or is_fixed(key):

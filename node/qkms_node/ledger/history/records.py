@@ -15,9 +15,13 @@ class HistoryCause(IntEnum):
 
 
 class HistoryRecord(Record, frozen=True):
-    """A new start of the ledger. Changes after `base_revision`, which was current at `base_ms`, may be lost.
+    """A new start of the ledger after a loss of changes.
 
-    `history_id` is its first revision, and `first_version` the lowest number of a key version made since.
+    Attributes:
+        history_id: The first revision of this history.
+        base_revision: The last revision that survived. Changes after it may be lost.
+        base_ms: A time at which `base_revision` was the current revision.
+        first_version: The lowest number that a key version gets in this history.
     """
 
     history_id: int

@@ -1,8 +1,11 @@
 """Starts a history whose revisions and version numbers are above those of every lost one.
 
-Nobody knows how far a lost history got, and one backup may be restored twice. Only the time has certainly
-grown since, so both numbers derive from it. Revisions count microseconds. Version numbers have fewer digits and
-count seconds. Where the ledger is already ahead of the clock, they advance by the time that has passed.
+Nobody knows how far a lost history got, and one backup may be restored twice. Only the time has certainly advanced
+since, so both numbers are derived from it. The first revision is the number of microseconds since 1970. Version
+numbers have fewer digits, so the first one is the number of seconds since 2026: a history that starts on 2 January
+2026 at 00:00 UTC continues with version 86,400.
+
+If the ledger's numbers are already ahead of the clock, they advance by the time that has passed instead.
 """
 
 from msgspec import UNSET
@@ -27,20 +30,28 @@ SKIPPED_REVISIONS = 1_000_000
 
 
 def find_highest_importable(state: State) -> int:
-    """The next history starts above every key's numbers, so one import must not use up those of the clock."""
+    """Returns the highest number that an imported version may have.
+
+    The next history starts above the numbers of every key. Without this limit, a single import with a huge number
+    would use up the numbers that later histories derive from the clock.
+    """
     return max(state.first_version, state.time_ms // 1000 - VERSIONS_SINCE_S) + IMPORTED_AHEAD
 
 
 def skip_lost_revisions(now_ms: int, base_revision: int, base_ms: int) -> int:
-    """A revision that no history has reached which had `base_revision` at `base_ms`."""
+    """Returns a revision that a lost history cannot have reached, if it was at `base_revision` at `base_ms`.
+
+    This assumes that a cluster makes less than one change per microsecond.
+    """
     return max(now_ms * 1000, base_revision + max(0, now_ms - base_ms) * 1000)
 
 
 def _skip_lost_versions(state: State, now_ms: int, base_ms: int) -> int:
-    """A version number that no lost history has reached.
+    """Returns a version number that no lost history has reached.
 
-    A history that starts ahead of the clock uses numbers that a later restore of an older backup would take again.
-    So the margin is added only where the clock is no guide: it is wrong, or a key's numbers are far ahead of it.
+    The number should stay close to the clock. If a history starts ahead of the clock, a later restore of an older
+    backup could use the same numbers again. So the margin SKIPPED_VERSIONS is added only if the clock is no guide,
+    because it is wrong or a key's numbers are far ahead of it. Before cluster version 13, it is always added.
     """
     clock = now_ms // 1000 - VERSIONS_SINCE_S
     passed_s = max(0, now_ms - base_ms) // 1000

@@ -8,17 +8,26 @@ _HTTPS = re.compile(r"https://[^/?#@\s]+([/?][^#\s]*)?")
 
 
 def is_https_url(text: str) -> bool:
-    """Whether nodes may fetch from there. A password in it would be stored in clear."""
+    """Returns whether `text` is an HTTPS URL that nodes may fetch.
+
+    The URL may not contain a user name or password, because the ledger would store them in clear.
+    """
     return _HTTPS.fullmatch(text) is not None
 
 
 class IssuerSettings(Record, frozen=True, omit_defaults=True):
-    """Which tokens are accepted, and what they are exchanged for.
+    """Which of an issuer's tokens are accepted, and what they are exchanged for.
 
-    `url`: the claim `iss`. `claims`: for each claim, patterns of which one must match. `principal`: a template
-    (`access.claims`). `ttl_ms`: the lifetime of a login. The public keys are `jwks`, a JWK Set in JSON; or else
-    at `jwks_url`; or else where OpenID Connect Discovery at `url` says. `ca`: PEM; replaces the system's CAs for
-    those requests.
+    The issuer's public keys come from `jwks` if it is set, or else from `jwks_url`. Without either, nodes find
+    them by OpenID Connect Discovery at `url`.
+
+    Attributes:
+        url: The value that a token's `iss` claim must have.
+        claims: For each required claim, a list of patterns of which one must match.
+        principal: The template from which the caller's principal is made (`access.claims`).
+        ttl_ms: The lifetime of a login.
+        jwks: A JWK Set, in JSON.
+        ca: CA certificates in PEM, which nodes trust instead of the system's when they fetch the keys.
     """
 
     url: str
@@ -33,8 +42,10 @@ class IssuerSettings(Record, frozen=True, omit_defaults=True):
 
 
 class IssuerRecord(Record, frozen=True):
-    """`generation`: the revision at which it was created, or its logins were last revoked. A login names the
-    generation, and ends with it.
+    """An issuer with its settings.
+
+    `generation` is the revision at which the issuer was created, or at which its logins were last revoked. Each
+    login names the generation, and is valid only while the issuer still has it.
     """
 
     issuer_id: str

@@ -42,7 +42,11 @@ def delete_issuer(state: State, command: DeleteIssuer) -> Outcome:
 
 
 def merge(settings: IssuerSettings, changes: IssuerChanges) -> IssuerSettings:
-    """Applies changes. A new source of keys replaces the other one."""
+    """Returns the settings with the changes applied.
+
+    An issuer has one source of keys. So setting `jwks` clears `jwks_url` and `ca`, and setting `jwks_url` clears
+    `jwks`.
+    """
     given = {name: value for name, value in asdict(changes).items() if value is not None}
     replaced = {"jwks_url": "", "ca": ""} if changes.jwks else {"jwks": ""} if changes.jwks_url else {}
     return replace(settings, **replaced | given)

@@ -24,7 +24,8 @@ from qkms_node.ledger.since import Since
 class NewVersion(msgspec.Struct, frozen=True):
     """Key material that the proposer generated and wrapped, with its public half in clear.
 
-    `algorithm`: the one that it was made for, if its key can be deleted and created again meanwhile.
+    `algorithm` is the one that the material was made for. It is set if the key could be deleted and created again
+    with another algorithm before the command is applied, so that the rule can notice this.
     """
 
     version: int
@@ -36,9 +37,9 @@ class NewVersion(msgspec.Struct, frozen=True):
 
 
 class CreateKey(Mutation, frozen=True, tag="create_key"):
-    """Creates a key with its first version active, or without any version (`new` is None).
+    """Creates a key whose first version is active. If `new` is None, the key has no version yet.
 
-    `names_checked`: as in ChangeObject. The other fields are as in KeyRecord.
+    `names_checked` has the same meaning as in ChangeObject, and the other fields the same as in KeyRecord.
     """
 
     key_id: Annotated[str, Since(9, when=lambda key_id: not is_basic(key_id))]
@@ -133,9 +134,12 @@ class DeleteKey(Mutation, frozen=True, tag="delete_key"):
 class RotateKey(Mutation, frozen=True, tag="rotate_key"):
     """Adds a version and makes it primary, if `expected_primary` is still the primary version.
 
-    The leader sets `due_ms` for a periodic rotation: the command applies only to the rotation due at that time.
-    It sets `for_qkd` to rotate a key that prefers QKD: the command applies only if the primary version was made
-    without QKD and the new one is made with it. `immediately`: ignores the key's lead time.
+    Attributes:
+        due_ms: Set by the leader for a periodic rotation. The command then applies only if the rotation that was
+            scheduled for this time is still due.
+        for_qkd: Set by the leader to rotate a key that prefers QKD. The command then applies only if the primary
+            version was made without QKD and the new one is made with it.
+        immediately: Rotates the key even if it has a lead time.
     """
 
     key_id: str
@@ -250,10 +254,13 @@ class StageVersion(Mutation, frozen=True, tag="stage_version"):
 
 
 class StagePartnerVersion(Mutation, frozen=True, tag="stage_partner_version"):
-    """Stages a QKD key that a partner has too.
+    """Stages a version whose material is a QKD key that a partner has too.
 
-    `numbered_here`: `new` must have the key's next number; otherwise the partner has chosen it. `relayed` and
-    `qber` describe the partner's link.
+    Attributes:
+        numbered_here: Whether this cluster chooses the version's number, which must then be the key's next one.
+            Otherwise the partner has chosen the number.
+        relayed: Whether the QKD key passed a relay on the link to the partner.
+        qber: The QBER of that link.
     """
 
     key_id: str
@@ -307,7 +314,12 @@ class ImportVersion(Mutation, frozen=True, tag="import_version"):
 
 
 class ImportedVersion(msgspec.Struct, frozen=True, array_like=True):
-    """A NewVersion from elsewhere, in a compact form. `create_ms` 0: now. `chain`: certificates in PEM."""
+    """A version that was created outside the cluster. It is like NewVersion, but is encoded more compactly.
+
+    Attributes:
+        create_ms: When the version was created. 0 stands for the time of the import.
+        chain: The version's certificates, in PEM.
+    """
 
     version: int
     wrapped: bytes
@@ -331,12 +343,19 @@ class WhenPresent(IntEnum):
 
 
 class ImportKey(Mutation, frozen=True, tag="import_key"):
-    """Creates `key`, whose `new` is None, with `versions` in ascending order, wrapped under `epoch`.
+    """Imports versions of a key, and creates the key if necessary.
 
-    `numbered_here`: the versions must have the key's next numbers. `wrapping_key_id`: the key that protected
-    the material on its way, if the cluster has it. `authorized_as_new`: the proposer did not know the key, so it
-    has not checked that the caller may change it. The settings apply only to a key that is created.
-    `salts_seen`: `copies.digest_salts` when the proposer chose the salts; needs cluster version 13.
+    Attributes:
+        key: The command that creates the key; its `new` is None. These settings and the two minimums apply only if
+            the key is created.
+        epoch: The root epoch under which the versions are wrapped.
+        versions: The versions, in ascending order.
+        numbered_here: Whether the versions must have the key's next numbers.
+        wrapping_key_id: The key that protected the material on its way, if the cluster has that key.
+        authorized_as_new: Whether the proposer saw no such key, and so has not checked that the caller may change
+            an existing one.
+        salts_seen: The result of `copies.digest_salts` when the proposer chose the salts. The command is stale if
+            that has changed. Needs cluster version 13.
     """
 
     key: CreateKey
@@ -367,9 +386,14 @@ class ImportKey(Mutation, frozen=True, tag="import_key"):
 
 
 class RecoverVersions(Mutation, frozen=True, tag="recover_versions"):
-    """Brings versions back from a backup. `key` and `versions` are as there, but wrapped under `epoch`.
+    """Brings versions of a key back from a backup.
 
-    `chains`: certificates, by version. `replace_destroyed`: also undoes a destruction or deletion.
+    Attributes:
+        key: The key's record in the backup.
+        versions: The versions' records in the backup, with their material rewrapped under `epoch`.
+        chains: Pairs of a version's number and its certificates.
+        replace_destroyed: Whether the command may also undo the destruction of a version or the deletion of the
+            key.
     """
 
     key: KeyRecord
@@ -392,7 +416,10 @@ class RecoverVersions(Mutation, frozen=True, tag="recover_versions"):
 
 
 class SaltedVersion(msgspec.Struct, frozen=True, array_like=True):
-    """A version's new form. It applies while the old wrapped form begins with `replaces`."""
+    """The salted form of a version.
+
+    It applies only if the stored wrapped material still begins with `replaces`, and so has not changed meanwhile.
+    """
 
     key_id: str
     version: int
@@ -403,7 +430,10 @@ class SaltedVersion(msgspec.Struct, frozen=True, array_like=True):
 
 
 class SaltedMark(msgspec.Struct, frozen=True, array_like=True):
-    """A mark's new form, with its `salt` wrapped under `epoch`. `replaces`: as in SaltedVersion."""
+    """The salted form of the mark that remembers an erased, compromised version (`copies.keep_compromise`).
+
+    `salt` is wrapped under the root of `epoch`. `replaces` has the same meaning as in SaltedVersion.
+    """
 
     key_id: str
     version: int
@@ -426,7 +456,7 @@ class DisputePartnerKey(Command, frozen=True, tag="dispute_partner_key"):
 
 
 class SaltVersions(Command, frozen=True, tag="salt_versions"):
-    """Replaces versions and marks by salted ones."""
+    """Replaces imported versions, and the marks of compromised ones, by their salted forms (see `salting`)."""
 
     versions: tuple[SaltedVersion, ...]
     marks: tuple[SaltedMark, ...]
@@ -446,8 +476,11 @@ class ValidateVersion(Mutation, frozen=True, tag="validate_version"):
 class ActivateVersion(Mutation, frozen=True, tag="activate_version"):
     """Makes a validated version primary, if `expected_primary` is still the primary version.
 
-    `immediately`: does not wait. `automatic`: as in StageVersion. `as_rotation`: in place of RotateKey; it applies
-    only if the cluster has staged the version, and that is still so.
+    Attributes:
+        immediately: Skips the wait for the key's lead time, and for older caches to expire.
+        automatic: Set by the leader in a rotation with a lead time. The command then applies only if it is due.
+        as_rotation: Set if the command is proposed in place of RotateKey. It then applies only if the cluster
+            itself has staged the version, and the version is still staged.
     """
 
     key_id: str
@@ -463,7 +496,8 @@ class ActivateVersion(Mutation, frozen=True, tag="activate_version"):
 class AbortVersion(Mutation, frozen=True, tag="abort_version"):
     """Aborts a staged version: its material is erased and its number is never reused.
 
-    Cancels what BeginRotation has asked for, unless the leader aborts the version (`automatic`).
+    It also cancels a rotation that BeginRotation has requested. If the leader aborts the version by itself, it
+    sets `automatic`, and the request stays.
     """
 
     key_id: str
@@ -487,7 +521,7 @@ class ConfirmVersion(Command, frozen=True, tag="confirm_version"):
 
 
 class SettleVersion(Command, frozen=True, tag="settle_version"):
-    """Lets the voters that must confirm a version follow those of the cluster."""
+    """Updates which voters a version waits for, after the cluster's members have changed."""
 
     key_id: str
     version: int

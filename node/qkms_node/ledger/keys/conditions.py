@@ -21,7 +21,11 @@ PROPOSAL_STALE = "PROPOSAL_STALE"
 def new_version(
     state: State, name: str, new: NewVersion, expected: int, required_grade: int, demands: Requirements
 ) -> VersionRecord:
-    """Returns the ACTIVE record of new material. Refuses with PROPOSAL_STALE if the state has changed since."""
+    """Returns an ACTIVE record for new material, if the active root meets the key's requirements.
+
+    Refuses with PROPOSAL_STALE if the material was prepared for another version number, algorithm or root epoch
+    than the current one.
+    """
     if new.version != expected:
         raise Refusal(PROPOSAL_STALE, f"the next version of {name} is {expected}, not {new.version}")
     if new.algorithm and state.key(name.removeprefix("keys/")).algorithm != new.algorithm:

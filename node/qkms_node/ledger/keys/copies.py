@@ -17,9 +17,10 @@ from qkms_node.ledger.state import State
 
 
 def is_copy(known: VersionRecord, other: VersionRecord | ImportedVersion) -> bool:
-    """Whether two versions of one number have the same material.
+    """Returns whether two versions with the same number have the same material.
 
-    A destroyed version has no check value any more, but a backup keeps the time of its creation.
+    A destroyed version no longer has a check value. The times of creation are then compared instead, because a
+    backup preserves them.
     """
     if known.check_value:
         return known.check_value == other.check_value
@@ -27,7 +28,11 @@ def is_copy(known: VersionRecord, other: VersionRecord | ImportedVersion) -> boo
 
 
 def list_namesakes(state: State, key_id: str, number: int) -> list[tuple[str | None, VersionRecord]]:
-    """The versions that may be copies, each with the id of its key; None for the mark of an erased version."""
+    """Returns all versions with this key id and number, which may be copies of each other.
+
+    They belong to the current key or to discarded keys of that name, and each comes with the id under which its
+    key is stored. The mark of an erased, compromised version comes with None.
+    """
     holders = (key_id, *state.keys.after("", f"{key_id}~"))
     versions = [(each, state.versions[each, number]) for each in holders if (each, number) in state.versions]
     marks = state.compromises.after("", f"{key_id}~{number}~")
@@ -35,13 +40,17 @@ def list_namesakes(state: State, key_id: str, number: int) -> list[tuple[str | N
 
 
 def digest_salts(state: State, key_id: str, numbers: Iterable[int]) -> bytes:
-    """Changes with the salts that versions of these numbers may have to share."""
+    """Returns a digest of the salted check values that namesakes of these versions have.
+
+    An imported copy must reuse the salt of its namesake. If this digest has changed since a proposer chose its
+    salts, the proposer may have missed a copy.
+    """
     checks = {version.check_value for number in numbers for _, version in list_namesakes(state, key_id, number)}
     return hashlib.sha256(b"".join(sorted(filter(is_salted, checks)))).digest()
 
 
 def iterate_compromised(state: State, key_id: str) -> Iterator[VersionRecord]:
-    """Yields the compromised versions of the key of this name, and of the discarded and erased ones."""
+    """Yields the compromised versions of every key that has had this name: current, discarded or erased."""
     for each in (key_id, *state.keys.after("", f"{key_id}~")):
         for number in iterate_numbers(state, each):
             if (version := state.versions[each, number]).compromise_ms:
@@ -51,9 +60,10 @@ def iterate_compromised(state: State, key_id: str) -> Iterator[VersionRecord]:
 
 
 def keep_compromise(state: State, key_id: str, version: VersionRecord) -> None:
-    """Remembers a compromised version of a key that is being erased, because its backups remain.
+    """Stores a *mark* for a compromised version of a key that is being erased.
 
-    The mark has no material. Its `wrapped` is only the salt, if the version has one.
+    Backups of the version remain, and the mark lets the ledger recognize it if it comes back. A mark is the
+    version's record without its material. Its `wrapped` holds only the wrapped salt, if the version has one.
     """
     salt = version.wrapped[-WRAPPED_SALT_BYTES:] if is_salted(version.check_value) else b""
     state.compromises[name_mark(key_id, version)] = replace(version, wrapped=salt, public_key=b"", staging=None)

@@ -1,8 +1,9 @@
 """The rule that imports a key with all its versions at once.
 
-The versions have protected data elsewhere, so they keep their numbers and are usable at once. The voters confirm
-the last one afterwards, as they do a staged version that is already active. As after a rotation, nobody waits for
-the superseded ones: that would take a log entry for each version and voter.
+The versions have already protected data elsewhere, so they keep their numbers and are usable at once. The voters
+confirm the last version afterwards, just as a late voter confirms a staged version after its activation. The
+earlier versions are not confirmed, like those that a rotation has superseded, because that would take a log entry
+for each version and voter.
 """
 
 from itertools import pairwise
@@ -109,7 +110,11 @@ def _find_target(state: State, command: ImportKey) -> KeyRecord | None:
 
 
 def _find_conflict(state: State, key: KeyRecord, command: ImportKey) -> str:
-    """Why the key is not an earlier or later state of the imported one; empty if it is."""
+    """Returns the reason why the imported versions cannot be added to this key, or "" if they can.
+
+    Both must be of the same type. For a merge, they must also be the same key at an earlier or later time: they
+    share at least one version, and no number has different material.
+    """
     ours = key.transit or TransitRecord()
     theirs = command.key.transit or TransitRecord()
     derives_alike = (ours.derived, ours.convergent) == (theirs.derived, theirs.convergent)

@@ -17,6 +17,9 @@ def count_keys(state: State) -> int:
 
 
 def is_exposed(state: State, key: KeyRecord) -> bool:
-    """Whether a removed member, or the machines of an earlier history, may know the primary version of one."""
+    """Returns whether machines outside the cluster may know the primary version of an internal key.
+
+    That is so if the key has not changed since a member other than a witness was removed, or a history started.
+    """
     removals = (former.revision for former in state.former_members.values() if not former.witness)
     return key.revision < max((*removals, *state.histories), default=0)

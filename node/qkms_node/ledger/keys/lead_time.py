@@ -56,7 +56,10 @@ def plan_rotation(state: State, key: KeyRecord) -> Plan:
 
 
 def get_lead_ms(state: State, key: KeyRecord) -> int:
-    """The lead time that applies: none while the primary version cannot sign, so that it is replaced at once."""
+    """Returns the lead time that applies to the key's next rotation.
+
+    It is 0 while the primary version cannot sign, so that such a version is replaced at once.
+    """
     primary = state.versions.get((key.key_id, key.primary))
     return (key.lead_time_ms or 0) if primary is not None and primary.state is VersionState.ACTIVE else 0
 
@@ -90,7 +93,10 @@ def is_published(key: KeyRecord, version: VersionRecord) -> bool:
 
 
 def restart_lead_time(state: State, key: KeyRecord, now_ms: int = 0) -> KeyRecord:
-    """Returns the key with any lead time counting from now, after a time in which nobody could read it."""
+    """Returns the key with the lead time of its staged version starting again now.
+
+    Use it after a period in which verifiers could not fetch that version, such as while the key was discarded.
+    """
     may_have_one = key.staged and key.algorithm in SIGNATURES and cluster_version(state) >= SERVICES
     return replace(key, republished_ms=max(state.time_ms, now_ms)) if may_have_one else key
 
@@ -114,7 +120,7 @@ def require_lead_time_fits(key_id: str, algorithm: str, lead_ms: int, period_ms:
 
 
 def require_no_lead_time(state: State, key: KeyRecord) -> None:
-    """Refuses a primary version that no verifier can know yet."""
+    """Refuses an immediate rotation of a key with a lead time, because no verifier would know the new version."""
     if lead_ms := get_lead_ms(state, key):
         raise Refusal(
             "ACTIVATION_TOO_EARLY",
@@ -125,7 +131,11 @@ def require_no_lead_time(state: State, key: KeyRecord) -> None:
 
 
 def _find_due_ms(key: KeyRecord, primary: VersionRecord, staged: VersionRecord | None) -> int:
-    """The earliest time for which the period, a request or the return of QKD calls for a rotation; 0: none."""
+    """Returns the time at which the key's next rotation is due, or 0 if none is.
+
+    That is the earliest of three times: when BeginRotation requested one, when the rotation period ends, and when
+    a version with QKD was staged for a key that prefers QKD and whose primary version lacks it.
+    """
     times = [key.requested_ms] if key.requested_ms else []
     if key.rotation_period_ms:
         times.append(primary.activate_ms + key.rotation_period_ms)

@@ -1,8 +1,10 @@
 """The numbers of a key's versions.
 
-They are consecutive, except that each history skips to its `first_version`. So they form runs, each of which
-begins at 1 or at the `first_version` of a history. Imported versions keep their numbers, so their key names the
-runs that begin elsewhere.
+The numbers are consecutive, except that each new history skips to its `first_version`. A key may thus have the
+versions 1, 2, 3, 86400 and 86401. Each consecutive stretch is a *run*, which begins at 1 or at the `first_version`
+of a history.
+
+Imported versions keep their numbers, so their runs can begin anywhere. The key lists those in `run_starts`.
 """
 
 from collections.abc import Iterator

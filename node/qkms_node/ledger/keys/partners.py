@@ -27,9 +27,12 @@ from qkms_node.ledger.roots.records import QBER_UNREPORTED, RootRecord
 from qkms_node.ledger.state import Refusal, State
 
 ALGORITHMS = ("AES_256_GCM", "CHACHA20_POLY1305", "HMAC_SHA256")
-"""Those whose material is any 256 bits."""
+"""The algorithms that accept any 256 bits as material, and so can use a QKD key."""
 DISPUTED = "", 0
-"""In `State.partner_keys`, in place of a version: only a matching ticket may stage this QKD key."""
+"""Stored in `State.partner_keys`, in place of a key id and version, for a QKD key that did not match a ticket.
+
+From then on, that QKD key can be staged only with a matching ticket.
+"""
 
 
 @applies(StagePartnerVersion)
@@ -49,7 +52,7 @@ def stage_partner_version(state: State, command: StagePartnerVersion) -> Outcome
 
 @applies(DisputePartnerKey)
 def dispute_partner_key(state: State, command: DisputePartnerKey) -> Outcome:
-    """The key stays available, so that a forged ticket cannot use it up."""
+    """Marks a QKD key as DISPUTED. It can still be staged, so that a forged ticket cannot use it up."""
     if command.qkd_key_id.lower() in state.partner_keys:
         return Outcome(state.revision, note="already known")
     state.partner_keys[command.qkd_key_id.lower()] = DISPUTED

@@ -11,7 +11,10 @@ class Deletion(IntEnum):
 
     OPEN = 1
     GUARDED = 2
-    """Vault's `deletion_allowed=false`. A caller that could lift it may replace the key, or delete its mount."""
+    """The key has Vault's `deletion_allowed=false`.
+
+    A caller that is allowed to change this setting may still replace the key, or delete its mount.
+    """
     LOCKED = 3
     """Nothing removes the key or a version until UpdateKey lifts the protection."""
 
@@ -74,13 +77,20 @@ def is_fixed(key: KeyRecord) -> bool:
 
 
 def serves_kmip_client(key: KeyRecord) -> bool:
-    """Whether a client depends on the first version. A key of another protocol counts from Activate to Revoke."""
+    """Returns whether a KMIP client depends on the key's first version.
+
+    That holds for every KMIP object with a version. For a key that another protocol has created, it holds from the
+    client's Activate until its Revoke.
+    """
     is_activated = key.labels.get(ACTIVATED, "0") != "0" and DEACTIVATED not in key.labels
     return bool(key.primary) and (is_activated or is_object(key))
 
 
 def keep_kmip_marks(key: KeyRecord, labels: dict[str, str]) -> dict[str, str]:
-    """Returns a key's new labels with the marks of a KMIP client that they do not name."""
+    """Returns the new labels for a key, plus the old ones that record a KMIP client's Activate and Revoke.
+
+    Replacing the labels thus does not drop these two by accident. If `labels` sets one of them, that value wins.
+    """
     marks = {name: key.labels[name] for name in (ACTIVATED, DEACTIVATED) if name in key.labels}
     return labels if is_object(key) or not marks else dict(sorted((marks | labels).items()))
 

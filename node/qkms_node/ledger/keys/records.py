@@ -39,14 +39,18 @@ class PartnerRecord(Record, frozen=True):
 
 
 class StagingRecord(Record, frozen=True):
-    """How a version was staged, and which voters confirmed it; kept with the version.
+    """How a version was staged, and which voters confirmed it. The record is kept with the version.
 
-    `revision`: the ledger's revision when the version was staged. `voters`: those that are asked to confirm it.
-    `confirmed`: voters that unwrapped the material and matched its check value, each with the revision
-    it had applied. `rejected`: voters that failed to after the version became active, each with the
-    reason. `activate_after_ms`: the time when every cache from before the staging has expired.
-    `origin`: see VersionRecord. `protection_grade`: of an imported or shared version (`roots.protection_grade`).
-    `partner`: of a shared version; needs cluster version 13.
+    Attributes:
+        revision: The ledger's revision when the version was staged.
+        activate_after_ms: The time when every cache from before the staging has expired.
+        voters: The voters that are asked to confirm the version.
+        confirmed: The voters that unwrapped the material and matched its check value, each with the revision that
+            it had applied.
+        rejected: The voters whose check failed after the version had become active, each with the reason.
+        origin: See `VersionRecord.origin`.
+        protection_grade: Set for a version that is imported or shared with a partner (`roots.protection_grade`).
+        partner: Set for a version that is shared with a partner. Needs cluster version 13.
     """
 
     revision: int
@@ -62,14 +66,19 @@ class StagingRecord(Record, frozen=True):
 
 
 class VersionRecord(Record, frozen=True):
-    """One key version. `wrapped` is empty once destroyed, and in responses.
+    """One version of a key.
 
-    `compromise_ms` is set once and stays: a compromised version never protects data again, whatever
-    its state. `reason`: why the version was aborted or marked as compromised.
-    `public_key`: the public half, for algorithms that have one (keys.scheme). `relayed`: the version has been
-    under an epoch that had relays when the version entered or left it. `qber`: the highest QBER of those epochs.
+    Do not add a field. With a 16th field, even an omitted one, msgspec writes another map header, which changes
+    the ledger's digest.
 
-    Add no field: with a 16th, even an omitted one, msgspec writes another map header, which changes the digest.
+    Attributes:
+        wrapped: The wrapped material. It is empty once the version is destroyed, and in responses.
+        compromise_ms: When the version was marked as compromised. It is never cleared, so such a version never
+            protects data again, whatever its state.
+        reason: Why the version was aborted or marked as compromised.
+        public_key: The public half, for algorithms that have one (`keys.schemes.scheme`).
+        relayed: Whether the version has been under an epoch that had relays when the version entered or left it.
+        qber: The highest QBER of the epochs that the version has been under, taken at the same moments.
     """
 
     version: int
@@ -113,13 +122,17 @@ class VersionRecord(Record, frozen=True):
 
 
 class TransitRecord(Record, frozen=True, omit_defaults=True):
-    """Settings of a key that was created through Vault's API or moved from Vault; it has Vault's defaults.
+    """The settings of a key that was created through Vault's API or moved from Vault, with Vault's defaults.
 
-    `derived`: every use needs a context. `convergent`: equal plaintexts give equal ciphertexts.
-    `imported`: created by Vault's `import`; such a key is rotated only with `allow_rotation`.
-    `key_size`: the bytes of an HMAC key; 0: the default. `min_available`: versions below it were trimmed.
-    `pinned`: an operator has turned on the deletion protection, which Vault's API then cannot take off.
-    `moved`: restored from a backup of Vault, whose ciphertexts are bound to a context only if the key is derived.
+    Attributes:
+        derived: Whether every use needs a context.
+        convergent: Whether equal plaintexts give equal ciphertexts.
+        imported: Whether Vault's `import` created the key. Such a key is rotated only with `allow_rotation`.
+        key_size: The length of an HMAC key in bytes. 0 stands for the default.
+        min_available: The versions below this number were trimmed.
+        pinned: Whether an operator has turned on the deletion protection. Vault's API then cannot turn it off.
+        moved: Whether the key was restored from a backup of Vault. Vault's ciphertexts are bound to a context only
+            if the key is derived.
     """
 
     derived: bool = False
@@ -134,24 +147,34 @@ class TransitRecord(Record, frozen=True, omit_defaults=True):
 
 
 class KeyRecord(Record, frozen=True):
-    """One key; its versions are stored separately. `version_count` is the highest of their `numbers`.
+    """One key. Its versions are stored separately.
 
-    `required_context`: names of the pairs that a context must contain to protect data. `allow_leases`: services
-    may hold keys derived from it. Both are omitted from the encoding while unset: older nodes cannot read them.
-    `primary` is 0 until a first version is active; `staged` is 0 unless a version waits for activation.
-    `next_rotation_ms` is 0 if no rotation is scheduled. `stale_until_ms`: how long a node that was cut off
-    before `max_staleness_ms` was lowered may still apply the old bound. `max_qber`: the highest QBER, as a
-    fraction, allowed on the links that delivered the QKD keys of its root; 0 means any.
-    `deactivate_ms`: when the primary version was deactivated; omitted like the two above while it was not.
-    The later fields need cluster version 9. `creator`: the principal that created the key.
-    `purge_ms`: when a key that was discarded at `delete_ms` is erased (`discarding`).
-    `run_starts`: the numbers of imported versions that follow a gap (see `numbers`).
-    The fields after `kmip` need cluster version 10. `allow_older_versions`: superseded versions sign and compute
-    MACs if a call names them, except the `revoked` ones, which DeactivateVersion has ended. The rest belongs to
-    `lead_time`. `requested_ms`: when BeginRotation asked for the next rotation. `staged_automatically`: the
-    cluster has staged the version `staged`, and will activate it. `step_ms`: the time of the rotation's next step,
-    if that is not `next_rotation_ms`. `republished_ms`: when a staged version last became readable again.
-    `partner_id`: the partner from whose link all further versions come (`partners`); needs cluster version 13.
+    Older nodes cannot read the fields from `required_context` on, so each is omitted from the encoding while it is
+    unset. Those from `purge_ms` to `kmip` need cluster version 9, the later ones version 10, and `partner_id`
+    version 13. The module `lead_time` uses the fields from `lead_time_ms` to `republished_ms`.
+
+    Attributes:
+        primary: The number of the primary version. It is 0 until a first version is active.
+        version_count: The highest version number. It is not a count if the numbers have gaps (see `numbers`).
+        staged: The number of the version that waits for activation, or 0.
+        next_rotation_ms: The time of the next rotation, or 0 if none is scheduled.
+        stale_until_ms: Set when `max_staleness_ms` is lowered. Until this time, a node that was cut off before the
+            change may still apply the old bound.
+        max_qber: The highest QBER, as a fraction, that is allowed on the links that delivered the QKD keys of the
+            key's root. 0 allows any.
+        required_context: The names of the pairs that a context must contain to protect data.
+        allow_leases: Whether services may hold keys that are derived from this one.
+        deactivate_ms: When the primary version was deactivated, if it was.
+        purge_ms: When a key that was discarded at `delete_ms` is erased (see `discarding`).
+        creator: The principal that created the key.
+        run_starts: The numbers of imported versions that follow a gap (see `numbers`).
+        allow_older_versions: Whether a superseded version signs and computes MACs if a call names it.
+        revoked: The versions that DeactivateVersion has ended. `allow_older_versions` does not apply to them.
+        requested_ms: When BeginRotation asked for the next rotation.
+        staged_automatically: Whether the cluster itself has staged the version `staged`, and will activate it.
+        step_ms: The time of the rotation's next step, if that is not `next_rotation_ms`.
+        republished_ms: When verifiers last became able to fetch the staged version again.
+        partner_id: The partner from whose link all further versions come (see `partners`).
     """
 
     key_id: str

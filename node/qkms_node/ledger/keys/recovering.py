@@ -71,7 +71,11 @@ def recover_versions(state: State, command: RecoverVersions) -> Outcome:
 
 
 def resumes_service(state: State, command: RecoverVersions, number: int) -> bool:
-    """Whether a version may be active again: a KMIP client knows no other one, and nobody has revoked it."""
+    """Returns whether a recovered version may become active again once it is enabled.
+
+    This is allowed only for the version that a KMIP client uses, because that client knows no other. The version
+    must not have been revoked in the backup, in the current key, or in a discarded key of that name.
+    """
     saved = command.key
     if cluster_version(state) < RELEASE_0_5 or not serves_kmip_client(saved):
         return False
@@ -83,7 +87,10 @@ def resumes_service(state: State, command: RecoverVersions, number: int) -> bool
 
 
 def list_taken_names(state: State, key: KeyRecord) -> list[str]:
-    """The names of a KMIP object that its creator has given to another one since. That one keeps them."""
+    """Returns the names of a recovered KMIP object that its creator has since given to other objects.
+
+    Those objects keep the names, and the recovered one loses them.
+    """
     names = [name.value for name in key.kmip.names if name.value not in SHARED_NAMES] if key.kmip else []
     return [
         name
@@ -160,7 +167,10 @@ def _require_same_key(state: State, key: KeyRecord | None, command: RecoverVersi
 
 
 def _find_loss(key: KeyRecord, saved: KeyRecord, caller: str) -> str:
-    """What the versions of `saved` would lose in a later key of the same name; empty if nothing."""
+    """Describes the protection that the backup's versions would lose by being added to `key`, or returns "".
+
+    `saved` is the key in the backup, and `key` a different one that was created later under the same name.
+    """
     if derive_export(key) > derive_export(saved):
         return "make these exportable"
     if key.creator and key.creator not in (saved.creator, caller):  # the caller can open the backup anyway
@@ -185,7 +195,11 @@ def _require_place(state: State, key: KeyRecord | None, version: VersionRecord, 
 
 
 def _revive(state: State, command: RecoverVersions, primary: int) -> KeyRecord:
-    """The key with the backup's settings, but disabled. It gives no number to other material."""
+    """Returns the record for a key that the cluster no longer has, with the backup's settings but disabled.
+
+    The key's next version gets a higher number than any that the backup or the key's tombstone knows, so that no
+    number is given to other material.
+    """
     tombstone = state.tombstones.pop(command.key_id, None)
     highest = max(command.key.version_count, tombstone.version_count if tombstone else 0)
     return replace(
@@ -204,5 +218,5 @@ def _revive(state: State, command: RecoverVersions, primary: int) -> KeyRecord:
 
 
 def _reserve(number: int) -> VersionRecord:
-    """Stands for a key's highest version, if that did not come back."""
+    """Returns a destroyed placeholder for a key's highest version, for when that version is not recovered."""
     return VersionRecord(number, VersionState.DESTROYED, Grade.PQC, 0, b"", b"", 0, 0, reason="not recovered")

@@ -27,7 +27,10 @@ class _OnKey(Protocol):
 
 
 def check_safeguards(state: State, command: c.AnyCommand) -> None:
-    """Raises Refusal. A command that passes still has to meet the conditions of its rule."""
+    """Raises Refusal if the command would undo its key's protection.
+
+    A command that passes still has to meet the conditions of its rule.
+    """
     if command.FACTS.safeguard is Safeguard.NONE or cluster_version(state) < RELEASE_0_4:
         return
     key = state.keys.get(cast("_OnKey", command).key_id)
@@ -54,7 +57,10 @@ def require_no_kmip_client(key: KeyRecord) -> None:
 
 
 def _check_first_version(state: State, key: KeyRecord, command: c.AnyCommand) -> None:
-    """Keeps the first version in use for a KMIP client. Earlier releases may have rotated an object."""
+    """Refuses a command that would take a key's first version away from the KMIP client that uses it.
+
+    Earlier releases could rotate a KMIP object, so the first version is not always the primary one.
+    """
     if is_fixed(key) and _rotates(state, key, command):
         raise Refusal(
             "ILLEGAL_TRANSITION",
@@ -105,7 +111,10 @@ def _check_shared(state: State, key: KeyRecord, command: c.AnyCommand) -> None:
 
 
 def _rotates(state: State, key: KeyRecord, command: c.AnyCommand) -> bool:
-    """Whether a command gives the key another version, now or later. Settings that it has already do not count."""
+    """Returns whether a command gives the key another version, now or by turning on automatic rotation.
+
+    An update that only repeats the key's current rotation settings does not count.
+    """
     match command:
         case c.ActivateVersion():
             return command.version == key.staged
@@ -120,7 +129,10 @@ def _rotates(state: State, key: KeyRecord, command: c.AnyCommand) -> bool:
 
 
 def _check_import(state: State, key: KeyRecord | None, command: c.ImportKey) -> None:
-    """A backup has no states and few settings, so it must not take the place of those that were set since."""
+    """Refuses an import that would undo a compromise, a disable or a restriction that was set in this cluster.
+
+    An imported backup of a key has no version states and only a few settings, so it would silently reset them.
+    """
     if key is not None and (command.when_present is c.WhenPresent.REFUSE or command.authorized_as_new):
         return  # its rule refuses it
     added = {version.version: version for version in list_missing(state, command)}
@@ -138,7 +150,10 @@ def _check_import(state: State, key: KeyRecord | None, command: c.ImportKey) -> 
 
 
 def _check_deleted_copy(state: State, kept: KeyRecord, added: dict[int, c.ImportedVersion]) -> None:
-    """Deleting or replacing a key must not lift its disable either."""
+    """Refuses to import a version that is disabled in `kept`, a discarded key of the same name.
+
+    Otherwise a caller could enable a key by deleting or replacing it, and then importing its backup.
+    """
     for number, given in added.items():
         known = state.versions.get((kept.key_id, number))
         if known and is_copy(known, given) and (kept.disabled or known.state is VersionState.SUSPENDED):
@@ -175,7 +190,11 @@ def _check_replacement(state: State, key: KeyRecord, command: c.ImportKey) -> No
 
 
 def _list_dropped_demands(key: KeyRecord, new: c.CreateKey) -> list[str]:
-    """The context of a derived key is not among them: it belongs to the key's type, which a restore may change."""
+    """Returns the names of the requirements that `key` has, and that its replacement `new` would drop or weaken.
+
+    The context that a derived key requires does not count. It belongs to the key's type, which a restore may
+    change.
+    """
     of_type = ("context",) if key.transit and key.transit.derived else ()
     is_dropped = {
         "required_grade": key.required_grade not in (0, new.required_grade),
@@ -187,7 +206,11 @@ def _list_dropped_demands(key: KeyRecord, new: c.CreateKey) -> list[str]:
 
 
 def _require_outside_gaps(state: State, key: KeyRecord, minimum: int) -> None:
-    """A minimum between two versions was counted back from the later one, and excludes more than was meant."""
+    """Refuses a minimum version that falls into a gap in the key's numbers.
+
+    Suppose that a key has the versions 1, 2 and 86400. A client that wants to keep the last two computes the
+    minimum 86399, which would exclude version 2 as well.
+    """
     if minimum > key.primary or (key.key_id, minimum) in state.versions:
         return
     below = max(takewhile(minimum.__gt__, iterate_numbers(state, key.key_id)), default=0)
@@ -201,7 +224,10 @@ def _require_outside_gaps(state: State, key: KeyRecord, minimum: int) -> None:
 
 
 def _list_new_minimums(key: KeyRecord, command: c.AnyCommand) -> list[int]:
-    """Terraform sends unchanged settings again, so those are left out."""
+    """Returns the minimum versions that a command changes.
+
+    Unchanged values are left out, because Terraform sends all settings again with each update.
+    """
     match command:
         case c.UpdateKey() | c.ConfigureKey():
             return [new for _, new in _pair_minimums(key, command.changes)]

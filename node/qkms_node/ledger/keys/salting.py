@@ -14,11 +14,14 @@ from qkms_node.ledger.registry import applies
 from qkms_node.ledger.state import Refusal, State
 
 REPLACED_BYTES = 12
-"""How much of the old wrapped form a command names. That much of it is random."""
+"""How many leading bytes of the old wrapped material a command quotes. They are random, so they identify it."""
 
 
 def count_unsalted(state: State) -> int:
-    """Counts the versions and the marks of compromises that still confirm a guess of their material."""
+    """Counts the versions and marks of compromises that have no salt, so that their material can be guessed at.
+
+    The check value of such a record lets anyone test whether a guess is right.
+    """
     return state.versions.counts["unsalted"].total() + state.compromises.counts["unsalted"].total()
 
 
@@ -45,7 +48,11 @@ def _find_version(state: State, item: SaltedVersion) -> VersionRecord:
 
 
 def _find_mark(state: State, item: SaltedMark) -> str:
-    """The command does not have the mark's name, because that contains its old check value."""
+    """Returns the name of the mark that `item` replaces, or refuses with PROPOSAL_STALE.
+
+    A mark's name contains its old check value, which must stay out of the log. So the command describes the mark
+    by its other fields.
+    """
     wanted = item.create_ms, item.compromise_ms, item.replaces, item.epoch
     for name in state.compromises.after("", f"{item.key_id}~{item.version}~"):
         mark = state.compromises[name]

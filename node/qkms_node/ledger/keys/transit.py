@@ -16,7 +16,11 @@ from qkms_node.ledger.state import Refusal, State
 
 
 def settings_of(key: KeyRecord, participle: str, advice: str) -> TransitRecord:
-    """Returns Vault's settings of a key. Refuses a key that has none: its creator relies on other rules."""
+    """Returns the key's settings for Vault's API, or refuses if the key has none.
+
+    Such a key was not created under Vault's rules, and its creator relies on other ones. `participle`, such as
+    "deleted", and `advice` complete the message of the refusal.
+    """
     if not key.transit:
         raise Refusal(
             "DELETION_PROTECTED",
@@ -59,7 +63,7 @@ def configure_key(state: State, command: ConfigureKey) -> Outcome:
 
 
 def with_configuration(key: KeyRecord, command: ConfigureKey) -> KeyRecord:
-    """Returns a key that has `transit` with the command's settings, unchecked."""
+    """Returns the key with the command's settings applied, without checking them. The key must have `transit`."""
     assert key.transit
     backs_up = key.transit.allow_plaintext_backup or command.allow_plaintext_backup
     return replace(
@@ -90,7 +94,10 @@ def trim_key(state: State, command: TrimKey) -> Outcome:
 
 
 def trim(state: State, key: KeyRecord, least: int, grace_ms: int) -> Outcome:
-    """Schedules the erasure of the versions below `least` that are out of use, unchecked."""
+    """Schedules the erasure of the versions below `least`, except those that are active or staged.
+
+    Unlike `trim_key`, it does not check whether the key may be trimmed.
+    """
     assert key.transit
     destroy_ms = state.time_ms + grace_ms
     scheduled = VersionState.DESTROY_SCHEDULED

@@ -6,7 +6,10 @@ from qkms_node.ledger.keys.commands import KeyChanges
 
 
 class ConfigureKey(Mutation, frozen=True, tag="configure_key"):
-    """Changes a key that has `transit`, by Vault's rules. The two flags can be turned on, never off."""
+    """Changes the settings of a key of Vault's API, by Vault's rules.
+
+    `exportable` and `allow_plaintext_backup` can only be turned on. False leaves them as they are.
+    """
 
     key_id: str
     changes: KeyChanges
@@ -39,7 +42,11 @@ class TrimKey(Mutation, frozen=True, tag="trim_key"):
 
 
 class SetCertificateChain(Mutation, frozen=True, tag="set_certificate_chain"):
-    """Stores certificates in PEM with a version, if it has `public_key`, which the first of them certifies."""
+    """Stores a chain of certificates, in PEM, with a version.
+
+    `public_key` is the key that the first certificate certifies. The command is refused unless it is the
+    version's.
+    """
 
     key_id: str
     version: int

@@ -26,7 +26,7 @@ class Use(Enum):
     PROTECT = "protect"
     PROCESS = "process"
     EXPORT = "be exported"
-    """Like PROCESS, but not the later versions of a destroyed KMIP object."""
+    """Like PROCESS, but once a KMIP object is destroyed, any later versions that it has are refused too."""
     RETRIEVE = "be retrieved"
     """KMIP's Get. Like PROCESS, but the specification also serves a compromised object."""
     PUBLISH = "be published"
@@ -90,9 +90,11 @@ def require_unrevoked(state: State, key: KeyRecord, number: int) -> None:
 
 
 def iterate_searched(state: State, key: KeyRecord) -> Iterator[int]:
-    """Yields the superseded versions whose MACs an index may hold, in ascending order, usable or not.
+    """Yields the superseded versions that a search by MAC has to try, in ascending order.
 
-    A version that was recovered from a backup may be above the primary one.
+    A client's index may hold MACs from any version that was once active, is not below the key's minimums, and is
+    not destroyed or about to be. Versions that cannot be used now, such as disabled ones, are included. A version
+    that was recovered from a backup may have a higher number than the primary one.
     """
     for number in iterate_numbers(state, key.key_id, max(key.min_decrypt, key.min_encrypt) - 1):
         version = state.versions[key.key_id, number]
@@ -102,7 +104,10 @@ def iterate_searched(state: State, key: KeyRecord) -> Iterator[int]:
 
 
 def list_published(state: State, key_id: str) -> tuple[list[int], int]:
-    """The versions that may verify or decrypt, and the published next one or 0. Refuses like `State.key`."""
+    """Returns the numbers of the versions that may verify or decrypt, and the number of the published next one.
+
+    The second result is 0 if no next version is published. An unknown key is refused as by `State.key`.
+    """
     key = state.key(key_id)
     numbers = () if key.disabled else iterate_numbers(state, key_id, key.min_decrypt - 1)
     is_next = key.staged and not key.disabled and is_published(key, state.versions[key_id, key.staged])
@@ -110,9 +115,10 @@ def list_published(state: State, key_id: str) -> tuple[list[int], int]:
 
 
 def require_demands_met(state: State, key: KeyRecord, version: VersionRecord) -> None:
-    """For a superseded version that is to protect: a key's stricter demands are checked only against its primary.
+    """Refuses a version that does not meet the key's current requirements on grade, relays and QBER.
 
-    Refuses with GRADE_TOO_LOW, RELAYS_REFUSED or QBER_TOO_HIGH.
+    When a key's requirements are tightened, only its primary version is checked against them. So call this before
+    a superseded version protects data. The code is GRADE_TOO_LOW, RELAYS_REFUSED or QBER_TOO_HIGH.
     """
     name = f"keys/{key.key_id}"
     if key.required_grade and not satisfies(version.grade, required := Grade(key.required_grade)):

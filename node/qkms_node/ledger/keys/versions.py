@@ -41,7 +41,7 @@ def deactivate_version(state: State, command: DeactivateVersion) -> Outcome:
 
 
 def end_use(state: State, key: KeyRecord, version: VersionRecord, *, revokes: bool) -> Outcome:
-    """Deactivates a version. `revokes`: `allow_older_versions` does not bring it back into use."""
+    """Deactivates a version. With `revokes`, even `allow_older_versions` does not bring it back into use."""
     target = require_transition(key, version, Step.DEACTIVATE)
     changed = key if key.deactivate_ms or key.primary != version.version else deactivate(state, key)
     if revokes:

@@ -18,7 +18,11 @@ _UNSELECTIVE = (bytes.fromhex("42000a"), bytes.fromhex("42009d"))
 
 
 class ObjectIndex:
-    """Keeps ids in dicts, and a single one bare: the garbage collector tracks neither."""
+    """Maps the hash of each searchable value to the ids of the objects that have it.
+
+    A single id is stored as a string, and several as the keys of a dict. Unlike a set, neither is tracked by the
+    garbage collector.
+    """
 
     __slots__ = ("_all", "_by_term")
 
@@ -51,7 +55,10 @@ class ObjectIndex:
                 del self._by_term[term]
 
     def find(self, terms: Iterable[bytes]) -> list[str]:
-        """Returns the ids of the objects that have the rarest of the terms; of all objects if there is none."""
+        """Returns the ids of the candidates for a search: the objects that have the rarest of the terms.
+
+        Without any terms, it returns the ids of all objects.
+        """
         found = (self._by_term.get(hash(term), ()) for term in terms)
         groups: list[Collection[str]] = [(ids,) if isinstance(ids, str) else ids for ids in found]
         rarest = min(groups or [self._all], key=len)

@@ -1,6 +1,7 @@
-"""KMIP objects in the labels of their keys, where they were kept before cluster version 9.
+"""Reads and writes KMIP attributes in the labels of a key, where they were kept before cluster version 9.
 
-Such an object gets a record when it is first changed. With a record, labels only show operators its first name.
+An object from that time gets a KmipRecord when it is first changed. Once an object has a record, its labels repeat
+only its first name, for operators to see.
 """
 
 import base64
@@ -59,7 +60,7 @@ def is_object(key: KeyRecord) -> bool:
 
 
 def read_record(key: KeyRecord) -> KmipRecord:
-    """Returns the record of a key, or what its labels amount to. Raises DamagedLabels."""
+    """Returns the key's KmipRecord, or builds one from its labels if it has none. Raises DamagedLabels."""
     return key.kmip or decode_labels(key.labels, SHAPES.get(key.algorithm, _OPAQUE_SEED))
 
 
@@ -78,7 +79,12 @@ def decode_labels(labels: Mapping[str, str], shape: Shape = AES_256) -> KmipReco
 
 
 def read_restrictions(labels: Mapping[str, str]) -> Restrictions:
-    """Reads the mask and the dates. A damaged date leaves the object out of use."""
+    """Reads an object's usage mask and dates from its labels.
+
+    An unreadable Activation Date counts as unset, and any other unreadable date as 1970. So the object stays
+    Pre-Active, or counts as deactivated or past its Protect Stop Date. An unreadable Process Start Date has
+    passed.
+    """
     given = Restrictions(
         usage=_read_number(labels, MASK, 31),
         lenient=True,
@@ -127,7 +133,10 @@ def encode_labels(record: KmipRecord) -> dict[str, str] | None:
 
 
 def relabel(labels: Mapping[str, str], record: KmipRecord) -> dict[str, str]:
-    """Returns the labels of a key that has this record: those of operators, and its first name."""
+    """Returns the labels for a key that has this record.
+
+    The labels that operators have set stay. Of those that stored attributes, only the object's first name remains.
+    """
     stored = (f"{NAME}-", f"{METADATA}-", REPLACES, MASK, ACTIVATED, DEACTIVATED, COMPLETE, *_DATES.values())
     kept = {label: text for label, text in labels.items() if not label.startswith(stored)}
     name = record.names[0].value if record.names else ""

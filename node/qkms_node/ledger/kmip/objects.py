@@ -1,7 +1,9 @@
-"""Gives keys the records of KMIP objects, and keeps their names unique.
+"""Attaches the records of KMIP objects to keys, and keeps the objects' names unique.
 
-Whose names conflict depends on the policy, which rules do not evaluate. So the proposer judges the objects that
-have a name, and the rule refuses if there is one that the proposer has not seen. Of concurrent claims, one wins.
+Whether two objects may have the same name depends on the policy, which rules do not evaluate. So the proposer
+checks the objects that already have the name, and puts the revision that it saw into the command. The rule refuses
+if an object with that name was created or changed after this revision. Of two clients that claim a name at once,
+only the first therefore succeeds.
 """
 
 from collections.abc import Iterable
@@ -16,7 +18,10 @@ from qkms_node.ledger.records import EventType
 from qkms_node.ledger.state import Refusal, State
 
 ENDED = frozenset({VersionState.DESTROYED, VersionState.DESTROY_SCHEDULED, VersionState.PRE_ACTIVATION})
-"""States without a key to get. In PRE_ACTIVATION, a Register was broken off: its client has no identifier."""
+"""The states in which an object counts as gone, because a client can get no key from it.
+
+PRE_ACTIVATION is among them. It means that a Register was interrupted, so its client never got the identifier.
+"""
 SHARED_NAMES = frozenset({"Symmetric Key", "Secret Data", "Private Key", "Public Key", "Opaque Object"})
 """PyKMIP gives these to all objects that its caller leaves unnamed, so they need not be unique."""
 NAME_UNCHECKED = "name_unchecked"
@@ -64,9 +69,11 @@ def require_names_checked(state: State, names: Iterable[Name], revision: int) ->
 
 
 def add_object(state: State, key: KeyRecord, record: KmipRecord, names_checked: int) -> KeyRecord:
-    """Returns a new key as an object. It takes the names and the owner of the object that it replaces.
+    """Returns a new key with its KMIP record attached.
 
-    Refuses before it changes anything; call it after all other conditions.
+    If the object replaces another, as in a ReKey, the old object loses its names, and the new one inherits its
+    creator. This function refuses before it changes anything, but it does store the old object. So call it after
+    all other checks.
     """
     require_names_checked(state, record.names, names_checked)
     if record.replaces:

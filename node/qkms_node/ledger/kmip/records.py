@@ -25,7 +25,10 @@ class Usage(IntFlag):
 
 
 class Shape(Record, frozen=True):
-    """What the material is to its client; 0: does not apply. `data_type`: of secret or opaque data."""
+    """How KMIP describes an object's material to its client. A field that does not apply is 0.
+
+    `data_type` is the Secret Data Type or the Opaque Data Type.
+    """
 
     object_type: int = 2
     algorithm: int = 0
@@ -42,7 +45,13 @@ class Name(Record, frozen=True):
 
 
 class UsageLimits(Record, frozen=True):
-    """How many bytes (`unit` 1) or messages (2) an object may protect: in `total`, and `count` from now on."""
+    """How much an object may protect.
+
+    Attributes:
+        total: The limit over the object's whole life.
+        count: How much of the total is left.
+        unit: 1 if the numbers count bytes, and 2 if they count messages.
+    """
 
     total: int
     count: int
@@ -52,12 +61,17 @@ class UsageLimits(Record, frozen=True):
 class Restrictions(Record, frozen=True, omit_defaults=True):
     """The attributes that limit the use of an object, in every protocol.
 
-    `usage`: the mask; 0 if its client gave none. `lenient`: the object is from before cluster version 9, when
-    masks had no effect and Pre-Active objects decrypted; its clients may rely on both.
-    `activate_s` is None until an activation is set. `revoke_s`: when Revoke deactivated the object.
-    `activated`: the ledger stamped `activate_s`, so no clock can put it in the future. Needs cluster version 13.
-    `from_now`: only in commands, from that version on. The object's dates that the proposer has counted from its
-    own clock, each with its distance in seconds. The ledger sets them again (`clock.stamping`).
+    Attributes:
+        usage: The Cryptographic Usage Mask, or 0 if the client gave none.
+        lenient: Whether the object is from before cluster version 9. Masks had no effect then, and Pre-Active
+            objects could decrypt. The object's clients may rely on both.
+        activate_s: The Activation Date, or None until one is set.
+        revoke_s: When Revoke deactivated the object.
+        activated: Whether the ledger has set `activate_s` from its own time. The object is then active even on a
+            node whose clock is behind. Needs cluster version 13.
+        from_now: The dates that the proposer has computed from its own clock, each as a field's name and its
+            distance from the present in seconds. The ledger computes them again from its own time
+            (`clock.stamping`), so only commands have this field. Needs cluster version 13.
     """
 
     usage: int = 0
@@ -97,15 +111,21 @@ class Revocation(Record, frozen=True):
 
 
 class KmipRecord(Record, frozen=True, omit_defaults=True):
-    """The attributes of an object.
+    """The attributes of a KMIP object.
 
-    `attributes`: those that only describe it, each as TTLV in the form of KMIP 2. `complete`: false if release
-    0.1.0 created the object, and dropped them. `fresh`: nobody has got the material yet.
-    `of_new_pair`: a public key that is stored by an import, although the cluster has generated it.
-    `replaces`, `replaced_by`: the objects before and after a ReKey.
-    `has_value`: false if it was registered without a Key Value; the material of its key is then a placeholder.
+    Do not add a field. With a 16th, msgpack's map header grows, which changes the encoding of every record and so
+    the ledger's digest.
 
-    A sixteenth field would change the encoding of every record, and so the digest: msgpack's header grows.
+    Attributes:
+        attributes: The attributes that only describe the object, each as TTLV in the form of KMIP 2.
+        complete: False if release 0.1.0 created the object, because that release dropped those attributes.
+        fresh: Whether no client has retrieved the material yet.
+        of_new_pair: Whether this is the public key of a pair that the cluster has generated. Such a key is stored
+            by an import, but does not come from outside.
+        replaces: The object that this one has replaced in a ReKey.
+        replaced_by: The object that has replaced this one in a ReKey.
+        has_value: False if the object was registered without a Key Value. Its key's material is then a
+            placeholder.
     """
 
     shape: Shape
@@ -126,7 +146,11 @@ class KmipRecord(Record, frozen=True, omit_defaults=True):
 
 
 def count_from_now(record: KmipRecord, now_s: int, **distances_s: int) -> KmipRecord:
-    """Sets dates at these distances from the present, which is `now_s` unless the ledger knows better."""
+    """Returns the record with dates that are relative to the present, such as `activate_s=0` for "now".
+
+    The dates are computed from `now_s`. The distances are also kept in `from_now`, so that the ledger can compute
+    the dates again from its own time.
+    """
     dates = {name: now_s + distance_s for name, distance_s in distances_s.items()}
     from_now = tuple(sorted((dict(record.restrictions.from_now) | distances_s).items()))
     destroy_s = dates.pop("destroy_s", record.destroy_s)

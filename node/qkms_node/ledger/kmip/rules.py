@@ -9,7 +9,10 @@ from qkms_node.ledger.state import State
 
 @applies(ChangeObject)
 def change_object(state: State, command: ChangeObject) -> Outcome:
-    """Replaces the record. The outcome is remembered for a day, so it leaves the key out."""
+    """Replaces an object's KMIP record.
+
+    The outcome does not contain the key, which would take up space for the day that the ledger remembers it.
+    """
     key = state.key(command.key_id)
     require_revision(key, command.expected_revision)
     held = list_names(key)

@@ -49,7 +49,10 @@ RELEASE_0_4 = 12
 RELEASE_0_5 = 13
 RELEASE_0_6 = 14
 RESTORES = FinishRestore.FACTS.since
-"""The version that any restore needs. A backup of a higher version needs that one (`roots.restore`)."""
+"""The lowest cluster version that can restore a backup.
+
+A backup from a cluster with a higher version needs at least that version (`roots.restore`).
+"""
 
 
 def cluster_version(state: State) -> int:

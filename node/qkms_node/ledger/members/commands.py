@@ -11,9 +11,13 @@ from qkms_node.ledger.since import Since
 
 
 class AddMember(Mutation, frozen=True, tag="add_member"):
-    """Adds a node as a learner. `token_hash`: SHA-256 (32 bytes) of its one-time token, or empty.
+    """Adds a node as a learner.
 
-    `site` and `witness` need cluster version 7. `replaces`: the member whose successor it is; needs version 8.
+    Attributes:
+        token_hash: The SHA-256 (32 bytes) of the node's one-time join token, or empty if it gets none.
+        site: The node's site. Needs cluster version 7.
+        witness: Whether the node is a witness. Needs cluster version 7.
+        replaces: The member that this node succeeds. Needs cluster version 8.
     """
 
     node_id: str

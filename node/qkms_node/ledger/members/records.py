@@ -43,9 +43,12 @@ class SettingsRecord(Record, frozen=True):
 
 
 class FormerMemberRecord(Record, frozen=True):
-    """A member as it was when it was removed, at `revision`. `site`: empty unless it was declared.
+    """A member as it was when it was removed.
 
-    `alarms`: those of its links, for its successor. From cluster version 13.
+    Attributes:
+        site: The member's declared site, or empty if its site was only discovered.
+        revision: The revision of the removal.
+        alarms: The active alarms of its links, which its successor takes over. Set from cluster version 13 on.
     """
 
     member: MemberRecord

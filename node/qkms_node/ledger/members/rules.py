@@ -192,7 +192,10 @@ def lacks_root(state: State, node_id: str) -> bool:
 
 
 def _check_same_place(state: State, command: AddMember) -> None:
-    """Refuses to add a member again with another site or kind. What the command leaves out stays as it is."""
+    """Refuses to add an existing member again in another site, or as a witness if it is not one.
+
+    A command without a site or without `witness` passes, and the member keeps what it has.
+    """
     topology = read_topology(state)
     site = topology.site_of[command.node_id]
     is_witness = command.node_id in topology.witnesses

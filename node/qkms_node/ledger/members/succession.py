@@ -28,7 +28,11 @@ def report_settings(state: State, command: ReportSettings) -> Outcome:
 
 
 def check_predecessor(state: State, command: AddMember) -> None:
-    """Refuses a successor of an unknown member, or one that is a voter in its own right."""
+    """Refuses an AddMember whose `replaces` is invalid.
+
+    The predecessor must be a current or former member. If the successor is a member already, it must be neither a
+    voter nor the predecessor itself. Repeating an accepted command passes.
+    """
     old = command.replaces
     known = state.members.get(command.node_id)
     if old is UNSET or (known is not None and known.replaces == old):
@@ -42,7 +46,10 @@ def check_predecessor(state: State, command: AddMember) -> None:
 
 
 def forget_successors(state: State, node_id: str) -> None:
-    """A new member with the id of a former one has no successor yet."""
+    """Clears `replaces` in the members that succeeded an earlier node with this id.
+
+    Call it when a new member takes the id, so that this member does not appear to have been replaced.
+    """
     for member in list(state.members.values()):
         if member.replaces == node_id:
             state.members[member.node_id] = replace(member, replaces=UNSET)

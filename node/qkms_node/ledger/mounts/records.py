@@ -4,10 +4,14 @@ from qkms_node.ledger.records import Record
 
 
 class MountRecord(Record, frozen=True):
-    """`path`: without slashes at its ends. `is_enabled` is false for a mount that was only configured.
+    """The settings of a mount of Vault's API.
 
-    `disable_upsert`: encrypting creates no key. `shown`: by name and in JSON, settings that have no effect on a
-    transit engine; clients such as Terraform expect to read them back.
+    Attributes:
+        path: The mount's path, without slashes at its ends.
+        is_enabled: False for a mount that was configured but never explicitly enabled.
+        disable_upsert: Whether encrypting with an unknown key is refused, instead of creating the key.
+        shown: Settings that have no effect on a transit engine, each as a name and a JSON value. They are stored
+            because clients such as Terraform expect to read them back.
     """
 
     path: str

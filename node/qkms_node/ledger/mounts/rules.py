@@ -15,7 +15,11 @@ MAX_SHOWN_BYTES = 2_048
 
 
 def resource_of(path: str) -> str:
-    """What access rules call a mount: the id of a key in it whose name is empty. So `team:*` covers `team`."""
+    """Returns the name by which access rules refer to a mount, such as `team:` for the mount `team`.
+
+    This is the id that a key with an empty name would have in the mount. So the pattern `team:*` covers the mount
+    as well as its keys.
+    """
     return f"{path.replace('/', ':')}:"
 
 
@@ -37,7 +41,10 @@ def require_mount(state: State, path: str) -> MountRecord:
 
 @applies(EnableMount)
 def enable_mount(state: State, command: EnableMount) -> Outcome:
-    """Enables a mount that is neither enabled nor above or below one. The default mount may be enabled again."""
+    """Enables a mount, unless its path equals, contains or lies within that of an enabled mount.
+
+    The default mount is an exception: it may be enabled again.
+    """
     path = command.mount_path
     _check_owner(state, command)
     if path != DEFAULT_MOUNT:

@@ -61,7 +61,8 @@ class ConfirmRoot(Command, frozen=True, tag="confirm_root"):
 class RecordDirectHop(Command, frozen=True, tag="record_direct_hop"):
     """Asks whether `sender` may pass a root to `node_id` without QKD, and records that it will.
 
-    `commitment`: of the root, because a restore can give its number to another. Needs cluster version 9.
+    `commitment` identifies the root, because a restore can give the epoch's number to another root. The field
+    needs cluster version 9.
     """
 
     epoch: int
@@ -85,9 +86,10 @@ class RejectEnvelope(Command, frozen=True, tag="reject_share"):
 
 
 class ReplaceEnvelope(Command, frozen=True, tag="replace_share"):
-    """Adds an envelope for a node that has none or cannot unwrap it; for a staged epoch, from cluster version 7.
+    """Adds a root envelope for a node that has none, or cannot unwrap the one that it has.
 
-    `replaces`: `sealed` of an envelope whose QKD key the node cannot collect now. Needs cluster version 7.
+    From cluster version 7 on, this also works for a staged epoch, and the command can replace an envelope whose
+    QKD key the node cannot collect now. `replaces` is then the `sealed` value of that envelope.
     """
 
     epoch: int
@@ -166,7 +168,10 @@ class WrappedSecret(msgspec.Struct, frozen=True):
 
 
 class RemoveRecovery(ClientCommand, frozen=True, tag="remove_recovery"):
-    """Removes the set `expected_set`, if any, and requests a root for the next."""
+    """Removes the recovery key of the set `expected_set`, if there is one, and requests a new root.
+
+    The next recovery key can then start under a root that the old shares cannot open.
+    """
 
     expected_set: str
 
@@ -205,7 +210,7 @@ class RewrapSecret(Command, frozen=True, tag="rewrap_secret"):
 
 
 class ExposeRoots(ClientCommand, frozen=True, tag="expose_roots"):
-    """Announces a backup without a secret."""
+    """Announces a backup that no recovery secret protects, which exposes all roots so far (see `exposure`)."""
 
     FACTS = Facts(since=12, room=Room.NONE, restore=Restore.DEFENCE, safeguard=Safeguard.NONE, detail=())
 
@@ -237,9 +242,12 @@ class RestorePart(Command, frozen=True, tag="restore_part"):
 class FinishRestore(Mutation, frozen=True, tag="finish_restore"):
     """Replaces this cluster's ledger by that of the backup.
 
-    `node_id`: the node that holds the restored roots. `voters`: those of this cluster. `same_cluster`: True if
-    the backup comes from a cluster with the same id. `now_ms`: that node's clock. With it, the restore starts a
-    history, and needs cluster version 8.
+    Attributes:
+        node_id: The node that holds the restored roots.
+        voters: The voters of this cluster.
+        same_cluster: Whether the backup comes from a cluster with the same id.
+        now_ms: The time by the clock of `node_id`. If it is set, the restore starts a history, and needs cluster
+            version 8.
     """
 
     restore_id: str

@@ -1,9 +1,12 @@
-"""Which roots QKD no longer protects, because of recovery keys and backups.
+"""Tracks which roots have lost the protection of QKD, because of recovery keys and backups.
 
-A root is *exposed* once it has been in a recovery envelope or a backup without a secret. It is *used* if somebody
-may know it in another way: by earlier shares, as a removed member, or from a backup that was not recorded. Each
-such event concerns all roots so far, so one epoch number stands for either. The ledger has them from cluster
-version 12 on. docs/internals/decisions/backup-and-recovery.md has the argument.
+A root is *exposed* once it has been in a recovery envelope or a backup that no recovery secret protected. A root
+is *used* if somebody may know it in another way: from the shares of an earlier recovery key, as a removed member,
+or from a backup that was not recorded.
+
+Each such event concerns all roots up to then. For example, a backup without a secret in epoch 5 exposes the roots
+1 to 5, but not root 6. So the ledger stores only two numbers: the last exposed epoch, and the last used one. It
+has them from cluster version 12 on. docs/internals/decisions/backup-and-recovery.md has the argument.
 """
 
 from msgspec.structs import replace
@@ -21,7 +24,10 @@ def is_recorded(state: State) -> bool:
 
 
 def get_exposure(state: State) -> ExposureRecord:
-    """What is recorded. See `find_exposed_epoch` for what the current recovery key adds."""
+    """Returns the recorded exposure.
+
+    The current recovery key may expose more roots than the record says. `find_exposed_epoch` includes those.
+    """
     return state.exposures.get(_KEY) or ExposureRecord()
 
 
@@ -68,7 +74,10 @@ def find_safe_epoch(state: State) -> int:
 
 
 def start_recording(state: State, *, exposed: bool) -> None:
-    """Begins the record. The roots so far are used, because a backup may have gone unrecorded."""
+    """Creates the exposure record, in which all roots so far count as used, and with `exposed` also as exposed.
+
+    They count as used because a backup from before this record may have gone unrecorded.
+    """
     state.exposures[_KEY] = ExposureRecord(state.last_epoch if exposed else 0, state.last_epoch)
 
 
@@ -83,7 +92,7 @@ def mark_used(state: State) -> None:
 
 
 def mark_removed(state: State, set_id: str) -> None:
-    """Records the set whose replacement has begun; empty: none."""
+    """Records which recovery set was removed in order to be replaced. An empty `set_id` clears that record."""
     _update(state, removed_set=set_id)
 
 

@@ -16,7 +16,11 @@ from qkms_node.ledger.state import Refusal
 
 
 def check_grade(epoch: int, grade: Grade, topology: Topology) -> None:
-    """Refuses a QKD grade for a root that need cross no link, and grade PQC where the policy requires QKD."""
+    """Refuses a new epoch whose grade does not fit the topology.
+
+    If all custodians are in one site, the root crosses no QKD link, so its grade must be PQC. If they are in
+    several sites, grade PQC is refused where the root policy requires QKD.
+    """
     if topology.count_sites(topology.custodians) < 2:
         if grade is not Grade.PQC:
             raise Refusal(
@@ -27,7 +31,11 @@ def check_grade(epoch: int, grade: Grade, topology: Topology) -> None:
 
 
 def add_envelopes(root: RootRecord, envelopes: Iterable[EnvelopeRecord], topology: Topology) -> RootRecord:
-    """Records the hops of envelopes in the ledger. Refuses one whose key never left a KME."""
+    """Returns the root with a hop for each envelope added to its path. A root of grade PQC stays as it is.
+
+    Refuses an envelope whose key has the same KME at both ends, unless the operator has declared the link. Such a
+    key never left that KME, so it is no QKD key.
+    """
     if root.grade is Grade.PQC:
         return root
     for envelope in envelopes:
@@ -58,7 +66,7 @@ def add_direct_hop(root: RootRecord, sender: str, receiver: str, topology: Topol
 
 
 def drop_path(root: RootRecord) -> RootRecord:
-    """The record of an epoch that has ended, or belongs to another cluster."""
+    """Returns the record without its path, for an epoch that has ended or was restored from another cluster."""
     return replace(root, path=UNSET)
 
 
@@ -86,7 +94,10 @@ def _begin_hop(sender: str, receiver: str, topology: Topology, declared: bool) -
 
 
 def _add(root: RootRecord, hop: HopRecord) -> RootRecord:
-    """Keeps one hop of each kind for a pair of nodes, so that a node that keeps losing the root adds nothing."""
+    """Appends a hop to the path, in place of an earlier one of the same kind between the same sender and receiver.
+
+    The kinds are hops with and without QKD. So the path does not grow if a node keeps losing the root.
+    """
     kept = (
         old
         for old in root.path or ()

@@ -1,8 +1,11 @@
 """The protection grade of a version: the grade of the weakest root that it has been under.
 
-For a generated version that is its grade. IMPORTED says only where a version comes from, so from cluster version
-13 its record has the protection grade too. For an earlier import it follows from the times of the epochs, because
-earlier releases moved such a version to every new root. A partner's version has one too.
+For a version that the cluster generated, this is simply its grade. The grade IMPORTED says only where a version
+comes from. So from cluster version 13 on, the record of an imported version stores the protection grade too, as
+does that of a version that is shared with a partner.
+
+For an earlier import, the protection grade is derived from the times of the epochs. Earlier releases moved such a
+version to every new root, so it has been under each root that was active since its import.
 """
 
 from collections.abc import Mapping
@@ -15,7 +18,7 @@ from qkms_node.ledger.roots.records import RootRecord
 
 
 def find_protection_grade(roots: Mapping[int, RootRecord], version: VersionRecord) -> Grade:
-    """Never IMPORTED."""
+    """Returns the version's protection grade, which is never IMPORTED. If it cannot be determined, it is PQC."""
     staging = version.staging
     if not _is_from_outside(version):
         return version.grade

@@ -166,9 +166,10 @@ def would_worsen(
     versions: Captured[VersionRecord],
     importing: frozenset[str],
 ) -> bool:
-    """Returns True if a key under the epoch has its demands met by `now` and would not by `then`.
+    """Returns True if a key under the epoch accepts the provenance `now`, but would not accept `then`.
 
-    `importing`: keys that have an import key sealed under the epoch. Scans all keys: run it in a thread.
+    A key is under the epoch if one of its versions is, or if it is in `importing`: the keys whose one-time import
+    key is wrapped under the epoch. This scans all keys, so run it in a thread.
     """
     losing = frozenset(
         msgspec.msgpack.decode(stored, type=str)

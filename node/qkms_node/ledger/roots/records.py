@@ -32,10 +32,13 @@ class LinkEnds(Record, frozen=True):
 
 
 class HopRecord(Record, frozen=True):
-    """One step of a root from node to node, with their sites at that time. Within a site it has no QKD key.
+    """One step of a root from node to node, with the sites that the nodes had at that time.
 
-    `declared`: whether the operator declared the link, or the site of both nodes. `qber`: None if unknown.
-    `relays`: those that only the KME reported.
+    Attributes:
+        declared: Whether the operator had declared the link or, for a hop within a site, the site of both nodes.
+        qkd_key_id: The QKD key that protected the hop. It is empty within a site.
+        qber: The QBER of the link, or None if it is unknown.
+        relays: The relays that the KME reported, apart from those that the operator has declared.
     """
 
     sender: str
@@ -50,11 +53,13 @@ class HopRecord(Record, frozen=True):
 
 
 class EnvelopeRecord(Record, frozen=True):
-    """A root envelope: the root of an epoch, wrapped by `leader_id` for one node (see keys.root_envelope).
+    """A root envelope: the root of an epoch, wrapped by `leader_id` for one node (`keys.hierarchy.root_envelope`).
 
-    `relays`: the KMEs that relayed its QKD key and saw it in clear, sorted. `qber`: of the link that delivered its
-    QKD key, as a fraction; QBER_UNREPORTED if the KME does not report it, 0 without a QKD key.
-    `ends`: from cluster version 7.
+    Attributes:
+        relays: The KMEs that relayed the envelope's QKD key and saw it in clear, sorted.
+        qber: The QBER, as a fraction, of the link that delivered the QKD key. It is QBER_UNREPORTED if the KME
+            does not report it, and 0 without a QKD key.
+        ends: The ends of that link. Set from cluster version 7 on.
     """
 
     node_id: str
@@ -69,14 +74,17 @@ class EnvelopeRecord(Record, frozen=True):
 
 
 class RootRecord(Record, frozen=True):
-    """One root epoch: ids, ciphertext and commitment, never the root itself.
+    """One root epoch. The record has ids, ciphertexts and a commitment, but never the root itself.
 
-    `shares`: the root envelopes, by node.
-    `recovery_sealed`: the root wrapped to the recovery key of set `recovery_set`; both are empty without one.
-    `fallback`: why the epoch has no QKD although it is preferred; empty if it did not fall back.
-    `relays`: every KME that has seen in clear a QKD key that wrapped one of its envelopes; sorted.
-    `qber`: the highest QBER of the links that delivered those QKD keys, as in EnvelopeRecord.
-    `voters`: the voters that were to hold it, so no witnesses. `path`: its hops since cluster version 7, in order.
+    Attributes:
+        voters: The voters that were to hold the root. Witnesses are not among them.
+        shares: The root envelopes, by node.
+        recovery_sealed: The root, wrapped to the recovery key of the set `recovery_set`. Both fields are empty
+            without a recovery key.
+        fallback: Why the epoch has no QKD although the policy prefers it. It is empty if there was no fallback.
+        relays: Every KME that relayed, and so saw in clear, the QKD key of one of the envelopes; sorted.
+        qber: The highest QBER of the links that delivered the envelopes' QKD keys, as in EnvelopeRecord.
+        path: The hops that the root has taken, in order. They are recorded from cluster version 7 on.
     """
 
     epoch: int
@@ -133,9 +141,12 @@ class RecoveryRecord(Record, frozen=True):
 
 
 class ExposureRecord(Record, frozen=True):
-    """Up to which epochs the roots are exposed and used (see `exposure`); from cluster version 12.
+    """Which roots are exposed or used, as the module `exposure` defines it. It exists from cluster version 12 on.
 
-    `removed_set`: the recovery set that was removed for a replacement that has not finished.
+    Attributes:
+        exposed_epoch: The roots up to and including this epoch are exposed.
+        used_epoch: The roots up to and including this epoch are used.
+        removed_set: The recovery set that was removed in order to be replaced, until its successor is set.
     """
 
     exposed_epoch: int = 0
@@ -188,8 +199,10 @@ class AlarmKind(IntEnum):
 class LinkAlarmRecord(Record, frozen=True):
     """An active alarm that node `node_id` reported for its link to `peer_node_id`.
 
-    `baseline`: the link's usual QBER, for the node after a loss of its data. From cluster version 13.
-    `suspect_ms`: keys that were distilled from this time on are suspect. From cluster version 14.
+    Attributes:
+        baseline: The link's usual QBER, kept here so that the node gets it back if it loses its data. Set from
+            cluster version 13 on.
+        suspect_ms: QKD keys that were distilled from this time on are suspect. Set from cluster version 14 on.
     """
 
     node_id: str

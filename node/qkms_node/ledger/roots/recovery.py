@@ -60,7 +60,11 @@ def drop_recovery(state: State) -> None:
 
 
 def is_kept_for_secret(state: State, epoch: int) -> bool:
-    """Whether the recovery secret needs this root. Under pqc_only, it does not keep the last root with QKD."""
+    """Returns whether the root of this epoch must be kept because the recovery secret is wrapped under it.
+
+    Under the policy pqc_only, no new root with QKD will come to which the secret could move. So the last root with
+    QKD is not kept, and the secret is deleted with it.
+    """
     secret = exposure.get_secret(state)
     if secret is None or secret.epoch != epoch:
         return False
@@ -76,7 +80,7 @@ def drop_secret_under(state: State, epoch: int) -> None:
 
 @applies(RemoveRecovery)
 def remove_recovery(state: State, command: RemoveRecovery) -> Outcome:
-    """Removes the recovery key, so that no shares open the root that it requests."""
+    """Removes the recovery key and requests a new root, which the old shares will therefore not open."""
     require_expected(state, command.expected_set)
     if present := present_set(state):
         drop_recovery(state)
@@ -92,7 +96,8 @@ def remove_recovery(state: State, command: RemoveRecovery) -> Outcome:
 def set_recovery(state: State, command: SetRecovery) -> Outcome:
     """Sets the recovery key; the leader then wraps the root of every epoch to it.
 
-    A secret under a root that was exposed meanwhile is accepted: it is in the log, and the status must say so.
+    The command is accepted even if the root that wraps its secret has been exposed since it was proposed. The
+    wrapped secret is in the log either way, and the status can report that only if the ledger records it.
     """
     present = present_set(state)
     secret = command.secret
@@ -150,7 +155,10 @@ def expose_roots(state: State, _: ExposeRoots) -> Outcome:
 
 
 def _is_under_qkd_root(state: State, secret: WrappedSecret) -> bool:
-    """The commitment counts too, because a restore can give an epoch's number to another root."""
+    """Returns whether the secret is wrapped under an active or retired root with QKD.
+
+    The commitment is compared too, because a restore can give an epoch's number to another root.
+    """
     roots = exposure.list_qkd_roots(state)
     return any((root.epoch, root.commitment) == (secret.epoch, secret.commitment) for root in roots)
 

@@ -24,7 +24,11 @@ from qkms_node.ledger.state import Refusal, State
 
 
 def movable(version: VersionRecord, active: RootRecord, demands: Requirements) -> bool:
-    """Whether the active epoch meets the grade of a version that is under another, and its key's demands."""
+    """Returns whether a version has material under another epoch, and is allowed under the active one.
+
+    The active epoch must meet the version's grade, unless that is IMPORTED, and the key's limits on relays and
+    QBER.
+    """
     if not demands.met(provenance_of_root(active)):
         return False
     behind = bool(version.wrapped) and version.epoch != active.epoch
@@ -32,7 +36,11 @@ def movable(version: VersionRecord, active: RootRecord, demands: Requirements) -
 
 
 def may_move(state: State, version: VersionRecord, demands: Requirements) -> bool:
-    """Whether the ledger moves a version to the active epoch. Before cluster version 13, also to a weaker one."""
+    """Returns whether the ledger accepts a rewrap of this version to the active epoch.
+
+    The version must be `movable`. From cluster version 13 on, the active root must also be at least as strong as
+    the one that the version is under, which matters for imported versions.
+    """
     active = state.active_root()
     if not movable(version, active, demands):
         return False

@@ -54,7 +54,10 @@ class SessionRecord(Record, frozen=True):
 
 
 class ShareRecord(Record, frozen=True):
-    """A fresh key's secret for one node, under a QKD key (keys.sae_key). `wrapped` is empty in a tombstone."""
+    """The secret of a fresh key, wrapped for one node under a QKD key (`keys.hierarchy.sae_key`).
+
+    In a tombstone, `wrapped` is empty.
+    """
 
     node_id: str
     qkd_key_id: str
@@ -69,11 +72,13 @@ class FreshRecord(Record, frozen=True):
 
 
 class SaeKeyRecord(Record, frozen=True):
-    """A key that `master` drew for `slaves`; ids are SAE ids, `key_id` is a UUID.
+    """A key that `master` drew for `slaves`. They are named by their SAE ids, and `key_id` is a UUID.
 
-    `collected`: the slaves that have collected it, each with the id of the request. `sealed`: the key wrapped
-    under the root of `epoch` (keys.sae_key). Once every slave has collected the key or it has expired, `sealed` is
-    empty and the record is a tombstone. `fresh`: from cluster version 13.
+    Attributes:
+        collected: The slaves that have collected the key, each with the id of its request.
+        sealed: The key, wrapped under the root of `epoch` (`keys.hierarchy.sae_key`). Once every slave has
+            collected the key or it has expired, this is empty and the record is a tombstone.
+        fresh: Set for a fresh key. Needs cluster version 13.
     """
 
     key_id: str

@@ -6,7 +6,10 @@ from qkms_node.ledger.sites.records import AttachmentRecord, DeclarationRecord
 
 
 class DeclareTopology(Mutation, frozen=True, tag="declare_topology"):
-    """Replaces the declaration that has `declaration.revision`. Its witnesses stay as they are."""
+    """Replaces the declared topology, if `declaration.revision` is still the revision of the current one.
+
+    The command cannot change which members are witnesses.
+    """
 
     declaration: DeclarationRecord
 

@@ -29,9 +29,12 @@ class LinkRecord(Record, frozen=True):
 
 
 class DeclarationRecord(Record, frozen=True):
-    """What the operator has declared; the rest is discovered (`topology`).
+    """The part of the topology that the operator has declared. The module `topology` discovers the rest.
 
-    `sites`: the members of each. `links`: None if they are not declared. `revision`: of the last change.
+    Attributes:
+        sites: The members of each site, by the site's name.
+        links: The QKD links, or None if they are to be discovered.
+        revision: The revision of the declaration's last change.
     """
 
     sites: dict[str, tuple[str, ...]] = {}
@@ -43,11 +46,13 @@ class DeclarationRecord(Record, frozen=True):
 
 
 class AttachmentRecord(Record, frozen=True):
-    """A node's settings of [root] and its KMEs, and what these have ever told it.
+    """What a node reports about itself: its [root] settings, its KMEs, and all that those KMEs have told it.
 
-    `kmes`: their configured names. `identities`: by the digest of each one's name and address, the certificates
-    and the id with which it has answered.
-    `links`: by peer, the name of a KME that has reported a link to it.
+    Attributes:
+        kmes: The names of the KMEs in the node's configuration.
+        identities: For each KME, the certificates and the id with which it has answered. The key is a digest of
+            the KME's name and address.
+        links: For each peer, the name of a KME that has reported a link to that peer.
     """
 
     node_id: str

@@ -105,9 +105,11 @@ def forget_member(state: State, node_id: str) -> None:
 
 
 def adopt_preferences(own: Topology, lost: DeclarationRecord) -> DeclarationRecord:
-    """Returns a new cluster's declaration with the root policy and preferred site of a lost one, where they fit.
+    """Returns a new cluster's declaration, with the root policy and preferred site of the lost cluster added.
 
-    A policy that the new cluster has declared is never lowered. Without any KME, a higher one would stop its root.
+    The stricter of the two declared root policies wins. But a new cluster without any KME does not adopt the lost
+    policy, because it might then be unable to seed a root. The lost cluster's preferred site is adopted if the new
+    cluster prefers none, and has declared a site of that name.
     """
     known = own.declaration
     has_no_kme = set(own.configured_policies.values()) == {RootPolicy.PQC_ONLY}

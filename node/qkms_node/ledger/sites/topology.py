@@ -21,7 +21,12 @@ SITE_NAME = re.compile(BASIC_NAME)
 
 @dataclass(frozen=True)
 class Topology:
-    """`site_of`: the site of every member. `custodians`: the voters that hold roots, which witnesses do not."""
+    """The sites and links in effect.
+
+    Attributes:
+        site_of: The site of every member, whether it is declared or discovered.
+        custodians: The voters that hold roots, which are all but the witnesses.
+    """
 
     site_of: Mapping[str, str]
     custodians: tuple[str, ...]
@@ -70,7 +75,7 @@ class Topology:
         return one in self.site_of and self.site_of[one] == self.site_of.get(other)
 
     def count_sites(self, nodes: Iterable[str]) -> int:
-        """The number of sites that those of `nodes` are in which are members."""
+        """Returns the number of different sites that `nodes` are in. Nodes that are not members are ignored."""
         return len({self.site_of[node] for node in nodes if node in self.site_of})
 
     def is_placed(self, node: str) -> bool:
@@ -93,7 +98,10 @@ class Topology:
         return ends <= reached and ends not in links
 
     def find_declared_links(self, node: str, peer: str) -> dict[str, LinkRecord]:
-        """The declared links between two members, by the KME of `node`. Both must be attached to a link."""
+        """Returns the declared links between the sites of two members, by the name of the KME at `node`'s end.
+
+        A link counts only if each node has the KME at its end, or has not reported its KMEs yet.
+        """
         here = self.site_of.get(node, "")
         there = self.site_of.get(peer, "")
         found = {}
@@ -125,7 +133,11 @@ def read_topology(state: State) -> Topology:
 def derive_topology(
     members: Mapping[str, MemberRecord], declaration: DeclarationRecord, reported: Mapping[str, AttachmentRecord]
 ) -> Topology:
-    """Places every member: as declared, with the nodes at the same KME, or in a site of its own."""
+    """Returns the topology, with a site for every member.
+
+    A member is in the site that the operator has declared for it. Otherwise it joins the nodes that use the same
+    KME, or else gets a site of its own.
+    """
     attachments = {node: reported[node] for node in sorted(members) if node in reported}
     site_of = {node: site for site, nodes in declaration.sites.items() for node in nodes if node in members}
     for node in sorted(members.keys() - site_of.keys()):
@@ -136,7 +148,10 @@ def derive_topology(
 
 
 def _find_site(node: str, site_of: Mapping[str, str], attachments: Mapping[str, AttachmentRecord]) -> str:
-    """The one site that has a KME of `node` and no link to it; empty if there is none."""
+    """Returns the site whose nodes share a KME with `node`, or "" if there is any doubt.
+
+    There is doubt if several sites qualify, or if a KME reports a QKD link between `node` and that site.
+    """
     own = attachments.get(node)
     if own is None:
         return ""

@@ -34,10 +34,10 @@ class Groups(dict[K, set[M]]):
 
 
 class PatternOwners:
-    """Finds the owners of the patterns that match a value.
+    """An index that finds the patterns which match a value, and returns their owners, such as the ids of roles.
 
-    Patterns are looked up by the text before their first `*` and after their last. Those that share both are
-    tried one by one.
+    A pattern is indexed by its prefix before the first `*` and its suffix after the last. Only patterns whose
+    prefix and suffix both fit the value are then tried, one by one.
     """
 
     def __init__(self) -> None:
@@ -83,7 +83,10 @@ class FollowedTable(NameTable[V]):
         self._recent: deque[str] = deque(maxlen=RECENT)
 
     def list_changed(self, since: int) -> list[str] | None:
-        """The names that were set or deleted since `changes` had this value; None if that is too long ago."""
+        """Returns the names that were set or deleted since the counter `changes` had the value `since`.
+
+        Returns None if there were more than RECENT changes, because the table remembers no more.
+        """
         count = self.changes - since
         return list(islice(reversed(self._recent), count)) if count <= len(self._recent) else None
 

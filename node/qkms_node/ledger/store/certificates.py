@@ -9,10 +9,12 @@ from qkms_node.ledger.store.counted import NameTable
 
 
 class CertificateTable(NameTable[CertificateRecord]):
-    """Certificates by fingerprint.
+    """The certificates of the inventory, by fingerprint.
 
-    `by_expiry`: (expire_ms, fingerprint) of all, ascending. `by_principal`: the same for each principal.
-    `in_use`: the fingerprints that each node has reported as its own.
+    Attributes:
+        by_expiry: The pair (expire_ms, fingerprint) of every certificate, in ascending order.
+        by_principal: Such a list for each principal.
+        in_use: For each node, the fingerprints that it has reported as its own.
     """
 
     __slots__ = ("_by_lineage", "by_expiry", "by_principal", "in_use")

@@ -9,9 +9,12 @@ ROW_OVERHEAD_BYTES = 240
 class Changes:
     """The rows that have changed since `start`, in the order of their last change.
 
-    `rows` maps a table's name and an encoded key to the encoded record, which is empty for a deleted row. Beyond
-    `limit` bytes, all rows are dropped and nothing is noted until the next `begin`. `start` is None meanwhile.
-    `audit_length`: that of the state at `start`.
+    If the rows exceed `limit` bytes, they are all dropped, and nothing is noted until the next `begin`.
+
+    Attributes:
+        start: The ledger's position at `begin`. It is None while nothing is being noted.
+        rows: Maps a table's name and an encoded key to the encoded record, which is empty for a deleted row.
+        audit_length: The length of the audit log at `start`.
     """
 
     __slots__ = ("audit_length", "limit", "rows", "size", "start")

@@ -78,7 +78,7 @@ class CountedTable(Table[K, V]):
 
 
 class NameTable(CountedTable[str, V]):
-    """A tally whose keys are names, sorted on demand."""
+    """A CountedTable whose keys are names, which it can list in order. It sorts new names only when asked."""
 
     __slots__ = ("_new", "_ordered")
 
@@ -126,7 +126,10 @@ class NameTable(CountedTable[str, V]):
 
 
 def _find_mount(key_id: str, _: KeyRecord) -> str | None:
-    """The mount that exists because of a key: not the default one, nor that of a discarded or an internal key."""
+    """Returns the mount that a key keeps in existence.
+
+    Returns None for a key in the default mount, which always exists, and for a discarded or internal key.
+    """
     if ":" in key_id and is_key_id(key_id) and is_mount(mount := split_key_id(key_id)[0]):
         return mount
     return None
@@ -157,10 +160,13 @@ class KeyTable(NameTable[KeyRecord]):
 
 
 class TokenTable(CountedTable[str, TokenRecord]):
-    """Counts access tokens by principal and kind, and orders them by expiry.
+    """Counts access tokens by principal and by whether they are logins, and orders them by expiry.
 
-    `by_expiry`: (expire_ms, token_id) of all tokens, ascending. `logins`: the same for each principal's logins.
-    `by_logins`: (number of logins, principal), ascending. `children`: their ids, by that of the parent.
+    Attributes:
+        by_expiry: The pair (expire_ms, token_id) of every token, in ascending order.
+        logins: Such a list for the logins of each principal.
+        by_logins: The pair (number of logins, principal) of every principal with logins, in ascending order.
+        children: The ids of each token's children, by the id of the parent.
     """
 
     __slots__ = ("by_expiry", "by_logins", "children", "logins")
@@ -212,7 +218,10 @@ class TokenTable(CountedTable[str, TokenRecord]):
 
 
 def version_tally() -> CountedTable[tuple[str, int], VersionRecord]:
-    """Counts versions by tenant, by the epoch that they are wrapped under, by state, and those to salt."""
+    """Returns a table that counts versions by tenant, wrapping epoch and state.
+
+    It also counts the versions that still need a salt.
+    """
     return CountedTable(
         tenant=lambda key, v: None if v.state is VersionState.DESTROYED else tenant_of(key[0]),
         epoch=lambda _, v: v.epoch if v.wrapped else None,
@@ -222,7 +231,10 @@ def version_tally() -> CountedTable[tuple[str, int], VersionRecord]:
 
 
 def mark_tally() -> NameTable[VersionRecord]:
-    """Counts the marks of compromises by the epoch that their salts are wrapped under, and those to salt."""
+    """Returns a table for the marks of compromised versions.
+
+    It counts them by the epoch that their salts are wrapped under, and counts those that still need a salt.
+    """
     return NameTable(
         epoch=lambda _, mark: mark.epoch if mark.wrapped else None,
         unsalted=lambda _, mark: mark.confirms_guesses or None,
@@ -238,9 +250,10 @@ def session_tally() -> CountedTable[str, SessionRecord]:
 
 
 def sae_key_tally() -> CountedTable[str, SaeKeyRecord]:
-    """Counts SAE keys that are held, by master and first slave, and by the epoch that they are wrapped under.
+    """Returns a table that counts the held SAE keys by master and first slave, and by their wrapping epoch.
 
-    The counts of `fresh` list the ids of fresh keys and their tombstones, the one that changed last at the end.
+    The grouping `fresh` serves as a list, not as a count. Its keys are the ids of all fresh keys and their
+    tombstones, in the order of their last change.
     """
     return CountedTable(
         fresh=lambda key_id, key: key_id if key.fresh else None,

@@ -186,7 +186,7 @@ def _is_unchanged(kind: Any, value: object, known: str) -> bool:
 
 
 def _encode_again(kind: Any, known: str) -> bytes | None:
-    """None if msgspec refuses the encoding."""
+    """Decodes the hexadecimal `known` as `kind` and encodes the result. Returns None if msgspec refuses it."""
     try:
         return encode(msgpack.decode(bytes.fromhex(known), type=kind))
     except (msgspec.MsgspecError, TypeError, OverflowError):

@@ -183,7 +183,7 @@ def snapshot(state: State) -> Iterator[bytes]:
 
 
 def describe_state(state: State) -> dict[str, Any]:
-    """The format, and the fields of a `SnapshotHeader`."""
+    """Returns the header for a snapshot of this state: the fields of `SnapshotHeader`, and the format's number."""
     header = {name: getattr(state, name) for name in SCALARS}
     header |= {"format": FORMAT, "index": state.index, "time_ms": state.time_ms, "sum": state.total.to_bytes()}
     return header | {"audit_lines": len(state.audit)}

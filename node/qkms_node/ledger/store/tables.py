@@ -75,7 +75,11 @@ class Sum:
 
 
 class Total(Sum):
-    """The sum of a whole ledger. The tables that continuous backups omit update its part `omitted`."""
+    """The sum of a whole ledger.
+
+    The tables that continuous backups omit are summed separately, in `omitted`. So the sum is available both with
+    and without them.
+    """
 
     __slots__ = ("omitted",)
 
@@ -88,7 +92,7 @@ class Total(Sum):
         return ((self._value + self.omitted._value) % _MODULUS).to_bytes(SUM_BYTES, "big")
 
     def to_bytes_without_omitted(self) -> bytes:
-        """32 bytes, big-endian."""
+        """Returns the sum without the tables that continuous backups omit, as 32 bytes, big-endian."""
         return super().to_bytes()
 
 
