@@ -44,8 +44,8 @@ SITE_FAULTS: dict[str, SiteFault] = {
         (
             Edit(
                 COLLECTOR,
-                "        pause_s = FIRST_RETRY_S\n",
-                "        pause_s = FIRST_RETRY_S\n        await holding.asked.wait()\n",
+                "        pauses_s = iter(FIRST_RETRIES_S)\n",
+                "        pauses_s = iter(FIRST_RETRIES_S)\n        await holding.asked.wait()\n",
             ),
             Edit(
                 COLLECTOR,
