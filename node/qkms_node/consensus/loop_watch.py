@@ -11,13 +11,19 @@ from qkms_node.consensus.model.settings import Timing
 PROBE_S = 0.25
 STALL_S = 5.0
 STALL_ELECTIONS = 5
-"""Longer election timeouts, as on slow machines, raise the limit to this many of them."""
+"""The loop hangs after STALL_S, or after this many election timeouts if that is longer, as on slow machines."""
 MAX_STEP_S = 0.1
-"""Twice the engine's longest wait. A longer step counts only as this much."""
+"""The most that the time between two steps adds to the wait for a probe.
+
+It is twice the engine's longest wait. A longer gap means that the engine itself did not run.
+"""
 
 
 class LoopWatch:
-    """`post` runs a function on the event loop."""
+    """Posts a probe to the event loop, and measures how long the loop takes to run it.
+
+    `post` schedules a function on the event loop.
+    """
 
     def __init__(self, post: Callable[[Callable[[], None]], object], timing: Timing) -> None:
         self._post = post

@@ -27,7 +27,13 @@ class WorkAbandoned(Exception):
 
 
 class TickThread(threading.Thread):
-    """Calls `started` with the load error or None. `ended` and `stopped` are called on this thread."""
+    """Runs one member. It calls all three callbacks on this thread.
+
+    Args:
+        started: Called once, with the error that prevented the start, or with None.
+        ended: Called with the proposals and read barriers that have ended.
+        stopped: Called after a started member has stopped, with the fault that stopped it, or with None.
+    """
 
     ticker: Ticker
     """Exists once the member has started."""

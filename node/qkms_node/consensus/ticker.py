@@ -150,7 +150,10 @@ class Ticker:
         return wait
 
     def _follow_fence(self) -> None:
-        """A halted engine is not ticked, which is as safe for Raft as a paused process."""
+        """Halts the engine when the fence gets a claim, and resumes it when the claim is gone.
+
+        A halted engine is simply not ticked. For Raft, that is as safe as a paused process.
+        """
         fence = self._member.fence
         raft = self._raft
         claim = fence.claim

@@ -42,11 +42,13 @@ def accept_loss(folder: Path) -> bool:
 
 
 class Newcomer:
-    """Stored as a mark in `folder`, created before a new journal's first segment.
+    """Tracks whether this member is a newcomer. That is stored as a file in `folder`, the *mark*.
 
-    `settle` removes the mark only after the flush that makes the end of the restriction durable, so a member
-    killed in between is still a newcomer. The mark lists `dialed_by`: members that dialed while this one did
-    not know them, and so prove that the cluster exists.
+    The mark is created before a new journal's first segment. `settle` removes it only after the flush that makes
+    the end of the restriction durable, so a member that is killed in between is still a newcomer.
+
+    The mark also lists `dialed_by`: the members that dialed this one while it did not know them. They prove that
+    the cluster already exists.
     """
 
     def __init__(self, folder: Path) -> None:
@@ -68,9 +70,10 @@ class Newcomer:
         return not self.active or last_term == 0
 
     def is_behind(self, remembered: bytes) -> bool:
-        """Makes this member a newcomer again if a peer has seen it with a newer disk; returns True if so.
+        """Returns True if this member's disk turns out to be reverted, and makes the member a newcomer again.
 
-        `remembered`: the latest start of this member that the peer knows.
+        `remembered` is the id of the latest start of this member that a peer knows. If this disk does not include
+        that start, the peer has seen the member with a newer disk.
         """
         if self.active or self.starts.include(remembered):
             return False

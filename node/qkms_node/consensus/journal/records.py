@@ -68,7 +68,12 @@ class Record:
 
 @dataclass(frozen=True)
 class Scan:
-    """`end`: end of the valid records. `rest`: what follows them; None if only zeros."""
+    """The result of reading a segment.
+
+    Attributes:
+        end: The offset at which the valid records end.
+        rest: Describes the bytes after `end`. It is None if they are all zero.
+    """
 
     records: list[Record]
     end: int
@@ -77,7 +82,11 @@ class Scan:
 
 @dataclass(frozen=True)
 class Rest:
-    """Bytes that are not a record. `durable_at`: offset of a later record, which proves that they are damaged."""
+    """Bytes after the valid records that are not a record themselves.
+
+    `durable_at` is the offset of a valid record from a later flush, which proves that these bytes were once
+    durable and are damaged. If it is None, they may be a torn tail.
+    """
 
     durable_at: int | None
 

@@ -18,7 +18,12 @@ from qkms_qkd.unreadable import UNREADABLE
 
 @dataclass
 class Replayed:
-    """`entries[0]` is the base. `lows`: one value per segment, see Segment.low."""
+    """The log, term and vote that the journal's records add up to.
+
+    Attributes:
+        entries: The log. Its first element is the base, which stands for the entry before the first retained one.
+        lows: The `Segment.low` of each segment, in order.
+    """
 
     entries: list[Entry]
     term: int

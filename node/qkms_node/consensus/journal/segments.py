@@ -38,7 +38,11 @@ class JournalDamaged(Exception):
 
 @dataclass
 class Segment:
-    """`low`: live entries from this index on are in this segment or later ones."""
+    """A file of the journal.
+
+    The live entries from index `low` on are all in this segment or later ones. So the earlier segments can be
+    removed once a snapshot covers everything before `low`.
+    """
 
     number: int
     path: Path
@@ -47,7 +51,12 @@ class Segment:
 
 @dataclass(frozen=True)
 class LoadedSegment:
-    """`end`: end of the valid records. `torn`: size of the unacknowledged tail after it."""
+    """A segment as it was read from disk.
+
+    Attributes:
+        end: The offset at which the valid records end.
+        torn: The size of the tail after `end`, which was written but never acknowledged.
+    """
 
     number: int
     path: Path

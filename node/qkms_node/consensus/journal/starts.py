@@ -20,9 +20,12 @@ KEPT = 100
 
 
 class _Kept(msgspec.Struct):
-    """`own`: the latest starts, and all since this member last held every committed entry, at `whole_ns`.
+    """The content of the file of start ids.
 
-    `peers`: latest starts of the other members.
+    Attributes:
+        own: The ids of this member's latest starts, including every start since `whole_ns`.
+        whole_ns: When this member was last known to hold every committed entry.
+        peers: The id of the latest known start of each other member.
     """
 
     own: list[bytes] = []
@@ -46,7 +49,11 @@ class Starts:
         self._write()
 
     def include(self, start: bytes) -> bool:
-        """True if this disk is at least as new as `start`, which a peer has seen; b"" if none has."""
+        """Returns True if this disk is at least as new as `start`, a start of this member that a peer has seen.
+
+        That is so if the disk has the id, or has held every committed entry since then. An empty `start` means
+        that the peer has seen none, and gives True.
+        """
         return not start or start in self._kept.own or _time_ns(start) <= self._kept.whole_ns
 
     def of(self, peer: str) -> bytes:
@@ -62,8 +69,9 @@ class Starts:
     def settle(self) -> None:
         """Drops old start ids, once the durable log holds every committed entry.
 
-        `whole_ns` does not cover a start at which the clock was ahead, once the clock is set back. So ids from the
-        future stay, and the latest ones in any case: the clock may still be ahead.
+        `include` then recognizes a dropped id by its time, which is before `whole_ns`. That fails for a start at
+        which the clock was ahead, once the clock has been set back. So ids that are dated in the future are kept.
+        The latest KEPT ids are kept in any case, because the clock may still be ahead now.
         """
         if self.whole and not self._settled:
             now = time.time_ns()

@@ -18,7 +18,11 @@ MAX_VOTERS = 9
 MAX_MEMBERS = 32
 
 Kind = Literal["add_learner", "promote", "remove", "add_witness", "mark_witness"]
-"""`add_witness` adds a learner and marks it in one entry. It and `mark_witness` need cluster version 12."""
+"""The kinds of membership change.
+
+`mark_witness` marks a member as a witness, and `add_witness` adds a learner and marks it in the same entry. Both
+need cluster version 12.
+"""
 
 
 class ChangeImpossible(ValueError):
@@ -28,7 +32,7 @@ class ChangeImpossible(ValueError):
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """`address`: host:port where peers dial `member`; only to add one."""
+    """A change of one member. A change that adds the member needs `address`, the host:port that peers dial."""
 
     kind: Kind
     member: MemberId

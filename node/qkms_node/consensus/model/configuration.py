@@ -18,9 +18,12 @@ Members = dict[MemberId, Address]
 
 
 class Configuration(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """`voters` and `learners`: id -> the host:port that peers dial. No member is in both.
+    """The members of the cluster, as Raft sees them. No member is both a voter and a learner.
 
-    `witnesses`: those of them that only vote (`raft.witnesses`), sorted. Needs cluster version 12.
+    Attributes:
+        voters: Maps the id of each voter to the host:port that peers dial.
+        learners: The same for each learner.
+        witnesses: The sorted ids of the members that only vote (`raft.witnesses`). Needs cluster version 12.
     """
 
     voters: Members = {}

@@ -32,7 +32,10 @@ class Hello(_Message, tag=0, frozen=True):
 
 
 class Claim(msgspec.Struct, frozen=True):
-    """The history that began at `start_ms` has replaced all earlier ones. `survivor`: a node of it."""
+    """States that the history which began at `start_ms` has replaced all earlier ones.
+
+    `survivor` is a node of that new history.
+    """
 
     history: Count
     start_ms: Annotated[int, msgspec.Meta(ge=0, le=2**46)]
@@ -41,7 +44,10 @@ class Claim(msgspec.Struct, frozen=True):
 
 
 class Superseded(_Message, tag=29, frozen=True):
-    """The only frame of the accepting end, in place of its Hello (`fence`)."""
+    """Sent by the accepting end in place of its Hello, to refuse the connection with a claim (see `fence`).
+
+    No other frame follows it.
+    """
 
     cluster_id: str
     sender: str
@@ -61,7 +67,11 @@ class Append(_Message, tag=1, frozen=True):
 
 
 class AppendResponse(_Message, tag=2, frozen=True):
-    """`ok`: the log is verified and durable up to `index`. Otherwise the leader should retry after `index`."""
+    """Answers an Append.
+
+    If `ok` is set, the follower's log matches the leader's and is durable up to `index`. Otherwise the leader
+    should try again with the entries after `index`.
+    """
 
     term: Count
     seq: Count
@@ -89,7 +99,10 @@ class SnapshotChunk(_Message, tag=4, frozen=True):
 
 
 class SnapshotResponse(_Message, tag=5, frozen=True):
-    """The receiver has the file up to `offset`; `installed`: its state covers `index`."""
+    """Answers a SnapshotChunk: the follower has the file up to `offset`.
+
+    `installed` means that the follower's state now covers the entry `index`, so that the transfer is over.
+    """
 
     term: Count
     index: Count
@@ -106,7 +119,7 @@ class PreVote(_Message, tag=6, frozen=True):
 
 
 class PreVoteResponse(_Message, tag=7, frozen=True):
-    """Answer for the term `proposed`; `term` is the sender's own."""
+    """Answers a PreVote for the term `proposed`. `term` is the current term of the member that answers."""
 
     term: Count
     proposed: Count
@@ -114,7 +127,10 @@ class PreVoteResponse(_Message, tag=7, frozen=True):
 
 
 class RequestVote(_Message, tag=8, frozen=True):
-    """`transfer`: the leader itself requested this election."""
+    """Asks for a vote in `term`.
+
+    `transfer` means that the leader itself has asked for this election, so voters take part although they hear it.
+    """
 
     term: Count
     last_index: Count
@@ -186,7 +202,11 @@ class ChangeRequest(_Message, tag=17, frozen=True):
 
 
 class ChangeResponse(_Message, tag=18, frozen=True):
-    """If `problem` is empty, the change is entry (`index`, `index_term`). `refused`: retrying will not help."""
+    """Answers a ChangeRequest.
+
+    If `problem` is empty, the leader has appended the change as the entry (`index`, `index_term`). Otherwise
+    `refused` tells whether the refusal is final, so that a retry will not help.
+    """
 
     seq: Count
     problem: str
@@ -228,7 +248,10 @@ class Clock(_Message, tag=22, frozen=True):
 
 
 class Started(_Message, tag=23, frozen=True):
-    """The sender's latest start, and the latest start of the receiver that the sender knows (`yours`)."""
+    """Exchanges start ids, by which a member notices that its disk was reverted (`journal.starts`).
+
+    `own` is the sender's latest start. `yours` is the latest start of the receiver that the sender knows.
+    """
 
     own: Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]
     yours: Annotated[bytes, msgspec.Meta(max_length=16)]
@@ -302,7 +325,7 @@ SINCE: dict[type, int] = {
     TrustWitness: 12,
     Superseded: 13,
 }
-"""The version (`ledger.cluster_version`) that added a message, if not 1. Older nodes do not accept it."""
+"""The cluster version that added a message, if not 1. Older nodes do not accept it."""
 
 LinkMessage = KeyOffer | KeyResponse
 Greeting = Hello | Superseded

@@ -27,19 +27,25 @@ class Role(enum.Enum):
 class ReplicaStatus:
     """This node's view of consensus at one moment.
 
-    `staleness_s`: seconds since the start of the last read barrier that this node completed and applied; None
-    before the first. `connected`: ids of the other members with a live, authenticated connection. `configuration`:
-    the newest one in this node's log, committed or not. `held`: on a leader, the last log index that each other
-    member holds durably; otherwise empty. `encrypted`: ids of the members with which all traffic, in both
-    directions, is encrypted under QKD keys inside TLS. `clock_problem`: how this node's clock differs from the
-    other voters', in words. `versions`: the connected members, with the newest version (`ledger.cluster_version`)
-    that they and this node support. `may_vote`: False while this node votes only to bootstrap a cluster, because
-    its disk may lack entries that it acknowledged. `disk_problem`: how little disk space is left, in words; empty
-    while there is enough. `clock_error_ms`: how far this node's clock is ahead of the other voters', 0 while they
-    agree. `tls_groups`: the key exchange with each connected peer. `round_trips_s`: the measured round trip to
-    each connected peer of version 7 or later. `unfit`: connected peers with a short disk or a wrong clock.
-    `silent`: connected peers of version 7 or later that have not answered for seconds. `witnesses`: the members
-    that only vote. `witness_ahead`: the one whose longer log keeps the other voters from being elected, if any.
+    Attributes:
+        staleness_s: The seconds since the start of the last read barrier that this node completed and applied. It
+            is None before the first one.
+        connected: The other members to which this node has a live, authenticated connection.
+        configuration: The newest configuration in this node's log, whether it is committed or not.
+        held: On a leader, the last log index that each other member holds durably. It is empty on other nodes.
+        encrypted: The members with which all traffic, in both directions, is encrypted under QKD keys inside TLS.
+        clock_problem: Says how this node's clock differs from those of the other voters, if it does.
+        versions: For each connected member, the newest cluster version that both it and this node support.
+        may_vote: False while this node is a newcomer. It then votes only to bootstrap a cluster, because its disk
+            may lack entries that it has acknowledged.
+        disk_problem: Says how little disk space is left. It is empty while there is enough.
+        clock_error_ms: How far this node's clock is ahead of those of the other voters. It is 0 while they agree.
+        tls_groups: The TLS key exchange that is used with each connected peer.
+        round_trips_s: The measured round trip to each connected peer that supports cluster version 7 or later.
+        unfit: The connected peers that are low on disk space or have a wrong clock.
+        silent: The connected peers, of version 7 or later, that have not answered for some seconds.
+        witnesses: The members that only vote.
+        witness_ahead: The witness whose longer log keeps the other voters from being elected, if there is one.
     """
 
     role: Role
@@ -99,7 +105,10 @@ class NoQuorum(ConsensusError):
 Install = Callable[[], Iterable[object]]
 
 NoteListener = Callable[[str, bytes | None], None]
-"""Gets a member's id and its note; None in its place whenever the connection to that member opens or closes."""
+"""Called with a member's id and a note from it.
+
+It is also called with None in place of a note whenever the connection to that member opens or closes.
+"""
 
 
 class StateMachine(Protocol):
@@ -108,9 +117,10 @@ class StateMachine(Protocol):
     def apply(self, index: int, time_ms: int, command: bytes) -> bytes:
         """Applies one committed command and returns its answer.
 
-        Called in log order, once per command during the life of this object. Several commands can share an entry
-        and therefore an `index`. `time_ms` (Unix epoch) is the leader's timestamp and never decreases. Returns
-        refusals as answers: an exception stops the node.
+        It is called in log order, once per command during the life of this object. Several commands can share an
+        entry and therefore an `index`. `time_ms` (Unix epoch) is the leader's timestamp. It decreases only if the
+        clocks of a majority were set far back (`raft.clocks`). A refusal must be returned as an answer, because an
+        exception stops the node.
         """
         ...
 
@@ -188,11 +198,14 @@ class Replica(Protocol):
         ...
 
     def trust_witness(self, witness: str) -> None:
-        """Lets `witness_ahead` of the status lead once. Does nothing if this is not that witness any more."""
+        """Lets a witness lead once. It does nothing unless that witness is still `witness_ahead` in the status."""
         ...
 
     def exempt_from_link_keys(self, peers: frozenset[str]) -> None:
-        """Names the peers with which TLS alone is enough, unless they require QKD keys. Also before `start`."""
+        """Sets the peers whose traffic needs only TLS and no QKD keys, unless they require such keys themselves.
+
+        It may be called before `start`.
+        """
         ...
 
     def send_note(self, peer: str, data: bytes) -> None:

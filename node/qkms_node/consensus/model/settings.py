@@ -22,10 +22,14 @@ class SettingsRejected(ValueError):
 
 @dataclass(frozen=True)
 class Tls:
-    """PEM files of this member: the cluster's CA, its certificate and its private key.
+    """The PEM files of this member, and the rules for its TLS connections to other members.
 
-    `trust_domain` is the host part of the members' SPIFFE ids. `require_hybrid`: refuse classical key exchange.
-    `explain_refusal` gets a peer and its verified chain, and returns why to refuse them now; empty: no reason.
+    Attributes:
+        ca: The cluster's CA.
+        trust_domain: The host part of the members' SPIFFE ids.
+        require_hybrid: Whether to refuse a classical key exchange.
+        explain_refusal: Takes a peer's id and its verified chain. Returns the reason to refuse that peer now, or
+            "" to accept it.
     """
 
     ca: Path
@@ -74,10 +78,14 @@ class Timing:
 class LinkEncryption:
     """Settings for encrypting the traffic between members under QKD keys, inside TLS.
 
-    `required`: a route without such keys carries no traffic, unless the peer is exempt. A key is replaced, as soon
-    as another one is available, after `rekey_s` or once `rekey_bytes` were encrypted under it. `retry_*`: how long
-    to wait before requesting a key again after a failure. `answer_s`: how long the peer has to accept a key.
-    `late_s`: how long a new key is offered again while it has not reached the peer's KME.
+    Attributes:
+        required: Whether a route without QKD keys carries no traffic, unless the peer is exempt.
+        rekey_s: A key is replaced after this time, as soon as another one is available.
+        rekey_bytes: A key is also replaced once this much was encrypted under it.
+        retry_min_s: The first delay before a key is requested again after a failure.
+        retry_max_s: The longest such delay.
+        answer_s: How long the peer has to accept a key.
+        late_s: For how long a new key is offered again while it has not reached the peer's KME.
     """
 
     required: bool = False
@@ -93,11 +101,16 @@ class LinkEncryption:
 class Limits:
     """Bounds on memory, messages and disk.
 
-    `entry_bytes`: proposals are combined up to this size; a single command may be larger, up to `command_bytes`.
-    `entries_in_flight`: maximum number of uncommitted entries on a leader, so that later proposals are combined
-    into one entry. `window_*`: unacknowledged log sent ahead to one follower. `keep_entries`: entries kept
-    behind a snapshot, so that a follower slightly behind needs no snapshot. `free_floor_bytes`: proposals are
-    refused while less disk space than this is free.
+    Attributes:
+        entry_bytes: Proposals are combined into one entry up to this size. A single command may be larger, up to
+            `command_bytes`.
+        entries_in_flight: The maximum number of uncommitted entries on a leader. Further proposals wait, and so
+            are combined into one entry.
+        window_bytes: How much of the log is sent ahead to one follower without an acknowledgement.
+        window_messages: The same limit, as a number of messages.
+        keep_entries: How many entries that a snapshot covers stay in the log, so that a follower that is slightly
+            behind needs no snapshot.
+        free_floor_bytes: Proposals are refused while less disk space than this is free.
     """
 
     command_bytes: int = 768 * KIB

@@ -28,9 +28,11 @@ class ConnectionLost(Exception):
 
 
 class Connection:
-    """`peer`: set by the owner once it has identified the peer. `tls_failed`: the connection ended in a TLS error.
+    """A TLS connection to a member, with its queue of outgoing frames. FrameReader explains `encrypted_only`.
 
-    `encrypted_only`: see FrameReader.
+    Attributes:
+        peer: The member's id, which the owner sets once it has identified the peer.
+        tls_failed: Whether the connection ended in a TLS error.
     """
 
     def __init__(

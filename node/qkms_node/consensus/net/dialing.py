@@ -69,7 +69,10 @@ class Round:
         return self.current in self._resolved
 
     def begin(self, addresses: list[SocketAddress]) -> None:
-        """Starts with the address at which the member responded last, and ends with its origin."""
+        """Starts a round over the addresses that the member's name resolves to.
+
+        The address at which the member responded last comes first. Its origin, if there is one, comes last.
+        """
         self._resolved = addresses
         self.remaining = sorted(addresses, key=lambda address: address != self._reached)
         if self._origin is not None and self._origin not in addresses:
@@ -77,17 +80,17 @@ class Round:
         self._origin = None
 
     def add_origin(self, address: str, host: str) -> None:
-        """Notes that the member at `address` has connected from the IP address `host`.
+        """Notes the *origin*: the IP address `host`, from which the member configured at `address` has connected.
 
-        A name may still resolve to the member's previous address, or to none. So the origin is tried
-        once, after those. TLS checks who answers there.
+        The member's name may still resolve to its previous address, or to none. So the origin is tried once, after
+        the resolved addresses. That is safe, because TLS checks who answers there.
         """
         name, port = split_address(address)
         if _numeric(name, port) is None:
             self._origin = _numeric(host.removeprefix("::ffff:"), port)
 
     def extend(self) -> None:
-        """Adds the origin to a round in progress."""
+        """Adds the origin (see `add_origin`) to the end of a round that has already begun."""
         if self._origin is not None and self._origin not in (self.current, *self.remaining):
             self.remaining.append(self._origin)
         self._origin = None

@@ -18,7 +18,10 @@ from qkms_qkd.unreadable import UNREADABLE
 VERSION = 1
 ENCRYPTED = 2
 RECORD_BYTES = 256 * 1024
-"""Frames are combined up to this size; an encrypted frame may exceed the limit for plain ones by as much."""
+"""Plain frames are combined into one encrypted record until it reaches this size.
+
+An encrypted frame may therefore be this much larger than the limit for a plain one.
+"""
 _PREFIX = 5
 _RECORD_OVERHEAD = 64
 

@@ -50,7 +50,13 @@ class Owner(Protocol):
 
 @dataclass
 class _Held:
-    """A key that this member drew. `taken_up`: the peer has accepted it before. `offer_at`: not earlier."""
+    """A key that this member drew for its traffic to a peer.
+
+    Attributes:
+        since: When the key was drawn.
+        taken_up: Whether the peer has accepted the key before.
+        offer_at: The earliest time at which the key is offered again.
+    """
 
     drawn: PeerKey
     since: float

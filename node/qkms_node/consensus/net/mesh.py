@@ -60,7 +60,8 @@ WINDOW_S = 60.0
 class ReportLimit:
     """Limits the log lines that peers can cause by failing to connect.
 
-    Passes on at most LINES reports of each event in WINDOW_S. The next one has the number `suppressed`.
+    It passes on at most LINES reports of each event in WINDOW_S, and counts the rest. The next report that it
+    passes on has that count in the field `suppressed`.
     """
 
     def __init__(self, report: Callable[..., None]) -> None:
@@ -96,10 +97,14 @@ class Events(Protocol):
 
 @dataclass
 class _Route:
-    """`greeted`: the dialed peer answered our Hello. `early`: messages that arrived before the route was up.
+    """The state of the two connections with one peer.
 
-    `demanded`: the peer accepts only traffic encrypted under QKD keys. `ends`: when one of the peer's
-    certificates expires; TLS checks them only in the handshake.
+    Attributes:
+        greeted: Whether the peer has answered this node's Hello on the dialed connection.
+        demanded: Whether the peer accepts only traffic that is encrypted under QKD keys.
+        ends: When the first of the peer's certificates expires. TLS checks them only in the handshake, so the mesh
+            closes the route at that time.
+        early: The messages that arrived before the route was up.
     """
 
     backoff: Backoff
@@ -222,7 +227,7 @@ class Mesh:
 
     @property
     def versions(self) -> dict[str, int]:
-        """The connected peers, with the newest version (`ledger.cluster_version`) that both ends support."""
+        """The connected peers, with the newest cluster version that both ends support."""
         up = ((peer, route.dialed) for peer, route in self._routes.items() if route.up)
         return {peer: way.version for peer, way in up if way is not None}
 
@@ -430,7 +435,10 @@ class Mesh:
         self._open(found, route)
 
     def _screen(self, connection: Connection, visit: Visit) -> None:
-        """Reports a caller. If a later history has superseded it or this node, tells it so."""
+        """Reports an incoming connection to the engine, and answers it with Superseded if the engine has a claim.
+
+        That happens if a later history has replaced either the visiting node's cluster or this node's.
+        """
         if self._events is None:
             return
         if not visit.is_admitted:
@@ -483,11 +491,18 @@ class Mesh:
         return self._keys.both_ways if self._keys is not None else frozenset()
 
     def _requires_keys(self, peer: str) -> bool:
-        """Only this node's own topology exempts a peer."""
+        """Returns whether this node accepts only traffic under QKD keys from the peer.
+
+        Only this node's own topology can exempt a peer. What the peer says does not count.
+        """
         return self._encrypted_only and peer not in self._exempt
 
     def needs_keys(self, peer: str) -> bool:
-        """Whether to draw and collect keys. An exempt peer that requires them gets enough to open the route."""
+        """Returns whether to draw and collect QKD keys for the route to this peer.
+
+        An exempt peer needs none. But if it requires keys itself, it gets them until both directions are
+        encrypted, so that the route can open.
+        """
         if peer not in self._exempt:
             return True
         return peer in self._routes and self._routes[peer].demanded and peer not in self.encrypted_peers

@@ -7,7 +7,10 @@ from typing import Protocol
 from qkms_node.keys.secret import QkdSecret
 
 NOT_YET = "the key has not arrived: "
-"""Begins the problem of a collection that may succeed if it is repeated. Peers read it, so it never changes."""
+"""The prefix of a problem which says that collecting the key may succeed if it is tried again.
+
+Peers of other releases look for this text, so it must never change.
+"""
 
 
 @dataclass(frozen=True)
@@ -25,7 +28,7 @@ class PeerKeys(Protocol):
     """
 
     def draw(self, peer: str, done: Callable[[PeerKey | str], None], can_wait: bool) -> None:
-        """Draws a new key, as master. `can_wait`: traffic flows without it."""
+        """Draws a new key, as the master SAE. `can_wait` means that traffic flows even without this key."""
         ...
 
     def collect(self, peer: str, key_id: str, done: Callable[[QkdSecret | str], None]) -> None:

@@ -18,7 +18,10 @@ class ApplyFailed(Exception):
 
 
 class Application:
-    """`time_ms`: timestamp of the last applied batch; part of every snapshot."""
+    """Passes committed commands to the state machine, and its answers to the waiting proposals.
+
+    `time_ms` is the timestamp of the last applied batch. It is part of every snapshot.
+    """
 
     def __init__(self, core: Core, machine: StateMachine, proposals: Proposals) -> None:
         self._core = core

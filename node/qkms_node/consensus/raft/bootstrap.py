@@ -1,14 +1,16 @@
 """Keeps members with empty logs from bootstrapping a cluster that already exists.
 
 The first election needs the vote of every configured member (`elections`). That is not enough once the cluster has
-other members too: all the configured ones may have lost their disks. So they also wait for
+grown. Suppose that a, b and c are configured, d and e have joined, and then a, b and c lose their disks. They
+would start a second cluster. So before a member with an empty log bootstraps, it waits for two things:
 
-- remembered members, which this node knew before it lost its log, to confirm by a pre-vote that theirs is empty;
-- a short time, in which the members of a running cluster dial this node. One that it does not know prevents the
-  bootstrap, also after a restart.
+- The *remembered* members, which it knew before it lost its log, must confirm in a pre-vote that their logs are
+  empty too.
+- A short time must pass, in which the members of a running cluster would dial it. If a member that it does not
+  know dials, it does not bootstrap, not even after a restart.
 
-All members together may also lack their disks only for the moment. So one that has had a log bootstraps again only
-if its operator asks for it: `may_bootstrap`.
+The disks of all members may also be missing only for the moment. So a member that has had a log bootstraps again
+only if its operator asks for it, which sets `may_bootstrap`.
 """
 
 from collections.abc import Iterable
@@ -23,7 +25,10 @@ class ClusterExists(Exception):
 
 
 class Bootstrap:
-    """`awaited`: the remembered members that have not confirmed an empty log."""
+    """Decides whether this member may take part in the election of a first leader.
+
+    `awaited` has the remembered members that have not yet confirmed that their logs are empty.
+    """
 
     def __init__(self, core: Core, remembered: Iterable[str], may_bootstrap: bool) -> None:
         self._core = core
@@ -35,7 +40,11 @@ class Bootstrap:
 
     @property
     def allowed(self) -> bool:
-        """Whether this member may help to elect a first leader. One that joins only confirms its empty log."""
+        """Whether this member may help to elect a first leader.
+
+        It is always true on a member that is no voter, such as one that is joining. The answer of such a member
+        elects nobody, and only confirms that its log is empty.
+        """
         blocked = self.awaited or self._newcomer.dialed_by or self._core.now() < self._not_before
         return (self.is_permitted and not blocked) or not self._core.members.is_voter
 

@@ -31,9 +31,12 @@ _HOST = re.compile(r"([\w:-]{1,63}\.)*[\w:-]{1,63}\.?", re.ASCII)
 
 
 class Changes:
-    """`seeds`: the peers that this member admits while it knows no configuration (id -> host:port).
+    """Proposes membership changes, and keeps the admitted peers in step with the log.
 
-    `remembered`: further peers to admit while it is a newcomer. `witnesses`: those that it knows of then.
+    Args:
+        seeds: The peers to admit while this member knows no configuration, as id -> host:port.
+        remembered: Further peers to admit while this member is a newcomer.
+        witnesses: The members to treat as witnesses while this member is a newcomer.
     """
 
     def __init__(
@@ -100,7 +103,11 @@ class Changes:
         self._takes_part = core.id in everyone
 
     def _find_witnesses(self, is_newcomer: bool) -> frozenset[str]:
-        """The newest configuration that has a member decides, because an id may be used again."""
+        """Returns the members that count as witnesses now.
+
+        A witness may be removed, and its id given to an ordinary member. So for each id, the newest configuration
+        that contains it decides.
+        """
         log = self._core.members.log
         found = set(self._remembered_witnesses if is_newcomer else ())
         for each in log.since(self._core.commit_index):
@@ -229,7 +236,10 @@ class Changes:
 
 
 def _can_dial(address: str) -> bool:
-    """Whether the resolver accepts an address. It raises for others, which would stop the engine."""
+    """Returns whether an address is well-formed.
+
+    The resolver raises an exception for any other address, which would stop the engine.
+    """
     try:
         return _HOST.fullmatch(split_address(address)[0]) is not None
     except ValueError:

@@ -18,9 +18,13 @@ FOLLOW_BACK_AFTER_S = 10.0
 
 
 class Clocks:
-    """`wall_ms`: returns this node's clock, in milliseconds since the Unix epoch.
+    """Compares the voters' clocks, and supplies the timestamps of new entries.
 
-    `error_ms`: how far it is ahead of a majority's, if they do not agree. `wrong_peers`: those who do not agree.
+    `wall_ms` returns this node's clock, in milliseconds since the Unix epoch.
+
+    Attributes:
+        error_ms: How far this node's clock is ahead of the majority's. It is 0 while they agree.
+        wrong_peers: The peers whose clocks disagree with the majority's.
     """
 
     def __init__(self, core: Core, wall_ms: Callable[[], int]) -> None:

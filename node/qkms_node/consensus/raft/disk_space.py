@@ -11,7 +11,10 @@ _MIB = 1024 * 1024
 
 
 class DiskSpace:
-    """`free_bytes`: returns the free space on the journal's disk. `full`: as leader, refuses proposals."""
+    """Watches the free space on the journal's disk, which the function `free_bytes` returns.
+
+    While `full` is set, the space is below the floor, and this member refuses proposals if it leads.
+    """
 
     def __init__(self, core: Core, free_bytes: Callable[[], int]) -> None:
         self._core = core

@@ -62,7 +62,11 @@ class Elections:
         return self._last_leader if silent_s >= self._core.near_timing.election_timeout_min_s else None
 
     def lost(self, peer: str) -> None:
-        """Called when the connection to `peer` is lost. If it led, the shortest timeout is enough to wait."""
+        """Called when the connection to `peer` is lost.
+
+        If that peer was the leader, the election starts after the shortest timeout instead of a random, longer
+        one.
+        """
         core = self._core
         if peer == core.leader:
             timeout_s = core.near_timing.election_timeout_min_s + core.rng.uniform(0, core.timing.heartbeat_s)
@@ -75,9 +79,11 @@ class Elections:
             self._core.send(peer, Started(starts.latest, starts.of(peer)))
 
     def _announce(self) -> None:
-        """A member that waits on an empty folder withholds its start until it can acknowledge something.
+        """Sends this member's start id to its peers, if it has withheld it so far.
 
-        Its real disk may only be unmounted, and has then lost nothing by this start.
+        A member that waits with an empty folder withholds the id until it is about to vote or to acknowledge
+        entries. Its real disk may only be unmounted. If the peers knew of this start, that disk would look
+        reverted when it returns, although it has lost nothing.
         """
         if not self._is_announced:
             self._is_announced = True
@@ -137,7 +143,10 @@ class Elections:
             core.postpone_election()
 
     def _precedes(self, peer: str, message: PreVote) -> bool:
-        """True if this member's own pre-vote is under way, and `peer` yields to it."""
+        """Returns True if this member's own pre-vote is under way, and takes precedence over that of `peer`.
+
+        It does if both logs end with the same entry, and this member has the lower id.
+        """
         core = self._core
         same_log = (message.last_term, message.last_index) == (core.last_term, core.last_index)
         return self._proposed > message.term and same_log and core.id < peer

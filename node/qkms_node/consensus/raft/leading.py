@@ -33,8 +33,11 @@ class Leading:
     def begin(self, silent_leader: str | None) -> None:
         """Called when this node becomes leader: sends its no-op entry to all followers.
 
-        Most have the log before it, so probing first would waste a round trip. The others refuse, and are probed.
-        Witnesses wait for the connected ones, except for `silent_leader`, whose silence has caused this election.
+        Most followers have all entries before the no-op, so probing first would waste a round trip. The others
+        refuse the entry, and are then probed.
+
+        Every connected follower counts as keeping up at first, so a witness gets the entry only after them
+        (`witness_lag`). The exception is `silent_leader`, whose silence has caused this election.
         """
         core = self._core
         self._progress = {peer: Progress(core.last_index, Mode.STREAM) for peer in self._followers}
@@ -207,7 +210,10 @@ class Leading:
             self._append(peer, progress, progress.next - 1, 0)
 
     def _append(self, peer: str, progress: Progress, prev_index: int, last: int) -> int:
-        """Sends the first entries after `prev_index` and up to `last`; none if that is 0."""
+        """Sends one Append, and returns its sequence number.
+
+        It has the entries after `prev_index` and up to `last`, as far as they fit. If `last` is 0, it has none.
+        """
         core = self._core
         prev_term = core.term_at(prev_index)
         assert prev_term is not None

@@ -10,7 +10,10 @@ import enum
 from collections import deque
 
 FIRST_INDEX = 1
-"""Every log begins with the same entry, whatever a follower claims."""
+"""The index of the placeholder with which every log begins.
+
+All logs match at this index, so the leader never probes below it, whatever a follower claims.
+"""
 
 
 class Mode(enum.Enum):
@@ -22,7 +25,13 @@ class Mode(enum.Enum):
 
 
 class Progress:
-    """`match`: last entry held durably. `next`: first entry not yet sent. `appended_at`: time of last append."""
+    """What the leader knows about one follower's log.
+
+    Attributes:
+        match: The last entry that the follower is known to hold durably.
+        next: The first entry that has not been sent yet.
+        appended_at: When the last Append was sent.
+    """
 
     def __init__(self, next_index: int, mode: Mode = Mode.PROBE) -> None:
         self.mode = mode
@@ -47,9 +56,10 @@ class Progress:
         return self._probe is not None
 
     def probed(self, seq: int) -> None:
-        """Records a probe. From the first one at this position on, every answer counts.
+        """Records that a probe was sent with this sequence number.
 
-        Heartbeats repeat the probe, and a distant follower answers only after the next one was sent.
+        Each heartbeat repeats the probe, and a distant follower's answer may arrive only after the next one was
+        sent. So only the first number at this position is kept, and an answer to any probe since then counts.
         """
         if self._probe is None:
             self._probe = seq

@@ -28,7 +28,10 @@ class Waiter:
 
 @dataclass(slots=True)
 class _PendingRead:
-    """Callers that share one request to `leader`; none for a patient one. `started`: time of the request."""
+    """One request for a read index, sent to `leader` at the time `started`.
+
+    `waiters` are the callers that share the request. A patient request has none.
+    """
 
     leader: str
     started: float
@@ -38,7 +41,13 @@ class _PendingRead:
 
 @dataclass
 class _Local:
-    """Callers of this node: before the request, by request number, and confirmed but not yet applied."""
+    """This node's callers, by the stage that their read barrier has reached.
+
+    Attributes:
+        arrived: The callers for which no request has been sent yet.
+        asked: The requests that the leader has not answered yet, by their number.
+        confirmed: The answered requests, each with the index that this node still has to apply.
+    """
 
     arrived: list[Waiter] = field(default_factory=list)
     asked: dict[int, _PendingRead] = field(default_factory=dict)
@@ -135,7 +144,7 @@ class Reads:
             self._local.arrived += self._local.asked.pop(number).waiters
 
     def _patience_ends(self) -> float:
-        """Returns the time at which freshness is renewed even if that costs an extra packet."""
+        """Returns the time at which a patient request stops waiting for other traffic, and is sent on its own."""
         timing = self._core.timing
         return self._asked_at + timing.background_barrier_s + 2 * timing.heartbeat_s
 

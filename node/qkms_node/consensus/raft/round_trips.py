@@ -19,9 +19,13 @@ SILENT_S = 2.0
 
 
 class RoundTrips:
-    """`seconds`: the estimate for each connected member that has answered; those before version 7 never do.
+    """Pings the connected members, and adapts the engine's timers to their answers.
 
-    `silent`: those of them that have stopped answering. The kernel keeps the connections of a frozen process open.
+    Attributes:
+        seconds: The estimated round trip to each connected member that has answered. Members from before cluster
+            version 7 never answer.
+        silent: The members in `seconds` that have stopped answering. The connection does not show this, because
+            the kernel keeps it open for a frozen process.
     """
 
     def __init__(self, core: Core) -> None:
@@ -74,7 +78,10 @@ class RoundTrips:
 
 
 def _stretch(configured: Timing, round_trip_s: float) -> Timing:
-    """Each step of an election takes one round trip, and so does a new leader's first heartbeat."""
+    """Returns the configured timing, with its timeouts raised where they are too short for this round trip.
+
+    Each step of an election takes one round trip, and so does a new leader's first heartbeat.
+    """
     trip_s = min(round_trip_s, LONGEST_S)
     return replace(
         configured,

@@ -44,10 +44,10 @@ class SnapshotSending:
 
     @property
     def covered_index(self) -> int:
-        """A follower that lacks this entry gets the snapshot instead of the log.
+        """The index that a follower's log must have reached to get entries instead of the snapshot.
 
-        A follower with an empty log gets it even while the leader's log is complete. Old entries may hold what the
-        state has since erased, and that must not spread to new disks.
+        Once there is a snapshot, a follower with an empty log gets it even if the leader's log is still complete.
+        Old entries may hold data that the state has since erased, and that must not spread to new disks.
         """
         if self._store.newest is None:
             return self._core.base_index

@@ -1,11 +1,12 @@
-"""Keeps a witness to voting, even if it runs other code: decides which of its messages count.
+"""Restricts a witness to voting, even if it runs other code, by deciding which of its messages count.
 
-A witness never leads, so it supplies no entry, snapshot, commit index or read index. Of its commands, the leader
-takes only its own reports. Dropping a message is always safe in Raft. For liveness, a witness gets entries last
-(`witness_lag`), so that another voter has a log that it can vote for.
+A witness never leads, so no entry, snapshot, commit index or read index is accepted from it. The only commands
+that it may propose are reports about itself. Dropping its other messages is always safe in Raft.
 
-If that voter was far behind when the leader was lost, nobody can win. The witness still sends pre-votes, which
-reveal this. An operator may then trust it to lead once: until another voter has caught up and taken over.
+Since a witness cannot be elected, another voter must have a log that the witness can vote for. So a witness gets
+entries last (`witness_lag`). If that other voter was nevertheless far behind when the leader was lost, nobody can
+win an election. The witness's pre-votes reveal this. An operator may then trust the witness to lead once, until
+another voter has caught up and taken over.
 """
 
 from collections.abc import Callable
@@ -62,7 +63,11 @@ class Witnesses:
         return False
 
     def _adopt_term(self, term: int) -> bool:
-        """A higher term of an honest witness is that of a failed election. It is rare, and can wait."""
+        """Moves towards the higher term in a witness's message, at a limited rate. Returns True if it was reached.
+
+        The limit keeps a faulty witness from deposing one leader after another. An honest witness has a higher
+        term only after a failed election, which is rare, so the delay does little harm.
+        """
         core = self._core
         pause_s = core.timing.election_timeout_max_s if core.leader is None else DEPOSE_EVERY_S
         if core.now() >= self._raised_at + pause_s:
