@@ -1,9 +1,11 @@
 """Compresses, archives and removes closed audit files, and records where the remaining chain of calls begins.
 
-The record has the head of the last call that has left. Verification continues from there, and compares it with the
-anchors in the ledger. The mutations need no such record: their files may begin anywhere, because a node that
-received a snapshot has none of the earlier ones. A copy keeps the time of its file. Every step can be repeated
-after a crash, and `qkms-node archive-audit` may run beside the node.
+When a file of calls leaves the folder, the chain's head after its last call is stored in RECORD. Verification
+continues from that head, and compares it with the anchors in the ledger. The chain of mutations needs no such
+record. Its files may begin anywhere, because a node that received a snapshot has none of the earlier ones.
+
+A compressed or archived copy keeps the modification time of its original. Every step can be repeated after a
+crash, and `qkms-node archive-audit` may run while the node does.
 """
 
 import errno
@@ -26,7 +28,7 @@ from qkms_qkd.unreadable import UNREADABLE
 
 RECORD = "archived.json"
 LEVEL = 1
-"""Of gzip. Most of the result is hashes, so level 4 takes twice the time, and saves only a tenth."""
+"""The level of gzip. Most of the output is hashes, so level 4 takes twice the time and saves only a tenth."""
 
 
 class _Archived(msgspec.Struct, frozen=True):
@@ -64,7 +66,11 @@ def compress(path: Path) -> None:
 
 
 def remove(path: Path, head: Head | None) -> None:
-    """Removes the oldest file of a chain. `head`: after its last call; None for mutations. Raises OSError."""
+    """Removes the oldest file of a chain, whether it is plain or compressed. Raises OSError.
+
+    For a file of calls, `head` is the chain's head after its last record, and is stored as the new start of the
+    chain. For a file of mutations, it is None.
+    """
     compressed = name_compressed(path)
     forms = compressed.with_name(f"{compressed.name}.new"), compressed, compressed.with_suffix("")
     with _lock(path.parent):
@@ -81,8 +87,10 @@ def remove(path: Path, head: Head | None) -> None:
 def archive(folder: Path, stem: str, target: Path, before_s: float, start: Head | None) -> Iterator[Path]:
     """Moves the closed files of a chain that were last written before `before_s` (Unix time); yields each copy.
 
-    `start`: the head before the first file; None for the mutations. A crash leaves a file in both places at most,
-    and the next call completes the move. Raises AuditBroken, which leaves the damaged file, and OSError.
+    For the calls, `start` is the chain's head before the first file. For the mutations, it is None. At worst, a
+    crash leaves a file in both places, and the next call completes the move.
+
+    Raises OSError, and AuditBroken for a damaged file, which then stays where it is.
     """
     for path in segments(folder, stem)[:-1]:
         try:
@@ -125,7 +133,10 @@ def _list_copies(target: Path, stem: str) -> list[Path]:
 
 
 def _move_earlier_chain(target: Path, stem: str, copy: Path, data: bytes) -> None:
-    """A rebuilt node numbers its records from 1 again, so the files of its earlier chain get a subfolder."""
+    """Moves the archived files into a subfolder if `copy` belongs to a new chain that reuses their numbers.
+
+    That happens when a node is rebuilt, because it then numbers its records from 1 again.
+    """
     copies = _list_copies(target, stem)
     if not copies or first_of(copies[-1]) < first_of(copy):
         return
@@ -160,7 +171,10 @@ def _lock(folder: Path) -> Iterator[None]:
 
 
 def _end(lines: list[bytes], start: Head | None) -> Head:
-    """The head after a file, which follows `start` unless it was archived before. Raises AuditBroken."""
+    """Verifies the lines of a file, and returns the chain's head after them. Raises AuditBroken.
+
+    The first line must follow `start`, unless `start` is already past it because of an interrupted earlier move.
+    """
     head = head_of(lines[0])
     if start is not None and head.length > start.length:
         follow(start, lines[0])

@@ -10,12 +10,17 @@ LOW_BYTES = 256 * 1024 * 1024
 RESERVE_BYTES = LOW_BYTES + 64 * 1024 * 1024
 FOLLOWER_S = 600
 SHORTEST_SAMPLE_S = 6 * 3_600
-"""A burst counts as if it had taken this long."""
+"""The rate of growth is averaged over at least this time, so that a short burst does not dominate it."""
 
 
 @dataclass(frozen=True)
 class File:
-    """An audit file. `written_s`: Unix time of its last record. `end`: that record's number; 0 if open."""
+    """An audit file.
+
+    Attributes:
+        written_s: The Unix time of its last record.
+        end: The number of its last record, or 0 if the file is still open.
+    """
 
     path: Path
     size: int
@@ -35,7 +40,7 @@ class Usage:
 
 @dataclass(frozen=True)
 class Surplus:
-    """The files that must go. `missing_bytes`: the room that is still missing without them."""
+    """The files that must be removed, and how many bytes of room are still missing once they are gone."""
 
     calls: list[File]
     mutations: list[File]
@@ -43,18 +48,28 @@ class Surplus:
 
 
 def limit_file_size(rotate_bytes: int, max_bytes: int, disk_bytes: int) -> int:
-    """Only closed files can go, so the open ones must be a small part of the budget and of the disk."""
+    """Returns the size at which the open file is closed: `rotate_bytes`, or less for a small budget or disk.
+
+    Only closed files can be removed, so the open ones must be a small part of the budget and of the disk.
+    """
     return min(rotate_bytes, max_bytes // 16, disk_bytes // 32) if max_bytes else rotate_bytes
 
 
 def measure_room(usage: Usage, reserve: float = 1.0) -> int:
-    """The bytes that the disk has for audit files, if this part of its reserve stays free."""
+    """Returns how many bytes the audit files may take on the disk, including those that they take already.
+
+    `reserve` is the fraction of the disk's reserve that has to stay free.
+    """
     available = _add(usage.calls) + _add(usage.mutations) + usage.free_bytes
     return available - int(min(RESERVE_BYTES, usage.disk_bytes // 2) * reserve)
 
 
 def select_deletions(usage: Usage, max_bytes: int, before_s: float, now_s: float) -> Surplus:
-    """Like `select_surplus`, but followers get time to read the newest files while half the reserve is free."""
+    """Like `select_surplus`, but spares the files of the last FOLLOWER_S seconds if it can.
+
+    That gives the clients that follow the log time to read them. The files are spared only as long as half of the
+    disk's reserve stays free.
+    """
     older = select_surplus(usage, max_bytes, min(before_s, now_s - FOLLOWER_S))
     urgent = select_surplus(usage, max_bytes, before_s, reserve=0.5)
     calls = max(older.calls, urgent.calls, key=len)
@@ -65,9 +80,10 @@ def select_deletions(usage: Usage, max_bytes: int, before_s: float, now_s: float
 def select_surplus(
     usage: Usage, max_bytes: int, before_s: float, fill: float = 1.0, reserve: float = 1.0
 ) -> Surplus:
-    """Selects the oldest closed files from before `before_s`, until the rest takes `fill` of its room.
+    """Selects the oldest closed files to remove, until the others take at most the fraction `fill` of their room.
 
-    Mutations go only if they exceed their own share, so no flood of calls displaces them.
+    Only files that were last written before `before_s` are selected. The mutations have a share of the budget of
+    their own, and lose files only if they exceed it. So a flood of calls cannot displace them.
     """
     share = min(max_bytes, usage.disk_bytes // 2) // 4
     mutations = list(_select_oldest(usage.mutations, int(share * fill), before_s))

@@ -30,7 +30,10 @@ log = structlog.get_logger(__name__)
 PROBE_S = 1.0
 MAX_WAITING = 20_000
 QUICK_S = 0.0005
-"""Up to this time for its last sync, a disk is fast; for many records, up to MAX_QUICK times as long."""
+"""The disk counts as fast if its last sync took at most this long.
+
+For a write of many records, the limit rises to at most MAX_QUICK times this.
+"""
 MAX_QUICK = 4
 RECORDS_PER_QUICK = 8
 
@@ -68,7 +71,7 @@ class CallLog:
         self.failure = ""
         """Why records cannot be written; empty if they can."""
         self.full = ""
-        """Why the budget has no room, although the disk may; empty if it has."""
+        """Why the audit budget is exhausted, even if the disk has space; empty while the budget has room."""
         self.head = files.head
         """Head of the chain on disk."""
         self._thread = WriterThread(self._write_waiting, PROBE_S)
@@ -180,7 +183,7 @@ class CallLog:
             self._disk.release()
 
     def _has_overflowed(self) -> bool:
-        """Whether a full queue has lost records, which the chain does not tell yet."""
+        """Returns whether records were dropped because the queue was full, and no record reports that loss yet."""
         return not self.failure and self.lost > self._told_lost
 
     def _write(self, batch: list[Record], waiters: "list[asyncio.Future[None]]") -> None:
@@ -245,7 +248,11 @@ class CallLog:
 
 
 def _encode(record: Record) -> bytes:
-    """Returns a record without its first brace. msgspec is ten times faster, but does not escape text to ASCII."""
+    """Returns a record as ASCII JSON without its opening brace, so that other fields can be put before it.
+
+    msgspec is ten times faster than `json`, but does not escape other characters. So `json` encodes the records
+    that have any.
+    """
     try:
         if (encoded := msgspec.json.encode(record)).isascii():
             return encoded[1:]

@@ -19,7 +19,7 @@ ONE_BY_ONE = 30
 MOST = 1_000
 """Maximum number of separate counts in a period; each is for a caller, a method and a code."""
 OTHERS = "others"
-"""Stands for all callers beyond that."""
+"""The name under which callers are counted together once the limit MOST is reached."""
 
 # Calls with these codes were served or may have had an effect.
 _NO_REFUSAL = frozenset({"OK", "STREAMING", "CANCELLED", "OUTCOME_UNKNOWN", "INTERNAL", "HTTP_200"})

@@ -33,15 +33,21 @@ _STEP_BYTES = 32 * 1024
 _DAMAGED = (gzip.BadGzipFile, EOFError, zlib.error)
 _MARKS: dict[Path, tuple[object, dict[int, int]]] = {}
 _UNPACKED: deque[tuple[tuple[Path, Stamp, int], list[bytes], int]] = deque(maxlen=4)
-"""The latest blocks from compressed files: where each begins, its lines, and where it ends. Without them, each
-page of a listing would decompress its file from the start."""
+"""A cache of the blocks that were last read from compressed files.
+
+Each entry has the place where the block begins, its lines, and the offset where it ends. Without this cache, each
+page of a listing would decompress its file from the start.
+"""
 
 
 @dataclass(frozen=True)
 class Line:
-    """A line and its position. `number`: by position, whatever the line claims; `place`: line in `path`, from 1.
+    """A line of a chain and its position.
 
-    Without a path, the line is in the ledger.
+    Attributes:
+        number: The number that the record should have by its position, whatever the line itself claims.
+        path: The file, or None if the line is in the ledger.
+        place: The line's number within that file, from 1.
     """
 
     number: int
@@ -78,9 +84,9 @@ def segments(folder: Path, stem: str) -> list[Path]:
 
 
 def files_after(folder: Path, stem: str, after: int) -> Iterator[tuple[Path, int]]:
-    """Yields the files from that of record `after` + 1 on, each with the last number that it may have.
+    """Yields the files from the one with record `after` + 1 on, each with the last number that it may hold.
 
-    That number is MAX_NUMBER for the open file.
+    For the open file, that number is MAX_NUMBER.
     """
     names = _list_names(folder, stem)
     ends = [*(first - 1 for first, _ in names[1:]), MAX_NUMBER]
@@ -88,7 +94,10 @@ def files_after(folder: Path, stem: str, after: int) -> Iterator[tuple[Path, int
 
 
 def _list_names(folder: Path, stem: str) -> list[tuple[int, str]]:
-    """Returns the first number and the name of each file. Every page needs them, and paths take much longer."""
+    """Returns the number of the first record and the name of each file, in order.
+
+    Every page of a listing needs this, so it works with strings, which are much faster than Path objects.
+    """
     found: dict[int, str] = {}
     # With a listing for each form, in this order, a file that is compressed meanwhile is found at least once.
     for suffix in ("", SUFFIX):
@@ -244,10 +253,11 @@ def _read_blocks(path: Path, skipped: int) -> Iterator[list[bytes]]:
 
 
 def _marks_of(path: Path, stamp: Stamp, *, is_compressed: bool) -> dict[int, int]:
-    """Where a file continues after so many lines, as far as it has been read, so that nobody counts them again.
+    """Returns a file's cached *marks*, which map a number of lines to the offset at which the next line begins.
 
-    A plain file may grow, but its complete lines never change. A file that is not the same any more gets new
-    marks.
+    Readers add marks as they go, so that a later reader can seek instead of counting the lines again. The marks of
+    a plain file stay valid while it grows, because its complete lines never change. They are discarded if the file
+    was replaced or has shrunk.
     """
     inode, size, _ = stamp
     identity = stamp if is_compressed else inode

@@ -62,7 +62,10 @@ class Spool:
         self.files.close()
 
     def _must_repair(self, state: State) -> bool:
-        """Looks at the file at most once a second, because the ledger waits meanwhile."""
+        """Returns whether the open file was moved, replaced or truncated, so that a write has to repair it now.
+
+        It checks at most once a second, because the ledger is locked meanwhile.
+        """
         second = self._checked_s
         self._checked_s = state.time_ms // 1000
         return second != self._checked_s and bool(state.audit) and self.files.is_disturbed()

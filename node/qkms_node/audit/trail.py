@@ -25,7 +25,10 @@ class NotedDecision(NamedTuple):
 
 @dataclass(slots=True)
 class Barrier:
-    """Shared by the items of a batch. They came together, so a read barrier that one has passed serves all."""
+    """The state of the read barrier that the items of a batch share.
+
+    The items arrived together, so a barrier that one of them has passed serves them all.
+    """
 
     is_asked_for: bool = False
     is_passed: bool = False
@@ -55,15 +58,15 @@ class Trail:
     granted: tuple[Any, ...] = ()
     """What the guard has allowed, so that it can decide again before the call writes."""
     confirm: Callable[[], object] | None = None
-    """Set by the guard if a decision depends on a key's creator; decides again before a read is answered."""
+    """Repeats the access decision before a read is answered. The guard sets it if a key's creator matters."""
     results: "dict[Hashable, Future[Any]] | None" = None
-    """What the call has waited for (`service.work.waiting`)."""
+    """The results that the call has waited for, which it reuses when it runs again (`service.work.waiting`)."""
     barrier: Barrier | None = None
-    """Of the batch that the call belongs to."""
+    """The read barrier of the batch that the call belongs to, if any."""
 
     def __init__(self) -> None:
         self.decisions: list[NotedDecision] = []
-        """At most 64, or 256 with denials."""
+        """The call's access decisions. Allows are noted until there are 64 decisions, and denials until 256."""
 
     def note(self, decision: NotedDecision, context_keys: Collection[str] = ()) -> None:
         """Adds a decision unless it repeats an earlier one."""

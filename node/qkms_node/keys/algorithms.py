@@ -147,7 +147,10 @@ ENCRYPTION: Mapping[str, SymmetricScheme | PublicKeyEncryptionScheme] = {**SYMME
 WITH_PUBLIC_KEY: Mapping[str, Scheme] = {**SIGNATURES, **PUBLIC_KEY_ENCRYPTION, **KEMS}
 
 WITH_HMAC_KEY: Mapping[str, Scheme] = {**SYMMETRIC, **MACS, **WITH_PUBLIC_KEY}
-"""Compute HMACs in Vault's API. Secret data does not: it may be a password, which an HMAC would help guess."""
+"""The algorithms whose keys can compute HMACs in Vault's API.
+
+Secret data is not among them: it may be a password, which an HMAC would help an attacker to guess.
+"""
 
 
 def find_cluster_version(name: str) -> int:

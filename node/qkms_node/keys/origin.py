@@ -20,10 +20,14 @@ class Format(IntEnum):
 
 
 class Origin(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):
-    """A version without an origin is native, and was made under its own key id.
+    """How a version protected data before it was imported.
 
-    `key_id`: of a native version that was restored under another id, the one that its data is bound to.
-    `hmac_key`: Vault's separate HMAC key, from `wrap_hmac_key`. A key of type hmac has none.
+    A version without an origin has the native format, and was made under its own key id.
+
+    Attributes:
+        key_id: For a native version that was restored under another id, the original id, to which its data is
+            bound.
+        hmac_key: Vault's separate HMAC key, as `wrap_hmac_key` returns it. A key of type hmac has none.
     """
 
     format: Format
@@ -48,7 +52,10 @@ def unwrap_hmac_key(material: VersionSecret, wrapped: bytes) -> bytes:
 
 
 def change_salt(material: VersionSecret, salt: VersionSalt | None, origin: Origin | None) -> bytes:
-    """Gives material another salt, and returns the origin's `hmac_key` for that. Raises WrapRejected."""
+    """Sets the salt of `material`, and returns the origin's HMAC key wrapped again for the new salt.
+
+    The result is empty if there is no HMAC key. Raises WrapRejected.
+    """
     hmac_key = unwrap_hmac_key(material, origin.hmac_key) if origin and origin.hmac_key else b""
     material.salt = salt
     return hmac_key and wrap_hmac_key(material, hmac_key)

@@ -133,7 +133,8 @@ class VersionSalt(Secret):
 class VersionSecret(Secret):
     """The material of one key version, K_v: 32 to 4096 bytes in the encoding of its algorithm.
 
-    `salt`: is wrapped and unwrapped with the material, and enters all that the ledger stores about it.
+    An imported version may have a `salt`, which is wrapped and unwrapped with the material. Every value that the
+    ledger stores about the material depends on the salt (`keys.hierarchy.salt`).
     """
 
     __slots__ = ("_loaded", "salt")

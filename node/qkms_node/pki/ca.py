@@ -20,7 +20,7 @@ class Issued(NamedTuple):
 
     @classmethod
     def encode(cls, *certificates: x509.Certificate) -> Self:
-        """Takes the certificate, then its intermediates."""
+        """Encodes the arguments in DER. The first is the certificate, and the others are its intermediates."""
         certificate, *chain = (each.public_bytes(Encoding.DER) for each in certificates)
         return cls(certificate, tuple(chain))
 

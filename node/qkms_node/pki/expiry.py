@@ -23,7 +23,12 @@ def describe_end(what: str, end: datetime, now: datetime) -> str:
 
 @lru_cache(maxsize=64)
 def read_validities(path: Path, _: Stamp) -> list[Validity]:
-    """Raises OSError, so that a passing fault is not cached. Whoever uses a damaged file reports that."""
+    """Returns the periods of validity of the certificates in a file, except those of nodes' intermediates.
+
+    The second argument, the file's stamp, serves only as a key for the cache. A read error raises OSError, so that
+    a passing fault is not cached. A damaged file gives an empty list, because the code that uses the file reports
+    the damage.
+    """
     try:
         found = x509.load_pem_x509_certificates(read_pem(read_ca(path)))
         return [

@@ -1,7 +1,8 @@
-"""The CA with which this node signs, if it has one, and the exchange of its intermediate.
+"""The CA with which this node signs, if it has one, and the replacement of its intermediate.
 
-The section [ca] names its files. A new intermediate replaces them, unless they hold a root's key, which may be the
-only copy. Then, and at a node without that section, it goes beside `tls.private_key`, and takes precedence.
+The section [ca] of the configuration names the CA's files. A new intermediate normally overwrites them. But if
+they hold the key of a root CA, that may be its only copy. In that case, and at a node without that section, the
+intermediate is stored beside `tls.private_key`, where it takes precedence over [ca].
 """
 
 import os
@@ -46,7 +47,11 @@ class CaPaths(Protocol):
 
 
 class NodeCa:
-    """Follows the files. While replaced ones do not match, the previous CA stays. Raises AuthorityUnusable."""
+    """Loads the node's CA, and reloads it when its files change.
+
+    While changed files do not match each other, the previous CA stays in use. The constructor raises
+    AuthorityUnusable.
+    """
 
     def __init__(self, paths: TlsPaths, section: CaPaths | None) -> None:
         self._trusted = paths.ca
@@ -110,9 +115,10 @@ class NodeCa:
         return builder.sign(read_key(files.next_key, files.passphrase), hashes.SHA256()).public_bytes(Encoding.PEM)
 
     def check_response(self, chain: bytes, own: Subject) -> Authority:
-        """Returns the CA that a certificate and its chain (PEM) would install. Raises AuthorityUnusable.
+        """Checks the signed answer to `create_request`, and returns the CA that `install` would put into use.
 
-        `own`: this node, for which the CA must be able to sign.
+        `chain` is the new intermediate's certificate and its chain, in PEM. As a test, the CA must sign a working
+        certificate for `own`, which describes this node. Raises AuthorityUnusable.
         """
         files = self._choose_target()
         try:
@@ -169,7 +175,11 @@ class NodeCa:
         return authority
 
     def _complete_installation(self, files: CaFiles) -> None:
-        """The certificate is written first, and its key follows here: so a crash between them does no harm."""
+        """Moves the pending key into place, if the installed certificate is the one for that key.
+
+        `install` writes only the certificate, and every load runs this step. So a crash between the two does no
+        harm.
+        """
         try:
             Authority.load(self._trusted, files.next_key, files.passphrase, files.chain)
         except AuthorityUnusable:
@@ -182,7 +192,10 @@ class NodeCa:
 
 
 def _replace(path: Path, content: bytes, mode: int) -> None:
-    """Writes through a symbolic link, but replaces one to a read-only mount, as `serve --secrets` creates."""
+    """Replaces a file durably. If the path is a symbolic link, this replaces the file that it points to.
+
+    A link into a read-only mount, such as `serve --secrets` creates, is replaced itself instead.
+    """
     if lookup.is_symlink(path) and not os.access(path.resolve().parent, os.W_OK):
         write_temporary(temporary := path.with_name(f"{path.name}.new"), content, mode)
         temporary.rename(path)

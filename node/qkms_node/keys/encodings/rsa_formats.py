@@ -19,18 +19,21 @@ from qkms_node.keys.secret import MAX_MATERIAL_BYTES
 
 BITS = (2048, 3072, 4096)
 EXPONENTS = range(65537, 2**64, 2)
-"""FIPS 186-5 sets the lower bound, OpenSSL the upper one."""
+"""The accepted public exponents. FIPS 186-5 sets the lower bound, and OpenSSL the upper one."""
 
 
 def convert_private_to_pkcs8(pkcs1: bytes) -> bytes:
-    """Does not validate the key. Secret. Raises MaterialRejected for one that is too long to store."""
+    """Returns a PKCS #1 private key as PKCS #8, without validating it. The result is secret.
+
+    Raises MaterialRejected if the key is too long to store.
+    """
     if len(pkcs1) > MAX_MATERIAL_BYTES:
         raise MaterialRejected(f"it has {len(pkcs1)} bytes; the limit is {MAX_MATERIAL_BYTES}")
     return PrivateKeyInfo(identifiers.RSA, pkcs1).to_bytes()
 
 
 def convert_private_to_pkcs1(pkcs8: bytes) -> bytes:
-    """Secret."""
+    """Returns the PKCS #1 private key inside a PKCS #8 structure. The result is secret."""
     return PrivateKeyInfo.from_bytes(pkcs8).private
 
 

@@ -1,8 +1,9 @@
-"""The id of an import reveals the algorithm of its key to the cluster that exports a version for it.
+"""Encodes a key's algorithm in the id of an import, so that a cluster that exports a version can check it.
 
-Wrapped material names no algorithm, and an HMAC key accepts almost any bytes, so the importing node cannot notice
-a mismatch. The id therefore ends in a hash of its random part and the algorithm. It remains a UUID, which nodes
-of every release accept. This guards against mistakes, not against attackers.
+Wrapped material does not name its algorithm, and an HMAC key accepts almost any bytes. So the importing node
+cannot notice that it was sent material of another algorithm, and the exporting cluster has to. The id therefore
+ends in a hash of its random part and the algorithm. It remains a UUID, which nodes of every release accept. This
+guards against mistakes, not against attackers.
 """
 
 import hashlib

@@ -11,7 +11,7 @@ Both nonces are new for each connection, so that one QKD key can serve several c
 encrypted; a repeated or reordered record, or one after a lost record, is rejected. The proof shows the receiver
 that both nodes hold the same key before anything is encrypted under it. Otherwise a KME that delivers a different
 key would cut the nodes off from each other. There is no forward secrecy within the lifetime of a QKD key. See
-`consensus.net.sealed_frames` for the framing of records.
+`consensus.net.encrypted_frames` for the framing of records.
 """
 
 from cryptography.exceptions import InvalidTag

@@ -25,7 +25,7 @@ _TICKET = re.compile(rf"qkt1:([1-9][0-9]{{0,8}}):([0-9a-f]{{32}}):[0-9a-f]{{8}}:
 
 @dataclass(frozen=True)
 class Ticket:
-    """A bare key_ID has the `version` 0 and no `text`."""
+    """A parsed ticket. If the partner gave only a key_ID, `version` is 0 and `text` is empty."""
 
     qkd_key_id: str
     version: int = 0

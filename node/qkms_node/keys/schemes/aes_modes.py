@@ -49,7 +49,10 @@ class Padding(Enum):
 
 @dataclass(frozen=True)
 class Aes:
-    """The parameters of one message. Without an `iv`, encryption draws one of `iv_bytes`; 0: the usual size."""
+    """The parameters for encrypting or decrypting one message.
+
+    If `iv` is empty, encryption generates a random one of `iv_bytes` bytes. 0 stands for the mode's usual size.
+    """
 
     mode: Mode
     padding: Padding | None = None
@@ -59,10 +62,11 @@ class Aes:
     tag_bytes: int = TAG_BYTES
 
     def lets_caller_choose_blocks(self, plaintext: bytes) -> bool:
-        """Whether encrypting returns AES of a block that the caller chooses.
+        """Returns whether this encryption would give the caller the raw AES encryption of a block of its choice.
 
-        That yields the key stream and the authentication key of GCM, and so decrypts and forges other data.
-        Key wrap with padding encrypts a short input as one block.
+        With that, a caller can compute the key stream and the authentication key of GCM, and so decrypt and forge
+        other data under the key. A chosen IV and ECB both allow it. So does key wrap with padding, which encrypts
+        a short input as a single block.
         """
         is_one_block = self.mode is Mode.KEY_WRAP_WITH_PADDING and len(plaintext) <= _SEMIBLOCK_BYTES
         return bool(self.iv) or self.mode is Mode.ECB or is_one_block

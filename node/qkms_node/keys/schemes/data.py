@@ -26,7 +26,7 @@ AEADS: Mapping[str, MakeAead] = {
     "AES_192_GCM": lambda key: AESGCM(key[:24]),
     "CHACHA20_POLY1305": ChaCha20Poly1305,
 }
-"""The cipher of each symmetric algorithm, under the first bytes of 32."""
+"""Builds the cipher of each symmetric algorithm from a key of 32 bytes. AES-128 and AES-192 use its start."""
 _USUAL_LENGTH = labels.lp(HASH_BYTES)
 
 

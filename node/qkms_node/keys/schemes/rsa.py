@@ -49,7 +49,7 @@ HASH_BYTES = 32
 
 _PKCS1V15_OVERHEAD = 11
 _MAX_DIGEST_INFO_BYTES = 83
-"""That of SHA-512; less than a third of any modulus."""
+"""The length of the longest DigestInfo, that of SHA-512. It is less than a third of any supported modulus."""
 _COSTS_MS = {
     2048: {"sign": 0.8, "decrypt": 0.8, "draw": 100.0, "import": 250.0},
     3072: {"sign": 2.5, "decrypt": 2.5, "draw": 300.0, "import": 600.0},
@@ -172,13 +172,21 @@ class RsaOaep(_Rsa, PublicKeyEncryptionScheme):
 
 
 class RsaGeneral(RsaPss, RsaOaep):
-    """One key for signatures and encryption. Its protocols differ in their default salt, so any verifies."""
+    """One key for both signatures and encryption.
+
+    The protocols that use such keys have different default lengths for the salt of PSS. So unless the options name
+    a length, verification accepts any.
+    """
 
     _verifies_any_salt = True
     operations = ("sign", "verify", "encrypt", "decrypt", "get public key")
 
     def check_to_sign(self, message: bytes, manner: SignatureOptions) -> None:
-        """Whoever chooses half of the signed block can decrypt with two signatures (De Jonge and Chaum, 1985)."""
+        """Also refuses to sign an unhashed input that is longer than a DigestInfo.
+
+        A caller that can choose half of the signed block can decrypt a ciphertext with two signatures (De Jonge
+        and Chaum, 1985).
+        """
         super().check_to_sign(message, manner)
         if manner.hash_name == NO_HASH and len(message) > _MAX_DIGEST_INFO_BYTES:
             raise InputRefused(

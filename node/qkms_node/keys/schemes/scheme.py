@@ -104,10 +104,15 @@ class MacScheme(Scheme):
 
 @dataclass(frozen=True)
 class SignatureOptions:
-    """Signing options: `digested` input, a `context` (bytes), a `raw` r || s signature.
+    """The options of a signature. The last three replace the algorithm's own choice if they are set.
 
-    The others replace the algorithm's own choice. `hash_name`: one of HASHES, or NO_HASH for a digest.
-    `padding`: PSS or PKCS1V15. `salt`: the length of the salt of PSS in bytes, or AUTO_SALT.
+    Attributes:
+        digested: Whether the input is a digest instead of the message.
+        context: The context string, for the schemes that take one.
+        raw: Whether an ECDSA signature is encoded as r || s instead of DER.
+        hash_name: One of HASHES, or NO_HASH for a digest whose hash is not named.
+        padding: PSS or PKCS1V15.
+        salt: The length of the salt of PSS in bytes, or AUTO_SALT.
     """
 
     digested: bool = False

@@ -45,7 +45,7 @@ def choose_to_sign(scheme: SignatureScheme, asked: TransitOptions, *, vault_defa
 def choose_to_verify(
     scheme: SignatureScheme, asked: TransitOptions, signature: bytes, *, vault_defaults: bool
 ) -> list[SignatureOptions]:
-    """The options under one of which a signature must be valid. Raises InputRefused."""
+    """Returns the options to try in turn. A signature is valid if any of them verifies it. Raises InputRefused."""
     is_open = _has_two_defaults(scheme) and not (asked.hash_name or asked.prehashed)
     if vault_defaults:
         if isinstance(scheme, Ecdsa) and not asked.jws:
@@ -80,7 +80,11 @@ def verify_any(
 
 
 def _has_two_defaults(scheme: SignatureScheme) -> bool:
-    """RSA keys with Vault's defaults use SHA-256 in both APIs, and verify any salt."""
+    """Returns whether the scheme's default hash differs between Vault's API and the native one.
+
+    That holds only for ECDSA on the larger curves. RSA keys with Vault's defaults use SHA-256 in both APIs, and
+    verify any salt.
+    """
     return isinstance(scheme, Ecdsa) and scheme.hash_name != DEFAULT_HASH
 
 
