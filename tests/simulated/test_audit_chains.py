@@ -34,6 +34,19 @@ def alter_third_record(data):
     return number_of(bytes(lines[2]))
 
 
+async def export(sim, folder):
+    operator = sim.operator
+    heads = [await operator.audit_heads(node) for node in sim.hosts]
+    assert len({(head.mutations_length, head.mutations_head) for head in heads}) == 1
+    anchors, keys = await operator.list_anchors()
+    files = {"mutations.jsonl": operator.query_audit(AuditChain.MUTATIONS)}
+    for node in sim.hosts:
+        files[audit_export.calls_file(node)] = operator.query_audit(AuditChain.CALLS, node=node)
+    for name, records in files.items():
+        (folder / name).write_bytes(b"".join([record.line + b"\n" async for record in records]))
+    audit_export.write_anchors(folder, (await operator.status()).cluster_id, keys, anchors, heads)
+
+
 def list_broken(verdicts):
     return [verdict.broken_record for verdict in verdicts if not verdict.intact]
 
@@ -55,16 +68,7 @@ async def test_the_audit_of_every_node_verifies_and_an_altered_byte_is_located(s
 @simulated(policy="pqc_only")
 async def test_an_export_verifies_and_altered_or_missing_records_are_located(sim, tmp_path):
     await anchor_all(sim)
-    operator = sim.operator
-    heads = [await operator.audit_heads(node) for node in sim.hosts]
-    assert len({(head.mutations_length, head.mutations_head) for head in heads}) == 1
-    anchors, keys = await operator.list_anchors()
-    files = {"mutations.jsonl": operator.query_audit(AuditChain.MUTATIONS)}
-    for node in sim.hosts:
-        files[audit_export.calls_file(node)] = operator.query_audit(AuditChain.CALLS, node=node)
-    for name, records in files.items():
-        (tmp_path / name).write_bytes(b"".join([record.line + b"\n" async for record in records]))
-    audit_export.write_anchors(tmp_path, (await operator.status()).cluster_id, keys, anchors, heads)
+    await export(sim, tmp_path)
     assert [verdict.problem for verdict in audit_export.check(tmp_path)] == [""] * 4
 
     exported = tmp_path / audit_export.calls_file("node-3")
@@ -106,3 +110,33 @@ async def test_a_chain_truncated_before_its_anchor_raises_an_alarm_until_a_new_o
     assert (await operator.status(host.name)).audit == ""
     assert list_broken(await operator.verify_audit(host.name)) == []
     assert {old.key_id, new.key_id} <= {key.key_id for key in (await operator.list_anchors(host.name))[1]}
+
+
+@pytest.mark.parametrize("fault", ["none", "truncated", "moved aside"])
+@simulated(policy="pqc_only")
+async def test_the_anchors_of_an_earlier_audit_key_still_count(sim, tmp_path, fault):
+    """The node gets a new key, as after each start in seal mode `peers`."""
+    await anchor_all(sim)
+    operator = sim.operator
+    host = sim.hosts["node-1"]
+    old = await operator.anchor_audit(host.name)
+    file = str(list_call_files(host)[-1])
+    with host.keep_down():
+        await host.stop()
+        image = {name: data for name, data in host.disk.image().items() if not name.endswith("/audit/key.sealed")}
+        if fault == "truncated":
+            lines = image[file].splitlines(keepends=True)
+            image[file] = b"".join(line for line in lines if number_of(line) < old.length)
+        elif fault == "moved aside":
+            image = {name.replace("/audit/", "/aside/"): data for name, data in image.items()}
+        host.disk.go_back(image)
+    await wait_for_root(sim)
+    await asyncio.sleep(2)
+    await wait_for_agreement(sim)
+    await export(sim, tmp_path)
+
+    assert (await operator.audit_heads(host.name)).calls.key_id != old.key_id
+    assert bool((await operator.status(host.name)).audit) == (fault == "truncated")
+    for verdicts in (await operator.verify_audit(host.name), audit_export.check(tmp_path)):
+        assert list_broken(verdicts) == ([old.length] if fault == "truncated" else [])
+        assert any(verdict.other_anchors for verdict in verdicts) == (fault == "moved aside")

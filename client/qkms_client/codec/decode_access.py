@@ -83,6 +83,7 @@ def verdict(message: audit_pb2.ChainVerdict) -> t.AuditVerdict:
         broken_record=message.broken_record,
         problem=message.problem,
         first_record=message.first_record,
+        other_anchors=message.other_anchors,
     )
 
 

@@ -154,14 +154,41 @@ def _check_calls(reader: "_ChainReader", node_id: str, anchors: Anchors, trusted
             key = anchors.keys.get(each.key_id)
             if key is None or not signed_by(key, anchors.cluster_id, each):
                 raise AuditBroken(each.head.length, "has an anchor whose signatures do not verify")
-        # Only anchors of the current key: those of another key belong to an earlier chain.
         current = {each.key_id for each in anchors.heads if each.node_id == node_id}
         anchored = [each for each in mine if each.key_id in current]
         _check_start(start, anchored)
-        check_chain(start, reader.lines(), [each for each in anchored if each.head.length > start.length])
+        earlier = [
+            each for each in mine if each.key_id not in current and each.head.length >= max(1, start.length)
+        ]
+        found = {start.length: start}
+        lines = _note_heads(reader.lines(), {each.head.length for each in earlier}, found)
+        check_chain(start, lines, [each for each in anchored if each.head.length > start.length])
+        others = _check_earlier(earlier, found)
     except AuditBroken as broken:
         return reader.broken(name, len(mine), broken)
-    return AuditVerdict(name, True, reader.count, len(mine), 0, "", reader.first)
+    return AuditVerdict(name, True, reader.count, len(mine), 0, "", reader.first, others)
+
+
+def _note_heads(lines: Iterator[bytes], numbers: Collection[int], found: dict[int, Head]) -> Iterator[bytes]:
+    """Yields the lines, and adds the heads of the records with these numbers to `found`."""
+    for line in lines:
+        yield line
+        if numbers and (number := number_of(line)) in numbers:
+            found[number] = head_of(line)
+
+
+def _check_earlier(anchors: Sequence[SignedHead], found: Mapping[int, Head]) -> int:
+    """Compares the anchors of a node's earlier audit keys with the heads that were found in its chain.
+
+    A key has signed this chain if one of its anchors matches, and then all of them must. Any other key may have
+    signed a chain that was moved aside or lost in a rebuild. Returns the number of the anchors of such keys.
+    Raises AuditBroken.
+    """
+    own = {each.key_id for each in anchors if found.get(each.head.length) == each.head}
+    for head in sorted((each.head for each in anchors if each.key_id in own), key=lambda head: head.length):
+        if found.get(head.length) != head:
+            raise AuditBroken(head.length, "does not match its anchor: the chain was truncated or rewritten")
+    return sum(each.key_id not in own for each in anchors)
 
 
 def _check_start(start: Head, anchored: Sequence[SignedHead]) -> None:

@@ -239,6 +239,9 @@ class AuditVerdict:
     problem: str
     first_record: int = 0
     """The record with which the verification began; 0: unknown."""
+    other_anchors: int = 0
+    """The number of the node's anchors that were left out, because the chain has no record that their audit key
+    anchored. The node was rebuilt, its audit folder was moved aside, or the chain was replaced."""
 
 
 @frozen

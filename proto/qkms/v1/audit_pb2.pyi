@@ -480,6 +480,7 @@ class ChainVerdict(_message.Message):
     BROKEN_RECORD_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     FIRST_RECORD_FIELD_NUMBER: _builtins.int
+    OTHER_ANCHORS_FIELD_NUMBER: _builtins.int
     chain: Global___AuditChain.ValueType
     intact: _builtins.bool
     records: _builtins.int
@@ -492,6 +493,10 @@ class ChainVerdict(_message.Message):
     """What is wrong with `broken_record`."""
     first_record: _builtins.int
     """The record with which the verification began."""
+    other_anchors: _builtins.int
+    """Number of the node's anchors that were left out, because the chain has no record that their audit key anchored.
+    The node was rebuilt, its audit folder was moved aside, or the chain was replaced.
+    """
     def __init__(
         self,
         *,
@@ -502,10 +507,11 @@ class ChainVerdict(_message.Message):
         broken_record: _builtins.int = ...,
         problem: _builtins.str = ...,
         first_record: _builtins.int = ...,
+        other_anchors: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["anchors", b"anchors", "broken_record", b"broken_record", "chain", b"chain", "first_record", b"first_record", "intact", b"intact", "problem", b"problem", "records", b"records"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["anchors", b"anchors", "broken_record", b"broken_record", "chain", b"chain", "first_record", b"first_record", "intact", b"intact", "other_anchors", b"other_anchors", "problem", b"problem", "records", b"records"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -72,6 +72,7 @@ class AuditHandlers(Handlers):
                     records=each.records,
                     anchors=each.anchors,
                     broken_record=each.broken,
+                    other_anchors=each.other_anchors,
                     problem=each.problem,
                     first_record=each.first,
                 )

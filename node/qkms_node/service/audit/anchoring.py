@@ -6,6 +6,7 @@ anchors it. If the chain no longer reaches its last anchor, the node reports tha
 
 import asyncio
 import uuid
+from operator import attrgetter
 
 import structlog
 
@@ -64,6 +65,7 @@ class Anchorer:
         self._loading_key = asyncio.Lock()
         self._problem = ""
         self._compared = False
+        self._is_reached: dict[Head, bool] = {}
 
     @property
     def node_id(self) -> str:
@@ -125,10 +127,9 @@ class Anchorer:
         """Checks once after a start that the chain was not truncated before its last anchor."""
         if self._compared:
             return
-        assert self.key is not None
         await self._freshness.ensure(LINEARIZABLE)
-        with self._store.view() as state:
-            last = last_anchor(state, self.key.public.key_id)
+        anchors, _ = await asyncio.to_thread(self.find_anchors)
+        last = max(anchors, key=attrgetter("length"), default=None)
         if last is not None and not await asyncio.to_thread(self._reaches, Head(last.length, last.head)):
             raise QkmsError(
                 "AUDIT_BROKEN",
@@ -138,8 +139,41 @@ class Anchorer:
             )
         self._compared = True
 
+    def find_anchors(self) -> tuple[list[AnchorRecord], int]:
+        """Returns the anchors of this chain of calls, and the number of this node's other anchors.
+
+        A chain can outlive its audit key: in seal mode `peers`, each start creates a new one. But an earlier key
+        may also have signed a chain that was moved aside or lost in a rebuild. The hashes tell the two apart. If
+        this chain has a record that an earlier key anchored, then all anchors since that one are of this chain.
+        An earlier key counts as neither if its anchors cover only archived records.
+
+        It reads files, so call it in a thread. Raises OSError.
+        """
+        with self._store.view() as state:
+            anchors = [each for each in state.anchors.values() if each.node_id == self.node_id]
+            keys = [each for each in state.audit_keys.values() if each.node_id == self.node_id]
+        # A node that cannot decrypt its key assumes the one that it registered last.
+        newest = max(keys, key=attrgetter("register_ms", "key_id")).key_id if keys else ""
+        current = newest if self.key is None else self.key.public.key_id
+        first = max(1, self.read_start().length)  # every chain matches an anchor of length 0
+        own = [each for each in anchors if each.key_id == current]
+        earlier = [each for each in anchors if each.key_id != current and each.length >= first]
+        earlier.sort(key=attrgetter("revision"))
+        tried: set[str] = set()
+        for position, anchor in enumerate(earlier):
+            if anchor.key_id not in tried and self._has_reached(Head(anchor.length, anchor.head)):
+                return [*earlier[position:], *own], position
+            tried.add(anchor.key_id)  # a chain that differs from one anchor also differs from the later ones
+        return own, len(earlier)
+
+    def _has_reached(self, head: Head) -> bool:
+        """Like `_reaches`, but remembers the result, because each part of a verification asks again."""
+        if head not in self._is_reached:
+            self._is_reached[head] = self._reaches(head)
+        return self._is_reached[head]
+
     def _reaches(self, last: Head) -> bool:
-        """Whether the chain of calls still has the record that was anchored last. An archived record counts."""
+        """Whether the chain of calls still has the record that ends in this head. An archived record counts."""
         start = self.read_start()
         if last.length <= start.length:
             return last.length < start.length or last == start

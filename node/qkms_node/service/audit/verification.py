@@ -12,10 +12,9 @@ from qkms_node.audit.call_log import CallLog
 from qkms_node.audit.segments import files_after, find_oldest, first_of, lines_after
 from qkms_node.audit.spool import STEM as MUTATIONS
 from qkms_node.config.node import Config
-from qkms_node.ledger.access.records import AuditKeyRecord
 from qkms_node.service.audit.anchoring import FOLDER, Anchorer, signed
 from qkms_node.service.audit.reader import CALLS, Window
-from qkms_node.service.audit.verifier import GENESIS, Verdict, verify_calls, verify_mutations
+from qkms_node.service.audit.verifier import GENESIS, Verdict, describe_read_error, verify_calls, verify_mutations
 from qkms_node.service.ledger.store import LedgerStore
 
 MAX_PART = 50_000
@@ -56,7 +55,8 @@ class Progress:
         """Whether this could be an unfinished progress that `advance` has returned."""
         numbers = [self.after_mutation, self.after_call]
         for each in self.verdicts:
-            numbers += each.records, each.anchors, each.broken, each.first, (each.rest or GENESIS).length
+            numbers += each.records, each.anchors, each.other_anchors, each.broken, each.first
+            numbers.append((each.rest or GENESIS).length)
         has_order = [each.chain for each in self.verdicts] in ([MUTATIONS], [MUTATIONS, CALLS])
         return has_order and not self.is_done and all(0 <= number <= MAX_NUMBER // 2 for number in numbers)
 
@@ -153,23 +153,16 @@ class Verification:
         return max(0, mutations) + max(0, self._calls.head.length - first)
 
     def _verify_calls(self, start: Head | None, limit: int) -> Verdict:
-        with self._store.view() as state:
-            records = list(state.audit_keys.values())
-            anchors = [signed(anchor) for anchor in state.anchors.values() if anchor.node_id == self.node_id]
-        keys = {key.key_id: AuditPublicKey(key.ed25519_public, key.mldsa65_public) for key in records}
-        # Chains that were lost or moved aside have anchors under other keys, which went with them.
-        own = self._find_key_id(records)
-        anchors = [anchor for anchor in anchors if anchor.key_id == own]
         oldest = self._anchorer.read_start()
         start = start if start is not None and start.length > oldest.length else oldest
-        return verify_calls(self._folder, self._cluster_id, start, self._calls.head, keys, anchors, limit)
-
-    def _find_key_id(self, registered: list[AuditKeyRecord]) -> str:
-        """Returns the id of this node's audit key.
-
-        If the node cannot open the key, returns the id that it registered last; empty if it has registered none.
-        """
-        if self._anchorer.key is not None:
-            return self._anchorer.key.public.key_id
-        own = sorted((key.register_ms, key.key_id) for key in registered if key.node_id == self.node_id)
-        return own[-1][1] if own else ""
+        try:
+            records, others = self._anchorer.find_anchors()
+        except OSError as error:
+            return Verdict(CALLS, 0, 0, start.length + 1, describe_read_error(error), start.length + 1)
+        with self._store.view() as state:
+            keys = {
+                k.key_id: AuditPublicKey(k.ed25519_public, k.mldsa65_public) for k in state.audit_keys.values()
+            }
+        anchors = [signed(each) for each in records]
+        verdict = verify_calls(self._folder, self._cluster_id, start, self._calls.head, keys, anchors, limit)
+        return replace(verdict, other_anchors=others)

@@ -33,6 +33,7 @@ class Verdict:
     Attributes:
         broken: The number of the first wrong record; 0 if all are intact.
         rest: The head from which the verification continues; None if it is done.
+        other_anchors: The number of the node's anchors that seem to be of an earlier chain, and were left out.
     """
 
     chain: str
@@ -42,6 +43,7 @@ class Verdict:
     problem: str = ""
     first: int = field(default=0, compare=False)
     rest: Head | None = None
+    other_anchors: int = 0
 
 
 def verify_mutations(folder: Path, window: Window, start: Head = GENESIS, limit: int = MAX_NUMBER) -> Verdict:

@@ -49,6 +49,7 @@ CASES = [
     ("audit verify", "down", 4, "node-3 is left out"),
     ("audit verify", "pinned", 4, "node-3 is left out"),
     ("audit verify", "unnamed", 4, "members may be left out"),
+    ("audit verify", "rebuilt", 0, "the calls of node-3 are a new log"),
     ("audit head", "pinned", 0, "node-3 is left out"),
     ("links alarms", "none", 0, "no active alarms"),
     ("links alarms", "down", 0, "those of other members are unknown"),
@@ -73,11 +74,12 @@ def script(name, node, fault):
         number=number, time=TIME, line=b'{"lost":3}' if fault == "unrecorded" else b"{}"
     )
     keys = [audit_pb2.AuditKey(node_id="node-3", register_time=TIME)] * (2 if fault == "rebuilt" else 1)
+    verdict = {"chain": "CALLS", "intact": True, "other_anchors": int(fault == "rebuilt")}
     for module, method, fields in (
         (audit_pb2, "AuditService/QueryAudit", {"records": [record]}),
         (audit_pb2, "AuditService/GetAuditHead", {"calls": {"length": number}}),
         (audit_pb2, "AuditService/ListAnchors", {"keys": keys}),
-        (audit_pb2, "AuditService/VerifyAudit", {"verdicts": [{"chain": "CALLS", "intact": True}]}),
+        (audit_pb2, "AuditService/VerifyAudit", {"verdicts": [verdict]}),
         (qkd_pb2, "QkdService/ListLinkAlarms", {}),
         (cluster_pb2, "ClusterService/Seal", {"seal": {"sealed": True}}),
         (cluster_pb2, "ClusterService/RemoveMember", {}),

@@ -220,6 +220,13 @@ def verify(settings: Settings, folder: Path | None, trust: tuple[str, ...], star
     else:
         columns = ("node", "chain", "intact", "first", "records", "anchors", "first broken", "problem")
         click.echo(table(columns, [_verdict_row(node, verdict) for node, verdict in verdicts]))
+    for node, verdict in verdicts:
+        if verdict.other_anchors:
+            chain = verdict.chain if folder else f"{verdict.chain} of {node}"
+            warn(
+                f"the {chain} are a new log, so the calls that were anchored before it are not verified. That is "
+                "expected only if the node was rebuilt, or its audit folder was moved aside"
+            )
     broken = [(node, verdict) for node, verdict in verdicts if not verdict.intact]
     _report_damage([f"{n}: {v.chain}: record {v.broken_record} {v.problem}" for n, v in broken])
     if failed:
