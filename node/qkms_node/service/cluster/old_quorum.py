@@ -7,7 +7,7 @@ they have a quorum. The question is `ListEndpoints`, which nodes since 0.2.0 ans
 
 import asyncio
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum, auto
 
@@ -19,12 +19,13 @@ from qkms.addresses import split_address
 from qkms.fs.pem import PemText
 from qkms.net.sockets import open_connection
 from qkms.tls.blocking import handshake_over
-from qkms.tls.node_identity import DIRECT, NotANode, node_certificate
+from qkms.tls.node_identity import DIRECT, CallerRefused, NotANode, node_certificate
 from qkms.v1 import cluster_pb2 as pb
 from qkms.v1 import cluster_pb2_grpc
 from qkms_node.config.node import Config
 from qkms_node.config.sections import Member
 from qkms_node.consensus.net.identity import PROTOCOLS, PeerRefused, peer_id
+from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.pki import tls_files
 from qkms_node.service.detached import run_detached
 
@@ -32,12 +33,15 @@ TIMEOUT_S = 3.0
 ELECTION_S = 5.0
 """Members that answer without a quorum get this long to find one. Stopping a leader causes an election."""
 _POLL_S = 0.25
+_SILENCE = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED)
+"""The codes that gRPC itself gives when no server responds."""
 
 
 class _Answer(Enum):
     HAS_QUORUM = auto()
     HAS_NO_QUORUM = auto()
     ONLY_RUNS = auto()
+    OTHER_CLUSTER = auto()
     NONE = auto()
 
 
@@ -47,47 +51,72 @@ async def find_live_quorum(config: Config, members: Sequence[Member], voters: Co
     Raises:
         TlsFilesInvalid: This node cannot ask, because its certificate or key cannot be read.
     """
-    answers = await asyncio.gather(*(_question(config, member) for member in members))
-    by_member = {member.id: answer for member, answer in zip(members, answers, strict=True)}
-    if working := sorted(node for node, answer in by_member.items() if answer is _Answer.HAS_QUORUM):
-        return f"the cluster still has a quorum, according to {', '.join(working)}"
-    running = sorted(node for node in voters if by_member.get(node) is _Answer.ONLY_RUNS)
-    if 2 * len(running) > len(voters):
-        return (
-            f"a majority of the voters ({', '.join(running)}) still accepts Raft connections, and cannot be asked "
-            "at its client ports whether it has a quorum"
-        )
-    return ""
+    dial = config.raft.dial
+    questions = (_question(config, m.id, m.rpc_address, dial.get(m.id, m.raft_address)) for m in members)
+    answers = await asyncio.gather(*questions)
+    return _describe_evidence({member.id: each for member, each in zip(members, answers, strict=True)}, voters)
 
 
-async def is_in_use(config: Config, members: Sequence[str], addresses: Collection[str]) -> bool:
-    """Whether another cluster with a quorum answers at `members`, and lists one of `addresses` as an endpoint."""
+async def find_address_owner(config: Config, old: Sequence[MemberRecord], own: Collection[MemberRecord]) -> str:
+    """Returns the evidence, in words, that a backup's cluster still uses an address of ours; empty if none.
+
+    Args:
+        old: The members of the backup's cluster.
+        own: The members of this cluster.
+    """
+    addresses = {member.rpc_address for member in own}
+    raft_addresses = {member.raft_address for member in own}
 
     def overlaps(listed: set[str]) -> bool:  # a node that lists nothing else is one of ours, under another name
         return not listed.isdisjoint(addresses) and not listed.issubset(addresses)
 
-    return _Answer.HAS_QUORUM in await asyncio.gather(*(_ask(config, each, overlaps) for each in members))
+    def question(member: MemberRecord) -> Awaitable[_Answer]:
+        if member.raft_address in raft_addresses:  # our own node would accept the Raft connection
+            return _ask(config, member.rpc_address, overlaps)
+        return _question(config, member.node_id, member.rpc_address, member.raft_address, overlaps)
+
+    others = [member for member in old if member.rpc_address not in addresses]
+    answers = await asyncio.gather(*map(question, others))
+    voters = [member.node_id for member in old if member.role is MemberRole.VOTER]
+    return _describe_evidence({member.node_id: each for member, each in zip(others, answers, strict=True)}, voters)
 
 
-async def _question(config: Config, member: Member) -> _Answer:
+def _describe_evidence(answers: Mapping[str, _Answer], voters: Collection[str]) -> str:
+    if working := sorted(node for node, answer in answers.items() if answer is _Answer.HAS_QUORUM):
+        return f"the cluster still has a quorum, according to {', '.join(working)}"
+    running = sorted(node for node in voters if answers.get(node) is _Answer.ONLY_RUNS)
+    if 2 * len(running) > len(voters):
+        return (
+            f"a majority of the voters ({', '.join(running)}) still accepts Raft connections or refuses calls, "
+            "and cannot be asked at its client ports whether it has a quorum"
+        )
+    return ""
+
+
+async def _question(
+    config: Config,
+    node_id: str,
+    rpc_address: str,
+    raft_address: str,
+    is_meant: Callable[[set[str]], bool] = lambda _: True,
+) -> _Answer:
     ca = tls_files.read(config.tls).ca
-    raft_address = config.raft.dial.get(member.id, member.raft_address)
     answer, found = await asyncio.gather(
-        _ask(config, member.rpc_address), run_detached(identify_raft_peer, config, ca, raft_address)
+        _ask(config, rpc_address, is_meant), run_detached(identify_raft_peer, config, ca, raft_address)
     )
-    return _Answer.ONLY_RUNS if answer is _Answer.NONE and found == member.id else answer
+    return _Answer.ONLY_RUNS if answer is _Answer.NONE and found == node_id else answer
 
 
-async def _ask(config: Config, address: str, is_meant: Callable[[set[str]], bool] = lambda _: True) -> _Answer:
+async def _ask(config: Config, address: str, is_meant: Callable[[set[str]], bool]) -> _Answer:
     """Asks the node at `address` whether it has a quorum, and polls for as long as an election may take.
 
     Only a contact with the quorum after the first question counts, because a member still names its leader just
-    after all other voters have died. The answer is NONE if the node cannot be asked, or if `is_meant` rejects the
-    addresses of its endpoints.
+    after all other voters have died. The answer is ONLY_RUNS if the node refuses the question, NONE if no node
+    responds, and OTHER_CLUSTER if `is_meant` rejects the addresses of its endpoints.
     """
     began_s = time.monotonic()
     pem = tls_files.read(config.tls)
-    with suppress(NotANode, grpc.aio.AioRpcError):
+    try:
         node = await run_detached(
             node_certificate, address, pem.ca, config.tls.certificate, config.tls.private_key, TIMEOUT_S
         )
@@ -99,7 +128,7 @@ async def _ask(config: Config, address: str, is_meant: Callable[[set[str]], bool
                 waited_s = time.monotonic() - began_s
                 response = await stub.ListEndpoints(pb.ListEndpointsRequest(), timeout=TIMEOUT_S)
                 if not is_meant({each.address for each in response.endpoints}):
-                    return _Answer.NONE
+                    return _Answer.OTHER_CLUSTER
                 header = response.header
                 if header.HasField("staleness") and header.staleness.ToTimedelta().total_seconds() < waited_s:
                     return _Answer.HAS_QUORUM
@@ -108,7 +137,10 @@ async def _ask(config: Config, address: str, is_meant: Callable[[set[str]], bool
                 await asyncio.sleep(_POLL_S)
         finally:
             await channel.close()
-    return _Answer.NONE
+    except NotANode as error:
+        return _Answer.ONLY_RUNS if isinstance(error, CallerRefused) else _Answer.NONE
+    except grpc.aio.AioRpcError as error:
+        return _Answer.NONE if error.code() in _SILENCE else _Answer.ONLY_RUNS
 
 
 def identify_raft_peer(config: Config, ca: bytes, address: str) -> str:

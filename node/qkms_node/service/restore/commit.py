@@ -23,7 +23,7 @@ from qkms_node.ledger.roots.restore import assemble_backup, require_empty
 from qkms_node.ledger.store.references import missing_record
 from qkms_node.ledger.store.snapshot import SnapshotRejected, read_members, split
 from qkms_node.service.cluster.members import Members
-from qkms_node.service.cluster.old_quorum import is_in_use
+from qkms_node.service.cluster.old_quorum import find_address_owner
 from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.restore.preparation import Preparation
@@ -46,7 +46,7 @@ class _Progress:
     upload: Upload
     parts: int = 0
     pending: deque[RestorePart] = field(default_factory=deque)
-    asking: asyncio.Task[bool] | None = None
+    asking: asyncio.Task[str] | None = None
 
     def take_rows(self) -> None:
         """Turns what has arrived into parts."""
@@ -149,17 +149,17 @@ class Restore:
     async def _require_own_addresses(self, progress: _Progress) -> None:
         """Refuses a restore at an address of the backup's cluster, while that cluster still works."""
         with self._store.view() as state:
-            own = {member.rpc_address for member in self._members.of(state).values()}
-        old = {member.rpc_address for member in read_members(progress.upload.rows)}
-        if old.isdisjoint(own):
+            own = list(self._members.of(state).values())
+        old = read_members(progress.upload.rows)
+        shared = {member.rpc_address for member in old} & {member.rpc_address for member in own}
+        if not shared:
             return
         # Asking lost machines may take longer than the caller's attempt, whose retry must not begin anew.
-        progress.asking = progress.asking or asyncio.create_task(is_in_use(self._config, sorted(old - own), own))
-        if await wait_shared(progress.asking):
+        progress.asking = progress.asking or asyncio.create_task(find_address_owner(self._config, old, own))
+        if evidence := await wait_shared(progress.asking):
             self._progress = None
-            shared = ", ".join(sorted(old & own))
             raise rejected(
-                f"the backup's cluster still has a quorum, and would lose its clients to {shared}. "
+                f"the backup's cluster would lose its clients to {', '.join(sorted(shared))}: {evidence}. "
                 "For a trial, use other addresses. To replace that cluster, stop its nodes first"
             )
 
