@@ -55,7 +55,10 @@ def describe_exposed_keys(status: NodeStatus) -> list[str]:
     """Lists the keys whose current versions were under an exposed root."""
     exposure = status.exposure
     if exposure is None or not exposure.key_count:
-        return []
+        is_searching = any(each.code == "keys-exposure-unknown" for each in status.findings)
+        return (
+            [f"{status.node_id} still searches for exposed keys; ask again in a moment."] if is_searching else []
+        )
     lines = [f"Rotate these keys, which were exposed with the roots up to epoch {exposure.epoch}:"]
     lines += [f"  keys/{key_id}" for key_id in exposure.key_ids]
     if rest := exposure.key_count - len(exposure.key_ids):

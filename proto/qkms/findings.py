@@ -263,6 +263,8 @@ _KINDS = (
 
     Kind("disk-separation-unknown", _HINT, "it is unknown whether a stolen data disk would open the keys",
          "Check yourself that these secrets are on another device", "operate/seals.md"),
+    Kind("keys-exposure-unknown", _HINT, "it is not yet known which keys were under an exposed root",
+         "Ask again in a moment", _BACKUP),
     Kind("safeguard-off", _HINT, "a setting turns off a default protection",
          "Remove the setting unless you need it", _CONDITIONS),
     Kind("qkd-not-strict", _HINT, "an optional protection of QKD is unused",

@@ -26,12 +26,13 @@ MAX_NAMED = 5
 
 @dataclass(frozen=True)
 class ExposureView:
-    """See the message Exposure."""
+    """See the message Exposure. `hints` has the findings that do not count as warnings."""
 
     epoch: int
     key_count: int
     key_ids: list[str]
     warnings: list[Report]
+    hints: tuple[Report, ...] = ()
 
 
 class ExposureReport:
@@ -74,8 +75,11 @@ class ExposureReport:
             epoch = exposure.find_exposed_epoch(state)
             end_ms = _find_end_ms(state)
             warnings = list_warnings(state)
-            if self._searched != (state.history_id, end_ms):
+            if not end_ms:
                 return ExposureView(epoch, 0, [], warnings)
+            if self._searched != (state.history_id, end_ms):
+                text = f"this node still searches for keys that were exposed with the roots up to epoch {epoch}"
+                return ExposureView(epoch, 0, [], warnings, (Report("keys-exposure-unknown", text),))
             first = [key_id for key_id in self._key_ids[:MAX_LISTED] if _needs_rotation(state, key_id, end_ms)]
         self._key_ids[:MAX_LISTED] = first
         shown = [key_id for key_id in first if principal and self._guard.allows(principal, "keys.get", key_id)]

@@ -142,7 +142,7 @@ class StatusReporter:
             exposure=exposure,
             encryptor_keys=self._diagnostics.encryptor_keys,
             warnings=self._list_warnings(exposure),
-            notices=tuple(self._diagnostics.notices()),
+            notices=(*self._diagnostics.notices(), *exposure.hints),
             certificate_expire_ms=self._certificates.expire_ms,
             enrol_address=_enrol_address(self._config),
             signs=self._certificates.signs,
@@ -159,7 +159,8 @@ class StatusReporter:
             is_witness = self._diagnostics.is_witness(state)
         used = [each.root.epoch for each in self._epoch_uses() if each.version_count and not is_witness]
         held = {epoch: epoch in self._roots.open_epochs() for epoch in used}
-        reports = (*self._list_warnings(self._diagnostics.exposure("")), *self._diagnostics.notices())
+        exposure = self._diagnostics.exposure("")
+        reports = (*self._list_warnings(exposure), *self._diagnostics.notices(), *exposure.hints)
         derived = {
             "no-recovery-key": lacks_recovery,
             "node-without-root": not self._roots.sealed and not all(held.values()),

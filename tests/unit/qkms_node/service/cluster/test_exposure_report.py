@@ -31,7 +31,9 @@ async def report_on_exposed(*key_ids):
     assert world.create("later").changed
     guard = Given(allows=lambda principal, _, key_id: principal in ("admin", key_id))
     report = exposure_report.ExposureReport(guard, Given(view=lambda: nullcontext(world.state)))
+    assert [each.kind.code for each in report.report("admin").hints] == ["keys-exposure-unknown"]
     await report.search()
+    assert not report.report("admin").hints
     return world, report
 
 
