@@ -314,6 +314,9 @@ async def test_a_node_asks_rarely_whether_its_kme_keeps_keys_unless_it_has_opted
         await asyncio.sleep(1)
         async with sim.qkd.hold(condition, "west"):
             await asyncio.sleep(erasure.RETRY_S)
+        return await list_erasure_findings()
+
+    async def list_erasure_findings():
         await asyncio.sleep(5)
         statuses = [await sim.operator.status(host.name) for host in (one, two)]
         codes = ("kme-keeps-keys", "kme-erasure-unknown")
@@ -323,7 +326,11 @@ async def test_a_node_asks_rarely_whether_its_kme_keeps_keys_unless_it_has_opted
     assert await draw_and_list_findings(("unreachable", one.name)) == [(one.name, "kme-erasure-unknown")]
     async with sim.qkd.hold(REDELIVER, "west"):
         assert await draw_and_list_findings(sound) == [(one.name, "kme-keeps-keys")]
+    await one.stop()
+    await asyncio.sleep(10)
+    assert await list_erasure_findings() == [(one.name, "kme-keeps-keys")], "a restart does not end it"
     assert await draw_and_list_findings(sound) == []
+    assert not (one.config.node.data_dir / erasure.FILE_NAME).exists()
     async with sim.qkd.hold(REDELIVER, "west"):
         assert await draw_and_list_findings(sound) == [], "it asks again only after a day"
 

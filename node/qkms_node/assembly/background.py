@@ -115,7 +115,8 @@ class Background:
             monotonic_ms,
         )
         base.metrics.collect_from(RootPolicyState(self._read_policy, seeder.is_below_policy))
-        erasure = ErasureCheck(links, is_enabled=config.qkd is not None and config.qkd.check_erasure)
+        tested = config.qkd.sources if config.qkd is not None and config.qkd.check_erasure else ()
+        erasure = ErasureCheck(links, config.node.data_dir, [kme.kme_id for kme in tested])
         self._collector = Collector(config.node.id, store, links, roots, erasure)
         placement = Placement(
             config.northbound.sites if config.northbound else {}, dict(find_idle_patterns(config))
