@@ -7,6 +7,7 @@ was meant to withdraw still works, and nobody sees when the certificate in use e
 from collections.abc import Iterator
 
 from qkms.findings import Report
+from qkms.fs.atomic import stamp
 from qkms.fs.pem import read_pem
 from qkms.tls import TlsFilesError
 from qkms.tls.psk import read_psks
@@ -14,6 +15,7 @@ from qkms_node.config.certificate_files import list_certificate_files
 from qkms_node.config.node import Config
 from qkms_node.errors import QkmsError
 from qkms_node.frontends.xks.credentials import Credentials
+from qkms_node.pki.expiry import read_validities
 
 _CODE = "file-unusable"
 
@@ -32,9 +34,14 @@ def list_unusable_files(config: Config) -> Iterator[Report]:
             read_psks(config.northbound.psk_file)
         except TlsFilesError as error:
             yield Report(_CODE, f"{error}; its earlier keys are still accepted")
-    for path in sorted(set(list_certificate_files(config).values())):
+    files = list_certificate_files(config)
+    leaves = {path for (use, _), path in files.items() if not use.endswith("ca")}  # a list of CAs may be empty
+    for path in sorted(set(files.values())):
         try:
-            read_pem(path)
+            # OpenSSL accepts some certificates that our parser rejects, so a complete PEM block is enough.
+            has_block = b"CERTIFICATE-----" in read_pem(path).partition(b"-----END")[2]
+            if path in leaves and not has_block and not read_validities(path, stamp(path)):
+                yield Report(_CODE, f"{path} has no certificate; it is unknown when the one in use expires")
         except FileNotFoundError:
             continue
         except OSError as error:

@@ -135,6 +135,7 @@ NODE_CASES = [
     (list_unusable_files, "psks.txt", mistype, "earlier keys are still accepted"),
     (list_unusable_files, "psks.txt", fail_to_read, "earlier keys are still accepted"),
     (list_unusable_files, "partner.pem", fail_to_read, "unknown when it expires"),
+    (list_unusable_files, "partner.pem", mistype, "unknown when the one in use expires"),
     (errors, "partner.pem", fail_to_read, "partner.pem: cannot be read"),
     (errors, "partner.pem", inflate, "partner.pem: cannot be read"),
     (errors, "data", fail_to_read, "Too many levels of symbolic links"),
