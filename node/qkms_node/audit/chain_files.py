@@ -6,7 +6,8 @@ was interrupted by a crash are truncated, because nobody was told that it succee
 the later sectors of that write without an earlier one, which reads as zeros; such an end is moved to a file
 `.torn-*`. Any other damaged record that is followed by others is left as it is, and the chain cannot be opened.
 If somebody deletes, renames or replaces the open file, the next write restores it. After a truncation, it begins
-another file, so that readers see the gap. Not thread-safe.
+another file, so that readers see the gap. A compressed file is never written to, even if it is the last one.
+Not thread-safe.
 """
 
 import os
@@ -19,7 +20,7 @@ import structlog
 
 from qkms.audit import AuditBroken, Head, follow, head_of, number_of
 from qkms.fs.atomic import replace_durably, sync_folder
-from qkms_node.audit.segments import DIGITS, Line, first_of, read_segment, segments
+from qkms_node.audit.segments import DIGITS, SUFFIX, Line, first_of, read_segment, segments
 
 log = structlog.get_logger(__name__)
 
@@ -73,8 +74,9 @@ class ChainFiles:
             return
         path = files[-1]
         known = self.head
-        data = path.read_bytes()
-        hole = _find_hole(data)
+        is_compressed = path.suffix == SUFFIX
+        data = read_segment(path)
+        hole = len(data) if is_compressed else _find_hole(data)
         self.head, self._size = _end_of(path, data[:hole], self._start)
         if data[hole:].strip(b"\0"):
             replace_durably(path.with_suffix(f".torn-{self.head.length + 1}"), data[self._size :])
@@ -83,6 +85,9 @@ class ChainFiles:
             self.head, _ = _end_of(files[-2], read_segment(files[-2]), self._start)
         elif not self._size and first_of(path) == known.length + 1:
             self.head = known  # the previous file has left
+        if is_compressed:
+            self._begin(self.head.length + 1)
+            return
         descriptor = os.open(path, os.O_RDWR | os.O_APPEND)
         if self._size < len(data):
             os.ftruncate(descriptor, self._size)

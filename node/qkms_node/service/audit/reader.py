@@ -162,15 +162,14 @@ def check_line(before: Head | None, line: Line, *, gaps: bool) -> Head:
 
     With `gaps`, the first line of a file may have a later number: a node that received a snapshot skips records.
     """
+    skips = before is not None and line.place == 1 and line.number > before.length + 1
     try:
-        if before is None or (gaps and line.place == 1 and line.number > before.length + 1):
-            head = head_of(line.text)
-        else:
-            head = follow(before, line.text)
+        head = head_of(line.text) if before is None or (gaps and skips) else follow(before, line.text)
         if head.length != line.number:
             raise AuditBroken(line.number, f"claims to be record {head.length}")
     except AuditBroken as broken:
-        raise AuditBroken(line.number, f"{broken.problem} ({line.where})") from None
+        number = broken.number if skips and not gaps else line.number  # the first record that is missing
+        raise AuditBroken(number, f"{broken.problem} ({line.where})") from None
     return head
 
 

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from qkms.audit import AuditBroken, Head, append, calls_genesis, check_chain
+from qkms_node.audit.archive import compress
 from qkms_node.audit.chain_files import ChainFiles
 from qkms_node.audit.segments import lines_after, segments
 
@@ -39,6 +40,40 @@ def test_records_survive_reopening(tmp_path: Path) -> None:
     assert check_chain(START, lines) == again.head
     assert texts(tmp_path, 3) == lines[3:]
     assert segments(tmp_path, "calls")[0].stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.parametrize("fate", ["compressed", "emptied and compressed", "removed"])
+def test_the_chain_continues_after_a_last_file_that_is_compressed(tmp_path, fate):
+    files = opened(tmp_path, rotate=300)
+    write(files, 11)
+    files.close()
+    if fate != "compressed":
+        files.path.write_bytes(b"")
+    if fate == "removed":
+        files.path.unlink()
+    for path in segments(tmp_path, "calls"):
+        compress(path)
+    stored = {path: path.read_bytes() for path in segments(tmp_path, "calls")}
+    kept = texts(tmp_path)
+
+    again = opened(tmp_path)
+    write(again, 2)
+    assert {path: path.read_bytes() for path in stored} == stored
+    assert texts(tmp_path)[:-2] == kept
+    assert check_chain(START, texts(tmp_path)) == again.head
+
+
+def test_a_damaged_last_file_that_is_compressed_is_not_overwritten(tmp_path):
+    files = opened(tmp_path)
+    write(files, 3)
+    files.close()
+    compress(files.path)
+    [path] = segments(tmp_path, "calls")
+    damaged = path.read_bytes()[:-12]
+    path.write_bytes(damaged)
+    with pytest.raises(OSError, match="compressed data is damaged"):
+        opened(tmp_path)
+    assert path.read_bytes() == damaged
 
 
 def test_pages_deep_in_a_file_are_the_same_whatever_was_read_before(

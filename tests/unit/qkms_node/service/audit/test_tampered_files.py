@@ -105,6 +105,19 @@ def test_query_and_verify_report_a_tampered_call_and_still_return_the_others(
         assert len(damaged[0].line) <= LINE_BYTES
 
 
+def test_a_query_names_the_first_record_of_a_removed_file(tmp_path):
+    files = ChainFiles(tmp_path, "calls", START, 1)
+    files.open()
+    for _ in range(4):
+        line, head = append(files.head, FIELDS)
+        files.write([line], head)
+    files.close()
+    segments(tmp_path, "calls")[1].unlink()
+    found = all_pages(lambda after: call_page(tmp_path, START, files.head, after, Filter(), 10))
+    [damage] = [each.damage for each in found if each.damage]
+    assert damage.startswith("record 2 is missing or out of order: record 3 is in its place")
+
+
 @pytest.mark.parametrize("change", TAMPERINGS.values(), ids=TAMPERINGS)
 def test_opening_a_tampered_file_names_the_line_and_changes_nothing(
     tmp_path: Path, change: Callable[[bytes], bytes]
