@@ -1,6 +1,7 @@
 """The audit of every node verifies, on its disk and in an export; altered and missing records are located."""
 
 import asyncio
+import json
 
 import pytest
 
@@ -80,6 +81,18 @@ async def test_an_export_verifies_and_altered_or_missing_records_are_located(sim
     exported.write_bytes(original.partition(b"\n")[2])
     [verdict] = [verdict for verdict in audit_export.check(tmp_path) if not verdict.intact]
     assert "is missing: it was the first one exported" in verdict.problem
+
+    exported.unlink()
+    [verdict] = [verdict for verdict in audit_export.check(tmp_path) if not verdict.intact]
+    assert f"the export had the file {exported.name}" in verdict.problem
+    assert audit_export.list_unexported(tmp_path) == []
+
+    listing = tmp_path / audit_export.ANCHORS_FILE
+    content = json.loads(listing.read_text())
+    del content["first_records"][exported.name]
+    content["heads"] = [head for head in content["heads"] if head["node_id"] != "node-3"]
+    listing.write_text(json.dumps(content))
+    assert audit_export.list_unexported(tmp_path) == ["node-3"]
 
 
 @simulated(policy="pqc_only")

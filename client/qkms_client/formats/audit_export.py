@@ -9,8 +9,8 @@ compares the chains with the anchors, and looks for each anchor in the chain of
 mutations. It trusts the keys in `anchors.json` unless you give the ids of the
 trusted ones: note them from `qkms audit head` while you trust the cluster.
 
-`anchors.json` also states the first record of each file, so records removed from the
-beginning are noticed. Altering both files hides the loss; therefore every verdict names
+`anchors.json` also states the first record of each file, so a removed file, or records removed from the
+beginning, are noticed. Altering both files hides the loss; therefore every verdict names
 the chain's first record.
 """
 
@@ -123,10 +123,25 @@ def _check(folder: Path, trusted: Collection[str], progress: Report | None) -> l
             f"{folder}: {MUTATIONS}.jsonl is missing; give a folder written by `qkms audit export`"
         )
     verdicts = [_check_mutations(_ChainReader(folder / f"{MUTATIONS}.jsonl", progress), anchors)]
-    for name in names:
+    exported = {name for name in anchors.firsts if name.startswith(f"{CALLS}-")}
+    exported |= {calls_file(each.node_id) for each in anchors.heads}
+    for name in sorted(exported.union(names)):
         node_id = name.removeprefix(f"{CALLS}-").removesuffix(".jsonl")
-        verdicts.append(_check_calls(_ChainReader(folder / name, progress), node_id, anchors, trusted))
+        if name in names:
+            verdicts.append(_check_calls(_ChainReader(folder / name, progress), node_id, anchors, trusted))
+        else:
+            problem = f"is missing, with all others: the export had the file {name}"
+            verdicts.append(
+                AuditVerdict(f"{CALLS} of {node_id}", False, 0, 0, anchors.firsts.get(name) or 1, problem)
+            )
     return verdicts
+
+
+def list_unexported(folder: Path) -> list[str]:
+    """Returns the nodes that have anchored calls, but were not asked for the export. Raises ExportInvalid."""
+    anchors = read_anchors(folder)
+    nodes = {each.node_id for each in anchors.committed} - {each.node_id for each in anchors.heads}
+    return sorted(node for node in nodes if calls_file(node) not in anchors.firsts)
 
 
 def _check_mutations(reader: "_ChainReader", anchors: Anchors) -> AuditVerdict:

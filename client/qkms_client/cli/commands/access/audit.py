@@ -212,6 +212,11 @@ def verify(settings: Settings, folder: Path | None, trust: tuple[str, ...], star
             for verdict in audit_export.check(folder, trust, partial(_show, Progress(), "bytes", ""))
         ]
         failed = False
+        if unexported := audit_export.list_unexported(folder):
+            warn(
+                f"the export has no calls of {', '.join(unexported)}. That is expected only for a member that was "
+                "removed or left out before the export"
+            )
     else:
         verdicts, failed = _verify_at_all_nodes(settings, start)
     if settings.json:
