@@ -41,7 +41,8 @@ def make_links(config: Config) -> Links:
         allow_lost_qber=qkd.alarms.on_telemetry_loss == "report",
         max_stock_age_s=qkd.max_stock_age_ms / 1000,
     )
-    monitor = LinkMonitor(Thresholds(qkd.alarms, qkd.max_qber, qkd.min_store), config.node.data_dir, preferred)
+    thresholds = Thresholds(qkd.alarms, qkd.max_qber, qkd.min_store, qkd.poll_ms / 1000)
+    monitor = LinkMonitor(thresholds, config.node.data_dir, preferred)
 
     def open_link(local_sae: str, peer_sae: str, policy: LinkPolicy) -> Link:
         declared = policy.terms.declared

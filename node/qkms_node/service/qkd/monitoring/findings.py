@@ -46,11 +46,12 @@ class Finding:
 
 @dataclass(frozen=True, slots=True)
 class Thresholds:
-    """The thresholds of [qkd.alarms], and the two at which keys are refused."""
+    """The thresholds of [qkd.alarms], the two at which keys are refused, and the time between two samples."""
 
     alarms: AlarmsSection
     max_qber: float
     min_store: int
+    poll_s: float = 2.0
 
 
 def findings(

@@ -29,12 +29,19 @@ class Suspicion(msgspec.Struct, frozen=True):
 
 
 class LinkHistory(msgspec.Struct, frozen=True):
-    """History of one link."""
+    """History of one link.
+
+    Attributes:
+        watched_s: The time of the last sample that had a QBER, or that showed the link as down.
+        gaps: The start and end of the periods without such a sample.
+    """
 
     baseline: Baseline
     raised: list[Alarm]
     suspicions: list[Suspicion]
     samples: list[LinkSample]
+    watched_s: float | None = None
+    gaps: list[tuple[float, float]] = []
 
 
 class History(msgspec.Struct, frozen=True, tag="qkms-links-1"):

@@ -5,6 +5,9 @@ the link supplies no keys until the alarm clears. Keys distilled between the las
 stay suspect for good: somebody may have measured the pulses of their blocks.
 
 A link that is down supplies the keys from before. One that it distils meanwhile, without a QBER, is suspect.
+
+While the node is stopped or hung, or cannot reach its KME, nobody measures the QBER. A key from such a gap is not
+suspect, but its QBER is unknown, however normal the samples before and after it are.
 """
 
 from collections import Counter, deque
@@ -33,6 +36,9 @@ HISTORY_KEPT = 1_440
 HISTORY_STEP_S = 60.0
 """History: one sample per minute for a day, durable."""
 SUSPICIONS_KEPT = 64
+GAPS_KEPT = 64
+GAP_SLACK_S = 5.0
+"""A gap is longer than three intervals of polling and this time together, so that a slow response is none."""
 USES_KEPT = 10_000
 
 _QBER = (AlarmKind.QBER_HIGH, AlarmKind.QBER_RISE)
@@ -66,7 +72,10 @@ class LinkView:
         self._history = deque(samples, HISTORY_KEPT)
         self._recent: deque[LinkSample] = deque(maxlen=RECENT_KEPT)
         self._used: deque[tuple[float, int]] = deque(maxlen=USES_KEPT)
-        self._last_normal_s: float | None = None
+        self._gaps = list(kept.gaps) if kept is not None else []
+        measured_s = max((each.time_s for each in self._history if each.qber is not None), default=None)
+        self._watched_s = (kept.watched_s if kept is not None else None) or measured_s
+        self._last_normal_s = self._watched_s
         self._down_since_s: float | None = None
         self.figures = Figures()
         self.drawn = 0
@@ -122,6 +131,8 @@ class LinkView:
         if sample.up is not None and sample.up is self.is_down:
             self._down_since_s = None if sample.up else sample.time_s
         self._recent.append(sample)
+        if sample.qber is not None or sample.up is False:
+            self._note_watched(sample.time_s)
         vars(self).pop("highest_qber", None)
         if not self._history or sample.time_s - self._history[-1].time_s >= HISTORY_STEP_S:
             self._history.append(replace(sample, detail="", draw_error=""))
@@ -140,6 +151,14 @@ class LinkView:
         if self.refusal is None and not sample.problem and not sample.qber_lost:
             self._last_normal_s = sample.time_s
         return steps
+
+    def _note_watched(self, time_s: float) -> None:
+        """Records the gap that a sample at this time ends, if any. Beyond the limit, the two oldest gaps merge."""
+        if self._watched_s is not None and time_s - self._watched_s > 3 * self._thresholds.poll_s + GAP_SLACK_S:
+            self._gaps.append((self._watched_s, time_s))
+            if len(self._gaps) > GAPS_KEPT:
+                self._gaps[:2] = [(self._gaps[0][0], self._gaps[1][1])]
+        self._watched_s = time_s
 
     def reset_baseline(self, cause: str, time_s: float) -> list[Alarm]:
         """Learns the baseline again, and clears the alarm of a rise; returns that change. Suspect keys stay so."""
@@ -194,8 +213,11 @@ class LinkView:
 
         Takes the samples from the last one before `earliest_s` to the first one after `latest_s`. Older history
         has one sample every HISTORY_STEP_S. A lost QBER among them makes the result unknown; for a key of
-        unknown age, which has all samples, only a current or a long loss does.
+        unknown age, which has all samples, only a current or a long loss does. For a key of known age, a gap in
+        the samples makes it unknown too.
         """
+        if earliest_s > -inf and any(start_s < latest_s and earliest_s < end_s for start_s, end_s in self._gaps):
+            return None
         reported = [sample for sample in self.samples() if sample.qber is not None or sample.qber_lost]
         first = max((n for n, sample in enumerate(reported) if sample.time_s <= earliest_s), default=0)
         last = min((n for n, sample in enumerate(reported) if sample.time_s >= latest_s), default=len(reported))
@@ -215,7 +237,8 @@ class LinkView:
     def kept(self) -> LinkHistory:
         """The history to store for a restart."""
         raised = list(self._alarms.raised.values())
-        return LinkHistory(self._baseline, raised, list(self._suspicions), list(self._history))
+        suspicions = list(self._suspicions)
+        return LinkHistory(self._baseline, raised, suspicions, list(self._history), self._watched_s, self._gaps[:])
 
     def _refuses(self, alarm: Alarm | PastAlarm) -> bool:
         if alarm.kind is AlarmKind.QBER_HIGH:

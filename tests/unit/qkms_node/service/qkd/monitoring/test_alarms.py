@@ -276,6 +276,57 @@ def test_the_qber_of_a_key_comes_from_the_samples_around_its_distillation() -> N
     assert Watched().monitor.view("peer").worst_qber(-inf, inf) is None
 
 
+def restart(link, after_s):
+    link.monitor.save(link.now_s)
+    return Watched(folder=link.folder, now_s=link.now_s + after_s)
+
+
+@pytest.mark.parametrize("cause", ["hang", "restart", "silent KME"])
+def test_a_key_from_a_period_without_samples_has_an_unknown_qber(tmp_path, cause):
+    link = with_baseline(folder=tmp_path)
+    start_s = link.now_s
+    if cause == "hang":
+        link.now_s += 30
+    elif cause == "restart":
+        link = restart(link, 30)
+    else:
+        for _ in range(15):
+            link.see(problem="KME_UNREACHABLE")
+    link.see_all([BASELINE] * 3)
+    for view in (link.monitor.view("peer"), restart(link, 0).monitor.view("peer")):
+        qbers = [view.worst_qber(start_s + offset_s, start_s + offset_s + 0.1) for offset_s in (-1, 15, 33)]
+        assert qbers == [BASELINE, None, BASELINE]
+        assert view.highest_qber == BASELINE
+
+
+def test_a_slow_sample_and_a_link_that_is_down_leave_no_gap():
+    link = with_baseline()
+    start_s = link.now_s
+    link.now_s += 8
+    for _ in range(15):
+        link.see(None, up=False)
+    link.see()
+    assert link.monitor.view("peer").worst_qber(start_s, link.now_s) == BASELINE
+
+
+def test_the_oldest_gap_outlasts_many_later_ones():
+    link = with_baseline()
+    start_s = link.now_s
+    for _ in range(200):
+        link.now_s += 30
+        link.see()
+    assert link.monitor.view("peer").worst_qber(start_s + 15, start_s + 15) is None
+
+
+def test_an_alarm_after_a_restart_makes_the_keys_of_the_whole_downtime_suspect(tmp_path):
+    link = with_baseline(folder=tmp_path)
+    start_s = link.now_s
+    link = restart(link, 600)
+    assert link.see(0.057) == [(RISE, MAJOR)]
+    view = link.monitor.view("peer")
+    assert [view.is_suspect(start_s + offset_s, start_s + offset_s) for offset_s in (-1, 1)] == [False, True]
+
+
 @pytest.mark.parametrize("qber", [nan, -0.1, 1.5])
 def test_an_invalid_qber_counts_as_the_worst(qber: float) -> None:
     link = Watched()
