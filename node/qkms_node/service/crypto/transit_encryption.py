@@ -94,10 +94,9 @@ class TransitEncryption(Encryption):
 
         The question does not count against a rate limit, and is not a call of its own.
         """
-        allows = partial(self._guard.allows, principal, key_id=key_id)
         if (
-            allows("keys.create")
-            and allows("crypto.encrypt", context=item.context)
+            self._guard.allows(principal, "keys.create", key_id)
+            and self._guard.allows(principal, "crypto.encrypt", key_id, context=item.context)
             and await self._versions.catch_up()
         ):
             try:
