@@ -38,9 +38,14 @@ def encrypt(
     context: Mapping[str, str] | None = None,
     aad: Octets = b"",
     consistency: Consistency | None = None,
+    correlation_id: str = "",
 ) -> Item[Encrypted]:
     """A batch item that encrypts data; see `Client.encrypt`."""
-    return Item(lambda rules, timeout: crypto.encrypt(rules, key, plaintext, context, aad, consistency, timeout))
+    return Item(
+        lambda rules, timeout: crypto.encrypt(
+            rules, key, plaintext, context, aad, consistency, timeout, correlation_id
+        )
+    )
 
 
 @checked
@@ -52,10 +57,13 @@ def decrypt(
     context: Mapping[str, str] | None = None,
     aad: Octets = b"",
     consistency: Consistency | None = None,
+    correlation_id: str = "",
 ) -> Item[Decrypted]:
     """A batch item that decrypts a ciphertext; see `Client.decrypt`."""
     return Item(
-        lambda rules, timeout: crypto.decrypt(rules, key, ciphertext, version, context, aad, consistency, timeout)
+        lambda rules, timeout: crypto.decrypt(
+            rules, key, ciphertext, version, context, aad, consistency, timeout, correlation_id
+        )
     )
 
 

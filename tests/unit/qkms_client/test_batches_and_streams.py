@@ -11,7 +11,7 @@ import structlog
 from basics.eventually import eventually
 from qkms.batchable import MAX_BATCH_CALLS
 from qkms.v1 import crypto_pb2 as pb
-from qkms_client import AsyncClient, at_least, batch, linearizable
+from qkms_client import AsyncClient, AuditChain, at_least, batch, linearizable
 from qkms_client.aio import batching
 from qkms_client.errors import (
     CiphertextRejected,
@@ -90,6 +90,17 @@ async def test_every_item_has_its_own_result_or_error_in_order(server: MemorySer
         assert found[4].fields[0].field == "length"
         assert len(found[5]) == 16
         assert isinstance(found[6], Encrypted)
+
+
+async def test_each_item_is_audited_under_its_correlation_id(client):
+    first, _ = await client.batch([batch.encrypt("payments", b"x", correlation_id=f"row-{n}") for n in (1, 2)])
+    contexts = {3: {}, 4: {"a": "wrong"}}
+    await client.batch(
+        [batch.decrypt("payments", first, context=each, correlation_id=f"row-{n}") for n, each in contexts.items()]
+    )
+    records = client.query_audit(AuditChain.CALLS, request_id="row-*")
+    codes = {record.request_id: record.code async for record in records}
+    assert codes == {"row-1": "OK", "row-2": "OK", "row-3": "OK", "row-4": "CIPHERTEXT_REJECTED"}
 
 
 async def test_a_batch_of_any_size_uses_as_few_messages_as_possible(server: MemoryServer) -> None:
