@@ -14,6 +14,7 @@ from qkms_client.sqlalchemy.cells import Cells, explain, is_cell, read_index, re
 from qkms_client.sqlalchemy.columns import BINARY, EncryptedString, EncryptedType, Stored
 from qkms_client.types import Key
 from qkms_client.types.names import key_name
+from qkms_client.types.tracebacks import hides_locals
 
 PAGE_ROWS = 256
 MAX_FAILURES = 1_000
@@ -65,6 +66,7 @@ class _HiddenText(str):
         return "<hidden>"
 
 
+@hides_locals
 def reencrypt(
     engine: sa.Engine,
     column: ColumnExpressionArgument[Any],

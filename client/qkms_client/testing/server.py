@@ -63,7 +63,7 @@ class MemoryServer:
     def __init__(
         self, rules: Collection[Rule | settings.Rule] = (EVERYTHING,), *, timeout_s: float = Profile.timeout_s
     ) -> None:
-        if frozen_time.is_clock_stopped():
+        if frozen_time.is_clock_false():
             raise RuntimeError(f"MemoryServer cannot start: {frozen_time.PROBLEM}")
         self._rules = tuple(_as_configured(rule) for rule in rules if isinstance(rule, settings.Rule))
         self._policy = [rule for rule in rules if isinstance(rule, Rule)]

@@ -24,15 +24,24 @@ def is_clock_stopped() -> bool:
     return time.monotonic() == before
 
 
+def is_clock_false() -> bool:
+    """Whether freezegun has stopped the clock that the SDK sees, or has set it to another date."""
+    return is_clock_stopped() or (_is_clock_replaced() and abs(_measure_offset_s()) > 1)
+
+
 def unless_frozen(event: Event) -> Event:
     """Returns the result of an attempt, or a final error if retries are hopeless because of freezegun."""
     if not isinstance(event.error, Retryable) or not _is_clock_replaced():
         return event
-    is_past = time.time() < time.clock_gettime(time.CLOCK_REALTIME) - 1
+    is_past = _measure_offset_s() < -1
     if is_clock_stopped() or (is_past and isinstance(event.error, DeadlineExceeded)):
         message = f"an attempt failed with {event.error.reason}, and {PROBLEM}"
         return Event(event.time, error=QkmsError(message, reason="FAILED_PRECONDITION"))
     return event
+
+
+def _measure_offset_s() -> float:
+    return time.time() - time.clock_gettime(time.CLOCK_REALTIME)
 
 
 def _is_clock_replaced() -> bool:

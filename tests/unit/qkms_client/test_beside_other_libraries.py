@@ -31,8 +31,9 @@ async def encrypt(server):
     async with server.async_client("shop") as kms:
         await kms.encrypt("cards", b"x")
 
-with freeze_time("2020-01-01"), pytest.raises(RuntimeError, match="freezegun"):
-    MemoryServer()
+for date, tick in (("2020-01-01", False), ("2020-01-01", True), ("2140-01-01", True)):
+    with freeze_time(date, tick=tick), pytest.raises(RuntimeError, match="freezegun"):
+        MemoryServer()
 exempting = freeze_time("2020-01-01", ignore=["qkms", "grpc", "asyncio"])
 exempting.start()
 with MemoryServer(timeout_s=600) as server, server.client("shop") as kms:
