@@ -4,6 +4,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -12,7 +13,7 @@ from qkms_dev.cluster.waits import patient
 from qkms_node.access.guard import Guard
 from qkms_node.config.sections import Rule, SealSection
 from qkms_node.consensus.memory_replica import LocalReplica
-from qkms_node.consensus.model.replica import NotCommitted, OutcomeUnknown
+from qkms_node.consensus.model.replica import NoQuorum, NotCommitted, OutcomeUnknown
 from qkms_node.errors import QkmsError
 from qkms_node.keys.grade import Grade
 from qkms_node.keys.hierarchy.root import commitment
@@ -20,7 +21,7 @@ from qkms_node.keys.secret import RootSecret
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.access.records import RuleRecord
 from qkms_node.service.encryptors import sae_keys
-from qkms_node.service.encryptors.fresh_keys import FreshKeys
+from qkms_node.service.encryptors.fresh_keys import Freshener, FreshKeys
 from qkms_node.service.encryptors.placement import Placement
 from qkms_node.service.encryptors.sae_keys import SaeKeyLimits, SaeKeys, pair_name
 from qkms_node.service.ledger.freshness import Freshness
@@ -51,6 +52,8 @@ class Faulty(LocalReplica):
         fault = self.faults.pop(0) if self.faults else ""
         if fault == "not committed":
             raise NotCommitted("the leader changed")
+        if fault == "no quorum":
+            raise NoQuorum("there is no leader yet")
         if fault == "lost before":
             raise OutcomeUnknown("the leader was lost")
         answer = await super().propose(command, timeout_s)
@@ -85,6 +88,10 @@ class Node:
     def apply(self, command: c.AnyCommand) -> c.Outcome:
         return c.decode_outcome(self.store.apply(1, 1_000, c.encode_command(command)))
 
+    def deny(self, action: str) -> None:
+        self.apply(c.CreatePolicy(request(), "no-more", "", (RuleRecord((action,), ("*",), "deny"),)))
+        self.apply(c.CreateRole(request(), "no-more", "", (ALICE, BOB), ("no-more",)))
+
     async def draw(self, number: int = 1) -> list[sae_keys.SaeKey]:
         return await self.keys.draw(ALICE, A, (B,), number, 256)
 
@@ -114,7 +121,12 @@ async def refused(work: Awaitable[object], code: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "faults", [*([fault] for fault in ("not committed", "lost before", "lost after")), ["lost after"] * 3]
+    "faults",
+    [
+        *([fault] for fault in ("not committed", "lost before", "lost after")),
+        ["lost after"] * 3,
+        ["lost after", "no quorum"],
+    ],
 )
 async def test_a_proposal_is_repeated_until_its_outcome_is_known(
     node: Node, monkeypatch: pytest.MonkeyPatch, faults: list[str]
@@ -157,7 +169,8 @@ async def test_a_node_that_cannot_open_a_key_consumes_nothing(node: Node) -> Non
     assert await node.collect(drawn.key_id) == {drawn.key_id: drawn.key}
 
 
-async def test_a_right_revoked_between_attempts_stops_the_next_one(node: Node) -> None:
+@pytest.mark.parametrize("action", [sae_keys.DRAW, sae_keys.COLLECT])
+async def test_a_right_revoked_between_attempts_stops_the_next_one(node: Node, action: str) -> None:
     [drawn] = await node.draw()
     node.replica.faults = ["not committed"]
     proposals = 0
@@ -165,19 +178,62 @@ async def test_a_right_revoked_between_attempts_stops_the_next_one(node: Node) -
     def deny() -> None:
         nonlocal proposals
         proposals += 1
-        denied = RuleRecord(("northbound.collect",), ("*",), "deny")
-        node.apply(c.CreatePolicy(request(), "no-more", "", (denied,)))
-        node.apply(c.CreateRole(request(), "no-more", "", (BOB,), ("no-more",)))
+        node.deny(action)
 
     node.replica.before = deny
-    await refused(node.collect(drawn.key_id), "PERMISSION_DENIED")
+    await refused(node.draw() if action == sae_keys.DRAW else node.collect(drawn.key_id), "PERMISSION_DENIED")
     assert proposals == 1
+
+
+async def test_a_right_revoked_during_the_wait_for_a_kme_stops_the_draw(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(node.keys.fresh, "find_far_site", lambda *_: "west")
+
+    async def draw_slowly(*_: object) -> list[Freshener]:
+        node.deny(sae_keys.DRAW)
+        return []
+
+    monkeypatch.setattr(node.keys.fresh, "draw", draw_slowly)
+    await refused(node.draw(), "PERMISSION_DENIED")
+    assert not node.replica.proposed
+
+
+async def test_a_right_revoked_during_the_wait_for_a_kme_stops_the_collection(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    [drawn] = await node.draw()
+
+    async def open_slowly(*_: object) -> bytes:
+        node.deny(sae_keys.COLLECT)
+        return b""
+
+    monkeypatch.setattr(node.keys.fresh, "open_secret", open_slowly)
+    await refused(node.collect(drawn.key_id), "PERMISSION_DENIED")
+    assert len(node.replica.proposed) == 1
+
+
+@pytest.mark.parametrize("code", ["SAE_KEYS_WAITING", "NO_QUORUM"])
+async def test_a_draw_that_cannot_be_committed_spends_no_qkd_key(
+    node: Node, monkeypatch: pytest.MonkeyPatch, code: str
+) -> None:
+    if code == "NO_QUORUM":
+        monkeypatch.setattr(sae_keys, "RECENT_S", -1.0)
+        node.replica.cut()
+    else:
+        await node.draw(10)
+    draw_qkd_keys = AsyncMock(return_value=[])
+    monkeypatch.setattr(node.keys.fresh, "find_far_site", lambda *_: "west")
+    monkeypatch.setattr(node.keys.fresh, "draw", draw_qkd_keys)
+    await refused(node.draw(), code)
+    draw_qkd_keys.assert_not_called()
 
 
 async def test_draw_and_collect_are_separate_rights(tmp_path: Path) -> None:
     node = await start(tmp_path, allowing("northbound.draw"))
     [drawn] = await node.draw()
     await refused(node.collect(drawn.key_id), "PERMISSION_DENIED")
+    await refused(node.collect("never-drawn"), "PERMISSION_DENIED")
     await refused(node.keys.draw(ALICE, A, (B, "enc-c"), 1, 256), "PERMISSION_DENIED")
     await refused(node.keys.draw("mallory", A, (B,), 1, 256), "PERMISSION_DENIED")
     with pytest.raises(QkmsError):
