@@ -134,10 +134,12 @@ class TransitInAnyOrder(LedgerMachine):
                 self.world.time_ms + GRACE_MS,
             )
 
-    @rule(data=st.data(), recovers=st.booleans(), is_known=st.booleans())
+    @rule(data=st.data(), recovers=st.booleans(), is_known=st.booleans(), frees_name=st.booleans())
     @precondition(lambda self: self.kept)
-    def recover_or_purge(self, data, recovers, is_known):
+    def recover_or_purge(self, data, recovers, is_known, frees_name):
         name, delete_ms = data.draw(st.sampled_from(sorted(self.kept)))
+        if frees_name:
+            self.discard(name, True)
         command = (c.RecoverKey if recovers else c.PurgeKey)(request(), name, delete_ms if is_known else 1)
         refusal = "KEY_NOT_FOUND" if not is_known else "KEY_EXISTS" * (recovers and name in self.keys)
         if self.do(command, refusal).changed:

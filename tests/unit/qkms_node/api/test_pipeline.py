@@ -155,8 +155,13 @@ async def test_a_chosen_nonce_needs_the_permission_to_decrypt(node):
 
 
 @pytest.mark.parametrize("protocol", ["grpc", "vault", "kmip"])
-async def test_the_work_of_a_batch_is_linear_in_its_items(node, protocol):
-    """Counts the lines that the node's code executes, which does not depend on the machine."""
+async def test_the_work_of_a_batch_is_linear_in_its_items(node, protocol, monkeypatch):
+    """Counts the lines that the node's code executes, which does not depend on the machine.
+
+    The end of a turn begins a new call, so turns end after a number of items here, and not after a time.
+    """
+    checks = itertools.count(1)
+    monkeypatch.setattr(node.api.pipeline._turns, "is_over", lambda: next(checks) % 10 == 0)
     uid = await node.kmip.create(attribute("Activation Date", 1, Type.TIME))
     item = pb.CryptoCall(encrypt={"name": f"keys/{uid.value}"})
     send, limit = {
