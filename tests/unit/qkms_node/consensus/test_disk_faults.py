@@ -37,8 +37,15 @@ def takes_no_snapshots(member: ToyMember) -> None:
     member.config.write_text(json.dumps(settings))
 
 
-@pytest.mark.parametrize("fault", FAULTS)
-@pytest.mark.parametrize("role", ["leader", "follower"])
+@pytest.mark.parametrize(
+    ("role", "fault"),
+    [
+        # Each fault is tried in one role, and both roles meet a full disk and a failed sync.
+        pytest.param(role, fault, marks=[pytest.mark.soak] * ((row + column) % 2))
+        for column, role in enumerate(["leader", "follower"])
+        for row, fault in enumerate(FAULTS)
+    ],
+)
 async def test_a_member_with_a_failing_disk_stops_and_recovers(
     make_cluster: MakeCluster, disk_shim: Path, role: str, fault: str
 ) -> None:

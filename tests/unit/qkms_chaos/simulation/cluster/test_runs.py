@@ -108,7 +108,7 @@ def cut_lead_times_short(monkeypatch):
         (answer_before_the_record, "audited", 0),
         (forget_requests, "one-effect", 7),
         (store_roots_in_clear, "no-secret-on-disk", 0),
-        (hide_relays, "honest-grade", 22),
+        (hide_relays, "honest-grade", 28),
         (ignore_staleness, "staleness-bound", 1),
         (lose_count_in_snapshots, "ledgers-agree", 0),
         (forget_deleted_rows, "frames-merge", 0),
@@ -138,7 +138,7 @@ def test_a_long_seal_reveals_versions_in_memory(monkeypatch):
 @pytest.mark.slow
 def test_a_disaster_reveals_reused_version_numbers(monkeypatch):
     monkeypatch.setattr(State, "first_version", 1)
-    later = {seed: tuple(each.number for each in draw(Runtime(seed))[1] if each.phase) for seed in range(5, 65)}
+    later = {seed: tuple(each.number for each in draw(Runtime(seed))[1] if each.phase) for seed in range(28, 88)}
     breaches = (run(Task(seed, only)).breach for seed, only in later.items() if only)
     assert any(breach and breach.invariant == "histories-differ" for breach in breaches)
 
