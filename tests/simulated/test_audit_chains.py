@@ -125,31 +125,47 @@ async def test_a_chain_truncated_before_its_anchor_raises_an_alarm_until_a_new_o
     assert {old.key_id, new.key_id} <= {key.key_id for key in (await operator.list_anchors(host.name))[1]}
 
 
-@pytest.mark.parametrize("fault", ["none", "truncated", "moved aside"])
+async def restart_with_a_new_audit_key(sim, host, change=lambda image: image):
+    """A node gets a new key after each start in seal mode `peers`. `change` alters the files of its disk."""
+    with host.keep_down():
+        await host.stop()
+        image = {name: data for name, data in host.disk.image().items() if not name.endswith("/audit/key.sealed")}
+        host.disk.go_back(change(image))
+    await wait_for_root(sim)
+    await asyncio.sleep(2)
+    await wait_for_agreement(sim)
+
+
+@pytest.mark.parametrize(("fault", "keys"), [("none", 2), ("truncated", 1), ("truncated", 2), ("moved aside", 1)])
 @simulated(policy="pqc_only")
-async def test_the_anchors_of_an_earlier_audit_key_still_count(sim, tmp_path, fault):
-    """The node gets a new key, as after each start in seal mode `peers`."""
+async def test_the_anchors_of_an_earlier_audit_key_still_count(sim, tmp_path, fault, keys):
+    """With two earlier keys, the truncation removes every record that the second one has anchored."""
     await anchor_all(sim)
     operator = sim.operator
     host = sim.hosts["node-1"]
     old = await operator.anchor_audit(host.name)
+    last_kept = old.length - 1
+    if keys == 2:
+        last_kept = old.length
+        await restart_with_a_new_audit_key(sim, host)
+        old = await operator.anchor_audit(host.name)
     file = str(list_call_files(host)[-1])
-    with host.keep_down():
-        await host.stop()
-        image = {name: data for name, data in host.disk.image().items() if not name.endswith("/audit/key.sealed")}
+
+    def damage(image):
         if fault == "truncated":
             lines = image[file].splitlines(keepends=True)
-            image[file] = b"".join(line for line in lines if number_of(line) < old.length)
-        elif fault == "moved aside":
-            image = {name.replace("/audit/", "/aside/"): data for name, data in image.items()}
-        host.disk.go_back(image)
-    await wait_for_root(sim)
-    await asyncio.sleep(2)
-    await wait_for_agreement(sim)
+            return image | {file: b"".join(line for line in lines if number_of(line) <= last_kept)}
+        if fault == "moved aside":
+            return {name.replace("/audit/", "/aside/"): data for name, data in image.items()}
+        return image
+
+    await restart_with_a_new_audit_key(sim, host, damage)
     await export(sim, tmp_path)
 
     assert (await operator.audit_heads(host.name)).calls.key_id != old.key_id
     assert bool((await operator.status(host.name)).audit) == (fault == "truncated")
     for verdicts in (await operator.verify_audit(host.name), audit_export.check(tmp_path)):
-        assert list_broken(verdicts) == ([old.length] if fault == "truncated" else [])
+        assert [last_kept < number <= old.length for number in list_broken(verdicts)] == [True] * (
+            fault == "truncated"
+        )
         assert any(verdict.other_anchors for verdict in verdicts) == (fault == "moved aside")

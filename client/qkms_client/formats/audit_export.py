@@ -15,7 +15,8 @@ the chain's first record.
 """
 
 import json
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from itertools import dropwhile
 from pathlib import Path
 from typing import Any, BinaryIO
 
@@ -178,7 +179,7 @@ def _check_calls(reader: "_ChainReader", node_id: str, anchors: Anchors, trusted
         found = {start.length: start}
         lines = _note_heads(reader.lines(), {each.head.length for each in earlier}, found)
         check_chain(start, lines, [each for each in anchored if each.head.length > start.length])
-        others = _check_earlier(earlier, found)
+        others = _check_earlier(earlier, found, anchors.keys)
     except AuditBroken as broken:
         return reader.broken(name, len(mine), broken)
     return AuditVerdict(name, True, reader.count, len(mine), 0, "", reader.first, others)
@@ -192,14 +193,24 @@ def _note_heads(lines: Iterator[bytes], numbers: Collection[int], found: dict[in
             found[number] = head_of(line)
 
 
-def _check_earlier(anchors: Sequence[SignedHead], found: Mapping[int, Head]) -> int:
+def _check_earlier(anchors: Sequence[SignedHead], found: Mapping[int, Head], key_ids: Iterable[str]) -> int:
     """Compares the anchors of a node's earlier audit keys with the heads that were found in its chain.
 
-    A key has signed this chain if one of its anchors matches, and then all of them must. Any other key may have
-    signed a chain that was moved aside or lost in a rebuild. Returns the number of the anchors of such keys.
-    Raises AuditBroken.
+    The rule is the same as at a node. A key has signed this chain if one of its anchors matches. Then all of them
+    must match, and so must those of every later key. A key before that may have signed a chain that was moved
+    aside or lost in a rebuild.
+
+    Args:
+        key_ids: The ids of the audit keys. Those of one node are in the order of their registration.
+
+    Returns:
+        The number of the anchors that may belong to another chain.
+
+    Raises:
+        AuditBroken: An anchor of this chain does not match.
     """
-    own = {each.key_id for each in anchors if found.get(each.head.length) == each.head}
+    matching = {each.key_id for each in anchors if found.get(each.head.length) == each.head}
+    own = set(dropwhile(lambda key_id: key_id not in matching, key_ids))
     for head in sorted((each.head for each in anchors if each.key_id in own), key=lambda head: head.length):
         if found.get(head.length) != head:
             raise AuditBroken(head.length, "does not match its anchor: the chain was truncated or rewritten")
