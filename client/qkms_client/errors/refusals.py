@@ -341,11 +341,14 @@ class RelaysRefused(QkmsError):
 
 
 class QberTooHigh(QkmsError):
-    """A link that seeded the root epoch had a higher QBER than the key allows."""
+    """The QKD key of the root epoch or of a partner had a higher QBER than the key allows, or an unknown one."""
 
     default_reason = "QBER_TOO_HIGH"
     category = Category.CONFLICT
-    advice = "check the links (qkms links) and rotate the root once the QBER is lower, or raise the key's limit"
+    advice = (
+        "check the links (qkms links); once their QBER is low, rotate the root or draw another key for the "
+        "partner, or else raise the key's limit"
+    )
 
 
 class SessionStateConflict(QkmsError):

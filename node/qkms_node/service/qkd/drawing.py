@@ -14,16 +14,25 @@ KEY_BITS = 256
 DISCARD_ROUNDS = 16
 DISCARD_BATCH = 32
 DISCARDED = {
-    "KEY_SUSPECT": "were distilled while the QBER was abnormal",
+    "KEY_SUSPECT": "were distilled while the QBER was abnormal or unknown",
     "KEY_STALE": "are too old",
     "KEY_NOT_QUANTUM": "are not protected by QKD",
 }
 
 
 async def draw_admitted(
-    link: Link, policy: LinkPolicy, status: LinkStatus, is_used: Callable[[str], bool], *, for_root: bool
+    link: Link,
+    policy: LinkPolicy,
+    status: LinkStatus,
+    is_used: Callable[[str], bool],
+    *,
+    for_root: bool,
+    check: Callable[[AdmittedKey], AdmittedKey] = lambda key: key,
 ) -> AdmittedKey:
-    """Discards keys that are too old or suspect, and the keys drawn with them. Raises LinkError."""
+    """Discards keys that are too old or suspect, and the keys drawn with them. Raises LinkError.
+
+    `check` gets each admitted key. It returns the key to use, or raises LinkError like the admission.
+    """
     number = 1
     left = status.stored_key_count
     discarded = 0
@@ -34,7 +43,7 @@ async def draw_admitted(
             if not key.prefetched:
                 policy.record_use(key, drawn=True)
             try:
-                return policy.admitted(key, asked_s, is_used, for_root=for_root)
+                return check(policy.admitted(key, asked_s, is_used, for_root=for_root))
             except LinkError as error:
                 if error.code not in DISCARDED:
                     raise

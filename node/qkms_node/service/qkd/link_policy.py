@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from qkms_node.keys.secret import QkdSecret
 from qkms_node.ledger.roots.records import LinkEnds
-from qkms_node.service.qkd.monitoring.link_view import LinkView, refusal
+from qkms_node.service.qkd.monitoring.link_view import LinkView, Period, refusal
 from qkms_node.service.qkd.monitoring.monitor import LinkMonitor
 from qkms_node.service.qkd.monitoring.sample import LinkSample, make_sample
 from qkms_node.service.qkd.root_reserve import RootReserve
@@ -27,7 +27,8 @@ class AdmittedKey(NamedTuple):
 
     `secret` is 32 bytes. `relays`: the relays that saw the key in clear, as far as the KME reports them. `qber`:
     the highest QBER of the link since the key was distilled; None: the KME reports no QBER. `ends`: of the link,
-    for a key that this node drew. `kme`: the configured name of the KME that delivered it.
+    for a key that this node drew. `kme`: the configured name of the KME that delivered it. `distilled_s`: the
+    earliest and latest time at which it was distilled, if its KME reports an age.
     """
 
     key_id: str
@@ -36,6 +37,7 @@ class AdmittedKey(NamedTuple):
     qber: float | None = None
     ends: LinkEnds = LinkEnds("", "")
     kme: str = ""
+    distilled_s: Period | None = None
 
 
 class EndQber(NamedTuple):
@@ -226,9 +228,8 @@ class LinkPolicy:
             self.view(key.kme).discarded[error.code] += 1
             raise
         qber = self._worst_qber(key, distilled_s)
-        return AdmittedKey(
-            key.key_id, QkdSecret(key.key), key.relays, qber, LinkEnds("", "", declared_relays), kme
-        )
+        ends = LinkEnds("", "", declared_relays)
+        return AdmittedKey(key.key_id, QkdSecret(key.key), key.relays, qber, ends, kme, distilled_s)
 
     def _is_suspect(self, key: QkdKey, distilled_s: tuple[float, float] | None) -> bool:
         """Whether a key is suspect. A key of unknown age is suspect while its link refuses keys."""

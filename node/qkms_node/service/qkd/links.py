@@ -24,7 +24,7 @@ from qkms_node.ledger.roots.records import LinkEnds
 from qkms_node.service.qkd.drawing import KEY_BITS, draw_admitted, draw_many
 from qkms_node.service.qkd.link_policy import AdmittedKey, EndQber, LinkPolicy, LinkTerms, combine_qbers
 from qkms_node.service.qkd.monitoring.figures import measure_drain
-from qkms_node.service.qkd.monitoring.link_view import LinkView, blame_down_link
+from qkms_node.service.qkd.monitoring.link_view import LinkView, Period, blame_down_link, overlaps
 from qkms_node.service.qkd.monitoring.monitor import LinkMonitor
 from qkms_qkd.admission import AdmissionRules
 from qkms_qkd.errors import LinkError
@@ -77,8 +77,9 @@ class Links:
         on_change: Is called when a link starts or stops responding, or being usable.
         is_root_due: Tells whether the cluster needs keys for a root now.
         get_far_qbers: Returns what a peer has reported as its `list_qbers`.
+        get_far_gaps: Returns what a peer has reported as its `list_gaps`.
 
-    The node's assembly sets these three, because the parts that supply them are built later.
+    The node's assembly sets these four, because the parts that supply them are built later.
     """
 
     def __init__(
@@ -111,6 +112,7 @@ class Links:
         self.on_change: Callable[[], None] = lambda: None
         self.is_root_due: Callable[[], bool] = lambda: False
         self.get_far_qbers: Callable[[str], Mapping[str, EndQber]] = lambda _: {}
+        self.get_far_gaps: Callable[[str], tuple[Period, ...]] = lambda _: ()
 
     @classmethod
     def none(cls) -> "Links":
@@ -237,6 +239,10 @@ class Links:
             for kme, status in self.list_answers(peer).items()
         }
 
+    def list_gaps(self, peer: str) -> tuple[Period, ...]:
+        """The periods in which this end did not measure the QBER at one of the link's KMEs."""
+        return tuple(gap for kme in self.list_answers(peer) for gap in self._policies[peer].view(kme).gaps)
+
     def is_relayed(self, peer: str) -> bool:
         """Whether the next key will probably pass a trusted relay.
 
@@ -336,21 +342,39 @@ class Links:
         def is_used(key_id: str) -> bool:
             return key_id in self._drawn_ids or used(key_id)
 
+        def add_provenance(key: AdmittedKey) -> AdmittedKey:
+            delivering = _find_delivering(status, key)
+            far = self._find_far_qber(peer, delivering.target_kme)
+            qber = combine_qbers(key.qber, delivering, far)
+            if self._was_unwatched(policy, key, far):
+                qber = None
+                if for_root and delivering.up is not False:  # a later key will do, unless this is the last stock
+                    policy.view(key.kme).discarded["KEY_SUSPECT"] += 1
+                    raise LinkError(key.kme, "KEY_SUSPECT", f"no node measured the QBER of key {key.key_id}")
+            ends = LinkEnds(delivering.source_kme, delivering.target_kme, key.ends.declared_relays)
+            return key._replace(ends=ends, qber=qber)
+
         try:
-            key = await draw_admitted(link, policy, status, is_used, for_root=for_root)
+            key = await draw_admitted(link, policy, status, is_used, for_root=for_root, check=add_provenance)
         except LinkError as error:
             if error.code == "STORE_EXHAUSTED":
                 policy.reserve.note_empty()
             raise blame_down_link(error, status) from error.__cause__
         self._drawn_ids.append(key.key_id)
         self._relayed = self._relayed | {peer} if key.relays else self._relayed - {peer}
-        # Another KME may have taken over since the status.
-        delivering = next((k.status for k in status.kmes if k.kme_id == key.kme), None) or status
-        if for_root and (why := policy.check_quantum(delivering)):
+        if for_root and (why := policy.check_quantum(_find_delivering(status, key))):
             raise why
-        ends = LinkEnds(delivering.source_kme, delivering.target_kme, key.ends.declared_relays)
-        far = self._find_far_qber(peer, delivering.target_kme)
-        return key._replace(ends=ends, qber=combine_qbers(key.qber, delivering, far))
+        return key
+
+    def _was_unwatched(self, policy: LinkPolicy, key: AdmittedKey, far: EndQber | None) -> bool:
+        """Whether the link has a QBER, but each end that measures it had a gap while the key was distilled."""
+        own = policy.view(key.kme)
+        gaps_of_ends = [own.gaps] if own.highest_qber is not None else []
+        if far is not None and far.highest is not None:
+            gaps_of_ends.append(self.get_far_gaps(policy.peer))
+        if key.distilled_s is None or not gaps_of_ends:
+            return False
+        return all(overlaps(key.distilled_s, gaps) for gaps in gaps_of_ends)
 
     async def draw_spare(
         self, peer: str, number: int, used: Callable[[str], bool], peers: int
@@ -544,3 +568,8 @@ class Links:
             return
         kmes = () if isinstance(seen, LinkError) else seen.kmes
         self.monitor.serve(peer, next((kme.kme_id for kme in kmes if kme.serves), ""))
+
+
+def _find_delivering(status: LinkStatus, key: AdmittedKey) -> LinkStatus:
+    """Returns the status of the KME that delivered a key. Another KME may have taken over since the status."""
+    return next((kme.status for kme in status.kmes if kme.kme_id == key.kme), None) or status

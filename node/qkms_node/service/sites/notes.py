@@ -29,6 +29,7 @@ class LinkCondition(msgspec.Struct, frozen=True):
         down: Whether the link makes no new keys, and supplies only its stock.
         refuses: Whether an alarm or a setting forbids using its keys.
         qbers: The QBERs that this end measures, by KME.
+        gaps: The start and end of the periods in which it did not measure them.
     """
 
     responds: bool
@@ -38,6 +39,7 @@ class LinkCondition(msgspec.Struct, frozen=True):
     down: bool = False
     refuses: bool = False
     qbers: dict[str, EndQber] = {}
+    gaps: tuple[tuple[float, float], ...] = ()
 
 
 class Report(msgspec.Struct, frozen=True, tag="report"):

@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Callable, Collection, Mapping
 
-from qkms_node.service.qkd.link_policy import EndQber
 from qkms_node.service.qkd.links import Links
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.sites.notes import LinkCondition, Notes, Report
@@ -36,7 +35,8 @@ class Reports:
         self.trouble = ""
         self.serves_encryptors = False
         self.empty_stores: Mapping[str, str] = {}
-        links.get_far_qbers = self._get_far_qbers
+        links.get_far_qbers = lambda peer: self._get_far_end(peer).qbers
+        links.get_far_gaps = lambda peer: self._get_far_end(peer).gaps
 
     def of(self, peer: str) -> Report | None:
         """The last report of a peer; None if it is not connected, hangs, or runs a release that sends none."""
@@ -97,7 +97,8 @@ class Reports:
             down=is_down,
             refuses=links.refuses(peer),
             qbers=links.list_qbers(peer),
+            gaps=links.list_gaps(peer),
         )
 
-    def _get_far_qbers(self, peer: str) -> Mapping[str, EndQber]:
-        return (self.of(peer) or Report()).links.get(self._node_id, LinkCondition(False)).qbers
+    def _get_far_end(self, peer: str) -> LinkCondition:
+        return (self.of(peer) or Report()).links.get(self._node_id, LinkCondition(False))

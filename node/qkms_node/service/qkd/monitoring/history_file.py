@@ -32,7 +32,7 @@ class LinkHistory(msgspec.Struct, frozen=True):
     """History of one link.
 
     Attributes:
-        watched_s: The time of the last sample that had a QBER, or that showed the link as down.
+        watched_s: The time of the last sample for which the KME responded.
         gaps: The start and end of the periods without such a sample.
     """
 
@@ -41,7 +41,7 @@ class LinkHistory(msgspec.Struct, frozen=True):
     suspicions: list[Suspicion]
     samples: list[LinkSample]
     watched_s: float | None = None
-    gaps: list[tuple[float, float]] = []
+    gaps: tuple[tuple[float, float], ...] = ()
 
 
 class History(msgspec.Struct, frozen=True, tag="qkms-links-1"):

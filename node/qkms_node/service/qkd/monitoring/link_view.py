@@ -11,7 +11,7 @@ suspect, but its QBER is unknown, however normal the samples before and after it
 """
 
 from collections import Counter, deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import cached_property
 from itertools import groupby
 from math import inf
@@ -36,10 +36,13 @@ HISTORY_KEPT = 1_440
 HISTORY_STEP_S = 60.0
 """History: one sample per minute for a day, durable."""
 SUSPICIONS_KEPT = 64
-GAPS_KEPT = 64
+GAPS_KEPT = 16
 GAP_SLACK_S = 5.0
 """A gap is longer than three intervals of polling and this time together, so that a slow response is none."""
 USES_KEPT = 10_000
+
+Period = tuple[float, float]
+"""A start and an end, in Unix seconds."""
 
 _QBER = (AlarmKind.QBER_HIGH, AlarmKind.QBER_RISE)
 
@@ -72,9 +75,10 @@ class LinkView:
         self._history = deque(samples, HISTORY_KEPT)
         self._recent: deque[LinkSample] = deque(maxlen=RECENT_KEPT)
         self._used: deque[tuple[float, int]] = deque(maxlen=USES_KEPT)
-        self._gaps = list(kept.gaps) if kept is not None else []
-        measured_s = max((each.time_s for each in self._history if each.qber is not None), default=None)
-        self._watched_s = (kept.watched_s if kept is not None else None) or measured_s
+        self.gaps: tuple[Period, ...] = kept.gaps if kept is not None else ()
+        """The periods in which this node got no status from its KME."""
+        answered_s = max((each.time_s for each in self._history if not each.problem), default=None)
+        self._watched_s = (kept.watched_s if kept is not None else None) or answered_s
         self._last_normal_s = self._watched_s
         self._down_since_s: float | None = None
         self.figures = Figures()
@@ -131,7 +135,7 @@ class LinkView:
         if sample.up is not None and sample.up is self.is_down:
             self._down_since_s = None if sample.up else sample.time_s
         self._recent.append(sample)
-        if sample.qber is not None or sample.up is False:
+        if not sample.problem:
             self._note_watched(sample.time_s)
         vars(self).pop("highest_qber", None)
         if not self._history or sample.time_s - self._history[-1].time_s >= HISTORY_STEP_S:
@@ -155,9 +159,9 @@ class LinkView:
     def _note_watched(self, time_s: float) -> None:
         """Records the gap that a sample at this time ends, if any. Beyond the limit, the two oldest gaps merge."""
         if self._watched_s is not None and time_s - self._watched_s > 3 * self._thresholds.poll_s + GAP_SLACK_S:
-            self._gaps.append((self._watched_s, time_s))
-            if len(self._gaps) > GAPS_KEPT:
-                self._gaps[:2] = [(self._gaps[0][0], self._gaps[1][1])]
+            self.gaps += ((self._watched_s, time_s),)
+            if len(self.gaps) > GAPS_KEPT:
+                self.gaps = ((self.gaps[0][0], self.gaps[1][1]), *self.gaps[2:])
         self._watched_s = time_s
 
     def reset_baseline(self, cause: str, time_s: float) -> list[Alarm]:
@@ -216,7 +220,7 @@ class LinkView:
         unknown age, which has all samples, only a current or a long loss does. For a key of known age, a gap in
         the samples makes it unknown too.
         """
-        if earliest_s > -inf and any(start_s < latest_s and earliest_s < end_s for start_s, end_s in self._gaps):
+        if earliest_s > -inf and overlaps((earliest_s, latest_s), self.gaps):
             return None
         reported = [sample for sample in self.samples() if sample.qber is not None or sample.qber_lost]
         first = max((n for n, sample in enumerate(reported) if sample.time_s <= earliest_s), default=0)
@@ -238,7 +242,7 @@ class LinkView:
         """The history to store for a restart."""
         raised = list(self._alarms.raised.values())
         suspicions = list(self._suspicions)
-        return LinkHistory(self._baseline, raised, suspicions, list(self._history), self._watched_s, self._gaps[:])
+        return LinkHistory(self._baseline, raised, suspicions, list(self._history), self._watched_s, self.gaps)
 
     def _refuses(self, alarm: Alarm | PastAlarm) -> bool:
         if alarm.kind is AlarmKind.QBER_HIGH:
@@ -253,6 +257,11 @@ class LinkView:
             self._suspicions.append(Suspicion(since_s))
         elif self.refusal is None and refused and self._suspicions:
             self._suspicions[-1] = Suspicion(self._suspicions[-1].since_s, time_s)
+
+
+def overlaps(period: Period, others: Iterable[Period]) -> bool:
+    """Whether a period overlaps any of the others."""
+    return any(start_s < period[1] and period[0] < end_s for start_s, end_s in others)
 
 
 def _has_loss(samples: Sequence[LinkSample], minimum_s: float) -> bool:

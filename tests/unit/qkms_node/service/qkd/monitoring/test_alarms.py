@@ -299,12 +299,13 @@ def test_a_key_from_a_period_without_samples_has_an_unknown_qber(tmp_path, cause
         assert view.highest_qber == BASELINE
 
 
-def test_a_slow_sample_and_a_link_that_is_down_leave_no_gap():
+@pytest.mark.parametrize("is_up", [False, True])
+def test_a_slow_sample_and_samples_without_a_qber_leave_no_gap(is_up):
     link = with_baseline()
     start_s = link.now_s
     link.now_s += 8
     for _ in range(15):
-        link.see(None, up=False)
+        link.see(None, up=is_up)
     link.see()
     assert link.monitor.view("peer").worst_qber(start_s, link.now_s) == BASELINE
 

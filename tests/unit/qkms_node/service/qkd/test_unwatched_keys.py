@@ -1,0 +1,55 @@
+"""A key from a time when no end of its link measured the QBER never passes for a measured one."""
+
+import time
+
+import pytest
+
+from qkd_rigs.monitored_link import MonitoredSite
+from qkms_node.service.qkd.link_policy import EndQber
+from qkms_node.service.qkd.monitoring.sample import LinkSample
+
+OWN = 0.033
+FAR = 0.035
+
+
+def make_site(own, far):
+    """Each end has `measured`, had a `gap`, or has `no QBER`.
+
+    The store has a key from the gap, and a later one.
+    """
+    site = MonitoredSite()
+    now_s = time.time()
+    gap = (now_s - 600, now_s - 400)
+    site.store.qber = None if own == "no QBER" else OWN
+    for age_s in range(610, 0, -10):
+        if own != "gap" or not 400 < age_s < 600:
+            site.monitor.record("peer", LinkSample(now_s - age_s, up=True, qber=site.store.qber))
+    site.links.get_far_qbers = lambda _: {"kme-2": EndQber(None, None) if far == "no QBER" else EndQber(FAR, FAR)}
+    site.links.get_far_gaps = lambda _: (gap,) * (far == "gap")
+    site.store.distilled = [now_s - 500, now_s - 200]
+    return site
+
+
+@pytest.mark.parametrize(
+    ("own", "far", "left", "qber"),
+    [
+        ("gap", "gap", 0, FAR),
+        ("gap", "no QBER", 0, OWN),
+        ("no QBER", "gap", 0, FAR),
+        ("gap", "measured", 1, FAR),
+        ("measured", "gap", 1, FAR),
+        ("no QBER", "no QBER", 1, None),
+    ],
+)
+async def test_a_root_skips_a_key_that_no_end_has_watched(own, far, left, qber):
+    site = make_site(own, far)
+    key = await site.links.draw("peer")
+    assert (len(site.store.distilled), key.qber) == (left, qber)
+
+
+@pytest.mark.parametrize(("is_up", "for_root"), [(False, True), (True, False)])
+async def test_the_last_stock_and_keys_for_tls_are_used_with_an_unknown_qber(is_up, for_root):
+    site = make_site("gap", "gap")
+    site.store.up = is_up
+    key = await site.links.draw("peer", for_root=for_root)
+    assert (len(site.store.distilled), key.qber) == (1, None)
