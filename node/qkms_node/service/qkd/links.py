@@ -348,7 +348,7 @@ class Links:
             qber = combine_qbers(key.qber, delivering, far)
             if self._was_unwatched(policy, key, far):
                 qber = None
-                if for_root and delivering.up is not False:  # a later key will do, unless this is the last stock
+                if for_root and self._expects_measured_keys(delivering, far):
                     policy.view(key.kme).discarded["KEY_SUSPECT"] += 1
                     raise LinkError(key.kme, "KEY_SUSPECT", f"no node measured the QBER of key {key.key_id}")
             ends = LinkEnds(delivering.source_kme, delivering.target_kme, key.ends.declared_relays)
@@ -365,6 +365,11 @@ class Links:
         if for_root and (why := policy.check_quantum(_find_delivering(status, key))):
             raise why
         return key
+
+    def _expects_measured_keys(self, status: LinkStatus, far: EndQber | None) -> bool:
+        """Whether to discard a key with an unknown QBER, because the link makes and measures new ones."""
+        is_measured = status.measured_qber is not None or (far is not None and far.latest is not None)
+        return is_measured and status.up is not False and not self._rules.allow_lost_qber
 
     def _was_unwatched(self, policy: LinkPolicy, key: AdmittedKey, far: EndQber | None) -> bool:
         """Whether the link has a QBER, but each end that measures it had a gap while the key was distilled."""

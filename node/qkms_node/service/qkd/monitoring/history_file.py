@@ -32,7 +32,7 @@ class LinkHistory(msgspec.Struct, frozen=True):
     """History of one link.
 
     Attributes:
-        watched_s: The time of the last sample for which the KME responded.
+        watched_s: The time of the last sample that had a QBER, or that showed the link as down.
         gaps: The start and end of the periods without such a sample.
     """
 

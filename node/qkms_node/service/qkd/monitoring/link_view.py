@@ -6,7 +6,7 @@ stay suspect for good: somebody may have measured the pulses of their blocks.
 
 A link that is down supplies the keys from before. One that it distils meanwhile, without a QBER, is suspect.
 
-While the node is stopped or hung, or cannot reach its KME, nobody measures the QBER. A key from such a gap is not
+While the node is stopped or hung, or gets no QBER from its KME, it measures nothing. A key from such a gap is not
 suspect, but its QBER is unknown, however normal the samples before and after it are.
 """
 
@@ -75,10 +75,9 @@ class LinkView:
         self._history = deque(samples, HISTORY_KEPT)
         self._recent: deque[LinkSample] = deque(maxlen=RECENT_KEPT)
         self._used: deque[tuple[float, int]] = deque(maxlen=USES_KEPT)
-        self.gaps: tuple[Period, ...] = kept.gaps if kept is not None else ()
-        """The periods in which this node got no status from its KME."""
-        answered_s = max((each.time_s for each in self._history if not each.problem), default=None)
-        self._watched_s = (kept.watched_s if kept is not None else None) or answered_s
+        self._gaps = kept.gaps if kept is not None else ()
+        measured_s = max((each.time_s for each in self._history if each.qber is not None), default=None)
+        self._watched_s = (kept.watched_s if kept is not None else None) or measured_s
         self._last_normal_s = self._watched_s
         self._down_since_s: float | None = None
         self.figures = Figures()
@@ -112,6 +111,12 @@ class LinkView:
         """Whether the link was down when its state was last reported."""
         return self._down_since_s is not None
 
+    @property
+    def gaps(self) -> tuple[Period, ...]:
+        """The periods in which this node did not measure the QBER. The last one may still go on."""
+        start_s = self._find_gap_start(self._recent[-1].time_s) if self._recent else None
+        return self._gaps if start_s is None else (*self._gaps, (start_s, inf))
+
     @cached_property
     def highest_qber(self) -> float | None:
         """The QBER that a key of unknown age may have had."""
@@ -135,7 +140,7 @@ class LinkView:
         if sample.up is not None and sample.up is self.is_down:
             self._down_since_s = None if sample.up else sample.time_s
         self._recent.append(sample)
-        if not sample.problem:
+        if sample.qber is not None or sample.up is False:
             self._note_watched(sample.time_s)
         vars(self).pop("highest_qber", None)
         if not self._history or sample.time_s - self._history[-1].time_s >= HISTORY_STEP_S:
@@ -157,12 +162,20 @@ class LinkView:
         return steps
 
     def _note_watched(self, time_s: float) -> None:
-        """Records the gap that a sample at this time ends, if any. Beyond the limit, the two oldest gaps merge."""
-        if self._watched_s is not None and time_s - self._watched_s > 3 * self._thresholds.poll_s + GAP_SLACK_S:
-            self.gaps += ((self._watched_s, time_s),)
-            if len(self.gaps) > GAPS_KEPT:
-                self.gaps = ((self.gaps[0][0], self.gaps[1][1]), *self.gaps[2:])
+        """Records the gap that a sample at this time ends, if any. Beyond the limit, the two oldest gaps merge.
+
+        The sample has the QBER of the latest block, so the keys from just before it are not in the gap.
+        """
+        if (start_s := self._find_gap_start(time_s)) is not None:
+            self._gaps += ((start_s, time_s - 2 * self._thresholds.poll_s),)
+            if len(self._gaps) > GAPS_KEPT:
+                self._gaps = ((self._gaps[0][0], self._gaps[1][1]), *self._gaps[2:])
         self._watched_s = time_s
+
+    def _find_gap_start(self, time_s: float) -> float | None:
+        """Returns when the QBER was last measured, if that is too long before `time_s`."""
+        limit_s = 3 * self._thresholds.poll_s + GAP_SLACK_S
+        return self._watched_s if self._watched_s is not None and time_s - self._watched_s > limit_s else None
 
     def reset_baseline(self, cause: str, time_s: float) -> list[Alarm]:
         """Learns the baseline again, and clears the alarm of a rise; returns that change. Suspect keys stay so."""
@@ -242,7 +255,7 @@ class LinkView:
         """The history to store for a restart."""
         raised = list(self._alarms.raised.values())
         suspicions = list(self._suspicions)
-        return LinkHistory(self._baseline, raised, suspicions, list(self._history), self._watched_s, self.gaps)
+        return LinkHistory(self._baseline, raised, suspicions, list(self._history), self._watched_s, self._gaps)
 
     def _refuses(self, alarm: Alarm | PastAlarm) -> bool:
         if alarm.kind is AlarmKind.QBER_HIGH:

@@ -1,6 +1,7 @@
 """A key from a time when no end of its link measured the QBER never passes for a measured one."""
 
 import time
+from dataclasses import replace
 
 import pytest
 
@@ -13,14 +14,16 @@ FAR = 0.035
 
 
 def make_site(own, far):
-    """Each end has `measured`, had a `gap`, or has `no QBER`.
+    """Each end has `measured`, had a `gap`, or has `no QBER`. This end may also have `stopped` measuring.
 
     The store has a key from the gap, and a later one.
     """
     site = MonitoredSite()
     now_s = time.time()
     gap = (now_s - 600, now_s - 400)
-    site.store.qber = None if own == "no QBER" else OWN
+    site.store.qber = None if own in ("no QBER", "stopped") else OWN
+    if own == "stopped":
+        site.monitor.record("peer", LinkSample(now_s - 700, up=True, qber=OWN))
     for age_s in range(610, 0, -10):
         if own != "gap" or not 400 < age_s < 600:
             site.monitor.record("peer", LinkSample(now_s - age_s, up=True, qber=site.store.qber))
@@ -36,6 +39,8 @@ def make_site(own, far):
         ("gap", "gap", 0, FAR),
         ("gap", "no QBER", 0, OWN),
         ("no QBER", "gap", 0, FAR),
+        ("stopped", "gap", 0, FAR),
+        ("stopped", "no QBER", 1, None),
         ("gap", "measured", 1, FAR),
         ("measured", "gap", 1, FAR),
         ("no QBER", "no QBER", 1, None),
@@ -52,4 +57,11 @@ async def test_the_last_stock_and_keys_for_tls_are_used_with_an_unknown_qber(is_
     site = make_site("gap", "gap")
     site.store.up = is_up
     key = await site.links.draw("peer", for_root=for_root)
+    assert (len(site.store.distilled), key.qber) == (1, None)
+
+
+async def test_a_node_that_only_reports_a_lost_qber_discards_nothing():
+    site = make_site("gap", "gap")
+    site.links._rules = replace(site.links._rules, allow_lost_qber=True)
+    key = await site.links.draw("peer")
     assert (len(site.store.distilled), key.qber) == (1, None)

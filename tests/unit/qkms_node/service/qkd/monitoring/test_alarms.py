@@ -281,7 +281,7 @@ def restart(link, after_s):
     return Watched(folder=link.folder, now_s=link.now_s + after_s)
 
 
-@pytest.mark.parametrize("cause", ["hang", "restart", "silent KME"])
+@pytest.mark.parametrize("cause", ["hang", "restart", "silent KME", "no QBER"])
 def test_a_key_from_a_period_without_samples_has_an_unknown_qber(tmp_path, cause):
     link = with_baseline(folder=tmp_path)
     start_s = link.now_s
@@ -291,21 +291,20 @@ def test_a_key_from_a_period_without_samples_has_an_unknown_qber(tmp_path, cause
         link = restart(link, 30)
     else:
         for _ in range(15):
-            link.see(problem="KME_UNREACHABLE")
+            link.see(None, problem="KME_UNREACHABLE" * (cause == "silent KME"))
     link.see_all([BASELINE] * 3)
     for view in (link.monitor.view("peer"), restart(link, 0).monitor.view("peer")):
-        qbers = [view.worst_qber(start_s + offset_s, start_s + offset_s + 0.1) for offset_s in (-1, 15, 33)]
+        qbers = [view.worst_qber(start_s + offset_s, start_s + offset_s + 0.1) for offset_s in (-1, 15, 31)]
         assert qbers == [BASELINE, None, BASELINE]
         assert view.highest_qber == BASELINE
 
 
-@pytest.mark.parametrize("is_up", [False, True])
-def test_a_slow_sample_and_samples_without_a_qber_leave_no_gap(is_up):
+def test_a_slow_sample_and_a_link_that_is_down_leave_no_gap():
     link = with_baseline()
     start_s = link.now_s
     link.now_s += 8
     for _ in range(15):
-        link.see(None, up=is_up)
+        link.see(None, up=False)
     link.see()
     assert link.monitor.view("peer").worst_qber(start_s, link.now_s) == BASELINE
 
