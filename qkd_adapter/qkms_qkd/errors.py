@@ -3,7 +3,7 @@
 Codes are stable: callers branch on `code`, people read the message. Messages never hold key bytes.
 """
 
-from typing import Literal, get_args
+from typing import Literal, Self, get_args
 
 LinkErrorCode = Literal[
     "KME_UNREACHABLE",  # no connection, or no response within the timeout
@@ -37,6 +37,16 @@ class LinkError(Exception):
         self.kme = kme
         self.code: LinkErrorCode = code
         self.message = message
+
+    def copy(self) -> Self:
+        """Returns an equal error without a traceback.
+
+        Store only a copy of an error that is also raised: its traceback would keep the callers' variables in
+        memory, and with them the keys that they have drawn.
+        """
+        made = type(self).__new__(type(self), *self.args)
+        vars(made).update(vars(self))
+        return made
 
 
 class NoResponseError(LinkError):

@@ -68,7 +68,7 @@ class DrawWatchLink:
                 self._clear()
             else:
                 self._probe_s = self._monotonic_s() + PROBE_S[min(self._failures, len(PROBE_S) - 1)]
-                self._failure = error
+                self._failure = error.copy()
                 self._failures = self._failures + 1
             raise
         self._clear()
