@@ -3,7 +3,15 @@
 from qkms_chaos.simulation.cluster.checks.envelopes import Envelopes
 from qkms_chaos.simulation.cluster.cluster import Cluster
 from qkms_node.keys.grade import Grade
-from qkms_node.ledger.commands import ActivateRoot, AnyCommand, Outcome, ReplaceEnvelope, RewrapVersions, StageRoot
+from qkms_node.ledger.commands import (
+    ActivateRoot,
+    AnyCommand,
+    FinishRestore,
+    Outcome,
+    ReplaceEnvelope,
+    RewrapVersions,
+    StageRoot,
+)
 from qkms_node.ledger.roots.protection_grade import find_protection_grade
 from qkms_node.ledger.roots.records import EpochState, RootRecord
 from qkms_node.ledger.sites.topology import get_declaration
@@ -19,6 +27,7 @@ class Grades:
         self._breach = cluster.runtime.breach
         self._deliveries = cluster.qkd.deliveries if cluster.qkd is not None else {}
         self._used: dict[str, int] = {}  # the epoch of each QKD key
+        self._restored: set[int] = set()  # the epochs of the last restored backup
         cluster.truth.listeners.append(self._check)
 
     def finish(self) -> None:
@@ -39,6 +48,9 @@ class Grades:
             self._use(command.epoch, command.share.qkd_key_id)
         elif isinstance(command, ActivateRoot):
             self._check_activated(state.roots[command.epoch])
+            self._restored.discard(command.epoch)
+        elif isinstance(command, FinishRestore):
+            self._restored = set(state.roots)
         if outcome.root is not None and outcome.root.grade is not Grade.PQC:
             self._check_root(outcome.root)
         if outcome.version is not None or isinstance(command, RewrapVersions):
@@ -77,7 +89,9 @@ class Grades:
 
     def _check_root(self, root: RootRecord) -> None:
         claim = f"epoch {root.epoch} has grade {root.grade.name}"
-        if len(self._cluster.plan.topology.list_sites(root.voters)) < 2 and root.state is EpochState.ACTIVE:
+        # A restored root keeps its grade but gets new voters. Its own were checked when it became active.
+        has_own_voters = root.state is EpochState.ACTIVE and root.epoch not in self._restored
+        if has_own_voters and len(self._cluster.plan.topology.list_sites(root.voters)) < 2:
             self._breach("honest-grade", f"{claim}, but its voters are in one site")
         for node, envelope in root.shares.items():
             key = self._deliveries.get(envelope.qkd_key_id)
