@@ -184,13 +184,13 @@ class FailoverLink:
     def _fail(self, route: _Kme, error: LinkError) -> None:
         if route.failure is None or route.failure.code != error.code:
             log.warning("kme.failed", kme=route.kme_id, peer=self.peer_sae, code=error.code, error=str(error))
-        route.failure = error.copy()
+        route.failure = error
         route.retry_at_s = self._monotonic_s() + self._retry_s
 
     def _problem(self, route: _Kme) -> LinkError | None:
         """The reason not to draw from this KME now, or None."""
         if route.failure is not None or route.last_status is None:
-            return route.failure and route.failure.copy()
+            return route.failure
         return self._policy.check_draw(route.kme_id, route.last_status)
 
     def _reserves(self) -> list[_Kme]:

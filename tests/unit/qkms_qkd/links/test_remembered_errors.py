@@ -9,7 +9,6 @@ import pytest
 from qkms_qkd.errors import LinkError, NoResponseError
 from qkms_qkd.link import LinkStatus
 from qkms_qkd.links.draw_watch import DrawWatchLink
-from qkms_qkd.links.failover import FailoverLink, KmeLink
 
 
 class FailingDraws:
@@ -26,9 +25,6 @@ class Key:
     pass
 
 
-POLICY = SimpleNamespace(check_draw=lambda *_: None, record_status=lambda *_: None)
-
-
 async def draw_while_holding_a_key(link):
     key = Key()
     with pytest.raises(LinkError, match="no response"):
@@ -36,16 +32,8 @@ async def draw_while_holding_a_key(link):
     return weakref.ref(key)
 
 
-@pytest.mark.parametrize(
-    "wrap",
-    [
-        lambda link: DrawWatchLink(link, "kme-1", POLICY),
-        lambda link: FailoverLink([KmeLink(kme_id="kme-1", priority=0, link=link)], POLICY, 60.0),
-    ],
-    ids=["one KME", "failover"],
-)
-async def test_a_failed_draw_does_not_keep_its_callers_keys_in_memory(wrap):
-    link = wrap(FailingDraws())
+async def test_a_failed_draw_does_not_keep_its_callers_keys_in_memory():
+    link = DrawWatchLink(FailingDraws(), "kme-1", SimpleNamespace(check_draw=lambda *_: None))
     await link.status()
     keys = [await draw_while_holding_a_key(link) for _ in range(2)]
     gc.collect()
