@@ -146,11 +146,11 @@ async def test_a_failing_folder_stops_no_call_and_gets_the_changes_later(site, m
         sync(descriptor)
 
     limit = 5_000 if overflows else buffer.FRAMES_BYTES
-    monkeypatch.setattr(buffer, "FRAMES_BYTES", limit)
     monkeypatch.setattr(schedule, "GAP_PAUSE_S", 0)
     async with site.run(copy_audit=False) as kms:
         await site.start()
         await site.wait_until_written()
+        monkeypatch.setattr(buffer, "FRAMES_BYTES", limit)  # only now: the frame of the start may be larger
         monkeypatch.setattr(continuous, "PROMISE_S", 0.2)
         monkeypatch.setattr(os, "fsync", sync)
         if fault == "missing":
