@@ -25,7 +25,7 @@ _TRANSIENT = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EIO)
 
 
 class Bundle(NamedTuple):
-    """`problem`: why there are no `cas`."""
+    """The CAs of a foreign trust domain. If there are none, `problem` says why."""
 
     cas: tuple[x509.Certificate, ...] = ()
     problem: str = ""

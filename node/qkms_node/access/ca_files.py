@@ -31,7 +31,13 @@ Cas = tuple[Certificate, ...]
 
 @dataclass(frozen=True)
 class KnownCas:
-    """Those of `tls.ca`, of each `client_ca` with its listener's names, and by `trustDomains/NAME`."""
+    """The CAs that this node's files contain.
+
+    Attributes:
+        cluster: The CAs of `tls.ca`.
+        listeners: For each `client_ca`, the names that its listener accepts, and its CAs.
+        domains: The CAs of each foreign trust domain, by `trustDomains/NAME`.
+    """
 
     cluster: Cas = ()
     listeners: Sequence[tuple[ExternalNames, Cas]] = ()
@@ -70,7 +76,10 @@ class KnownCas:
 
 
 class CaFiles:
-    """Follows the files. Like a listener, it keeps the previous CAs of one that is damaged."""
+    """Keeps track of the CAs in this node's CA files as the files change.
+
+    If a file is damaged, its previous CAs stay in force, as they do at a listener.
+    """
 
     def __init__(
         self, cluster: Path, listeners: Sequence[tuple[ExternalNames, Path]], domains: Mapping[str, Path]

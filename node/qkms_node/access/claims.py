@@ -25,7 +25,7 @@ class ClaimRefused(Exception):
 
 
 def format_prefix(trust_domain: str) -> str:
-    """How every principal of a login begins, so that none is a node or an operator."""
+    """Returns the prefix of every login's principal, which keeps a login from naming a node or an operator."""
     return f"spiffe://{trust_domain}/service/"
 
 

@@ -23,7 +23,10 @@ MAX_NAMED = 3
 
 
 def plan_notice(begin_s: float, end_s: float) -> float:
-    """Returns from when a call with this certificate deserves a warning. Its owner first has time to renew it."""
+    """Returns the Unix time from which a call with this certificate causes a warning about its expiry.
+
+    That time is after the certificate's renewal is due, so that its owner can renew it first.
+    """
     lifetime_s = end_s - begin_s
     after_renewal_s = max(lifetime_s * RENEW_AT - RENEWAL_TAKES_S, lifetime_s * WARN_AT)
     return end_s - min(NOTICE.total_seconds(), after_renewal_s)
@@ -49,7 +52,7 @@ class ExpiringClients:
         self._uses[certificate.fingerprint] = _Use(certificate, expires_s, time.time())
 
     def list_findings(self, state: State) -> list[Report]:
-        """Names the certificates in use that end first."""
+        """Returns a finding that names the certificates in use that expire soonest, if any expire soon."""
         now_s = time.time()
         uses = sorted((use for use in self._uses.values() if _is_in_use(state, use, now_s)), key=_order)
         if not uses:

@@ -32,7 +32,7 @@ class ExternalNames:
     allowed: tuple[str, ...]
 
     def accepts(self, principal: str) -> bool:
-        """Whether a certificate can still have this principal."""
+        """Whether `principal` is in this namespace, and its name still matches one of the allowed patterns."""
         prefix = _external_principal(self.namespace, "")
         return principal.startswith(prefix) and any_matches(self.allowed, unquote(principal.removeprefix(prefix)))
 
@@ -50,9 +50,12 @@ def principal(auth_context: Mapping[str, Iterable[bytes]]) -> str:
 
 
 def certificate_principal(chain: Chain, external: ExternalNames | None, *, first_name: bool = False) -> str:
-    """The principal of a client certificate; `external` if a `client_ca` issued it. Raises Unidentified.
+    """Returns the principal of a client certificate. Raises Unidentified.
 
-    `first_name`: of several common names the first counts, as in grpcio. Otherwise none does.
+    Args:
+        external: The naming rules of the `client_ca` that issued the certificate, or None for the cluster's CA.
+        first_name: Whether to use the first of several common names, as grpcio does. Otherwise a common name
+            counts only if it is the only one.
     """
     if external is None:
         described = _describe(chain)
@@ -66,7 +69,10 @@ def certificate_principal(chain: Chain, external: ExternalNames | None, *, first
 
 
 def psk_principal(identity: str) -> str:
-    """The principal of a client with a pre-shared key. Like another CA, the file cannot name an operator."""
+    """Returns the principal of a client with a pre-shared key.
+
+    It is an external principal, so that the file of pre-shared keys cannot name an operator.
+    """
     return _external_principal("psk", identity)
 
 

@@ -31,7 +31,7 @@ _LAST_S = 253_402_300_799  # the end of the year 9999
 
 
 class LoginRefused(QkmsError):
-    """`problem`: one word for programs and the audit log, such as `expired`."""
+    """A login's token is refused. `problem` is one word for programs and the audit log, such as `expired`."""
 
     def __init__(self, problem: str, message: str) -> None:
         super().__init__("LOGIN_REFUSED", f"the token is refused: {message}", problem=problem)
@@ -40,9 +40,11 @@ class LoginRefused(QkmsError):
 
 @dataclass(frozen=True, repr=False)
 class Token:
-    """A well-formed token that is valid now, if its signature is. `url`: its claim `iss`.
+    """A well-formed token that is valid now, but whose signature has not been verified yet.
 
-    `issued_ms`: its `iat`, else its `nbf`, else 0; never in the future.
+    Attributes:
+        url: The claim `iss`.
+        issued_ms: The claim `iat`, or else `nbf`, or else 0. It is never in the future.
     """
 
     signed: bytes
@@ -54,7 +56,10 @@ class Token:
     issued_ms: int
 
     def digest(self) -> bytes:
-        """SHA-256 of what is signed. Not of the signature: anyone can turn one of ECDSA into another valid one."""
+        """Returns the SHA-256 of the signed part of the token.
+
+        The signature is left out, because anyone can turn a valid ECDSA signature into another valid one.
+        """
         return hashlib.sha256(self.signed).digest()
 
     def require_audience(self, audience: str) -> None:

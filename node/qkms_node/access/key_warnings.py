@@ -19,7 +19,7 @@ _UNIQUE = "00000000-0000-4000-8000-000000000000"
 
 
 def list_capitalized(policy: PolicyRecord) -> Iterator[tuple[str, str]]:
-    """Yields the place and the pattern for each allow on key ids with capitals."""
+    """Yields each key pattern with capital letters in the policy's allow rules, as (location, pattern)."""
     for number, rule in enumerate(policy.rules):
         for pattern in rule.keys if rule.effect == "allow" else ():
             if pattern != pattern.lower() and "/" not in pattern:
@@ -49,9 +49,9 @@ def describe_ownerless(count: int) -> str:
 def check_shared_objects(
     rules: Iterable[Rule], tenants: Collection[str], rules_of: Callable[[str], Rules]
 ) -> list[str]:
-    """Returns a warning if several principals reach each other's KMIP objects by one of `rules`.
+    """Returns a warning if `rules` let several principals read or destroy each other's KMIP objects.
 
-    `rules_of` returns all rules of a principal, which may deny it that.
+    `rules_of` returns all rules of a principal, so that its deny rules are taken into account.
     """
     index = PatternIndex(filter(is_unconditional, rules), lambda rule: rule.keys)
     names: set[str] = set()

@@ -19,7 +19,7 @@ def is_administration(action: str, decision: Decision) -> bool:
 
 
 def confine(action: str, explanation: Explanation) -> Explanation:
-    """Corrects the explanation of the rules for a principal in a foreign trust domain."""
+    """Turns an explanation into a denial if the action is one that a platform identity may never perform."""
     if not is_administration(action, explanation.decision):
         return explanation
     return Explanation(Decision(False, Reason.PLATFORM, RULE), explanation.considered)

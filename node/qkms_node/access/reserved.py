@@ -27,5 +27,5 @@ def is_administrator(pattern: str, admins: Sequence[str]) -> bool:
 
 
 def list_held(rules: Rules, pattern: str) -> list[str]:
-    """The reserved actions that the rules allow to a pattern of principals, which is taken for a name."""
+    """Returns the reserved actions that the rules allow to `pattern`, treated as the name of one principal."""
     return sorted(action for action in RESERVED if holds(rules, Call(pattern, action)))

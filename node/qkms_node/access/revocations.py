@@ -57,7 +57,12 @@ def read_begin(chain: Chain) -> float:
 
 
 class RevocationCheck:
-    """For the event loop. Without `view`, nothing is revoked. `is_within`: if the ledger is at most so old."""
+    """Checks certificates against the ledger's revocations. Use it only on the event loop.
+
+    Args:
+        view: Gives access to the ledger. Without it, nothing is revoked.
+        is_within: Tells whether this node's ledger is at most the given number of seconds out of date.
+    """
 
     def __init__(
         self, view: View = lambda: nullcontext(_ALONE), is_within: Callable[[float], bool] = lambda _: True
@@ -96,13 +101,16 @@ class RevocationCheck:
             raise QkmsError("TOO_STALE", message, RETRY_AFTER_S)
 
     def find_issuer(self, cas: Iterable[bytes]) -> RevocationRecord | None:
-        """The revocation of one of these CAs (DER), even if it keeps known certificates; or None."""
+        """Returns the revocation of one of these CAs (DER), or None.
+
+        A revocation counts even if it exempts the certificates that were already known.
+        """
         issuers = [_read(ca).key_hash for ca in cas]
         with self._view() as state:
             return find_revoked_issuer(state, issuers)
 
     def _may_lag(self, state: State, certificate: CertificateId) -> bool:
-        """Whether the login's generation may still reach this ledger."""
+        """Whether the login's generation is ahead of this ledger, and the ledger may only be lagging."""
         if (generation := certificate.generation or 0) <= state.revision:
             return False
         if len(self._ahead_since_s) >= MAX_CACHED:
@@ -122,10 +130,10 @@ def describe_refusal(certificate: CertificateId, record: RevocationRecord) -> st
 
 
 def explain_peer_refusal(view: View, chain: Chain, principal: str) -> str:
-    """Why Raft must refuse a member's certificate; empty if it need not. For any thread.
+    """Returns why Raft must refuse a member's certificate, or an empty text. It may be called from any thread.
 
-    A removed member keeps its routes until the leader has taken it out of the Raft configuration: that change may
-    need its vote, and it may be the leader itself.
+    The revocation of a removed member's principal is ignored until the leader has taken the member out of the Raft
+    configuration. That change may need the member's vote, and the member may be the leader itself.
     """
     certificate = identify_chain(chain, principal)
     node_id = read_node_id(principal)

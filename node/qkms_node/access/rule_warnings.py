@@ -65,7 +65,10 @@ class RuleWarnings:
         self._work: Iterator[None] = iter(())
 
     async def run(self) -> None:
-        """Checks what `collect` leaves after a start or many changes. Runs forever."""
+        """Checks in the background the records that `collect` has not reached yet. Runs forever.
+
+        Such a backlog arises after a start, or after many changes.
+        """
         while True:
             is_behind = self.advance()
             await asyncio.sleep(0 if is_behind else PERIOD_S)
@@ -141,7 +144,10 @@ class RuleWarnings:
                 self._with_reserved.add(name)
 
     def _check_sharing(self) -> Iterator[None]:
-        """A rule counts if it is written for KMIP objects, or applies to the creator of one."""
+        """Updates the warning about KMIP objects that are open to several principals. Yields between steps.
+
+        It considers the rules that are written for KMIP objects, and those that apply to the creator of an object.
+        """
         with self._view() as state:
             inputs = state.access_revision, state.keys.counts["object_creator"].keys() - {""}
             is_checked = all(table.changes == seen for table, seen in self._seen.values())
@@ -165,7 +171,11 @@ class RuleWarnings:
         self._shared_for = inputs if is_checked else None
 
     def _check_reserved(self) -> Iterator[None]:
-        """Decides for each pattern that a rule gives a reserved action, so that denies count."""
+        """Updates `reserved_holders`, the principals other than administrators that hold a reserved action.
+
+        It asks the policy about each pattern to which a rule gives such an action, so that deny rules count. It
+        yields between steps.
+        """
         with self._view() as state:
             revision = state.access_revision
             is_checked = all(table.changes == seen for table, seen in self._seen.values())

@@ -28,17 +28,23 @@ _SPIFFE_ID = re.compile(rf"spiffe://({DOMAIN})(?:/(?!\.\.?(?:/|\Z))[A-Za-z0-9._-
 
 @dataclass(frozen=True)
 class ForeignChain(Chain):
-    """The chain of a platform identity. `platform`: `trustDomains/NAME`."""
+    """The verified chain of a platform identity. `platform` has the form `trustDomains/NAME`."""
 
     principal: str
     platform: str
 
 
 class DomainContext(Context):
-    """The context of a listener with foreign trust domains. Only `verify` tells whom it trusts.
+    """The TLS context of a listener that also accepts foreign trust domains.
 
-    `bundles`: the file of each domain. `build` makes a server context in which each given CA is an anchor.
-    Raises TlsFilesError.
+    The handshake accepts all their CAs, so only `verify` decides whether a certificate is trusted.
+
+    Args:
+        bundles: The CA file of each domain, by the domain's name.
+        build: Makes a server context in which each given CA is a trust anchor.
+
+    Raises:
+        TlsFilesError: A file cannot be used.
     """
 
     def __init__(

@@ -59,7 +59,7 @@ class _Use:
 
 
 class WeakCertificates:
-    """Refuses them, or remembers which are in use."""
+    """Refuses weak client certificates if `refuses` is set, and otherwise remembers which are in use."""
 
     def __init__(self, *, refuses: bool = False) -> None:
         self._refuses = refuses

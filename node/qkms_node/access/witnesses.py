@@ -13,7 +13,7 @@ ACTIONS = frozenset({"certificates.renew", "cluster.endpoints"})
 
 
 def confine_witness(action: str, explanation: Explanation) -> Explanation:
-    """Corrects the explanation of the rules for the principal of a witness."""
+    """Turns an explanation into a denial unless the action is one of the few that a witness may perform."""
     if action in ACTIONS:
         return explanation
     return Explanation(Decision(False, Reason.WITNESS, RULE), explanation.considered)
