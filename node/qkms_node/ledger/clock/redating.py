@@ -17,11 +17,12 @@ from msgspec.structs import replace
 from qkms_node.ledger.access.records import TokenRecord
 from qkms_node.ledger.access.rules import EXPIRE_GRANT
 from qkms_node.ledger.clock.records import LATEST, RewindRecord
+from qkms_node.ledger.keys.internal import INTERNAL
 from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.ledger.keys.rules import EXPIRE_IMPORT, with_next_rotation
 from qkms_node.ledger.kmip.records import KmipRecord
 from qkms_node.ledger.members import joining
-from qkms_node.ledger.members.cluster_version import RELEASE_0_5, cluster_version
+from qkms_node.ledger.members.cluster_version import RELEASE_0_5, RELEASE_0_6, cluster_version
 from qkms_node.ledger.records import Record
 from qkms_node.ledger.schedule import cancel
 from qkms_node.ledger.sessions import rules as sessions
@@ -149,7 +150,10 @@ def _redate_key(state: State, key_id: str, move: Move) -> None:
     if key.stale_until_ms > now_ms and key.revision < state.rewinds[LATEST].revision:
         key = replace(key, stale_until_ms=move(key.stale_until_ms))
     if key != old or state.versions.changes != changes:
-        state.keys[key_id] = replace(with_next_rotation(state, key), revision=state.revision + 1)
+        # An internal key with a new revision would count as renewed (`is_exposed`).
+        keeps_revision = key_id in INTERNAL and cluster_version(state) >= RELEASE_0_6
+        revision = old.revision if keeps_revision else state.revision + 1
+        state.keys[key_id] = replace(with_next_rotation(state, key), revision=revision)
 
 
 def _redate_object(record: KmipRecord, now_s: int) -> KmipRecord:

@@ -16,8 +16,10 @@ from qkms_node.ledger.certificates.records import CertificateId, Selector, Sourc
 from qkms_node.ledger.certificates.revocations import revoke_member
 from qkms_node.ledger.clock import redating
 from qkms_node.ledger.clock.records import TOLERANCE_MS
+from qkms_node.ledger.history.records import HistoryCause
+from qkms_node.ledger.keys.internal import WRAPPING_RSA, is_exposed
 from qkms_node.ledger.keys.records import TransitRecord, VersionState
-from qkms_node.ledger.members.cluster_version import RELEASE_0_3, RELEASE_0_4
+from qkms_node.ledger.members.cluster_version import RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6
 from qkms_node.ledger.members.joining import invite
 from qkms_node.ledger.sessions.records import OfferRecord
 from qkms_node.ledger.store.snapshot import digest, restore, snapshot
@@ -101,6 +103,20 @@ def test_lifetimes_hold(world, error_ms, is_made_while_wrong):
     jump(world, 1_000)
     assert (len(state.tokens), len(state.grants), state.sessions["s"].state.name) == (0, 0, "EXPIRED")
     assert state.join_tokens["node-4"].expire_ms <= state.time_ms
+
+
+@pytest.mark.parametrize(("version", "stays_exposed"), [(RELEASE_0_5, False), (RELEASE_0_6, True)])
+def test_a_corrected_wrapping_key_does_not_count_as_renewed(version, stays_exposed):
+    """The rule of 0.5.0 must stay as it was, for its journals."""
+    world = start(version)
+    jump(world, WEEK)
+    world.create(WRAPPING_RSA)
+    assert world.do(c.StartHistory(request(), "node-1", HistoryCause.LOSS_ACCEPTED, world.time_ms)).changed
+    assert is_exposed(world.state, world.state.keys[WRAPPING_RSA])
+    jump(world, -WEEK)
+    key = world.state.keys[WRAPPING_RSA]
+    assert key.create_ms <= world.time_ms
+    assert is_exposed(world.state, key) == stays_exposed
 
 
 def test_older_tokens_keep_their_expiry_and_their_children(world, monkeypatch):
