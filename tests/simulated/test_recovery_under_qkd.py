@@ -17,7 +17,7 @@ from qkms_node.ledger.roots import exposure
 from qkms_node.ledger.roots import recovery as rules
 from qkms_node.service.cluster import backup
 from qkms_node.service.root_epochs import recovery, recovery_preparation
-from simulations.directed import simulated, wait_for_root
+from simulations.directed import list_followers, simulated, wait_for_root
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -278,3 +278,19 @@ def test_no_secret_goes_to_another_node_when_the_first_is_down():
             assert {"Backup", "SetRecovery"} <= set(methods)
 
     assert eavesdrop(steer) == set()
+
+
+@simulated(policy="pqc_only")
+async def test_a_node_that_is_cut_off_does_not_vouch_for_shares(sim):
+    old = await sim.operator.init_recovery(3, 2)
+    stale = list_followers(sim)[0]
+    await asyncio.sleep(5)
+    with patch.object(flows.log, "warning") as warning:
+        await sim.operator.verify_recovery(old.texts, node=stale)
+        assert not warning.called
+        with sim.block(pair for other in sim.hosts for pair in ((stale, other), (other, stale))):
+            await asyncio.sleep(20)
+            await sim.operator.init_recovery(3, 2, replace=old.set_id)
+            assert await sim.operator.verify_recovery(old.texts, node=stale)
+            assert (await sim.operator.get_recovery(stale)).set_id == old.set_id
+    assert [call.args[1] for call in warning.mock_calls if "been replaced" in call.args[0]] == [stale] * 2

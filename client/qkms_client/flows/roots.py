@@ -5,6 +5,7 @@ from shares to unwrap roots and pass them on, encrypted for one node each. The p
 this process. The secrets that derive from either go to one node only (`local_node`).
 """
 
+import logging
 import secrets
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -39,6 +40,7 @@ from qkms_client.errors import (
     Sealed,
 )
 from qkms_client.flows.local_node import explain_no_failover, find_local_node, get_local_node
+from qkms_client.flows.watch import is_cut_off
 from qkms_client.formats.backup_file import join_share_texts
 from qkms_client.transport.call import Rules, call, ensure_login, locate, race
 from qkms_client.transport.flow import Event, Flow, OpenStream, Pause, Receive, Send
@@ -50,6 +52,8 @@ from qkms_client.transport.upgrades import is_unimplemented
 from qkms_client.types import SealStatus
 from qkms_client.types.arguments import Octets
 from qkms_client.types.roots import MAY_BE_REMOVED, RecoveryInfo, RecoveryShares
+
+log = logging.getLogger(__name__)
 
 _NO_RECOVERY_KEY = "the cluster has no recovery key: make one (qkms recovery init), or give a passphrase"
 _OLDER_NODE = (
@@ -84,6 +88,7 @@ def unseal(rules: Rules, node: str, secret: bytes, timeout: float | None) -> Flo
 def get_recovery(rules: Rules, node: str | None, timeout: float | None) -> Flow[RecoveryInfo]:
     """GetRecovery, without the ciphertext."""
     response = yield from _fetch_recovery(rules, node, timeout)
+    _warn_if_outdated(response)
     known = response.recovery
     epochs = tuple(root.epoch for root in response.roots)
     return RecoveryInfo(known.set_id, known.threshold, known.share_count, mapping.time(known.create_time), epochs)
@@ -223,11 +228,22 @@ def verify_recovery(
 ) -> Flow[tuple[int, ...]]:
     """Returns the epochs that the shares would recover. Passes nothing on."""
     known = yield from _fetch_recovery(rules, node, timeout)
+    _warn_if_outdated(known)
     return tuple(_unwrap_roots(known, _join_current_shares(known, texts)))
 
 
 def _fetch_recovery(rules: Rules, node: str | None, timeout: float | None) -> Flow[pb.GetRecoveryResponse]:
     return (yield from call(rules, pb.GetRecoveryRequest(), pb.GetRecoveryResponse, timeout=timeout, only=node))
+
+
+def _warn_if_outdated(known: pb.GetRecoveryResponse) -> None:
+    """Only warns, because shares are needed most when there is no quorum."""
+    if is_cut_off(known.header):
+        log.warning(
+            "%s has no contact with a quorum, so it is unknown whether the recovery shares have been replaced; "
+            "if other members work, ask one of them",
+            known.header.node_id,
+        )
 
 
 def _join_current_shares(known: pb.GetRecoveryResponse, texts: Sequence[str]) -> RecoveryKey:

@@ -153,7 +153,7 @@ class WatchState:
         self._lost_at = self._refused = None
         self._rules.served(endpoint, response.header, self._opened_at, event.time)
         self._next_token = response.resume_token or self._next_token
-        if _is_cut_off(response.header):
+        if is_cut_off(response.header):
             self._leave(event.time, TooStale(f"{endpoint} has lost contact with the quorum"))
         return self._deduplicate([decode.event(e) for e in response.events])
 
@@ -192,7 +192,8 @@ class WatchState:
         self._endpoint = None
 
 
-def _is_cut_off(header: common_pb2.ResponseHeader) -> bool:
+def is_cut_off(header: common_pb2.ResponseHeader) -> bool:
+    """Whether the responding node has lost contact with the quorum, so that its ledger may be outdated."""
     if header.node_id and not header.leader_known:
         return True
     return not header.HasField("staleness") or mapping.length(header.staleness) > MAX_LAG
