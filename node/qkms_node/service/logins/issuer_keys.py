@@ -7,6 +7,7 @@ its logins were revoked, never count for it: one of them may be the reason for t
 
 import asyncio
 import hashlib
+import os
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -189,7 +190,7 @@ class IssuerKeys:
             with suppress(OSError, msgspec.DecodeError, JwksInvalid):
                 if origin.jwks:
                     source.keys = KeySet(read_jwks(origin.jwks))
-                else:
+                elif os.access(self._folder, os.W_OK):  # or else the file may have missed a withdrawal
                     saved = msgspec.json.decode(self._path(origin).read_bytes(), type=_Saved)
                     source.keys = KeySet(read_jwks(bytes(saved.jwks)))
                     source.fetched_ms = min(saved.fetched_ms, self._now_ms())

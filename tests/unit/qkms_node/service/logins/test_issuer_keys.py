@@ -1,6 +1,7 @@
 """The keys of an issuer on loopback: discovery, rotation, outages, and what is never fetched."""
 
 import asyncio
+import os
 import time
 
 import pytest
@@ -122,6 +123,18 @@ async def test_last_keys_serve_for_a_day_also_after_a_restart(at, server, tmp_pa
         pass_time(again, issuer_keys.MAX_AGE_MS / 1000 + issuer_keys.RETRY_S)
         await until(lambda: not keys_of(again).list_warnings())
         await again.log_in(server.issuers[0].token())
+
+
+async def test_saved_keys_that_cannot_be_replaced_do_not_serve(at, server, tmp_path, monkeypatch):
+    folder = at.node.config.node.data_dir / issuer_keys.FOLDER
+    ledger = at.node.ledger()
+    await at.node.stop()
+    assert list(folder.iterdir())
+    server.responses[DISCOVERY] = 503, {}
+    access = os.access  # no mode makes a folder read-only for root
+    monkeypatch.setattr(os, "access", lambda path, *more, **named: path != folder and access(path, *more, **named))
+    async with login_node(tmp_path, ledger=ledger) as again:
+        assert await reason_of(again.log_in(server.issuers[0].token())) == "ISSUER_UNAVAILABLE"
 
 
 async def test_issuers_with_one_url_depend_only_on_their_own_keys(at, server, monkeypatch):
