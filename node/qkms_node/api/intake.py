@@ -15,10 +15,10 @@ class _Line:
 
 
 class Intake:
-    """Lets in `size` bytes of each principal at once; further requests wait, the oldest first.
+    """Admits up to `size` bytes of requests per principal at once. Further requests wait in order of arrival.
 
-    It refuses nothing: after WAIT_S a request goes on, and the budget decides. A request enters once, with its
-    whole size, so none that is inside waits for one that is outside.
+    It refuses nothing: after WAIT_S a request is admitted anyway, and the memory budget decides. A request is
+    admitted once, with its whole size, so an admitted request never waits for one that is still queued.
     """
 
     def __init__(self, size: int) -> None:
@@ -58,7 +58,10 @@ class Intake:
 
 
 def _let_in(line: _Line, place: tuple[int, asyncio.Future[None]]) -> None:
-    """Counts a request as inside, even a cancelled one, which then leaves. Does nothing the second time."""
+    """Admits a waiting request, and does nothing if it was admitted already.
+
+    A cancelled request is counted too, because it gives its room back afterwards.
+    """
     if place in line.waiting:
         line.waiting.remove(place)
         amount, entered = place

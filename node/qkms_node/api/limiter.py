@@ -11,7 +11,7 @@ MIB = 1 << 20
 
 
 class Budget:
-    """Up to `limit` units, of which one principal gets `share`. `unit` names them in errors."""
+    """A budget of `limit` units, of which one principal may use `share`. Errors call the units `unit`."""
 
     def __init__(self, limit: int, share: int, unit: str) -> None:
         self._limit = limit

@@ -73,7 +73,7 @@ class _Options(TypedDict, total=False):
 
 
 class Handlers:
-    """A group of operations. `SERVICE` begins the names that are not given."""
+    """A group of operations. `SERVICE` is the prefix of the name of each operation that declares none."""
 
     SERVICE = ""
     ADMINISTERS = False

@@ -1,7 +1,8 @@
-"""Recognises a repeated request that differs from the first in one field, which its sender had to look up or draw.
+"""Recognises a retry that differs from the first request in one field, which its sender looked up or generated.
 
-A job that starts again reads the primary version again, and so sends its rotation with another precondition.
-The node cannot tell that from a mistake, and refuses. The refusal names the first value, which gets the replay.
+For example, a job rotates a key with the precondition that version 3 is primary, and is then restarted. It reads
+the primary version again, and sends the same request id with the precondition 4. The node cannot tell that from a
+mistake, and refuses. But the refusal names the first value, 3, with which the client gets the stored response.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -34,7 +35,10 @@ class Repeats:
 
     @contextmanager
     def recognise(self, principal: str, request: Any, field: str, candidates: Candidates) -> Iterator[None]:
-        """Adds the first value of `field` to a REQUEST_ID_REUSED of `request`, if nothing else differs."""
+        """Adds the first request's value of `field` to a REQUEST_ID_REUSED error that the block raises.
+
+        It does so only if `request` differs from the first request in nothing else.
+        """
         try:
             yield
         except QkmsError as error:
@@ -69,7 +73,10 @@ class Repeats:
 
 
 def list_primaries(state: State, outcome: Outcome) -> Iterator[int]:
-    """The primary version before a rotation or activation. It is the outcome's own if that was active already."""
+    """Yields the versions that may have been primary before a rotation or activation.
+
+    They include the outcome's own version, which may have been active already.
+    """
     if outcome.key is None or outcome.version is None:
         return
     number = outcome.version.version

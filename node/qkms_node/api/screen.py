@@ -17,9 +17,12 @@ from qkms_node.ledger.certificates.records import CertificateId
 
 
 class Screen:
-    """`note_use` gets each valid certificate with its expiry. The pipeline checks every call again.
+    """Identifies and checks the client certificates of a listener. The pipeline checks every call again.
 
-    `nodes`: how the principals of this cluster's nodes begin. `get_cas` returns the CAs of this node's files.
+    Args:
+        note_use: Is called with each valid certificate and its expiry.
+        nodes: The prefixes of the principals of this cluster's nodes.
+        get_cas: Returns the CAs in this node's files.
     """
 
     def __init__(
@@ -69,7 +72,10 @@ class Screen:
         return self._revocations.find(caller.certificate_id) is not None
 
     def check(self, caller: Caller) -> Caller:
-        """Returns the caller; if it is revoked, without the principal, whose share it would use up."""
+        """Returns the caller unchanged, or without its principal if its certificate is revoked.
+
+        A revoked caller could otherwise use up that principal's share of the node's limits.
+        """
         certificate = caller.certificate_id
         if certificate is None:
             return caller

@@ -31,7 +31,12 @@ def choose_account(principal: str, size: int) -> Account:
 
 @dataclass(slots=True)
 class _Queue:
-    """`members` includes those that were woken, but have not run yet. `served`: how many ran in this turn."""
+    """The tasks that wait for one account's turn.
+
+    Attributes:
+        members: How many tasks wait, including those that were woken but have not run yet.
+        served: How many tasks have run in this turn.
+    """
 
     sleeping: list[tuple[int, int, asyncio.Future[None]]] = field(default_factory=list)
     members: int = 0
@@ -39,7 +44,10 @@ class _Queue:
     was_full: bool = False
 
     def wake(self) -> None:
-        """Wakes about as many as fit into a turn, judging by the last one. Latecomers sleep again."""
+        """Wakes about as many tasks as fit into a turn, estimated from the last turn.
+
+        A task that finds the turn used up goes back to sleep.
+        """
         left = self.served + 1 if self.was_full else 2 * self.served + 2
         self.served = 0
         self.was_full = False
@@ -111,8 +119,11 @@ class Turns:
     ) -> Generator[Any, None, T]:
         """Awaits a coroutine. Each step, from one suspension to the next, waits for its turn and is charged.
 
-        `first`: it continues work that has just had its turn, so it begins at once and then goes ahead of what
-        waits. Within another `run`, only that one counts.
+        Inside another `run`, it only awaits the coroutine, and the outer call does the accounting.
+
+        Args:
+            first: Whether the coroutine continues work that has just had its turn. Its first step then runs at
+                once, and its later steps go ahead of the work that waits.
         """
         if self._step_end_s is not None:
             return (yield from coroutine.__await__())

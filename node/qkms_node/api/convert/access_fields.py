@@ -65,7 +65,10 @@ def principals(value: Sequence[str], *, needed: bool = True, field: str = "princ
 
 
 def principal(field: str, value: str, caller: str = "") -> str:
-    """One principal, written out. That of `caller` exists, however unusual it looks."""
+    """Validates the name of one principal, without wildcards.
+
+    The caller's own principal evidently exists, so its form is not checked further.
+    """
     if not 1 <= len(value) <= MAX_PATTERN or "*" in value:
         raise InvalidField(field, f"must be one principal, of 1 to {MAX_PATTERN} characters and without *")
     if value != caller and (problem := access_patterns.check_principal(value)):

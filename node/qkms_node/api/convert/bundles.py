@@ -16,7 +16,10 @@ _FLAGS = ("derived", "convergent", "allow_plaintext_backup", "imported", "allow_
 
 
 def read_settings(bundle: pb.KeyBundle, key_id: str, request_id: str) -> tuple[pb.CreateKeyRequest, TransitRecord]:
-    """The request that would create the bundle's key, and Vault's settings; the caller validates both."""
+    """Returns the request that would create the bundle's key, and the key's Vault settings.
+
+    The caller must validate both.
+    """
     general = pb.CreateKeyRequest(
         request_id=request_id,
         key_id=key_id,
@@ -68,9 +71,10 @@ def build_bundle(backup: KeyBackup, name: str) -> pb.KeyBundle:
 
 
 def _limit_min_available(min_available: int, min_decrypt: int) -> int:
-    """An operator may have brought back trimmed versions, and lowered the minimum to use them.
+    """Returns the lowest available version, lowered to `min_decrypt` if that is below it.
 
-    Backups by 0.3.0 and earlier have the number of the trim all the same.
+    An operator may have recovered trimmed versions, and lowered the minimum for decryption to use them. Backups
+    made by 0.3.0 and earlier still name the version up to which the key was trimmed.
     """
     return min(min_available, max(1, min_decrypt))
 

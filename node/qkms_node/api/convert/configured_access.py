@@ -6,7 +6,7 @@ from qkms_node.config.node import Config
 
 
 def describe_access(config: Config) -> pb.ConfiguredAccess:
-    """Returns the rules, the administrators, and whom other CAs may name."""
+    """Returns the configured rules and administrators, and the principals that other CAs may issue."""
     foreign = [f"spiffe://{domain.name}/*" for domain in config.tls.trust_domains]
     for name, section in (*config.listener_sections, ("metrics", config.metrics)):
         if section is not None and section.client_ca is not None:

@@ -76,7 +76,7 @@ def parse_edits(message: pb.IssuerSettings) -> list[ClaimEdit]:
 
 
 def apply_edits(edits: Sequence[ClaimEdit], claims: RequiredClaims) -> dict[str, tuple[str, ...]]:
-    """The claims after the edits, within the limits of any others. Raises InvalidField."""
+    """Returns the claims with the edits applied, and validates them like new claims. Raises InvalidField."""
     try:
         edited = edit_claims(claims, edits)
     except EditRefused as error:

@@ -1,6 +1,6 @@
 """Reads the settings of a key from CreateKey and UpdateKey requests.
 
-A setting that any value suits, and that has one name in protocol and ledger, needs no line here.
+A setting needs no code here if all its values are valid, and it has the same name in the protocol and the ledger.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -63,7 +63,10 @@ def algorithm(value: int) -> str:
 
 
 def _values(message: pb.CreateKeyRequest | pb.Key, parent: str, paths: Iterable[str]) -> dict[str, Any]:
-    """Fields of the ledger's commands, checked; errors name `parent` and the path."""
+    """Validates the fields at `paths`, and returns their values under the names that the ledger's commands use.
+
+    An error names the field as `parent` followed by its path.
+    """
     return {
         _LEDGER_NAMES.get(path, path): _VALIDATORS[path](parent + path, message)
         if path in _VALIDATORS
@@ -88,7 +91,7 @@ def _max_qber(field: str, value: float) -> float:
 
 
 def _required_context(field: str, names: Sequence[str]) -> tuple[str, ...]:
-    """In canonical order."""
+    """Validates the names that every context must have, and returns them in canonical order."""
     if len(names) > fields.MAX_CONTEXT_PAIRS:
         raise InvalidField(field, f"has {len(names)} names, the limit is {fields.MAX_CONTEXT_PAIRS}")
     for name in names:
@@ -98,21 +101,24 @@ def _required_context(field: str, names: Sequence[str]) -> tuple[str, ...]:
 
 
 def _rotation_period(field: str, message: pb.CreateKeyRequest | pb.Key) -> int:
-    """In milliseconds; 0 for a key that is not rotated by itself."""
+    """Returns the rotation period in milliseconds, or 0 for a key that is not rotated automatically."""
     if not message.HasField("rotation_period"):
         return 0
     return fields.milliseconds(field, message.rotation_period, 1, MAX_PERIOD_MS)
 
 
 def _lead_time(field: str, message: pb.CreateKeyRequest | pb.Key) -> int:
-    """In milliseconds; 0 for none."""
+    """Returns the lead time in milliseconds, or 0 if the key has none."""
     if not message.lead_time.ByteSize():
         return 0
     return fields.milliseconds(field, message.lead_time, 1_000, MAX_LEAD_TIME_MS)
 
 
 def _check_period(field: str, period_ms: int, limits: LimitsSection) -> None:
-    """Checked here, not where the ledger applies the command: there all nodes must decide alike."""
+    """Raises InvalidField if the rotation period is below this node's configured minimum.
+
+    The ledger cannot check this when it applies the command, because all nodes must then decide alike.
+    """
     minimum = limits.min_rotation_period_ms
     if period_ms and period_ms < minimum:
         raise InvalidField(

@@ -26,9 +26,11 @@ def timestamp(time_ms: int) -> Timestamp | None:
 
 
 class MessageOf(Generic[M]):
-    """Makes messages of one type from records of one type.
+    """Converts records of one type to protocol messages of one type.
 
-    `given`: fields that each call passes. `exceptions`: fields that a function reads from the record.
+    Args:
+        given: The message fields whose values are passed with each call.
+        exceptions: For each field that does not follow the naming rule, a function that reads it from the record.
     """
 
     def __init__(

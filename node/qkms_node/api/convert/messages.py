@@ -58,7 +58,10 @@ _key = MessageOf(
 
 
 def key(record: KeyRecord, find_first: Callable[[str], VersionRecord | None]) -> key_pb2.Key:
-    """A key as clients see it. `find_first` returns a key's first version, which has a KMIP object's state."""
+    """Converts a key record to its protocol message.
+
+    `find_first` returns the first version of a key, which holds the state of a KMIP object.
+    """
     kmip = convert_object(record, find_first(record.key_id), time.time()) if is_object(record) else None
     return _key(record, kmip=kmip)
 
@@ -147,7 +150,7 @@ root = MessageOf(
 
 
 def epoch_use(use: EpochUse) -> cluster_pb2.EpochUse:
-    """What is under an epoch."""
+    """Converts a root epoch, with the counts of the versions, sessions and SAE keys that it wraps."""
     return cluster_pb2.EpochUse(
         epoch=use.root.epoch,
         state=int(use.root.state),  # type: ignore[arg-type]

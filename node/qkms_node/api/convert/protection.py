@@ -17,7 +17,7 @@ _BYTES = 1
 
 
 def convert_protection(key: KeyRecord) -> pb.KeyProtection:
-    """The numbers of the properties are those of the protocol."""
+    """Converts a key's protection. The ledger's enumerations have the same numbers as the protocol's."""
     encrypts = "encrypt" in ALGORITHMS[key.algorithm].operations
     return pb.KeyProtection(
         deletion=int(protection.derive_deletion(key)),  # type: ignore[arg-type]

@@ -35,7 +35,7 @@ DEFAULT_TIMEOUT_MS = 60_000
 
 
 class BatchHandlers(Handlers):
-    """Needs no action itself: each call in it requires its own."""
+    """Serves Batch and Stream. They need no permission themselves, because each call in them is authorized."""
 
     SERVICE = "CryptoService"
 
@@ -169,7 +169,7 @@ def _read_timeout(request: pb.BatchRequest | pb.StreamRequest) -> float:
 
 
 def _refuse_excess(items: Iterable[Item]) -> list[Item]:
-    """An item whose response is known not to fit does not run."""
+    """Marks as refused, before they run, the items whose responses are known not to fit into the batch."""
     checked = list(items)
     room = MAX_ANSWER_BYTES
     for position, (operation, request, _) in enumerate(checked):

@@ -135,7 +135,11 @@ class CertificateHandlers(Handlers):
 
 
 def _identify_revocation(caller: Caller, request: pb.RevokeCertificatesRequest, *, force: bool) -> Request:
-    """Whether a client sends `force` depends on the risks that it found, which a repeat finds changed."""
+    """Returns the identity of a revocation request, with `force` set as given and without `dry_run`.
+
+    A client sets `force` according to the risks that it has found. By the time of a retry those risks may have
+    changed, so the retry can differ from the first request in that field.
+    """
     real = pb.RevokeCertificatesRequest()
     real.CopyFrom(request)
     real.force = force
@@ -163,7 +167,7 @@ def _parse_target(message: pb.CertificateSelector) -> Target:
 
 
 def _parse_selector(message: pb.CertificateSelector) -> Selector:
-    """`issued_before_ms` stays 0 for "now"."""
+    """Validates a certificate selector. An absent `issued_before` becomes 0, which stands for "now"."""
     try:
         serial = parse_serial(message.serial) if message.serial else ""
     except ValueError as error:

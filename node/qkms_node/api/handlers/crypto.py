@@ -316,7 +316,7 @@ def _message(request: pb.SignRequest | pb.VerifyRequest) -> tuple[bytes, Signatu
 
 
 def _echo(request: pb.SignRequest | pb.VerifyRequest) -> pb.SignatureParameters | None:
-    """The parameters that were applied: without fields of newer releases."""
+    """Returns the signature parameters that were applied, which excludes unknown fields of newer releases."""
     if not request.HasField("parameters"):
         return None
     request.parameters.DiscardUnknownFields()

@@ -20,7 +20,12 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, repr=False)
 class Message(Generic[T]):
-    """Data for the key `name`. `proof`: the tag, signature or MAC to verify. `is_key`: to wrap or unwrap it."""
+    """The input of a cryptographic operation with the key `name`.
+
+    Attributes:
+        proof: The tag, signature or MAC to verify.
+        is_key: Whether the data is a key, so that the operation wraps or unwraps it.
+    """
 
     name: str
     choose: Choose[T]
@@ -30,7 +35,7 @@ class Message(Generic[T]):
 
 
 class KmipCryptoHandlers(Handlers):
-    """See DirectCrypto."""
+    """Encrypts, signs and computes MACs for KMIP, through `DirectCrypto`."""
 
     def __init__(self, keys: Keys, direct: DirectCrypto) -> None:
         self._keys = keys

@@ -31,7 +31,7 @@ _USES = ("crypto.encrypt", "crypto.sign", "crypto.mac")
 
 @dataclass(slots=True, repr=False)
 class Lookup:
-    """Names an object. `wrapped`: for `get`. `encode`: for `digest`."""
+    """A request for one object. Only `get` reads `wrapped`, and only `digest` reads `encode`."""
 
     name: str
     wrapped: bool = False
@@ -49,9 +49,12 @@ class Search:
 
 @dataclass(slots=True, repr=False)
 class Creation:
-    """A new object. `material`: in its external encoding; None to generate it.
+    """A request for a new object.
 
-    `public`: for the private key of a new pair, the identifier and the record that its public key will have.
+    Attributes:
+        material: The material in its external encoding, or None to generate it.
+        public: If the object is the private key of a new pair, the identifier and the record that the public key
+            will have.
     """
 
     name: str
@@ -64,9 +67,9 @@ class Creation:
 
 @dataclass(slots=True, repr=False)
 class Change:
-    """A change of attributes, and the action that allows it.
+    """A request to change an object's attributes, with the action that must be allowed for it.
 
-    One that follows from another action, or `is_repeatable`, takes no room among the remembered requests.
+    The ledger does not remember the request if the change is a side effect of another action, or `is_repeatable`.
     """
 
     name: str
@@ -121,7 +124,7 @@ class ObjectHandlers(Handlers):
 
     @read("keys.get", name="KeyService/GetKey")
     async def look_up(self, caller: Caller, request: Lookup) -> ManagedObject:
-        """Like `find`, and for a while without a quorum."""
+        """Like `find`, but goes on working for a while if the node has lost the quorum."""
         return await self._reads.read(caller.principal, fields.key_name("name", request.name))
 
     @read("keys.list", name="KeyService/ListKeys")
@@ -164,7 +167,11 @@ class ObjectHandlers(Handlers):
 
     @write("keys.create", name="KeyService/CreateKey")
     async def create_in_labels(self, caller: Caller, request: pb.CreateKeyRequest) -> None:
-        """Creates an object. One without a version only checks its name, and gets its labels by `label`."""
+        """Creates an object whose attributes are stored in its key's labels.
+
+        If the key has no version yet, this only checks that the object's name is free. `label` adds the labels
+        later.
+        """
         if request.skip_initial_version:
             await self._objects.names.check_labels(caller.principal, request.key_id, request.labels)
             unlabelled = pb.CreateKeyRequest()

@@ -53,7 +53,11 @@ class NewToken:
 
 @dataclass(frozen=True, repr=False)
 class JwtLogin:
-    """A JSON Web Token, and perhaps the id of its issuer. Not `issuer_id`, which would be audited unchecked."""
+    """A login with a JSON Web Token. `role` is the id of its issuer, if the caller has named one.
+
+    The field is not called `issuer_id`, because a field of that name would be copied to the audit record
+    unchecked.
+    """
 
     jwt: str
     role: str
@@ -61,7 +65,7 @@ class JwtLogin:
 
 @dataclass(frozen=True, repr=False)
 class Target:
-    """A token, by its secret or its id. Without both, the one that the caller has shown."""
+    """Names a token by its secret or its id. If both are empty, it is the token that the caller has presented."""
 
     secret: str = ""
     accessor: str = ""
@@ -179,7 +183,7 @@ class LoginHandlers(Handlers):
         return [token.token_id for token in tokens]
 
     async def _resolve(self, caller: Caller, target: Target) -> tuple[str, str]:
-        """The id of the target, and that of the token whose secret the caller has shown."""
+        """Returns the id of the target token, and the id of the token whose secret the caller has presented."""
         name = token_id(hash_token(target.secret)) if target.secret else target.accessor or _shown(caller)
         if not name:
             raise QkmsError("PERMISSION_DENIED", "this request has no valid token")

@@ -20,7 +20,7 @@ PAGE = 1_000
 
 @dataclass(frozen=True)
 class MountRequest:
-    """`name`: `mounts/PATH`. The other fields are those of MountRecord, for changes."""
+    """A request for the mount `name`, which is `mounts/PATH`. The other fields are changes to its MountRecord."""
 
     name: str
     shown: dict[str, str] = field(default_factory=dict)
@@ -29,7 +29,12 @@ class MountRequest:
 
 @dataclass(frozen=True)
 class KeysRequest:
-    """`name`: of a mount. `after`: the name of a key in it. `deleted`: those that can be recovered, instead."""
+    """A request for one page of the keys in the mount `name`.
+
+    Attributes:
+        after: The name of the key after which the page begins.
+        deleted: Whether to list the deleted keys that can be recovered, instead of the existing ones.
+    """
 
     name: str
     after: str = ""
@@ -48,7 +53,10 @@ class MountHandlers(Handlers):
 
     @read(name="mounts/find", audited=Audited.REFUSALS)
     async def find(self, caller: Caller, request: Sequence[str]) -> str:
-        """Like `choose`, but exact. Tells only whether a mount exists, and so needs no permission."""
+        """Like `choose`, but on the cluster's current state, which it confirms with the quorum.
+
+        It tells only whether a mount exists, and so needs no permission.
+        """
         return await self._mounts.choose_exactly(request)
 
     @read("keys.get", name="mounts/read")
@@ -78,7 +86,7 @@ class MountHandlers(Handlers):
 
     @write("keys.delete", name="mounts/disable")
     async def disable(self, caller: Caller, request: MountRequest) -> bool:
-        """Returns whether keys are left, as they may be in the default mount."""
+        """Disables a mount. Returns whether keys are left in it, which can happen in the default mount."""
         return await self._mounts.disable(single_request(caller.principal), _read_path(request.name))
 
 

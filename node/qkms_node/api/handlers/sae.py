@@ -69,7 +69,7 @@ class Collect:
 
 
 class SaeHandlers(Handlers):
-    """`node_names` returns the node ids and SAE ids of the members."""
+    """Serves the operations of encryptors. `node_names` returns the node ids and SAE ids of the members."""
 
     def __init__(
         self, config: Config, section: NorthboundSection, keys: SaeKeys, node_names: Callable[[], Collection[str]]
@@ -104,7 +104,10 @@ class SaeHandlers(Handlers):
 
     @read(DRAW, name="northbound/etsi014.status")
     def etsi014_status(self, caller: Caller, request: Pair) -> PairStatus:
-        """Returns as `stored` how many keys the pair may still draw: keys are created when they are drawn."""
+        """Returns the status of a pair of SAEs.
+
+        Keys are created only when they are drawn, so `stored` is the number of keys that the pair may still draw.
+        """
         self._require_others(request.master, request.slave)
         _note_pair(request.master, request.slave)
         room, grade = self._keys.room(caller.principal, request.master, request.slave)

@@ -132,7 +132,10 @@ def _convert_history(history: HistoryRecord) -> pb.History:
 
 
 class MetricsHandlers(Handlers):
-    """Only refusals are audited: an operator must see the metrics of a node whose audit fails."""
+    """Authorizes requests for metrics and health.
+
+    Only refusals are audited, because an operator must be able to see the metrics of a node whose audit log fails.
+    """
 
     ADMINISTERS = True
     AT_WITNESS = True

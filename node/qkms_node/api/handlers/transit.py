@@ -50,14 +50,17 @@ class Message(Opaque):
 
 @dataclass(slots=True)
 class ExportRequest:
-    """`name`: of a key version. `hmac_key`: export the key of its HMACs instead."""
+    """A request to export the key version `name`. With `hmac_key`, it asks for the version's HMAC key instead."""
 
     name: str
     hmac_key: bool = False
 
 
 class TransitHandlers(Handlers):
-    """Methods that produce something also return the number of the version."""
+    """Signs, computes MACs, hashes and exports for Vault's transit API.
+
+    A method that produces something with a key also returns the number of the version that it has used.
+    """
 
     def __init__(self, macs: Macs, signing: Signing, exportable: ExportableKeys) -> None:
         self._macs = macs

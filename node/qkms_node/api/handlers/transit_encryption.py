@@ -17,7 +17,7 @@ MAX_CONTEXT_BYTES = 32_766
 
 
 class ItemRequest(Opaque):
-    """`data`: a plaintext or ciphertext. `size`: of a data key, in bytes."""
+    """One item of a request. `data` is a plaintext or ciphertext, and `size` the bytes of a data key."""
 
     name: str
     item: Item

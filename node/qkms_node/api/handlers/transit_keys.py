@@ -59,7 +59,7 @@ class KeyRequest:
 
 @dataclass(frozen=True)
 class PemRequest:
-    """`version` 0: the primary one."""
+    """A request with a PEM text for one version of a key. Version 0 stands for the primary version."""
 
     name: str
     version: int
@@ -90,7 +90,7 @@ class TransitKeyHandlers(Handlers):
 
     @read("keys.get", name="KeyService/GetKey")
     async def describe(self, caller: Caller, request: KeyRequest) -> KeyView:
-        """`number`: the last version that the caller has."""
+        """Returns the key, with its versions above `request.number`."""
         return await self._keys.describe(caller.principal, fields.key_name("name", request.name), request.number)
 
     @write("keys.rotate", name="KeyService/RotateKey")
@@ -120,7 +120,7 @@ class TransitKeyHandlers(Handlers):
 
     @write("keys.destroy", name="transit/trim")
     async def trim(self, caller: Caller, request: KeyRequest) -> KeyView:
-        """`number`: the lowest version to keep."""
+        """Trims a key, so that `request.number` is the lowest version that it keeps."""
         grace_ms = self._limits.default_destroy_grace_ms
         return await self._keys.trim(
             TrimKey(single_request(caller.principal), _read_id(request), request.number, grace_ms)
@@ -132,12 +132,12 @@ class TransitKeyHandlers(Handlers):
 
     @write("keys.restore", name="transit/recover")
     async def recover(self, caller: Caller, request: KeyRequest) -> None:
-        """`number`: the time of the deletion."""
+        """Recovers the key that was deleted at the time `request.number`."""
         await self._deletion.recover(single_request(caller.principal), _read_id(request), request.number)
 
     @write("keys.destroy", name="transit/purge")
     async def purge(self, caller: Caller, request: KeyRequest) -> None:
-        """`number`: the time of the deletion."""
+        """Erases the key that was deleted at the time `request.number`."""
         await self._deletion.purge(single_request(caller.principal), _read_id(request), request.number)
 
     @read("keys.export", name="KeyService/ExportVersion")

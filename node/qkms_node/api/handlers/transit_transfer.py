@@ -40,7 +40,7 @@ _RESPONSE_BYTES = 3 << 20
 
 @dataclass(frozen=True, repr=False)
 class RestoreRequest:
-    """`name` empty: the one in the backup."""
+    """A request to restore a key from its backup. If `name` is empty, the key keeps the name in the backup."""
 
     mount: str
     name: str
@@ -59,7 +59,7 @@ class Wrapped:
 
 @dataclass(frozen=True)
 class ImportRequest:
-    """`material`: wrapped, or an RSA public key in PEM."""
+    """A request to import a key. `material` is either wrapped, or an RSA public key in PEM."""
 
     key: NewKey
     material: Wrapped | str
@@ -67,7 +67,10 @@ class ImportRequest:
 
 @dataclass(frozen=True)
 class WrappedExportRequest:
-    """`name`, `destination`: of keys. `version` 0: the primary one; None: all."""
+    """A request to export versions of the key `name`, wrapped under the key `destination`.
+
+    A `version` of 0 stands for the primary version, and None for all versions.
+    """
 
     name: str
     version: int | None
@@ -174,7 +177,11 @@ class TransitTransferHandlers(Handlers):
         return key.algorithm, wrapped
 
     async def _unwrap(self, caller: Caller, algorithm: str, wrapped: Wrapped, number: int = 0) -> ForeignVersion:
-        """The version encrypts as it would in Vault, so that both can use the same key."""
+        """Unwraps and checks imported material.
+
+        If Vault has the algorithm, the version gets Vault's ciphertext format, so that both systems can use the
+        key.
+        """
         try:
             material = await self._wrapping_keys.unwrap(
                 caller.principal, wrapped.key_id, _METHOD, wrapped.ciphertext, OAEP_HASHES[wrapped.hash_name]

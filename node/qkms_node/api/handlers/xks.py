@@ -20,7 +20,11 @@ CONTEXT = {"purpose": "aws-xks"}
 
 @dataclass(frozen=True, repr=False)
 class KeyRequest:
-    """A request for a key. `on_behalf_of`: the callers in AWS that policy must allow too, each with its names."""
+    """A request for a key.
+
+    `on_behalf_of` lists the callers in AWS that the policy must allow too. Each is given as the tuple of its
+    names.
+    """
 
     key_id: str
     on_behalf_of: Sequence[tuple[str, ...]]
