@@ -281,7 +281,7 @@ class Background:
 
 
 def _build_link_maintenance(base: Foundation, attachment: Attachment) -> LinkMaintenance:
-    """The alarms of the cluster's links and those of each partner's take the same way through the ledger."""
+    """Builds the maintenance of links, which handles the alarms of cluster links and partner links alike."""
     node_id = base.config.node.id
     partners = [(each.peer, each.links, each.follow) for each in base.partners.values()]
     reporters = []

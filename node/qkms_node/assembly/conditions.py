@@ -47,7 +47,12 @@ class Conditions:
 
 
 def check_holders(holders: Mapping[str, Sequence[str]], foreign: tuple[str, ...]) -> Iterator[Report]:
-    """`holders`: the reserved actions of each. `foreign`: prefixes of principals that never administer."""
+    """Reports the principals that hold reserved actions although they are not operators.
+
+    Args:
+        holders: The reserved actions that each pattern of principals holds.
+        foreign: The prefixes of principals that can never administer, which are not reported.
+    """
     for pattern in nsmallest(MAX_WARNINGS, (each for each in holders if not each.startswith(foreign))):
         yield Report("reserved-permission", f"{pattern} is no operator, but may {', '.join(holders[pattern])}")
 

@@ -87,9 +87,10 @@ class Node:
             pass
 
     async def _watch_role(self) -> None:
-        """The ledger may know this node as a witness although its configuration does not say so.
+        """Periodically applies changes of this node's role. Runs forever.
 
-        An operator may also let a superseded node go on.
+        The ledger may list this node as a witness although its configuration does not say so. An operator may also
+        allow a superseded node to continue.
         """
         while True:
             await asyncio.sleep(ROLE_PERIOD_S)

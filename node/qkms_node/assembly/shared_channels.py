@@ -25,7 +25,7 @@ class _Shared:
 
 
 class SharedChannels:
-    """`open_channel` connects to an address."""
+    """Keeps one channel per address, which it opens with `open_channel` on first use."""
 
     def __init__(self, open_channel: Callable[[str], AbstractAsyncContextManager[grpc.aio.Channel]]) -> None:
         self._open_channel = open_channel
@@ -34,7 +34,7 @@ class SharedChannels:
 
     @asynccontextmanager
     async def use(self, address: str) -> AsyncIterator[grpc.aio.Channel]:
-        """Lends the channel to an address. Raises what opening it has raised."""
+        """Yields the shared channel to `address`. Raises the error of opening it, if that has failed."""
         if (shared := self._current.get(address)) is None:
             shared = self._current[address] = _Shared()
             task = asyncio.create_task(self._keep(address, shared), context=Context())

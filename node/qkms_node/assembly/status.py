@@ -25,7 +25,7 @@ def build_status(
     weak: WeakCertificates,
     expiring: ExpiringClients,
 ) -> StatusReporter:
-    """Also registers the metrics of the findings."""
+    """Builds the reporter of this node's status, and registers the metrics of its findings."""
     config = base.config
     issuers = UnsafeIssuers(base.store)
     conditions = Conditions(config, base.store, background.rule_warnings, background.certificates)

@@ -21,7 +21,10 @@ _CODE = "file-unusable"
 
 
 def list_unusable_files(config: Config) -> Iterator[Report]:
-    """A missing file is no fault here, because deleting one is a way to withdraw all that it admits."""
+    """Yields a finding for each file of credentials or certificates that the node cannot reload.
+
+    A missing file is not reported, because deleting a file is a way to withdraw all that it admits.
+    """
     xks = config.integrations.xks
     if xks is not None:
         try:

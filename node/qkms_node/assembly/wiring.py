@@ -93,7 +93,10 @@ def make_replica_factory(config: Config, links: Links) -> Callable[[StateMachine
 
 
 def _open_undeclared_link(config: Config, peer: str) -> Links | None:
-    """Opens a link through any KME, apart from the node's links: it carries no root; alarms are only logged."""
+    """Opens a link to `peer` through any of this node's KMEs; None if the peer is unknown or there is no KME.
+
+    The link is separate from the node's own links. It carries no root, and its alarms are only logged.
+    """
     try:
         saes = {member.id: member.sae_id for member in (*config.cluster.members, *load_members(config))}
     except ConfigError:
