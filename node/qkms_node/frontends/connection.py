@@ -63,9 +63,10 @@ class ConnectionOwner(Protocol):
 
 
 class Connection(asyncio.Transport):
-    """Extra information: `caller`, `chain` (the client's certificates, or None) and `peername`.
+    """The transport of one accepted socket.
 
-    It reads nothing while output waits for the peer, and pauses the protocol's writing for as long.
+    `get_extra_info` offers `caller`, `chain` (the client's certificates, or None) and `peername`. While output
+    waits for the peer, the connection reads nothing, and keeps the protocol's writing paused.
     """
 
     def __init__(self, owner: ConnectionOwner, sock: socket.socket, peername: Any) -> None:
@@ -161,7 +162,10 @@ class Connection(asyncio.Transport):
     # Called by the protocol.
 
     def authenticate(self, principal: str) -> bool:
-        """Protects the connection from being dropped for new ones. False if `principal` has too many already."""
+        """Counts the connection for `principal`, which protects it from being dropped to make room for new ones.
+
+        Returns False if the principal already has too many connections.
+        """
         if not self._authenticated and self._owner.authenticate(self, principal):
             self._authenticated = True
             self._read_bytes = READ_BYTES

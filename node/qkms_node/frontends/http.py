@@ -91,7 +91,10 @@ class Frontend(Protocol):
         """Answers a request. If `caller` has no principal, the body is withheld. May raise QkmsError."""
 
     async def refuse(self, caller: Caller, request: Request, error: QkmsError) -> Response:
-        """Answers and audits an error of the server or the other methods. `request` is empty without a head."""
+        """Audits an error that the server, `authenticate` or `serve` has raised, and returns its response.
+
+        `request` is empty if no valid request head was received.
+        """
 
 
 class HttpConnection(RequestResponseProtocol):

@@ -302,7 +302,10 @@ class Listener:
     # The log.
 
     def _warn(self, event: str, **fields: object) -> None:
-        """Logs what a peer can cause, at a limited rate. `suppressed`: lines left out since the last one."""
+        """Logs a warning that a peer can provoke, at a limited rate.
+
+        The line's field `suppressed` counts the lines that were left out since the last one.
+        """
         now = time.monotonic()
         if now > self._log_window_end:
             self._log_window_end = now + LOG_WINDOW_S

@@ -27,10 +27,11 @@ _tasks: set[asyncio.Task[None]] = set()  # the event loop holds only weak refere
 
 
 class RequestResponseProtocol(ListenerProtocol, ABC):
-    """One connection, served by one task. Reads only while that task waits for input.
+    """One connection, served by one task. It reads only while that task waits for input.
 
-    A request is charged to the `budget` of `payer`, a principal, until its response is written: at twice its size,
-    for the decoded copy. After that, what the peer has not read of the response is charged.
+    Until its response is written, a request is charged to `budget` under the principal `payer`. The charge is
+    twice the request's size, to allow for the decoded copy. Afterwards, the part of the response that the peer has
+    not read is charged instead.
     """
 
     filler = b""
@@ -110,9 +111,9 @@ class RequestResponseProtocol(ListenerProtocol, ABC):
         return b"".join(parts)
 
     def charge(self, expected: int = 0) -> None:
-        """Charges what has arrived since this request began, and the rest of the next `expected` bytes.
+        """Charges the bytes of this request that have arrived, and those of the next `expected` that have not.
 
-        Without a payer, only `expected` counts: the limit of unauthenticated connections bounds the rest.
+        Without a payer, only `expected` counts, because the limit on unauthenticated connections bounds the rest.
         Raises QkmsError RESOURCE_EXHAUSTED.
         """
         size = self._received + max(0, expected - len(self.buffer)) if self.payer else expected
@@ -213,7 +214,7 @@ class RequestResponseProtocol(ListenerProtocol, ABC):
             self.drain()
 
     async def _await_reader(self) -> None:
-        """Waits until the peer has taken the response, which counts against its next requests meanwhile."""
+        """Waits until the peer has read the response. Meanwhile, the buffered bytes count against its budget."""
         self._count(self.transport.get_write_buffer_size() + len(self.buffer))
         while self._blocked:
             await self._expect_event()

@@ -27,9 +27,10 @@ Peer = tuple[IPv4Address | IPv6Address, int]
 
 
 class Eviction:
-    """Watches the listener at `address`, which has up to `limit` connections. `dropped` counts them by reason.
+    """Drops connections of the grpcio listener at `address`, so that it stays below its `limit`.
 
-    An unauthenticated connection stays for one sweep, and at least `grace_s`.
+    An unauthenticated connection is kept for at least one sweep, and at least `grace_s`. `dropped` is called with
+    the reason for each dropped connection.
     """
 
     def __init__(self, address: str, limit: int, dropped: Callable[[str], None], grace_s: float = 0.0) -> None:
@@ -48,7 +49,7 @@ class Eviction:
         self._callers[peer] = caller
 
     def keep_only(self, is_valid: Callable[[Caller], bool]) -> None:
-        """Treats the connections of other callers as unauthenticated: they leave their principal's share."""
+        """Forgets the callers that fail `is_valid`, so that their connections count as unauthenticated again."""
         for peer in [peer for peer, caller in self._callers.items() if not is_valid(caller)]:
             del self._callers[peer]
 
@@ -89,9 +90,14 @@ class Eviction:
 
 
 def choose(peers: list[Peer], old: int, principals: Mapping[Peer, str], limit: int) -> Iterator[tuple[Peer, str]]:
-    """Yields the connections to drop, with the reason. `peers`: the oldest first; all but `old` of them are new.
+    """Yields the connections to drop, each with the reason.
 
-    A principal keeps three quarters of the limit, and unauthenticated peers half of the room that is left.
+    One principal may keep three quarters of the limit. Unauthenticated peers may keep half of the room that the
+    authenticated ones leave.
+
+    Args:
+        peers: All connections, the oldest first.
+        old: How many of the first `peers` are old enough to be dropped for being unauthenticated.
     """
     held: Counter[str] = Counter()
     for peer in filter(principals.__contains__, peers):

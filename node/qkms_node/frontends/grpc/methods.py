@@ -155,9 +155,10 @@ class Methods:
         urgent: bool = False,
         running: ExitStack | None = None,
     ) -> T:
-        """Reads and decodes the one request of a call. Its size is unknown until then, so few are read at once.
+        """Reads and decodes the single request of a call.
 
-        A large one waits for room in the intake, and keeps it until `running` ends.
+        A request's size is unknown until it has been read, so only a few of one principal are read at once. A
+        large request then waits for room in the intake, and keeps that room until `running` is closed.
         """
         begun_s = time.monotonic()
         principal = caller.principal

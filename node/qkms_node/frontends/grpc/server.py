@@ -125,7 +125,7 @@ class GrpcListeners:
 
 
 def _build_enrolment(config: Config, listen: str, api: Api) -> grpc.aio.Server:
-    """It is open to unauthenticated callers, so it has tight limits.
+    """Builds the enrolment server, which has tight limits because it is open to unauthenticated callers.
 
     When it is full, it closes new connections before their handshake, which is the cheapest way to refuse a burst.
     """

@@ -61,7 +61,10 @@ class CryptoCalls:
                 del self._deferred[principal]
 
     def begin(self, connection: Connection, stream: Stream, body: bytes) -> None:
-        """Starts a call. A large one counts by its time, even against later turns; small ones are not timed."""
+        """Starts a call.
+
+        A large request is timed, and counts as several calls against its principal's limit, even in later turns.
+        """
         head = stream.head
         begun_s = time.perf_counter() if len(body) > SMALL_BYTES else None
         call = decode_call(connection.caller, *self._methods[head.path], body)

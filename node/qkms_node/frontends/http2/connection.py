@@ -221,7 +221,7 @@ class Connection(ListenerProtocol):
             self._finish()
 
     def _count_bytes(self) -> None:
-        """Brings the caller's budget up to date."""
+        """Updates the caller's memory budget with the bytes that this connection now holds."""
         if not (self._counted or self._buffering or self._blocked or self._sender.waiting_bytes):
             return
         held = self._sender.waiting_bytes + (self.transport.get_write_buffer_size() if self._blocked else 0)
@@ -373,7 +373,10 @@ class Connection(ListenerProtocol):
         return self._streams.pop(number_, None)
 
     def _credit(self) -> None:
-        """Lets the peer send more, unless requests are held: these must fit into the window."""
+        """Sends a WINDOW_UPDATE for the connection once half of its window is used.
+
+        It sends none while requests are held back, so that the window limits their memory.
+        """
         if self._received >= CONNECTION_WINDOW // 2 and not self._held:
             self._write(window_update(0, self._received))
             self._received = 0
@@ -493,7 +496,7 @@ class Connection(ListenerProtocol):
         self.resume_calls()
 
     def _write(self, data: bytes = b"") -> None:
-        """Writes the queued frames, and then these."""
+        """Writes the queued frames, followed by `data`."""
         if self._unsent:
             data = b"".join((*self._unsent, data))
             self._unsent.clear()

@@ -49,7 +49,7 @@ class _Table(HeaderTable):
     changes = 0
 
     def add(self, name: bytes, value: bytes) -> None:
-        """Counts additions, after which equal blocks mean something else."""
+        """Adds an entry and counts the change, because the same header block may decode differently afterwards."""
         self.changes += 1
         super().add(name, value)
 

@@ -115,7 +115,7 @@ class Sender:
         return self._begin(stream, HEADERS, message(body), end)
 
     def not_grpc(self, stream: int) -> bytes:
-        """The same for a request that is not gRPC: 415 Unsupported Media Type."""
+        """Like `response`, for a request that is not gRPC. The status is 415 Unsupported Media Type."""
         return self._begin(stream, _UNSUPPORTED, b"use gRPC\n", frame(Type.DATA, Flag.END_STREAM, stream, b""))
 
     def _begin(self, stream: int, headers: bytes, data: bytes, end: bytes) -> bytes:

@@ -162,10 +162,14 @@ def _check_message(header: Item, items: Sequence[Item]) -> None:
 
 
 async def _run_item(request: Request, item: Item, specified: str) -> tuple[Item, str]:
-    """Returns the result, and the ID Placeholder after it. Locate clears that unless it finds one object.
+    """Runs one operation of a batch. Returns its result, and the ID Placeholder for the next operation.
 
-    Where the specification leaves it empty, it is the object of the latest operation, as in release 0.1.0.
-    `specified`: what the last of the operations that set it by the specification has set it to.
+    The specification says which operations set the placeholder; Locate clears it unless it finds exactly one
+    object. Where the specification would leave it empty, it is the object of the latest operation, as in release
+    0.1.0.
+
+    Args:
+        specified: The value that the placeholder has according to the specification alone.
     """
     number = item.read(Tag.OPERATION, Type.ENUMERATION, 0)
     if number not in SERVED:

@@ -189,7 +189,10 @@ def _is_named(key: Id, reference: Id) -> bool:
 
 
 def _list_withheld(one: ManagedObject, version: Version) -> set[Id]:
-    """What a request for all attributes does not get, as long as PyKMIP can decode the rest."""
+    """Returns the attributes to omit from a request for all attributes, because PyKMIP cannot decode them.
+
+    Nothing is omitted if a client has stored one of them on the object.
+    """
     undecodable = {*_UNDECODABLE, *(_UNDECODABLE_IN_2 if version >= (2, 0) else ())}
     has_stored_one = any(attributes.list_stored(one.record, key) for key in undecodable)
     return set() if has_stored_one else set(undecodable)
@@ -216,7 +219,7 @@ async def _edit(request: Request, key: Id, edit: Callable[[list[Item]], int], *,
 
 
 def _require_changeable(one: ManagedObject, key: Id, old: list[Item], new: list[Item]) -> None:
-    """A restriction is never lifted, and a date that has taken effect stays."""
+    """Raises Failure if the change would lift a restriction, or move a date that has already taken effect."""
     now_s = time.time()
     state = compute_own_state(one, time.time())
     if not new:

@@ -146,7 +146,8 @@ def parse(payload: Item, *, is_new: bool = False) -> Iterator[Item]:
 def parse_container(container: Item, *, is_new: bool = False) -> list[Item]:
     """Returns the attributes in a Template-Attribute of KMIP 1, or in its counterpart of KMIP 2.
 
-    `is_new`: leaves out those that cannot change a new object. Raises InvalidField, Malformed.
+    With `is_new`, it leaves out the attributes that have no effect on a new object. Raises InvalidField or
+    Malformed.
     """
     if container.tag < Tag.ATTRIBUTES and container.get(Tag.NAME):
         raise InvalidField(format_tag(container.tag), "names a template, and there are none; give its attributes")

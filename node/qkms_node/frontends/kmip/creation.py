@@ -78,7 +78,10 @@ def _read_attributes(payload: Item) -> list[Item]:
 
 
 def _choose_format(items: list[Item]) -> int:
-    """Returns the default format of Get. Any but these two then contradicts the object."""
+    """Returns the format that Get will use by default: Transparent Symmetric Key if requested, or else Raw.
+
+    A request for any other format then contradicts the object.
+    """
     is_transparent = read_value(items, Tag.KEY_FORMAT_TYPE) == KeyFormat.TRANSPARENT_SYMMETRIC_KEY
     return int(KeyFormat.TRANSPARENT_SYMMETRIC_KEY if is_transparent else KeyFormat.RAW)
 

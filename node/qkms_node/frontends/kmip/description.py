@@ -102,7 +102,11 @@ def _read_compromise(one: ManagedObject) -> int | None:
 
 
 def _read_occurrence(one: ManagedObject) -> int | None:
-    """Without a date from Revoke, a compromised object may have been so from the start."""
+    """Returns when the object was compromised, in Unix seconds, or None if it was not.
+
+    If Revoke gave no date, this is the time of creation, because the object may have been compromised from the
+    start.
+    """
     if one.record.revocation and one.record.revocation.occurrence_s is not None:
         return one.record.revocation.occurrence_s
     return one.key.create_ms // 1000 if _read_compromise(one) else None

@@ -165,7 +165,10 @@ async def _read_key_value(request: Request, block: Item, data: Item | None) -> I
 
 
 def _read_shape(object_type: int, given: Item, block: Item, items: list[Item]) -> Shape:
-    """What the request claims. The attributes stand in for fields that the block lacks."""
+    """Returns the object type, algorithm, length and format that a Register request claims.
+
+    If the key block lacks the algorithm or the length, it is read from the attributes.
+    """
     algorithm, bits = (
         block.read(tag, kind) or read_value(items, tag, 0)
         for tag, kind in (

@@ -76,7 +76,7 @@ async def check(request: Request) -> Payload:
 
 @serve(Operation.OBTAIN_LEASE, Tag.UNIQUE_IDENTIFIER)
 async def obtain_lease(request: Request) -> Payload:
-    """Lets a client go on using an object that is not out of use."""
+    """Grants a lease on an object that is Pre-Active or Active."""
     one = await request.objects.read(request.caller, request.uid)
     if (state := compute_state(one, time.time())) > State.ACTIVE:
         raise Failure(Reason.WRONG_KEY_LIFECYCLE_STATE, f"{one.uid} is {state.name.title()}")

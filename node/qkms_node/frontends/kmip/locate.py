@@ -32,14 +32,14 @@ _UNINDEXED = (Tag.LINK, Tag.ORIGINAL_CREATION_DATE)
 
 @dataclass(frozen=True)
 class Criteria:
-    """`sought`: the values that an object must have, by attribute."""
+    """The conditions of a Locate request. `sought` has the values that an object must have, by attribute."""
 
     sought: Mapping[Id, Sequence[Item]]
     storage: int
     now_s: float
 
     def narrow(self) -> Candidates:
-        """Returns what the index can find the matches by."""
+        """Returns the identifier, name and terms with which the index can narrow down the search."""
         uids = self.sought.get(Tag.UNIQUE_IDENTIFIER)
         names = self.sought.get(Tag.NAME)
         indexed = (items for key, items in self.sought.items() if is_metadata(key) and key not in _UNINDEXED)

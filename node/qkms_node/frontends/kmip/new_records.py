@@ -79,7 +79,10 @@ def was_registered_wrapped(record: KmipRecord) -> bool:
 
 
 def _apply_state(record: KmipRecord, state: int | None) -> KmipRecord:
-    """An Activation Date takes precedence, because the client's clock may disagree about whether it has passed."""
+    """Applies the State that a request gives to a new object.
+
+    An Activation Date takes precedence, because the client's clock may disagree about whether it has passed.
+    """
     if state and state > State.ACTIVE:
         raise InvalidField("State", "of a new object is Pre-Active or Active; revoke the object afterwards")
     if state != State.ACTIVE or record.restrictions.activate_s is not None:

@@ -189,7 +189,10 @@ class Objects:
         await self._labelled.relabel(caller, uid, lambda labels: labels | {label: str(int(time.time()))})
 
     async def _note(self, caller: Caller, uid: str, action: str, note: Callable[[KmipRecord], KmipRecord]) -> None:
-        """Records what an operation has done. That has succeeded even if this fails."""
+        """Notes in the object's record what an operation has done.
+
+        Errors are ignored, because the operation itself has already succeeded.
+        """
         with suppress(QkmsError):
             change = Change(f"keys/{uid}", lambda one: note(one.record), action)
             await self.call(caller, self._objects.change, change)

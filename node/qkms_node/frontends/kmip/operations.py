@@ -52,7 +52,10 @@ class Request:
         return uid
 
     def _resolve(self, given: Item) -> str:
-        """KMIP 2 can name the object of an earlier operation, by the position or the kind of that."""
+        """Returns the identifier that a Unique Identifier field stands for, or an empty text.
+
+        KMIP 2 can refer to the object of an earlier operation in the batch, by that operation's position or kind.
+        """
         if given.kind is Type.TEXT:
             return str(given.value)
         if given.kind is Type.INTEGER:

@@ -1,6 +1,6 @@
 """Reads Cryptographic Parameters: those of the request, or else the first that the object has. Pure.
 
-The functions that `choose` run inside a call, once it is authorized, and so raise only InvalidField.
+The `choose_*` functions run inside a pipeline call, after its authorization, and so raise only InvalidField.
 """
 
 from collections.abc import Mapping
@@ -93,7 +93,11 @@ _MGF1, _TRAILERS = 1, (0xBC, 1)
 
 
 class _Fields:
-    """Hands out each parameter once. An object's parameters may also describe other uses, a request's may not."""
+    """The Cryptographic Parameters that apply to a request. Each can be taken once.
+
+    Parameters stored with the object may be left over, because they may describe other uses. Those of a request
+    must all be used.
+    """
 
     def __init__(self, given: Item | None, record: KmipRecord | None = None) -> None:
         self.are_stored = given is None or given.value == ()

@@ -81,7 +81,7 @@ def _enumerate(tag: Tag, values: Iterable[int]) -> list[Item]:
 
 
 def _is_defined(numbers: Version, operation: int) -> bool:
-    """Clients fail on operations that their version does not have."""
+    """Whether this version of KMIP defines the operation. Clients fail if Query lists one that it does not."""
     return operation <= _LAST_OPERATION.get(numbers, operation)
 
 

@@ -51,7 +51,12 @@ KEY_INFORMATION = declare(
 
 @dataclass(frozen=True)
 class Wrapping:
-    """How a Key Value is wrapped. `data`: as Key Wrapping Data. `is_bare`: only the bytes of its material are."""
+    """How a Key Value is wrapped.
+
+    Attributes:
+        is_bare: Whether only the bytes of the material are wrapped, instead of the encoded Key Value.
+        data: The same settings as a Key Wrapping Data structure.
+    """
 
     uid: str
     parameters: Item | None

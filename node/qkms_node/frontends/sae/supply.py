@@ -28,9 +28,11 @@ T = TypeVar("T")
 
 
 class PipelineSupply:
-    """The supply of one request. `called`: whether the pipeline has seen, and so audited, the request.
+    """Supplies the keys for one request of an encryptor, through the pipeline.
 
-    `headers`: those to add to the response.
+    Attributes:
+        called: Whether the request has reached the pipeline, and so has been audited.
+        headers: The headers to add to the response.
     """
 
     def __init__(self, pipeline: Pipeline, handlers: SaeHandlers, caller: Caller, traceparent: str) -> None:
@@ -49,7 +51,7 @@ class PipelineSupply:
         return remotes
 
     async def status(self, caller: Sae, slave: str) -> PairStatus:
-        """See Supply.standing."""
+        """See Supply.status."""
         return await self._call(self._handlers.etsi014_status, Pair(caller.sae, slave))
 
     async def draw(self, caller: Sae, demand: Demand) -> DeliveredKeys:
@@ -89,13 +91,13 @@ class PipelineSupply:
 
 
 def as_unavailable(error: QkmsError) -> UnavailableError:
-    """An error for which the standards have only "try again later"."""
+    """Converts an error that the standards can only express as "try again later"."""
     code = "OVERLOADED" if error.code == "RESOURCE_EXHAUSTED" else error.code
     return UnavailableError(code, error.message, error.retry_after_s)
 
 
 def _translate(error: QkmsError) -> Exception:
-    """The error that the standards define for one of the pipeline."""
+    """Converts an error of the pipeline to the corresponding error of the standards."""
     match error.code:
         case UnauthorizedError.code:
             return UnauthorizedError()

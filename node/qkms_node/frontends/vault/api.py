@@ -144,7 +144,10 @@ class VaultApi:
 
 
 def _read_path(request: Request) -> str:
-    """In `//v1/sys/health`, a parser of URLs takes `v1` for a host."""
+    """Returns the request's cleaned path.
+
+    A target such as `//v1/sys/health` is read directly, because a URL parser would take `v1` for a host.
+    """
     has_slashes = request.target.startswith("//")
     return clean_path(unquote(request.target.partition("?")[0]) if has_slashes else request.path)
 

@@ -103,7 +103,11 @@ def _is_key_missing(results: Results) -> bool:
 
 
 async def _upsert(call: VaultRequest, kind: str, *, convergent: bool) -> None:
-    """Creates the key. It binds a context without being derived, so later requests may have none."""
+    """Creates the missing key of an encrypt request.
+
+    Unless it is convergent, the key is not derived. It still binds a context, but later requests need not have
+    one.
+    """
     items = _ENCRYPTED.read(call)
     if kind not in UPSERT_TYPES:
         raise InvalidField("type", f"is {kind[:40]!r}; encrypt creates keys of {', '.join(UPSERT_TYPES)}")

@@ -22,10 +22,14 @@ Results = list[dict[str, Any] | QkmsError]
 
 
 class Items:
-    """The items of one path. `honoured`, `refused` and `notes` declare their fields, as in Route.
+    """Serves the single or batched items of one path.
 
-    `failure_status`: of a batch with failed items; Vault has 400 for encrypt and decrypt, and 200 elsewhere.
-    `failed`: what the result of a failed item has besides `error`.
+    `honoured`, `refused` and `notes` declare the fields of an item, as in Route.
+
+    Args:
+        failure_status: The HTTP status of a batch with failed items. Vault uses 400 for encrypt and decrypt, and
+            200 elsewhere.
+        failed: The fields that the result of a failed item has besides `error`.
     """
 
     def __init__(
@@ -72,7 +76,7 @@ class Items:
         decode: Callable[[Body], Request],
         encode: Callable[[Response], dict[str, Any]],
     ) -> Results:
-        """The first half of `serve`."""
+        """Runs one call for each item, and returns each item's encoded response or error."""
         results = await call.api.pipeline.run_batch(Batch(call.caller, self.decode_each(call, operation, decode)))
         return [each if isinstance(each, QkmsError) else encode(each) for each in results]
 
@@ -91,7 +95,7 @@ class Items:
         return items
 
     def respond(self, call: VaultRequest, results: Results) -> Envelope:
-        """The second half of `serve`."""
+        """Builds the response from the results of `call_each`. Raises QkmsError if the whole request fails."""
         items = call.body.get("batch_input")
         if items is None:
             if isinstance(results[0], QkmsError):
@@ -119,7 +123,10 @@ class Items:
         return {name: item[name] for name in item.keys() - undefined} if undefined else item
 
     def _choose_status(self, call: VaultRequest, errors: Sequence[QkmsError], count: int) -> int:
-        """429 or 5xx, after which clients retry, if all items failed and not all by the caller's fault."""
+        """Returns the HTTP status of a batch.
+
+        If all items have failed, and not all through the caller's fault, it is 429 or 5xx, so that clients retry.
+        """
         if not errors:
             return 200
         if len(errors) == count:

@@ -59,7 +59,7 @@ async def log_in(call: VaultRequest) -> Envelope:
 
 
 def _anonymize(call: VaultRequest) -> VaultRequest:
-    """The pipeline's limits count all who log in as one principal."""
+    """Gives the request the anonymous principal, so that the pipeline's limits count all logins together."""
     return replace(call, caller=replace(call.caller, principal=ANONYMOUS))
 
 

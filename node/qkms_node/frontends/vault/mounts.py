@@ -189,7 +189,7 @@ def _read_settings(body: Body) -> dict[str, Any]:
 
 
 def _encode(settings: Body) -> dict[str, str]:
-    """As `MountRecord.shown`; empty for a default."""
+    """Encodes settings in the form of `MountRecord.shown`. A default value becomes an empty text."""
     return {name: json.dumps(value, sort_keys=True) if value else "" for name, value in settings.items()}
 
 

@@ -27,9 +27,10 @@ STATUS = {
 
 @dataclass(slots=True, repr=False)
 class Envelope:
-    """`data` or `auth`, either of which may hold a secret. Without both, the response has no body.
+    """The content of a response: `data` or `auth`, either of which may hold a secret.
 
-    `is_flat`: the fields of `data` are also at the top, as on Vault's oldest paths.
+    If both are None, the response has no body. With `is_flat`, the fields of `data` also appear at the top level,
+    as on Vault's oldest paths.
     """
 
     data: dict[str, Any] | None = None
@@ -70,7 +71,7 @@ class ServerError(QkmsError):
 
 
 class BadRequest(QkmsError):
-    """Likewise, with status 400."""
+    """A refusal that clients expect with status 400, because Vault sends it so."""
 
 
 def status_of(error: QkmsError) -> int:

@@ -66,10 +66,14 @@ Serve = Callable[[VaultRequest], Awaitable[Envelope]]
 
 
 class Route:
-    """In `path`, `{name}` is a parameter, `{name+}` one that may have slashes, and `[...]` is optional.
-    A path below `transit/` is in every mount. The paths of release 0.1.0 keep its regular expressions.
+    """One path of Vault's API, with its methods and fields, and the function that serves it.
 
-    `honoured`: the fields of body and query, separated by spaces. Parameters of the path need no mention.
+    Args:
+        path: In it, `{name}` is a parameter, `{name+}` is one that may have slashes, and `[...]` is optional. A
+            path below `transit/` exists in every mount. The paths from release 0.1.0 are still written as regular
+            expressions.
+        honoured: The fields of the body and the query, separated by spaces. Parameters of the path need not be
+            listed.
     """
 
     def __init__(

@@ -98,7 +98,7 @@ def _check_types(body: Body) -> None:
 
 
 def _name_proof(item: Body) -> str:
-    """As in Vault, a signature takes precedence; an empty one does not."""
+    """Returns the field to verify, `signature` or `hmac`. As in Vault, a non-empty signature takes precedence."""
     names = [name for name in ("signature", "hmac") if name in item]
     return next((name for name in names if item[name]), names[0] if names else "")
 

@@ -187,7 +187,10 @@ ROUTES = (
 
 
 def _translate(error: QkmsError, target: Target, bad_secret: QkmsError) -> QkmsError:
-    """Vault has no 404 for tokens, and its clients take one for an empty response."""
+    """Replaces TOKEN_NOT_FOUND with the error that Vault would send.
+
+    Vault has no 404 for tokens, and its clients would take one for an empty response.
+    """
     if error.code != "TOKEN_NOT_FOUND":
         return error
     if target.accessor:

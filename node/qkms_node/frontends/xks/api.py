@@ -52,7 +52,10 @@ Decode = Callable[[str, bytes], KeyRequest | None]
 
 
 class XksApi:
-    """See http.Frontend. `check_callers`: fields of requestMetadata with ARNs that policy must allow too."""
+    """Serves the XKS Proxy API; see http.Frontend.
+
+    `check_callers` names the fields of requestMetadata whose ARNs the policy must allow too.
+    """
 
     max_body = 160 << 10
     """The largest plaintext and authenticated data in base64 (128 KiB), and metadata."""

@@ -37,7 +37,7 @@ class _Fields(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
 
 
 class _HealthMetadata(_Fields, frozen=True, kw_only=True):
-    """Both are opaque: the specification forbids checking their form."""
+    """The metadata of a health request. The specification forbids checking the form of either field."""
 
     kms_operation: str
     kms_request_id: str
