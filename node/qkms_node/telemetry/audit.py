@@ -61,7 +61,12 @@ class Archived:
 
 @dataclass(frozen=True)
 class Retained:
-    """`deleted`: files that the budget took since the start. `kept_s`: the age of the oldest file of calls."""
+    """The effect of the audit log's disk budget.
+
+    Attributes:
+        deleted: How many files were deleted to stay within the budget since the node started.
+        kept_s: The age of the oldest file of calls that is left.
+    """
 
     deleted: int
     kept_s: float

@@ -12,9 +12,13 @@ from qkms_node.telemetry.state import gauge
 
 @dataclass(frozen=True)
 class BackupView:
-    """`last_ms`: time of the newest backup; 0: none. `interval_ms`: of this node's schedule; 0: it has none.
+    """The state of backups, as the metrics report it.
 
-    `unwritten_s`: age of the oldest change that its folder lacks. `buffered_bytes`: the changes that wait for it.
+    Attributes:
+        last_ms: The time of the newest backup, or 0 if there is none.
+        interval_ms: The interval of this node's schedule, or 0 if it has none.
+        unwritten_s: The age of the oldest change that is not yet in the backup folder.
+        buffered_bytes: The size of the changes that wait to be written there.
     """
 
     last_ms: int = 0

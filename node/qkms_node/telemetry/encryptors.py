@@ -7,7 +7,7 @@ from prometheus_client.registry import Collector
 
 
 class EncryptorState(Collector):
-    """`counts`: keys by result; it is read at each scrape."""
+    """Collects the number of keys by result, which it reads from `counts` at each scrape."""
 
     def __init__(self, counts: Mapping[str, int]) -> None:
         self._counts = counts

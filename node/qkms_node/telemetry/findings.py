@@ -13,7 +13,12 @@ from qkms_node.telemetry.state import gauge
 
 @dataclass(frozen=True)
 class Summary:
-    """`codes`: one for each finding. `held`: for each root epoch with key versions, whether this node has it."""
+    """What a node's status contributes to the metrics.
+
+    Attributes:
+        codes: The code of each finding.
+        held: For each root epoch that has key versions, whether this node holds its root.
+    """
 
     codes: Sequence[str]
     held: Mapping[int, bool]

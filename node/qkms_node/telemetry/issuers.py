@@ -10,7 +10,12 @@ from prometheus_client.registry import Collector
 
 @dataclass(frozen=True)
 class IssuerView:
-    """`fetched_ms`: when its keys were last fetched; 0: never. `failure`: why the last fetch failed, if it did."""
+    """The state of one issuer's keys.
+
+    Attributes:
+        fetched_ms: When the keys were last fetched, or 0 if never.
+        failure: Why the last fetch failed, if it did.
+    """
 
     issuer_id: str
     fetched_ms: int
