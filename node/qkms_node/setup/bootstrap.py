@@ -112,9 +112,13 @@ class InitialNode:
 class ClusterSpec:
     """A cluster to bootstrap.
 
-    `kmes`: the URLs of each node's KMEs. A topology file sets the rest instead. `settings`: by node, fields that
-    are added to the sections of its node.toml. `files`: by node, further files of its folder.
-    `certified_kmes`: by id, the URLs of the KMEs that get a certificate.
+    The command line sets `kmes`. A topology file sets the three attributes after it instead.
+
+    Attributes:
+        kmes: By node, the URLs of its KMEs.
+        settings: By node, fields that are added to the sections of its node.toml.
+        files: By node, further files for its folder.
+        certified_kmes: By id, the URL of each KME that gets a certificate.
     """
 
     cluster: str
@@ -174,7 +178,7 @@ class ClusterSpec:
         return str(self.settings.get(node_id, {}).get("root", {}).get("policy", default))
 
     def list_site_profiles(self) -> list[SiteProfile]:
-        """One for each site that serves keys, if QKD is required between several."""
+        """Returns a profile for each site that serves keys, if there are several and QKD is required."""
         sites: dict[str, list[str]] = {}
         for node in self.nodes:
             if not node.witness and self.get_root_policy(node.id) == "require_qkd":

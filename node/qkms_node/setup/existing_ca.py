@@ -17,7 +17,7 @@ _CA_NAME = re.compile(r"([a-z0-9._-]+) CA( \d+)?")
 
 @dataclass(frozen=True)
 class ExistingCa:
-    """A CA in its folder. `cluster` and `trust_domain` are None if nothing there tells them."""
+    """An existing CA and its folder. `cluster` and `trust_domain` are None if its files do not reveal them."""
 
     folder: Path
     authority: Authority

@@ -80,7 +80,13 @@ RETRY_POLICY = {
 
 @dataclass(frozen=True)
 class Joined:
-    """The node's configuration file. `inherited`: None if the file existed. `is_complete`: it can be loaded."""
+    """The result of joining.
+
+    Attributes:
+        config: The node's configuration file.
+        inherited: What the node has inherited, or None if the file existed already.
+        is_complete: Whether the configuration can be loaded as it is.
+    """
 
     config: Path
     inherited: Inherited | None

@@ -103,7 +103,10 @@ def render_config(
 
 
 def _drop_empty_sites(shared: SharedConfig) -> dict[str, Any]:
-    """Returns [cluster] without the sites that wait for their first node: the ledger allows them, a file not."""
+    """Returns [cluster] without the links and the preference for sites that have no node yet, or only witnesses.
+
+    The ledger allows such sites, but a configuration file does not.
+    """
     sites = {member.site for member in shared.cluster.members if not member.witness}
     cluster = dict(shared.table["cluster"])
     if "links" in cluster:

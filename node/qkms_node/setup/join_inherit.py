@@ -63,9 +63,13 @@ class Inherited:
 
 @dataclass(frozen=True)
 class Choices:
-    """What the operator chose: fields by dotted name, duties to leave out, and the KMEs as fields of [qkd].
+    """What the operator chose on the command line.
 
-    `names_kmes`: the ids in `kmes` are the operator's, not defaults.
+    Attributes:
+        overrides: The values of fields, by dotted name.
+        without: The duties to leave out.
+        kmes: The KMEs, as fields of [qkd].
+        names_kmes: Whether the operator gave the ids in `kmes`, which are otherwise defaults.
     """
 
     folder: Path
@@ -131,7 +135,10 @@ def _select(inheritance: Inheritance, me: Member, choices: Choices, *, is_succes
 
 
 def _merge_kmes(qkd: Table, chosen: Table, *, is_named: bool, keeps_sources: bool) -> Table:
-    """A KME that the operator names keeps the settings of the predecessor's at the same URL."""
+    """Returns the inherited [qkd] with the KMEs that the operator chose.
+
+    With `keeps_sources`, a chosen KME keeps the settings of the predecessor's KME at the same URL.
+    """
     tuning = {name: value for name, value in qkd.items() if name not in KME_FIELDS}
     sources = qkd.get("kmes") or [{name: value for name, value in qkd.items() if name in KME_FIELDS}]
     known = {source.get("kme_url"): source for source in sources} if keeps_sources else {}

@@ -16,10 +16,14 @@ FIRST_PORT = 1_024
 
 
 class Listeners:
-    """Chooses addresses for `me`. `host`: where its gRPC listener is. `reserved`: its other listeners.
+    """Chooses the addresses of the listeners that the new node `me` inherits.
 
     A listener keeps its port, so that load balancers and firewalls need no new rule. On a machine with several
-    members, it keeps its distance from the Raft port instead. A port that is taken gives way to a free one.
+    members, it keeps its offset from the Raft port instead. If that port is taken, a free one is chosen.
+
+    Args:
+        host: The host of the node's gRPC listener.
+        reserved: The addresses of its other listeners.
     """
 
     def __init__(

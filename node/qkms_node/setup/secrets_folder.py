@@ -48,7 +48,10 @@ PERMIT = "bootstrap"
 
 
 class SecretsFolder:
-    """`source`: the supplied folder. `config_file`: the place of node.toml on the volume. Raises ConfigError."""
+    """Links the secrets in the folder `source` into the node's folder on the volume.
+
+    `config_file` is the path of node.toml on the volume. Raises ConfigError.
+    """
 
     def __init__(self, source: Path, config_file: Path) -> None:
         self._source = source.absolute()
@@ -191,7 +194,10 @@ class SecretsFolder:
         return seal.mode == "keyfile" and seal.key_file is not None and self._differs(seal.key_file)
 
     def _move_seal(self) -> None:
-        """Keeps the old key while the data may be elsewhere, as on a disk that is not mounted."""
+        """Reseals the node's files under the supplied seal key, and replaces the old key with a link.
+
+        The old key is kept if no data is found, because the data may be on a disk that is not mounted.
+        """
         key = self._config.seal.key_file
         data_dir = self._config.node.data_dir
         if key is None or not self._has_other_seal_key() or is_new(data_dir / "raft" / "journal"):
@@ -285,14 +291,17 @@ class SecretsFolder:
 
 
 def _walk(folder: Path) -> Iterator[Path]:
-    """Leaves out hidden entries, behind which Kubernetes swaps the content."""
+    """Yields the files below a folder. It skips hidden entries, which Kubernetes uses to swap the content."""
     for path in sorted(folder.iterdir()):
         if not path.name.startswith("."):
             yield from _walk(path) if lookup.is_dir(path) else [path]
 
 
 def _close_to_others(path: Path) -> None:
-    """Some volume drivers open all files to the pod's group at each start."""
+    """Removes the permissions of group and others from a file or a whole folder.
+
+    Some volume drivers open all files to the pod's group at each start.
+    """
     with suppress(PermissionError):  # another user's, such as the top of the volume
         if not lookup.is_symlink(path) and (mode := path.stat().st_mode) & 0o077:
             path.chmod(mode & 0o700)
@@ -323,7 +332,10 @@ def _share_ca(one: Path, other: Path) -> bool:
 
 
 def _is_as_new(supplied: Path, own: Path) -> bool:
-    """A certificate that is valid now comes first, then the one that was issued later."""
+    """Whether the supplied certificate is at least as good as the node's own.
+
+    A certificate that is valid now ranks higher. Otherwise, the one that was issued later does.
+    """
 
     def rank(path: Path) -> tuple[bool, float]:
         try:

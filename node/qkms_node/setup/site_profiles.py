@@ -8,7 +8,12 @@ from typing import Any
 
 @dataclass(frozen=True)
 class SiteProfile:
-    """`name`: of the site or, if it is not declared, of its KME. `nodes`: without witnesses."""
+    """The operator's profile for one site.
+
+    Attributes:
+        name: The name of the site or, if the site is not declared, of its KME.
+        nodes: The site's nodes, without witnesses.
+    """
 
     name: str
     nodes: Sequence[str]
@@ -20,7 +25,7 @@ class SiteProfile:
         return f"profile-{self.name}.toml"
 
     def narrow(self, profile: Mapping[str, Any]) -> dict[str, Any]:
-        """Returns its fields, given those of the profile for all nodes."""
+        """Returns the fields of this site's profile, given those of the profile for all nodes."""
         site = {"site": self.name} if self.is_declared else {}
         endpoints = {node: profile["endpoints"][node] for node in self.nodes}
         return {**profile, **site, "leave_site": False, "endpoints": endpoints}
