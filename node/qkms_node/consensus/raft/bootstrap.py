@@ -75,5 +75,5 @@ class Bootstrap:
                 f"{core.id} has no data, and was dialed by members of its cluster that it cannot reach: "
                 f"{', '.join(sorted(peers))}. To rejoin, add them to [[cluster.members]] (see qkms cluster "
                 "members --json), set joining = true in [cluster], and start it again. To bootstrap a new cluster "
-                "instead, stop them, and empty this node's data_dir again"
+                "instead, as for a restore, stop them, and empty this node's data_dir again"
             )
