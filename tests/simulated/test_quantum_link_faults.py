@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from qkms_chaos.simulation.cluster.qkd.network import HEARTBEAT_S
+from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client.errors import EpochConflict, StoreExhausted
 from qkms_client.types import AlarmSeverity, EventType, Grade, LinkAlarmKind, LinkState
 from qkms_node.config.qkd import AlarmsSection
@@ -22,6 +23,7 @@ from simulations.directed_qkd import (
     read_root,
     read_seeding,
 )
+from simulations.outages import killed
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -189,3 +191,24 @@ async def test_no_key_that_was_distilled_under_an_eavesdropper_seeds_a_root(sim)
         ("qkd_resumed", activated[1]),
     }
     assert all(verdict.intact for verdict in await client.verify_audit())
+
+
+@pytest.mark.parametrize("has_watcher", [False, True])
+@simulated(sites=Sites.parse("a:1 b:2 w:3!", "a-b"))
+async def test_the_stock_from_an_outage_seeds_a_root_only_if_one_end_has_watched(sim, has_watcher):
+    ends = "node-1", "node-2"
+    await asyncio.sleep(NOTICE_S)
+    with killed(sim, *(ends[:1] if has_watcher else ends)):
+        await asyncio.sleep(30)
+        stored = count_keys(sim.qkd, *ends)
+        await drain(sim.qkd, *ends)
+        assert await sim.wait_until(lambda: count_keys(sim.qkd, *ends) == stored)
+        await asyncio.sleep(30)
+    await asyncio.sleep(NOTICE_S)
+    await sim.retry(lambda: sim.operator.transfer_leadership(ends[0]))
+    await sim.operator.rotate_root()
+    await wait_for_root(sim, 2)
+    root = await read_root(sim)
+    assert (root.grade, root.qber) == (Grade.QKD_PQC, pytest.approx(0.02, abs=0.005))
+    discarded = (await read_link(sim, *ends)).discarded_key_count
+    assert discarded == 0 if has_watcher else discarded >= stored

@@ -13,6 +13,7 @@ from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client.errors import InvalidField, RecoveryConflict, Retryable
 from qkms_client.flows import roots as flows
 from qkms_client.root_path import describe_exposed_keys, describe_recovery_copy
+from qkms_client.types import Grade
 from qkms_node.ledger.roots import exposure
 from qkms_node.ledger.roots import recovery as rules
 from qkms_node.service.cluster import backup
@@ -294,3 +295,17 @@ async def test_a_node_that_is_cut_off_does_not_vouch_for_shares(sim):
             assert await sim.operator.verify_recovery(old.texts, node=stale)
             assert (await sim.operator.get_recovery(stale)).set_id == old.set_id
     assert [call.args[1] for call in warning.mock_calls if "been replaced" in call.args[0]] == [stale] * 2
+
+
+@simulated(sites=WITNESS)
+async def test_a_root_that_is_restored_into_one_site_keeps_its_grade(sim):
+    await sim.operator.create_key("old")
+    file = await save(sim, PASSPHRASE)
+    for host in sim.hosts.values():
+        _lose(host)
+    sim.truth.lose_cluster()
+    sim.install("node-1", ["node-1"], joining=False, await_restore=True)
+    async with sim.connect(OPERATOR) as operator:
+        await sim.retry(lambda: operator.restore_backup(file, "node-1", passphrase=PASSPHRASE))
+        encrypted = await sim.retry(lambda: operator.encrypt("old", b"data"))
+    assert encrypted.grade is Grade.QKD_PQC
