@@ -25,11 +25,13 @@ MAX_STOCK_AGE_LIMIT_MS = 3650 * 86_400_000
 
 @dataclass(frozen=True, slots=True)
 class AdmissionRules:
-    """Limits on links and keys. `max_qber` may be lower than 11% but never higher; `max_age_s` is in seconds.
+    """The limits that links and keys must meet.
 
-    `allow_relays`: also admit keys that trusted relays have seen in clear. `allow_lost_qber`: also admit a link
-    whose configured source of the QBER fails. `max_stock_age_s` replaces `max_age_s` while the link is down; with
-    0, such a link supplies nothing.
+    Attributes:
+        max_qber: It may be set lower than 11%, but never higher.
+        allow_relays: Whether to admit keys that trusted relays have seen in clear.
+        allow_lost_qber: Whether to admit a link whose configured source of the QBER is failing.
+        max_stock_age_s: Replaces `max_age_s` while the link is down. With 0, such a link supplies nothing.
     """
 
     key_bits: int = 256
@@ -82,9 +84,12 @@ def admit(
     held_s: float = 0.0,
     is_down: bool = False,
 ) -> None:
-    """Raises LinkError KEY_WRONG_LENGTH, KEY_REPLAYED, KEY_RELAYED or KEY_STALE when the key must not be used.
+    """Raises LinkError KEY_WRONG_LENGTH, KEY_REPLAYED, KEY_RELAYED or KEY_STALE if the key must not be used.
 
-    `held_s` is how long (seconds) the caller has held the key since it was delivered. `is_down`: its link.
+    Args:
+        seen: The ids of the keys that were used before.
+        held_s: How long the caller has held the key since its delivery.
+        is_down: Whether the key's link is down, so that the age limit for stock applies.
     """
     if len(key.key) * 8 != rules.key_bits:
         raise LinkError(

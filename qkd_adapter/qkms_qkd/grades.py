@@ -13,5 +13,8 @@ UNKNOWN = "unknown"
 
 
 def is_below_qkd(grade: str) -> bool:
-    """Whether no QKD key protects keys of this grade, or may not. Devices report no grade, or their own kind."""
+    """Whether keys of this grade lack the protection of QKD, or may lack it.
+
+    It is False for a QKD device, which reports either no grade or a name of its own.
+    """
     return grade in (PQC, UNKNOWN)

@@ -140,7 +140,10 @@ def _age_s(key_extension: object) -> float | None:
 
 
 def _relays(key_extension: object) -> tuple[str, ...]:
-    """The relays a key has passed. A report in another form than names may hide a relay, so it counts as one."""
+    """Returns the relays that a key has passed.
+
+    A report that is not a list of names may hide a relay, so it counts as one unnamed relay.
+    """
     reported = _extension(key_extension).get("relays")
     if not reported:
         return ()
@@ -160,7 +163,7 @@ def _name(value: object) -> str:
 
 
 def _count(value: float | None) -> int | None:
-    """None for a negative number: some KMEs send -1 for an unknown count."""
+    """Returns a reported count, or None if it is absent or negative. Some KMEs send -1 for an unknown count."""
     return int(min(value, MAX_COUNT)) if value is not None and value >= 0 else None
 
 
@@ -169,7 +172,7 @@ def _extension(value: object) -> dict[str, Any]:
 
 
 def _figure(value: object) -> float | None:
-    """None for a negative number: as a QBER, it would pass as a very good one."""
+    """Returns a reported figure, or None if it is negative. A negative QBER would otherwise pass as very good."""
     figure = _number(value)
     return figure if figure is None or figure >= 0 else None
 

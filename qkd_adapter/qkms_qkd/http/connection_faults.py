@@ -109,7 +109,11 @@ def _host_identity(url: str) -> str:
 
 
 async def _find_mismatch(url: str, context: tls.Context, files: TlsFiles) -> str:
-    """What the KME chooses when everything is offered, and what to do; empty if `context` allows its choice."""
+    """Connects with every version and cipher allowed, to find out why `context` cannot agree with the KME.
+
+    Returns the mismatch and its remedy. The result is empty if `context` allows what the KME chooses, or if this
+    connection fails too.
+    """
     address = httpx.URL(url)
     try:
         unverified = tls.unverified_context(files.certificate, files.private_key)
@@ -135,7 +139,10 @@ async def _find_mismatch(url: str, context: tls.Context, files: TlsFiles) -> str
 
 
 async def _refused_after_handshake(url: str, context: AdaptedContext) -> str:
-    """The reason of a refusal, from a new connection; empty if the server waits for a request as it should."""
+    """Opens a new connection, and returns why the server refuses it after the handshake.
+
+    The result is empty if the server waits for a request, as it does when it accepts our certificate.
+    """
     address = httpx.URL(url)
     now_s = asyncio.get_running_loop().time
     begun_s = now_s()

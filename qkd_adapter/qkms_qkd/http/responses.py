@@ -30,10 +30,12 @@ _NONE: Mapping[int, LinkErrorCode] = MappingProxyType({})
 
 @dataclass(frozen=True, slots=True)
 class HttpResponse:
-    """Status code, Content-Type and body of a response. The body may hold keys, so repr leaves it out.
+    """An HTTP response of a KME. The body may hold keys, so repr leaves it out.
 
-    `certificate`: SHA-256 of the server's certificate on that connection, in hexadecimal; empty if unknown.
-    `validity`: its beginning and end, as Unix times. `grade`: the header `grades.SKIP_HEADER`.
+    Attributes:
+        certificate: The SHA-256 of the server's certificate in hexadecimal, or empty if it is unknown.
+        grade: The value of the header `grades.SKIP_HEADER`.
+        validity: The Unix times at which that certificate begins and ends.
     """
 
     status: int

@@ -59,7 +59,10 @@ def build_client_context(
 
 
 def read_ca(path: Path) -> PemSource:
-    """Converts a certificate in DER, as vendors often export it. The TLS loader judges any other file."""
+    """Returns the CA as PEM if the file is a certificate in DER, as vendors often export it.
+
+    For any other file it returns the path, and leaves it to the TLS loader to report errors.
+    """
     try:
         return PemText(x509.load_der_x509_certificate(read_file(Path(path))).public_bytes(Encoding.PEM))
     except (OSError, ValueError, x509.InvalidVersion):

@@ -31,7 +31,7 @@ _MAINTENANCE_S = 1.0
 class Kme:
     """The components of one KME. Its owner runs `maintain` and each of the `links`.
 
-    `worker` must not have run a call yet. `transports`: by peer.
+    `worker` must not have run a call yet. `transports` has the transport to each peer KME, by the peer's id.
     """
 
     def __init__(

@@ -28,10 +28,16 @@ class Faults(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
 
 
 class KmeFaults(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """`slow_s`: delay of every response to SAEs (seconds, 0 to 60). `wrong_key`: slaves collect altered keys of
-    the right length. `redeliver`: repeated draws return the keys of the first such draw since the fault began, and
-    a collected key can be collected again. `exhausted`: status and draws see an empty store, while drawn keys can
-    still be collected. `clock_s`: error of the KME's clock in seconds, positive or negative, at most ten years."""
+    """The faults of a KME as a whole.
+
+    Attributes:
+        slow_s: The delay of every response to SAEs, from 0 to 60 seconds.
+        wrong_key: Slaves collect altered keys of the right length.
+        redeliver: A repeated draw returns the keys of the first such draw since the fault began, and a collected
+            key can be collected again.
+        exhausted: Status requests and draws see an empty store. Keys that were drawn can still be collected.
+        clock_s: The error of the KME's clock in seconds. It may be negative, and is at most ten years.
+    """
 
     slow_s: float = 0.0
     wrong_key: bool = False

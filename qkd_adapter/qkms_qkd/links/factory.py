@@ -26,11 +26,16 @@ LinkProtocol = Literal["etsi014", "skip", "files"]
 
 @dataclass(frozen=True, slots=True)
 class LinkSource:
-    """A source of keys; `location` is the KME's URL (etsi014, skip) or the folder of key files (files).
+    """One KME, or one folder of key files, from which links get their keys.
 
-    `kme_identity`, `old_ciphers`, `require_hybrid`: see `http.client.KmeHttpClient`. `take_turns`: see
-    `turn_taking`. The source with the lowest `priority` is preferred. `peer_ids`: SAE ids of peers that have
-    another id at this KME. `telemetry`: further sources of its links' figures.
+    For `kme_identity`, `old_ciphers` and `require_hybrid`, see `http.client.KmeHttpClient`.
+
+    Attributes:
+        location: The KME's URL (etsi014, skip), or the folder of key files (files).
+        priority: The source with the lowest number is preferred.
+        take_turns: Whether the two ends take turns from the first request on (see `turn_taking`).
+        peer_ids: For each peer that has another SAE id at this KME, that id.
+        telemetry: Further sources of the figures of its links.
     """
 
     protocol: LinkProtocol

@@ -51,7 +51,10 @@ class Capacity:
 
 @dataclass(frozen=True)
 class Demand:
-    """Secret bits per second that two sites need for a purpose. `over`: the only routes that it may chain."""
+    """The secret bits per second that two sites need for one purpose.
+
+    If `over` is given, the demand may use only these routes, alone or joined end to end.
+    """
 
     sites: Pair
     purpose: str
@@ -62,10 +65,13 @@ class Demand:
 
 @dataclass(frozen=True)
 class ClusterLayout:
-    """`nodes`: by site, the number that hold roots. `links`: the route of each link that they use.
+    """How a cluster uses the network.
 
-    `relays_anywhere`: whether they accept keys over any other route too. `encryptors`: for two sites, the fresh
-    keys per minute that the cluster supplies.
+    Attributes:
+        nodes: By site, the number of nodes that hold roots.
+        links: The route of each link that the nodes use.
+        relays_anywhere: Whether the nodes also accept keys that were relayed over any other route.
+        encryptors: For each pair of sites, the fresh keys per minute that the cluster supplies.
     """
 
     nodes: Mapping[str, int]
@@ -150,7 +156,11 @@ def demands(plan: NetworkPlan, layout: ClusterLayout | None = None) -> list[Dema
 
 
 def _list_cluster_pairs(layout: ClusterLayout) -> list[Pair]:
-    """The ends of each link, and a pair for each gap that the root would still have to cross."""
+    """Returns the pairs of sites between which the cluster needs keys.
+
+    These are the ends of each link. If the links leave some sites unconnected, pairs are added until the root can
+    reach every site.
+    """
     network: nx.Graph[str] = nx.Graph()
     network.add_nodes_from(layout.nodes)
     pairs = []
@@ -198,7 +208,10 @@ def cuts(links: list[Capacity], wanted: list[Demand], whole: Distribution, plan:
 
 
 def _measure_stock(cut: Capacity, whole: Distribution, plan: NetworkPlan) -> tuple[float | None, bool]:
-    """How long the stored keys last at least, and whether their age limits that."""
+    """Returns how long the keys stored at a cut link last at least, and whether their age is the limit.
+
+    The time is None if nobody uses the link.
+    """
     if not (spent := whole.spent.get(cut.sites, 0.0)):
         return None, False
     used_up_s = cut.link.stored_keys * plan.key_bits / spent

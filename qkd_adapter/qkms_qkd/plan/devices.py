@@ -147,7 +147,7 @@ class Bb84(_Model, frozen=True, kw_only=True, tag="bb84"):
 
     @property
     def parameters(self) -> LinkParameters:
-        """The device on a fibre of 1 dB per km."""
+        """The model's parameters for this device, on a fibre of 1 dB per km, so that a length equals a loss."""
         return LinkParameters(
             loss_db_per_km=1.0,
             receiver_efficiency=self.detector_efficiency,
@@ -201,7 +201,7 @@ class Mdi(_Model, frozen=True, kw_only=True, tag="mdi"):
         return right + left, self.misalignment * right + (1 - self.misalignment) * left
 
     def compute_test_gain(self, one: float, other: float) -> tuple[float, float]:
-        """The same as `gain` in the test basis, for the mean numbers of photons that each party gets detected."""
+        """Like `gain`, in the test basis. The arguments are each party's mean number of detected photons."""
         silent = (1 - self.dark_counts) * math.exp(-(one + other) / 4)
         click = 1 - silent
         overlap = math.sqrt(one * other)

@@ -18,7 +18,7 @@ _MAX_QUOTED_CHARACTERS = 64
 
 @dataclass(frozen=True, repr=False)
 class Request:
-    """`name`: the decoded value of the parameter in the route's path, if it has one."""
+    """An HTTP request. `name` is the decoded value of the parameter in the route's path, if it has one."""
 
     method: str
     path: str
@@ -29,7 +29,7 @@ class Request:
 
 @dataclass(frozen=True, repr=False)
 class Response:
-    """`body` is JSON, or empty. `code`: the stable code for metrics and audit, which is not sent."""
+    """An HTTP response whose body is JSON or empty. `code` is for metrics and audit, and is not sent."""
 
     status: int
     body: bytes = b""
@@ -39,10 +39,13 @@ class Response:
 
 @dataclass(frozen=True)
 class Route:
-    """One operation of an API. `path` may have the parameter `{name}`, which stands for one segment.
+    """One operation of an API.
 
-    `query`: its parameters with GET; others are refused, unless it is None. `body`: its fields with POST.
-    `notes`: on either, for the reference.
+    Attributes:
+        path: It may have the parameter `{name}`, which stands for one segment.
+        query: The parameters of a GET request; others are refused. With None, any parameter is accepted.
+        body: The fields of a POST request.
+        notes: Remarks on parameters and fields, for the generated reference.
     """
 
     operation: str
@@ -73,8 +76,13 @@ def unavailable(status: int, error: UnavailableError) -> Response:
 
 @dataclass(frozen=True)
 class Api:
-    """`name` begins its log events. `not_named`: the response to a caller that a key does not name.
-    `unavailable`: the status when the supply has no key."""
+    """The routes of one protocol, and its responses to errors.
+
+    Attributes:
+        name: The prefix of its log events.
+        not_named: The response to a caller that is not a party to the key that it asks for.
+        unavailable: The HTTP status when the supply has no key.
+    """
 
     name: str
     routes: tuple[Route, ...]

@@ -68,10 +68,12 @@ class Caller:
 
 @dataclass(frozen=True, slots=True)
 class SupplyLimits:
-    """Limits of a supply; sizes in bits.
+    """The limits of a supply. Sizes are in bits.
 
-    `additional`: slave SAEs besides the one in the path. `extensions`: names of the supported mandatory
-    extensions. `algorithm`: the source of the keys, as reported by SKIP.
+    Attributes:
+        additional: How many slave SAEs a request may name besides the one in its path.
+        extensions: The names of the supported mandatory extensions.
+        algorithm: The source of the keys, as SKIP reports it.
     """
 
     size_bits: int
@@ -116,10 +118,14 @@ class PairStatus:
 
 @dataclass(frozen=True, slots=True)
 class Demand:
-    """A master's request for keys. `slaves`: the one in the path comes first. `mandatory`: names and values of
-    extensions; a name may be repeated, and each value must be met.
+    """A master's request for keys.
 
-    `names_relays`: whether the response can name the relays of a key. If it cannot, relayed keys are not allowed.
+    Attributes:
+        slaves: The slave SAEs, beginning with the one in the request's path.
+        mandatory: The names and values of mandatory extensions. A name may be repeated, and each value must be
+            met.
+        names_relays: Whether the response can name the relays of a key. If it cannot, relayed keys are not
+            allowed.
     """
 
     slaves: tuple[str, ...]

@@ -19,7 +19,9 @@ _BITS_PER_SECOND = {"bit/s": 1, "kbit/s": 1_000, "Mbit/s": 1_000_000}
 class Layout:
     """Where a document has each figure (see `documents`), and what its values mean.
 
-    `up`: the states that mean up. `time`: selects when the figures were measured.
+    Attributes:
+        up: The values of the link's state which mean that the link is up.
+        time: The selector of the time at which the figures were measured.
     """
 
     format: Format
@@ -67,7 +69,7 @@ def explain_doubt(layout: Layout, qber: float) -> str:
 
 
 def _read_number(selector: str, value: Scalar) -> float:
-    """Also reads a string, as which RESTCONF and Prometheus' query API send numbers."""
+    """Reads a non-negative number, also from a string, which is how RESTCONF and Prometheus' query API send it."""
     try:
         number = math.nan if isinstance(value, bool) else float(value)
     except (ValueError, OverflowError):

@@ -20,7 +20,13 @@ _MAX_REASON = 300
 
 @dataclass(frozen=True, slots=True)
 class TelemetrySource:
-    """One document with figures. `endpoint` None: the KME's status. `peers`: SAE ids; empty: all other peers."""
+    """One document with figures of links.
+
+    Attributes:
+        endpoint: Where to fetch the document. With None, it is the KME's own status response.
+        peers: The SAE ids of the peers that it applies to. If empty, it applies to those that no other source
+            names.
+    """
 
     layout: Layout
     endpoint: Endpoint | None = None

@@ -8,7 +8,10 @@ from qkms_qkd.topology.file import LinkSection, TopologyFile
 
 
 def analyse_topology(topology: TopologyFile, keyless: Collection[frozenset[str]] = ()) -> Analysis:
-    """Returns the root's grade and the effect of each failure. `keyless`: fibres that yield no key, by KMEs."""
+    """Returns the root's grade and the effect of each failure.
+
+    `keyless` has the fibres that yield no key, each as the pair of its KMEs.
+    """
     sites = [
         Site(
             site.id,
@@ -31,7 +34,7 @@ def list_usable_links(topology: TopologyFile) -> list[LinkSection]:
 
 
 def build_link(topology: TopologyFile, link: LinkSection) -> Link:
-    """A link between sites, through those of its relays as far as the file describes them."""
+    """Converts a link between KMEs to one between sites, with its relays' sites if the file describes them."""
     through = [topology.get_kme(relay).site for relay in link.relays] if link.km is None else []
     return Link(topology.find_sites(link), through)
 

@@ -25,6 +25,9 @@ def build_plan(topology: TopologyFile) -> NetworkPlan:
 
 
 def renumber_link(topology: TopologyFile, message: str) -> str:
-    """Restates a message that begins with a field of the plan for the topology, which may have more links."""
+    """Changes `links[N]` at the start of a message from the plan's numbering to the topology's.
+
+    They differ because the plan has only the links with a fibre of their own.
+    """
     numbers = [i for i, link in enumerate(topology.links) if link.km is not None]
     return re.sub(r"^links\[(\d+)\]", lambda found: f"links[{numbers[int(found[1])]}]", message)

@@ -63,7 +63,7 @@ def is_topology(text: bytes) -> bool:
 
 
 def _find_problems(topology: TopologyFile) -> _Problems:
-    """Later checks rely on earlier ones, so only the first problem may be read."""
+    """Yields the problems of a topology. Take only the first: later checks assume that earlier ones passed."""
     sites = [site.id for site in topology.sites]
     if not 1 <= len(topology.nodes) <= MAX_NODES:
         yield "nodes", f"must list 1 to {MAX_NODES} nodes, not {len(topology.nodes)}"
@@ -151,7 +151,7 @@ def _check_peer(field: str, name: str, kme: KmeSection, topology: TopologyFile) 
 
 
 def _check_telemetry_peers(at: str, kme: KmeSection, topology: TopologyFile) -> _Problems:
-    """The other fields are a node's, and `init` checks them."""
+    """Checks `peers` in a KME's telemetry sections. Their other fields are node settings, which `init` checks."""
     named = [section.get("peers", []) for section in kme.telemetry]
     for i, peers in enumerate(named):
         if not isinstance(peers, list):

@@ -93,7 +93,11 @@ def _find_address(kme: file.KmeSection, offset: int) -> str:
 
 
 def _list_saes(topology: TopologyFile, own: file.KmeSection) -> Iterator[SaeSection]:
-    """A node is an SAE of every KME in its site, so each KME places it at the one to which it has a link."""
+    """Yields the SAEs for the settings of the KME `own`, each with the KME that serves it.
+
+    A node is an SAE of every KME in its site. Of these, `own` is given itself or one to which it has a link, if
+    possible.
+    """
     peers = [end for link in topology.links if own.id in link.kmes for end in link.kmes]
     nearest: dict[str, str] = {}
     for kme in (own, *map(topology.get_kme, peers), *topology.kmes):
@@ -118,7 +122,7 @@ def _list_links(topology: TopologyFile, own: str) -> Iterator[LinkSection]:
 
 
 def _build_network(topology: TopologyFile, own: str) -> NetworkSection | None:
-    """KMEs relay only if they are on a declared route."""
+    """Returns the KME's [network] section, or None if it is on no declared route and so does not relay."""
     hops = {hop for link in topology.links if link.km is None for hop in link.hops}
     if not any(own in hop for hop in hops):
         return None

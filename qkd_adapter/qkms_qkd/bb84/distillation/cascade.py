@@ -102,7 +102,12 @@ class ParityRequest:
 
 @dataclass(slots=True)
 class _Pass:
-    """`disclosed` are Alice's prefix parities at `cuts`; `odd` marks the pieces whose parity differs at Bob."""
+    """The state of one pass of Cascade at Bob.
+
+    Attributes:
+        disclosed: Alice's parities of the prefixes that end at `cuts`.
+        odd: For each piece between two cuts, whether Bob's parity differs from Alice's.
+    """
 
     order: NDArray[np.int64]
     position: NDArray[np.int64]
@@ -148,7 +153,10 @@ class Corrector:
         self._passes.append(_Pass(arrangement, position, cuts, disclosed, differs[1:] != differs[:-1]))
 
     def _narrow(self, number: int) -> Generator[ParityRequest, Bits, None]:
-        """Flips the odd pieces of one bit. If there are none, halves all odd pieces of the pass."""
+        """Takes one step of the search for errors in a pass.
+
+        If some odd pieces are a single bit, it flips those bits. Otherwise it bisects every odd piece.
+        """
         one = self._passes[number]
         odd = np.flatnonzero(one.odd)
         low, high = one.cuts[odd], one.cuts[odd + 1]

@@ -25,9 +25,15 @@ _MAX_PULSES = 1e18
 
 @dataclass(frozen=True, slots=True)
 class Bounds:
-    """Key basis: minimum clicks from vacuum and from single photons, and the maximum error rate of the latter had
-    they been measured in the other basis. Test basis: minimum clicks from single photons, and the maximum number
-    of errors among them."""
+    """What the counts prove about the clicks of a block.
+
+    Attributes:
+        key_vacuum: The minimum number of clicks from vacuum pulses in the key basis.
+        key_single: The minimum number of clicks from single photons in the key basis.
+        test_single: The minimum number of clicks from single photons in the test basis.
+        test_single_errors: The maximum number of errors among those.
+        phase_error: The maximum error rate that the key basis's single photons would have had in the other basis.
+    """
 
     key_vacuum: float
     key_single: float
@@ -118,8 +124,10 @@ def _tau(photons: int, setup: Setup) -> float:
 
 
 def _sampling(eps: float, rate: float, sampled: float, rest: float) -> float:
-    """Gamma in the paper: how much worse the rest may be than the sample. An error-free sample counts as half an
-    error, because gamma is not defined at 0 and grows from there."""
+    """Returns the paper's gamma: by how much the error rate of the rest may exceed that of the sample.
+
+    An error-free sample counts as half an error, because gamma is not defined at 0 and grows from there.
+    """
     b = max(rate, 0.5 / sampled)
     total = sampled + rest
     product = sampled * rest

@@ -32,8 +32,12 @@ class State(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """With probability `share`, `photons` arrive in `state`, each detected with probability `efficiency`. A faked
-    pulse clicks with probability `efficiency`, whatever its photons; with 0 photons her bit is random."""
+    """One way in which a pulse can reach Bob.
+
+    With probability `share`, `photons` photons arrive in `state`, and each is detected with probability
+    `efficiency`. A faked pulse clicks with probability `efficiency`, however many photons it had. If it had none,
+    the eavesdropper's bit is random.
+    """
 
     share: float
     photons: int
@@ -76,7 +80,7 @@ class InterceptResend:
     name: str = "intercept-resend"
 
     def routes(self, setup: Setup, photons: int) -> list[Route]:
-        """The same photons, some of them in her state."""
+        """All photons travel on; in the attacked pulses, they have the state that the eavesdropper measured."""
         return [
             Route(1.0 - self.fraction, photons, setup.efficiency),
             Route(self.fraction, photons, setup.efficiency, State.RESENT),
@@ -134,7 +138,10 @@ class Blinding:
     name: str = "blinding"
 
     def routes(self, setup: Setup, photons: int) -> list[Route]:
-        """Half of her pulses meet Bob's basis, so she fires at twice the yield, at most on every pulse."""
+        """The eavesdropper sends faked pulses at twice the expected yield, or on every pulse if that is less.
+
+        She needs twice as many because only half of them match Bob's basis.
+        """
         silent = (1.0 - setup.link.background_yield) * (1.0 - setup.efficiency) ** photons
         fired = min(1.0, 2.0 * (1.0 - silent))
         return [

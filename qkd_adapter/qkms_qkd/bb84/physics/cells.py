@@ -112,7 +112,10 @@ def _in_equal_and_unequal_bases(state: State, detected: int, dark: int, error: f
 
 
 def _outcome(detected: int, dark: int, error: float) -> _Outcome:
-    """A detected photon reaches the wrong detector with probability `error`; double clicks are random."""
+    """Returns the probabilities of a wrong bit and of a double click.
+
+    Each detected photon reaches the wrong detector with probability `error`. A double click gives a random bit.
+    """
     none = 1.0 if detected == 0 else 0.0
     right_only = (1 - error) ** detected - none
     wrong_only = error**detected - none

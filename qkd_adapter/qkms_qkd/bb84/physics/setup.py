@@ -20,9 +20,15 @@ TEST_BASIS = 1
 
 @dataclass(frozen=True, slots=True)
 class Setup:
-    """`signal_share`, `decoy_share` and the rest (vacuum) are the probabilities of the three intensities;
-    both parties choose the key basis with probability `key_basis_share`, independently. After a click both
-    detectors are blind for `dead_time_pulses` pulses. `pulse_rate_hz` affects only currents and rates."""
+    """The parameters of a simulated link.
+
+    Attributes:
+        signal_share: The probability that a pulse has the signal intensity.
+        decoy_share: The probability of the decoy intensity. The remaining pulses are vacuum.
+        key_basis_share: The probability with which each party, independently, chooses the key basis.
+        dead_time_pulses: For how many pulses both detectors are blind after a click.
+        pulse_rate_hz: It affects only currents and rates per second.
+    """
 
     length_km: float
     link: LinkParameters = GYS

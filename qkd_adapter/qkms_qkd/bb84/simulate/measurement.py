@@ -97,7 +97,10 @@ def _point(rates: Expected) -> list[float]:
 
 
 def _measured(setup: Setup, counts: Counts) -> tuple[list[float], list[float]]:
-    """Gains then error rates of signal, decoy and vacuum; and their standard errors."""
+    """Returns six measured values, and their standard errors.
+
+    The values are the gains of signal, decoy and vacuum pulses, followed by their error rates.
+    """
     pulses = sum(counts.sent)
     clicks = sum(counts.clicks)
     ready = max(0.0, 1.0 - clicks * setup.dead_time_pulses / pulses)

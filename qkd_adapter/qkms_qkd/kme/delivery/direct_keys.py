@@ -63,7 +63,10 @@ class DirectKeys:
         return response
 
     async def _admit(self, link: QuantumLink, pair: Pair, need: int) -> int:
-        """Returns how many stored keys count for the pair from now on. Raises UnavailableError."""
+        """Counts `need` stored keys against the pair's share of the link, and returns how many were counted.
+
+        Raises UnavailableError if the pair would exceed its share.
+        """
         try:
             return self._sharing.draw(link.peer, pair, need, await self.stored(link), time.monotonic())
         except OverShareError as error:
@@ -82,7 +85,11 @@ class DirectKeys:
             ) from None
 
     async def _assign_at_peer(self, link: QuantumLink, demand: Assign, collided: set[str]) -> bool:
-        """Whether the peer holds the reserved keys for the slave. If not, they are free again or deleted."""
+        """Asks the peer KME to hold the reserved keys for the slave, and returns whether it does.
+
+        If it does not, the keys are freed or deleted, and those in use at the peer are added to `collided`. Raises
+        UnavailableError if the peer cannot be asked.
+        """
         try:
             response = await link.channel.assign(demand)
         except (ChannelError, HelloRequiredError) as error:
@@ -118,5 +125,5 @@ def _pair(demand: Assign) -> Pair:
 
 
 def _size(demand: Assign) -> int:
-    """The number of stored keys that it takes."""
+    """Returns how many stored keys the deliveries are made of."""
     return sum(len(parts.key_ids) for parts in demand.deliveries)

@@ -35,7 +35,10 @@ _Respond = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 class FaultSwitches:
-    """Reads the database, so create it before the worker's first call. Sets the worker's clock error."""
+    """Holds the faults of the whole KME, stores them in the database, and sets the worker's clock error.
+
+    It reads the database directly, so create it before the worker's first call.
+    """
 
     def __init__(self, database: Database, worker: Worker) -> None:
         self._database = database
@@ -69,7 +72,7 @@ class FaultySupply:
 
     @property
     def terms(self) -> SupplyLimits:
-        """The same for every pair."""
+        """The limits of the supply, which no fault changes."""
         return self._supply.terms
 
     async def remotes(self, caller: Caller) -> list[str]:

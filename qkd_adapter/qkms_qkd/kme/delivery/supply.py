@@ -172,7 +172,11 @@ class Delivery:
         raise _no_link(own, kme)
 
     def _relaying_for(self, demand: Demand) -> "tuple[Relaying | None, int]":
-        """The relaying for these keys and the number of routes. Raises RefusedError, ExtensionNotMetError."""
+        """Returns the relaying that a demand may use, and how many disjoint routes it needs.
+
+        The result is (None, 0) if its keys must not be relayed. Raises ExtensionNotMetError for an invalid
+        extension.
+        """
         route_types, counts = (
             [value for name, value in demand.mandatory if OLD_NAMES.get(name, name) == extension]
             for extension in (ROUTE_TYPE, DISJOINT_ROUTES)

@@ -99,7 +99,7 @@ class Production:
 
 @dataclass(slots=True)
 class GivenProduction(Production):
-    """The same for a link whose undisturbed key rate and QBER are given."""
+    """The production of a link whose undisturbed key rate and QBER are given, and not derived from a model."""
 
     secret_bps: float = 0.0
     qber: float = 0.0

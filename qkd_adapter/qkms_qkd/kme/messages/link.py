@@ -70,7 +70,12 @@ class Assign(msgspec.Struct, frozen=True):
 
 
 class AssignResponse(msgspec.Struct, frozen=True):
-    """Both empty: assigned. Otherwise nothing changed: ids of keys not held, and of keys in use."""
+    """The response to Assign or Claim. If both lists are empty, the request succeeded; otherwise nothing changed.
+
+    Attributes:
+        unknown: The ids of the keys that the peer does not hold.
+        busy: The ids of the keys that are in use there.
+    """
 
     unknown: list[str] = []
     busy: list[str] = []

@@ -53,7 +53,10 @@ class Failure(msgspec.Struct, frozen=True):
 
 
 class TransferResponse(msgspec.Struct, frozen=True):
-    """The slave's KME holds the keys, unless `pads_refused` (they are in use there) or `failure`."""
+    """The response to a Transfer. The slave's KME holds the keys, unless `pads_refused` or `failure` is set.
+
+    `pads_refused` means that the pads are already in use at the receiver.
+    """
 
     age_s: float = 0.0
     pads_refused: bool = False
@@ -68,10 +71,14 @@ class Probe(msgspec.Struct, frozen=True):
 
 
 class RouteState(msgspec.Struct, frozen=True):
-    """State of a route: fewest keys, highest QBER (None if a link measures none), lowest rate, whether all links
-    are up.
+    """The state of a route, which is that of its worst links.
 
-    `weakest` is the link with the fewest keys.
+    Attributes:
+        stored: The smallest number of keys that a link has.
+        up: Whether all links are up.
+        qber: The highest QBER, or None if one link measures none.
+        skr_bps: The lowest key rate.
+        weakest: The link with the fewest keys.
     """
 
     stored: int

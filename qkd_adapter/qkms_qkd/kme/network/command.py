@@ -62,7 +62,10 @@ class _Link(msgspec.Struct, frozen=True):
 
 
 class _Map(msgspec.Struct, frozen=True):
-    """`saes`: by KME. `wanted`: the number of disjoint routes that a relayed key needs."""
+    """What the command prints.
+
+    `saes` lists the SAEs of each KME. `wanted` is the number of disjoint routes that a relayed key needs.
+    """
 
     saes: dict[str, list[str]]
     links: list[_Link]
@@ -126,7 +129,10 @@ def _map_network(network: NetworkFile) -> _Map:
 
 
 def _map_topology(topology: TopologyFile) -> _Map:
-    """Only the ends of a link share keys: nodes pass the root on, and KMEs relay only on declared routes."""
+    """Builds the map of a topology file, which has routes only between the two ends of each declared link.
+
+    No other KMEs share keys: the nodes pass the root on themselves, and KMEs relay only on declared routes.
+    """
     from qkms_qkd.plan.capacity import capacities  # imports networkx
 
     planned = zip(topology.fibres, capacities(build_plan(topology)), strict=True)

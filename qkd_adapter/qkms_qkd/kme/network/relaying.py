@@ -131,7 +131,10 @@ class Relaying:
         )
 
     async def _send_all(self, transfers: Sequence[Transfer], shares: Sequence[Sequence[bytes]]) -> list[float]:
-        """Sends all transfers and returns their ages. Raises _Failed if one failed, after all have ended."""
+        """Sends all transfers, and returns the age of each one's oldest pad.
+
+        If one fails, it raises _AttemptFailed after all have ended.
+        """
         responses = await asyncio.gather(*map(self._forwarder.send, transfers, shares))
         for response in responses:
             if response.failure is not None:
