@@ -123,9 +123,10 @@ def check_key(pattern: str) -> str:
 
 
 def fold_denied_keys(actions: Sequence[str], keys: Sequence[str]) -> tuple[str, ...]:
-    """Returns the valid patterns of a deny with key ids in lower case, which denies the same.
+    """Returns the key patterns of a deny rule with key ids in lower case. The rule still denies the same keys.
 
-    Nodes before 0.2.0 compare case, and have only such ids. The ids of SAEs keep their case.
+    Nodes before 0.2.0 compare case, and have only ids in lower case. Patterns that can match SAE pairs are also
+    kept as they are.
     """
     matched = frozenset[str]().union(*map(match_actions, actions))
     folded = []
@@ -148,7 +149,11 @@ def check_principal(pattern: str) -> str:
 
 
 def find_errors(actions: Sequence[str], keys: Sequence[str], *, allow: bool) -> Iterator[Problem]:
-    """Yields the reasons to refuse a new rule. An allow whose actions and keys do not fit is only ineffective."""
+    """Yields the reasons to refuse a new rule.
+
+    If its actions and keys do not fit together, a deny rule is refused. An allow rule is not, because it is merely
+    ineffective.
+    """
     return _find_invalid(actions, keys) if allow else find_problems(actions, keys)
 
 

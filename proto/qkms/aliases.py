@@ -79,5 +79,8 @@ class _Importer:
 
 
 def install() -> None:
-    """Makes the aliases importable. Goes first, or a module of an aliased package would load a second time."""
+    """Makes the aliases importable.
+
+    The importer is placed before all others, or a module of an aliased package would be loaded a second time.
+    """
     sys.meta_path.insert(0, _Importer())

@@ -54,7 +54,7 @@ class Place(NamedTuple):
     time_ms: int = 0
 
     def precedes(self, mark: Mark) -> bool:
-        """Whether the ledger that has this mark can have had this state before it."""
+        """Whether this state can be an earlier state of the ledger that made `mark`."""
         if self.entry > mark.entry or self.revision > mark.revision:
             return False
         is_dated = self.time_ms and self.revision >= mark.recent_revision
@@ -102,7 +102,10 @@ def list_branches(places: Collection[Place]) -> list[Branch]:
 
 
 def _name(branch: Branch, branches: Sequence[Branch]) -> str:
-    """Uses the first mark that only this branch has, so that the name survives a restart of its nodes."""
+    """Returns the id of a branch: that of the first mark which no other branch has.
+
+    Later restarts of its nodes add marks, but do not change this id.
+    """
     others = {mark.id for other in branches if other is not branch for mark in other.marks}
     own = [mark for mark in branch.marks if mark.id not in others] or branch.marks[-1:]
     return own[0].id.hex() if own else "unmarked"

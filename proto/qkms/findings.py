@@ -27,10 +27,15 @@ NO_ALERT = "none"
 
 @dataclass(frozen=True)
 class Kind:
-    """`remedy`: what to do; empty if each message says so. `page`: of the manual, below docs/.
+    """One kind of finding in the catalogue.
 
-    `alert`: a rule of its own in alerts.yml; ANY_ALERT for the rule of its severity; NO_ALERT if only a client
-    sees it. `was_unnamed`: earlier releases called it node-warning, so that name still ignores it.
+    Attributes:
+        remedy: What to do. It is empty if each message says that itself.
+        page: The page of the manual, as a path below docs/.
+        alert: The name of its own rule in alerts.yml, ANY_ALERT if the rule for its severity covers it, or
+            NO_ALERT if only a client can see it.
+        was_unnamed: Whether earlier releases reported it as node-warning, so that ignoring that name still ignores
+            it.
     """
 
     code: str
@@ -48,9 +53,10 @@ class Kind:
 
 
 class Report(str):
-    """The text of a finding that a node reports. It stays a text, because logs and released clients read it.
+    """The text of a finding that a node reports. It is a string, because logs and released clients read it so.
 
-    `subject`: what it concerns, if several nodes may describe that differently.
+    `subject` names what the finding is about, for cases where several nodes may describe the same thing
+    differently.
     """
 
     __slots__ = ("kind", "subject")

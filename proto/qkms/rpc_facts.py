@@ -23,7 +23,10 @@ class Kind(Enum):
 
 
 class RpcFacts(NamedTuple):
-    """`secret`: the request or the response may carry one, so a client keeps the call in its site."""
+    """The kind of an RPC, and whether its request or response may carry a secret.
+
+    A client keeps a call with a secret in its own site.
+    """
 
     kind: Kind
     secret: bool

@@ -47,10 +47,13 @@ class Link:
 
 @dataclass(frozen=True)
 class Failure:
-    """The effect of one failure. A site fails with its KMEs; a node fails alone.
+    """The effect of one failure. A site fails together with its KMEs, and a node fails alone.
 
-    `keys`: `until_stale` if nodes serve each key only for its `max_staleness`, because they have no quorum.
-    `rotation`: the grade of a new root; None if it has to wait.
+    Attributes:
+        writes: Whether writes go on.
+        keys: Whether keys are served. With `until_stale`, the nodes have no quorum, and serve each key only for
+            its `max_staleness`.
+        rotation: The grade that a new root would get, or None if it has to wait.
     """
 
     kind: Literal["node", "site", "link"]
@@ -62,11 +65,12 @@ class Failure:
 
 @dataclass(frozen=True)
 class Analysis:
-    """What a layout gives.
+    """The predicted behaviour of a layout.
 
-    `grade`: of the root while everything works; None if there is never a root.
-    `reached`: the largest group of sites with nodes that QKD links join. `unreachable`: the other sites whose
-    nodes need the root.
+    Attributes:
+        grade: The root's grade while everything works, or None if there would never be a root.
+        reached: The largest group of sites with nodes that QKD links connect.
+        unreachable: The other sites whose nodes need the root.
     """
 
     policy: Policy
@@ -94,9 +98,12 @@ def analyse(sites: Sequence[Site], links: Sequence[Link], policy: Policy = "requ
 
 
 def count_tolerated(groups: Collection[Set[str]], voters: Set[str], voting: Set[str], serving: Set[str]) -> int:
-    """How many of these disjoint groups of nodes may fail, whichever they are, while writes and keys go on.
+    """Returns how many of these disjoint groups of nodes may fail, in the worst case, while writes and keys work.
 
-    `voters` includes witnesses. `voting`: those of them that vote now. `serving`: the nodes that serve keys now.
+    Args:
+        voters: All voters, including witnesses.
+        voting: The voters that vote now.
+        serving: The nodes that serve keys now.
     """
     down = set(voters - voting)
     for_writes = 0
@@ -161,7 +168,10 @@ def _list_failures(sites: Sequence[Site], links: Sequence[Link], policy: Policy)
 
 
 def _shares_fibre(one: Link, other: Link) -> bool:
-    """Two links without relays have fibres of their own, even between the same sites."""
+    """Whether two links use the same fibre on some hop.
+
+    Two links without relays have fibres of their own, even between the same sites.
+    """
     hops, other_hops = (
         {frozenset(link.route[i : i + 2]) for i in range(len(link.route) - 1)} for link in (one, other)
     )
@@ -193,7 +203,11 @@ def _predict_grade(sites: Sequence[Site], links: Sequence[Link], policy: Policy,
 
 
 def _reach(start: str, passing: set[str], links: Sequence[Link], waiting: set[str] | None = None) -> set[str]:
-    """The sites that a root reaches from `start`. Those in `waiting` need no running node to get it."""
+    """Returns the sites that a root reaches from `start`.
+
+    The sites in `passing` receive it and pass it on. Those in `waiting` receive it without a running node, and do
+    not pass it on.
+    """
     reached = {start}
     pending = [start]
     for here in pending:

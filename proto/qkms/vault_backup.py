@@ -185,7 +185,7 @@ def _decode_entry(algorithm: Any, number: int, entry: Json) -> pb.BundledVersion
 
 
 def _decode_material(algorithm: Any, entry: Json) -> bytes:
-    """In the encoding that imports take; empty if the entry has only a public key."""
+    """Returns a version's material in the encoding that imports take; empty if it has only a public key."""
     key: ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
     if algorithm in _CURVES and (scalar := _read(entry, "ec_d", int)):
         point = ec.EllipticCurvePublicNumbers(

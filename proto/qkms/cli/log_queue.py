@@ -169,9 +169,10 @@ _relays: list[_Relay] = []
 def queue_output(
     report: ReportDropped, *, with_stdout: bool = False, prioritize: Prioritize | None = None
 ) -> TextIO:
-    """Queues stderr, and stdout if that is a log too, until the process ends. Returns a fast way to stderr.
+    """Queues the output to stderr until the process ends, and with `with_stdout` also that to stdout.
 
-    Leaves streams alone that are not those of the process, as when another program calls a command.
+    Returns a stream that writes to stderr's queue directly, which is faster than the pipe. A stream that is not
+    the process's own descriptor is left alone, as when another program calls a command.
     """
     streams = {2: sys.stderr, 1: sys.stdout} if with_stdout else {2: sys.stderr}
     own = [number for number, stream in streams.items() if _has_descriptor(stream, number)]

@@ -23,9 +23,9 @@ _LINE = re.compile(rb"[^\n]+")
 
 
 def is_journal(descriptor: int) -> bool:
-    """Whether a descriptor leads to the journal.
+    """Whether a descriptor leads to systemd's journal.
 
-    The variable alone does not tell, because a process whose output is redirected inherits it too.
+    It is not enough that JOURNAL_STREAM is set, because a process whose output is redirected inherits it too.
     """
     status = os.fstat(descriptor)
     return os.environ.get("JOURNAL_STREAM") == f"{status.st_dev}:{status.st_ino}"

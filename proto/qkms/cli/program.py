@@ -75,7 +75,10 @@ class ServerProgram(ServerCommand, Program):
         return super().main(*args, **{"prog_name": self.name, **extra})
 
     def ending(self, ctx: click.Context, error: BaseException) -> tuple[str, int]:
-        """Reports an OSError as it is: here it comes from a socket or a store more often than from stdout."""
+        """Like `Program.ending`, but reports an OSError with the system's own description.
+
+        In a server, such an error comes from a socket or a store more often than from stdout.
+        """
         text, status = super().ending(ctx, error)
         if text and isinstance(error, OSError):
             reason = exits.describe_os_error(error)

@@ -48,7 +48,10 @@ def wrap_value(value: str, label: str) -> list[str]:
 
 
 def _fold(lines: Sequence[Sequence[str]]) -> str:
-    """Wrapping inside narrow columns would cut identifiers, which people copy."""
+    """Formats a table that is too wide, by moving the columns that do not fit below their row.
+
+    Wrapping inside narrow columns would cut identifiers, which people copy.
+    """
     kept = sum(end <= WIDTH + 2 for end in accumulate(width + 2 for width in measure_columns(lines)))
     heading, *rows = align([line[:kept] for line in lines]).split("\n")
     folded = [heading]

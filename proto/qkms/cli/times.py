@@ -53,7 +53,10 @@ class TimeType(click.ParamType):  # type: ignore[type-arg]  # not generic before
 
 
 def _read_as_local(given: datetime) -> datetime | None:
-    """None if that makes no difference, or if the system has no zone for so distant a time."""
+    """Returns a time without a zone, interpreted as local time.
+
+    The result is None if local time is UTC, or if the system has no zone for so distant a time.
+    """
     try:
         local = given.astimezone()
     except (ValueError, OverflowError, OSError):

@@ -34,9 +34,10 @@ TRAILER_BYTES = 8
 
 
 class FrameHead(NamedTuple):
-    """Frame number `counter`, from 1, has the changes after `start`, up to `end`.
+    """The unencrypted head of a frame.
 
-    The ledger's `time_ms`, `revision` and `key_count` are those at the end.
+    Frame number `counter`, counted from 1, has the changes after `start`, up to `end`. `time_ms`, `revision` and
+    `key_count` describe the ledger at `end`.
     """
 
     counter: int

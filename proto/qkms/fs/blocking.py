@@ -186,7 +186,11 @@ def _read_some(source: Any, size: int) -> Any:
 
 
 def _wait(stream: Any, event: int) -> None:
-    """Returns when it is worth trying again. A wrapper may become ready without its descriptor, or have none."""
+    """Waits briefly for a stream to become ready, after which the caller tries again.
+
+    The wait is limited, because a wrapper may become ready although its descriptor does not, or have no
+    descriptor.
+    """
     try:
         with selectors.DefaultSelector() as selector:
             selector.register(stream.fileno(), event)

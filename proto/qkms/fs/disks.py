@@ -37,9 +37,10 @@ class Disks:
         self._mounts = [_parse_mount(line) for line in lines if line]
 
     def reveals(self, stolen: Path, secret: Path) -> bool | None:
-        """Whether the disks under `stolen` also hold `secret`; None if that is unknown. Raises OSError.
+        """Whether somebody who takes the disks that hold `stolen` also gets `secret`; None if that is unknown.
 
-        Neither has to exist yet. An encrypted volume hides a secret, unless `stolen` is inside the same one.
+        Neither path has to exist yet. An encrypted volume protects a secret, unless `stolen` is inside the same
+        volume. Raises OSError.
         """
         stolen = _find_existing(stolen)
         secret = _find_existing(secret)

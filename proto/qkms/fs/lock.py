@@ -34,7 +34,7 @@ def lock_folder(folder: Path, in_use: type[FolderInUse] = FolderInUse) -> int:
 
 
 def _create_for_owner(path: Path) -> None:
-    """Creates the lock file unless it exists. One that root creates must open for the folder's owner too."""
+    """Creates the lock file unless it exists. If root creates it, it is given to the folder's owner."""
     with open_folder(path.parent) as folder:
         try:
             descriptor = os.open(path.name, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=folder)

@@ -59,7 +59,10 @@ def list_candidates(content: bytes) -> list[bytes]:
 
 
 def list_windows_candidates(content: bytes) -> list[bytes]:
-    """What 0.1.0 took from a Windows file with this passphrase, so that a backup decrypts without it."""
+    """Returns the passphrases that 0.1.0 would have read from this one, had it been saved in a Windows file.
+
+    With them, a backup that was made with such a file can be decrypted without that file.
+    """
     text = decode_if_text(content)
     if not text:
         return []
@@ -69,10 +72,11 @@ def list_windows_candidates(content: bytes) -> list[bytes]:
 
 
 def list_unseal_attempts(content: bytes, *, stored_passphrase: bool, multiline: bool = False) -> list[bytes]:
-    """The secrets to try on a node's seal, in order; at least one. Raises InvalidInput.
+    """Returns the secrets to try on a node's seal, in order. There is at least one. Raises InvalidInput.
 
-    `stored_passphrase`: the root store is known to have a passphrase. Otherwise the first attempt may set one, or
-    go to a token that locks after a few wrong PINs, so only the form of 0.1.0 follows, if it differs.
+    With `stored_passphrase`, the root store is known to have a passphrase, and all candidates are returned.
+    Otherwise the first attempt may set the passphrase, or go to a token that locks after a few wrong PINs. The
+    normal form is then followed only by the form of 0.1.0, if that differs.
     """
     if stored_passphrase and (candidates := list_candidates(content)):
         return _deduplicate(candidate[:MAX_SEAL_SECRET_BYTES] for candidate in candidates)

@@ -69,10 +69,11 @@ def _open_root_files(folder: int) -> Iterator[tuple[tuple[int, int], int]]:
 
 
 def describe_exposure(path: Path) -> str:
-    """Returns how others can access the file, and the remedy; empty if they cannot. Raises OSError.
+    """Returns how other users can access the file, and the remedy; empty if they cannot. Raises OSError.
 
-    The group may read a file that root owns and another user needs: Kubernetes mounts a Secret for a pod this way.
-    For a process of root, that holds only for such a Secret: read-only, and with one of its own groups.
+    If root owns the file and this process is not root, the group may read it, because Kubernetes mounts a Secret
+    for a pod in this way. If this process is root, the group may read it only if it looks like such a Secret: its
+    mode is 0440, and its group is one of the process's own.
     """
     status = path.stat()
     mode = stat.S_IMODE(status.st_mode)

@@ -29,7 +29,12 @@ SUFFIX = ".segment"
 
 @dataclass(frozen=True)
 class Segment:
-    """A file with at least one whole frame. `last`: the last undamaged one. `is_whole`: it ends the file."""
+    """A segment file with at least one whole frame.
+
+    Attributes:
+        last: The head of the last undamaged frame.
+        is_whole: Whether the file ends with that frame.
+    """
 
     path: Path
     header: pb.BackupHeader
@@ -48,9 +53,12 @@ class StoredFrame:
 
 @dataclass(frozen=True)
 class Scan:
-    """All that can be read of a file. `runs`: its undamaged frames, split where one is missing.
+    """All that can be read of a segment file.
 
-    `end`: the head of its last frame, even if the rest of that is damaged; None if it cannot be read.
+    Attributes:
+        runs: The undamaged frames, split into a new list wherever one is missing.
+        end: The head of the last frame, even if the rest of that frame is damaged. It is None if it cannot be
+            read.
     """
 
     segment: Segment | None
@@ -110,7 +118,10 @@ def read_segment(path: Path) -> Segment | None:
 
 
 def scan_segment(path: Path, after: Position | None = None) -> Scan:
-    """Verifies the checksums of a file. One that ends at `after` or earlier has neither runs nor problems."""
+    """Verifies the checksums of a segment file, and returns its frames and problems.
+
+    The result has neither if the file does not exist, or if it ends at or before the position `after`.
+    """
     runs: list[list[StoredFrame]] = []
     problems: list[str] = []
     if not lookup.is_file(path):

@@ -40,7 +40,10 @@ def may_overlap(
 
 
 def _split(template: str, claims: Claims) -> _Parts:
-    """Encodes the patterns as nodes encode values: only the last claim keeps its slashes."""
+    """Splits a template into its parts, each with the patterns that it can match.
+
+    The patterns are percent-encoded as nodes encode values, so only those of the last claim keep their slashes.
+    """
     pieces = _CLAIM.split(template)
     parts: _Parts = [[piece] for piece in pieces]
     for number in range(1, len(pieces), 2):

@@ -58,7 +58,10 @@ def _check_gitlab(issuer: Terms) -> Iterator[tuple[str, str]]:
 
 
 def _has_owner(issuer: Terms, *ids: str) -> bool:
-    """Whether an id is required, or is part of the principal so that roles can require it."""
+    """Whether one of these id claims is required without a wildcard, or is part of the principal.
+
+    In the second case, roles can require it.
+    """
     is_required = any("*" not in "".join(issuer.claims.get(name, "*")) for name in ids)
     return is_required or any(f"{{{name}}}" in issuer.principal for name in ids)
 
@@ -68,7 +71,7 @@ def _describe_owner(issuer: Terms, claim: str) -> tuple[str, str]:
 
 
 def _admits_unnamed(issuer: Terms, claim: str, value: str) -> bool:
-    """An operator who names the value means it."""
+    """Whether a claim admits `value` without naming it. An operator who names the value means to admit it."""
     patterns = issuer.claims.get(claim, ("*",))
     return value not in patterns and covers(patterns, value)
 

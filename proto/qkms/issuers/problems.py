@@ -35,5 +35,5 @@ def list_overlaps(issuer: Terms, others: Iterable[Terms]) -> Iterator[str]:
 
 
 def join_names(names: list[str]) -> str:
-    """The first of many names."""
+    """Joins the first MAX_NAMED names, followed by an ellipsis if there are more."""
     return ", ".join(names[:MAX_NAMED]) + ", ..." * (len(names) > MAX_NAMED)

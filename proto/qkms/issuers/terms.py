@@ -6,7 +6,10 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class Terms:
-    """`principal`: a template. `claims`: for each claim, patterns of which one must match."""
+    """An issuer's id and URL, the template of its principals, and the claims that it requires.
+
+    `claims` has a list of patterns for each claim, of which one must match.
+    """
 
     issuer_id: str
     url: str

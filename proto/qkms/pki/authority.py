@@ -84,10 +84,12 @@ class Subject:
 
 
 class Authority:
-    """Signs certificates, as a root or an intermediate.
+    """Signs certificates, as a root or an intermediate. Outside its validity, signing raises AuthorityUnusable.
 
-    `trusted`: the certificates in `ca.pem`. `issuers`: the CAs above this one. `chain`: the intermediates that
-    belong after each certificate that it signs. Outside its validity, signing raises AuthorityUnusable.
+    Attributes:
+        trusted: The certificates in `ca.pem`.
+        issuers: The CAs above this one.
+        chain: The intermediates that must follow each certificate that this CA signs.
     """
 
     def __init__(
@@ -111,7 +113,10 @@ class Authority:
 
     @classmethod
     def open(cls, folder: Path, passphrase: Path | None = None) -> Self:
-        """Opens the CA in `folder`. `passphrase`: its file, unless it is there too. Raises AuthorityUnusable."""
+        """Opens the CA in `folder`. Raises AuthorityUnusable.
+
+        `passphrase` is the path of the passphrase file, which by default is in that folder too.
+        """
         bundle = folder / BUNDLE
         try:
             certificates = bundle if lookup.exists(bundle) else folder / CERTIFICATE

@@ -22,9 +22,14 @@ _PEM = re.compile("-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")
 
 @dataclass(frozen=True)
 class Identifiers:
-    """`fingerprint`, `key_hash`: SHA-256, in hexadecimal, of the certificate and of its SubjectPublicKeyInfo.
+    """The values by which revocations identify a certificate.
 
-    A CA is known by its key: anyone can change the fingerprint of an ECDSA certificate, and it stays valid.
+    A CA is identified by its key, because anyone can alter an ECDSA certificate so that its fingerprint changes
+    and it stays valid.
+
+    Attributes:
+        fingerprint: The SHA-256 of the certificate, in hexadecimal.
+        key_hash: The SHA-256 of its SubjectPublicKeyInfo, in hexadecimal.
     """
 
     serial: str
@@ -65,8 +70,9 @@ def generate_serial(issue_ms: int | None = None) -> int:
 def generate_renewal_serial(renewed: x509.Certificate, *, keep_date: bool = False) -> int:
     """Returns the serial number of a certificate that continues the lineage of `renewed`.
 
-    `keep_date`: it is the signer's own, and so not forged. A clock that is behind must not move it under an
-    earlier revocation.
+    If the lineage claims to begin in the future, its date is taken for forged, and replaced with the current time.
+    Pass `keep_date` for the signer's own certificate, which is not forged. A clock that is behind could otherwise
+    date it back, so that an earlier revocation would cover it.
     """
     serial = serials.format_serial(renewed.serial_number)
     first_issue_ms = serials.read_first_issue_ms(serial, int(renewed.not_valid_before_utc.timestamp() * 1000))

@@ -11,7 +11,10 @@ from qkms.fs.pem import normalize_pem
 
 
 class PairInvalid(Exception):
-    """One of the two cannot be used. `field`: certificate or private_key; `problem`: what is wrong, what to do."""
+    """A certificate or its private key cannot be used.
+
+    `field` is "certificate" or "private_key". `problem` says what is wrong, and what to do.
+    """
 
     code = "PAIR_INVALID"
 
@@ -22,7 +25,10 @@ class PairInvalid(Exception):
 
 
 def check_pair(certificate: bytes, private_key: bytes) -> None:
-    """Both in PEM. Raises PairInvalid, which quotes nothing of them, unless the key is the certificate's."""
+    """Raises PairInvalid unless the private key belongs to the certificate. Both are PEM.
+
+    The error quotes nothing of either.
+    """
     try:
         public = x509.load_pem_x509_certificate(normalize_pem(certificate)).public_key()
     except UNREADABLE as error:

@@ -38,7 +38,7 @@ def explain_unfit_key(certificate: x509.Certificate) -> str:
 
 
 class Refusal(NamedTuple):
-    """`reason` also says what to do. `is_final`: every node refuses this certificate, now and later."""
+    """Why a certificate is refused, and what to do. If `is_final`, every node refuses it, now and later."""
 
     reason: str
     is_final: bool = False

@@ -26,12 +26,12 @@ def validity(certificate: bytes) -> tuple[datetime, datetime]:
 
 
 def is_due(begin: datetime, end: datetime, now: datetime) -> bool:
-    """Whether a certificate is old enough for its renewal, or not valid yet: a wrong clock has dated it then."""
+    """Whether a certificate is old enough to be renewed, or is not valid yet because a wrong clock dated it."""
     return now < begin or end - now <= (end - begin) * RENEW_AT
 
 
 def needs_notice(begin: datetime, end: datetime, now: datetime) -> bool:
-    """Whether a certificate ends within a month. One of under 90 days counts only in its last third."""
+    """Whether a certificate expires within a month. With a lifetime under 90 days, only its last third counts."""
     return end - now <= NOTICE and begin <= now and is_due(begin, end, now)
 
 

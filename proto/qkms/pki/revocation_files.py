@@ -22,7 +22,12 @@ class FileRefused(ValueError):
 
 
 class Named(NamedTuple):
-    """`related`: the file's certificates that belong with it, itself first. `spared`: the CAs above a named CA."""
+    """The certificate that a file names for a revocation.
+
+    Attributes:
+        related: That certificate, followed by the others in the file that belong with it.
+        spared: If it is a CA, the CAs above it, which are not revoked.
+    """
 
     certificate: Certificate
     related: list[Certificate]

@@ -25,7 +25,7 @@ class CsrRefused(Exception):
 
 @dataclass(frozen=True)
 class SigningRequest:
-    """`ignored`: what the request asks for and does not get."""
+    """The public key of a signing request. `ignored` lists what else it asks for and will not get."""
 
     key: LeafKey
     ignored: list[str]

@@ -155,9 +155,10 @@ def server_context(
 ) -> Context:
     """Builds the context of a listener. Raises TlsFilesError.
 
-    `alpn`: in order of preference; a client without a common protocol gets none. `legacy_ciphers`: also RSA key
-    exchange, CBC with SHA-1, and RSA keys of 1024 bits. `partial_chain`: every certificate in `cas` is a trust
-    anchor, not only the self-signed ones.
+    Args:
+        alpn: The application protocols in order of preference. A client that offers none of them gets none.
+        legacy_ciphers: Whether to also allow RSA key exchange, CBC with SHA-1, and RSA keys of 1024 bits.
+        partial_chain: Whether every certificate in `cas` is a trust anchor, and not only the self-signed ones.
     """
     context = _configure(minimum_version, _LEGACY_CIPHERS if legacy_ciphers else _CIPHERS, require_hybrid, _GROUPS)
     context.set_options(SSL.OP_NO_RENEGOTIATION)  # clients allow it: some servers ask for certificates that way
@@ -392,7 +393,11 @@ class Session:
 
 
 def _encode_host(host: str) -> bytes:
-    """To OpenSSL, an empty name means any host, and a leading dot, which idna refuses, any subdomain."""
+    """Encodes a host name for OpenSSL's check. Raises TlsError if it is not valid.
+
+    OpenSSL would take an empty name for any host, and a leading dot for any subdomain. The idna codec refuses the
+    latter.
+    """
     with suppress(UnicodeError):
         if 0 < len(name := host.encode("idna")) < 256 and b"\0" not in name:
             return name

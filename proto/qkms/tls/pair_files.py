@@ -129,7 +129,7 @@ def _refuse_mounted(path: Path) -> None:
 
 
 def _identify_mount(path: Path) -> list[str]:
-    """The device would not do: a bind mount keeps it."""
+    """Returns the id of the mount that holds a file. A device number would not do: a bind mount keeps it."""
     descriptor = os.open(path, os.O_RDONLY)
     try:
         lines = Path(f"/proc/self/fdinfo/{descriptor}").read_text().splitlines()

@@ -141,7 +141,10 @@ def _create_session_callback() -> Any:
 
 
 def _find_session(ssl: Any, identity: Any, size: int, found: Any) -> int:
-    """Provides a key for SHA-384. Otherwise OpenSSL goes on to `_find_key`, whose keys are for SHA-256."""
+    """OpenSSL's callback that provides the pre-shared key if the connection prefers the suite with SHA-384.
+
+    If it provides none, OpenSSL goes on to `_find_key`, whose keys are for SHA-256.
+    """
     connection = SSL.Connection._reverse_mapping[ssl]
     name = _ffi.buffer(identity, size)[:].decode("latin-1")
     found[0] = _ffi.NULL
