@@ -24,7 +24,10 @@ def audit_filter(
     end_time: datetime | None,
     metadata: str = "",
 ) -> pb.AuditFilter:
-    """Converts a filter to a message. For a bare id it selects too much: see `concerns`."""
+    """Converts a filter to a message.
+
+    A bare id becomes a pattern that matches too many resources, so pass the node's records through `concerns`.
+    """
     return pb.AuditFilter(
         principal=principal,
         method=method,
@@ -113,7 +116,10 @@ def anchor_audit(rules: Rules, node: str, request_id: str, timeout: float | None
 
 
 def _is_id(resource: str) -> bool:
-    """`topology` is the one resource outside a collection."""
+    """Whether `resource` is a bare id, and not a full name or a pattern.
+
+    `topology` is a full name, because it is the only resource outside a collection.
+    """
     return resource not in ("", "topology") and not {"/", "*"} & set(resource)
 
 

@@ -73,7 +73,10 @@ class BackwardScan:
         return found[::-1]
 
     def _bisect(self, time: datetime, margin: timedelta) -> Flow[tuple[int, int]]:
-        """Returns two positions between which the chain reaches `time` plus `margin`."""
+        """Returns two positions between which the records' times reach `time` plus `margin`.
+
+        They are at most a page apart, unless the search has met a record that is missing or damaged.
+        """
         low = self.low
         high = self.high
         while high - low > MAX_PAGE:
@@ -97,6 +100,9 @@ class BackwardScan:
 
 
 def position_of(record: AuditRecord) -> int:
-    """A damaged record may claim any number; the description of its damage begins with the true one."""
+    """Returns a record's position in its chain.
+
+    A damaged record may claim any number, so its position is read from the node's description of the damage.
+    """
     named = re.match(r"record (\d+) ", record.damage)
     return int(named[1]) if named else record.number

@@ -104,7 +104,7 @@ def _find_gap_at(rules: Rules, node: str, since: datetime, timeout: float | None
 
 
 def _find_first(rules: Rules, node: str, since: datetime, timeout: float | None) -> Flow[int]:
-    """The number of the first intact record since then; 0 if there is none."""
+    """Returns the number of a node's first intact record of a call from `since` on, or 0 if there is none."""
     wanted = audit_filter("", "", "", "", "", since, None)
     token = ""
     while True:

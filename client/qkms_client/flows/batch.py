@@ -171,7 +171,7 @@ def _is_batchable(step: object) -> bool:
 
 
 def _check(calls: list[_Call]) -> Flow[None]:
-    """Asks a node once for what several calls must know before they are sent there."""
+    """Sends the first call's preliminary request, and gives the result to all calls that wait for the same."""
     step: Send = calls[0].step
     event = yield step
     for call in calls:
@@ -180,7 +180,10 @@ def _check(calls: list[_Call]) -> Flow[None]:
 
 
 def _select_batch(sending: list[_Call]) -> list[_Call]:
-    """A message has one node and one metadata, which marks calls whose secrets leave their site."""
+    """Returns the calls that can share one message with the first.
+
+    They must go to the same node, and have the same metadata, which marks calls whose secrets leave their site.
+    """
     first = sending[0].step
     room = MAX_BATCH_BYTES
     count = 0

@@ -23,7 +23,10 @@ def status(rules: Rules, node: str | None, timeout: float | None, *, hurried: bo
 
 
 def list_overdue(found: Mapping[str, NodeStatus | QkmsError], configured: Collection[str]) -> list[str]:
-    """The profile's nodes that accepted no connection, although a peer reaches them or nobody has responded."""
+    """Returns the profile's nodes that accepted no connection, but may well be running.
+
+    That is so if a peer is connected to them, or if no node at all has responded.
+    """
     statuses = [each for each in found.values() if isinstance(each, NodeStatus)]
     running = {member.id for each in statuses for member in each.members if member.connected and not member.silent}
     return [

@@ -16,9 +16,11 @@ from qkms_client.transport.upgrades import is_unimplemented
 
 
 class Route(NamedTuple):
-    """The way of a secret to a node. An empty site is unknown.
+    """The sites between which a secret would travel. An empty site is unknown.
 
-    `uses_qkd`: None if no node says. `is_refused`: the profile forbids this way, so nothing will be sent.
+    Attributes:
+        uses_qkd: Whether the cluster uses QKD, or None if no node has reported that.
+        is_refused: Whether the profile forbids this route, so that nothing will be sent.
     """
 
     node_site: str
@@ -71,7 +73,10 @@ def describe_route(rules: Rules, node: str, timeout: float | None) -> Flow[Route
 
 
 def _pick(rules: Rules, nodes: Sequence[str]) -> str:
-    """Raises OutsideSite, even if other calls may leave the site."""
+    """Returns the first of `nodes` that is in the client's site, or simply the first if it has no site.
+
+    Raises OutsideSite if there is none, even if other calls may leave the site.
+    """
     home = rules.home
     if found := [node for node in nodes if not home.restricts or home.contains(node) or home.presumes(node)]:
         return found[0]

@@ -23,14 +23,19 @@ R = TypeVar("R")
 
 @dataclass(frozen=True)
 class Collection(Generic[R]):
-    """Records of one type. `name`: of the collection and of its field in lists; `field`: of one record."""
+    """A collection of records of one type.
+
+    Attributes:
+        name: The collection's name, which is also the field that holds the records in a listing.
+        field: The field that holds a single record in a message.
+    """
 
     name: str
     field: str
     decode: Callable[..., R]
 
     def named(self, record: Any) -> str:
-        """The full name, `policies/billing`, from that, from `billing`, or from the record itself."""
+        """Returns the full name, such as `policies/billing`, given a full name, a bare id or the record itself."""
         name = record if isinstance(record, str) else str(record.name)
         return name if name.startswith(f"{self.name}/") else f"{self.name}/{name}"
 

@@ -13,9 +13,11 @@ from qkms_client.transport.methods import Request, Response
 def call_or_replay(
     rules: Rules, request: Request, response: type[Response], own_field: str | None, timeout: float | None
 ) -> Flow[Response]:
-    """Like `call`. If the request has taken effect with another value of `own_field`, sets that and replays it.
+    """Like `call`, but recovers if the request has already taken effect with another value of `own_field`.
 
-    `own_field` is None if the caller has given every value: another one is then a mistake, and raised.
+    It then sets the field to that first value and calls again, which returns the stored response. `own_field` is
+    the field that the client has filled in itself. It is None if the caller has given every value; a difference is
+    then the caller's mistake, and RequestIdReused is raised.
     """
     start = (yield Pause(0)).time
     try:
@@ -29,7 +31,10 @@ def call_or_replay(
 
 
 def _set_first_value(request: Message, field: str, metadata: Mapping[str, str]) -> bool:
-    """Returns False if the refusal has no valid one: the requests differ in more, or the node runs 0.2.0."""
+    """Sets `field` to the first request's value, which the metadata of the refusal names.
+
+    Returns False if it names no valid value: the requests differ in more than that field, or the node runs 0.2.0.
+    """
     try:
         text = metadata[field]
         setattr(request, field, bytes.fromhex(text) if isinstance(getattr(request, field), bytes) else int(text))

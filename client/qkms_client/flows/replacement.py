@@ -17,7 +17,7 @@ from qkms_client.types.replacement import ReplacementStep
 
 
 def plan_replacement(rules: Rules, request: Request, timeout: float | None) -> Flow[ReplacementStep]:
-    """ListMembers, and what it leaves out."""
+    """Returns the next step of a replacement, from ListMembers and, if needed, the topology and nodes' duties."""
     found = yield from _fetch(rules, None, timeout)
     leader = found.header.leader_id
     if leader != found.header.node_id and leader in rules.router.endpoints:
@@ -53,7 +53,10 @@ def _fetch(rules: Rules, node: str | None, timeout: float | None) -> Flow[pb.Lis
 
 
 def _ask_duties(rules: Rules, member: Member) -> Flow[Member]:
-    """Before cluster version 8, only a node itself knows them."""
+    """Returns the member with the duties that it reports itself, or unchanged if it cannot be asked.
+
+    Before cluster version 8, only the node itself knows its duties.
+    """
     if member.connected and member.id in rules.router.endpoints:
         with suppress(QkmsError):
             own = yield from status(rules, member.id, None)

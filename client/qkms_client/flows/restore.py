@@ -57,10 +57,13 @@ def build_options(
 
 
 class Restoring:
-    """One restore or dry run: `upload`, `merge`, `send_audit`, comparisons, `plan`, `commit`.
+    """One restore or dry run. `timeout` applies to each call.
 
-    A comparison is `begin_comparison`, `upload`, `merge` and `compare`. `timeout` applies to each call.
-    `position`: where the uploaded backup ends; None if the node is too old to merge segments.
+    The steps are `upload`, `merge`, `send_audit`, any comparisons, `plan` and `commit`. Each comparison consists
+    of `begin_comparison`, `upload`, `merge` and `compare`.
+
+    Attributes:
+        position: Where the uploaded backup ends, or None if the node is too old to merge segments.
     """
 
     def __init__(
@@ -144,7 +147,10 @@ class Restoring:
         yield from self._prepare(pb.PrepareRestoreRequest(compared=step))
 
     def plan(self, options: pb.RestoreOptions) -> Flow[RestoreReport]:
-        """Returns the report. A node that is too old for `until` must have got no later record."""
+        """Returns the report of what the restore would do.
+
+        A node that is too old for `until` ignores it, so the caller must not have sent it any later audit record.
+        """
         report = (yield from self._prepare(pb.PrepareRestoreRequest(options=options))).report
         if options.HasField("until") and self.position is not None and not report.HasField("until"):
             raise UpgradeRequired(f"{self._node} ignores the time to restore to; upgrade it. Nothing has changed")
@@ -186,7 +192,10 @@ class Restoring:
         return self._build_result(response, None)
 
     def _rotate(self, report: RestoreReport, restored_epoch: int) -> Flow[RestoreReport]:
-        """The restore has taken effect, so a failure is reported and not raised."""
+        """Rotates the keys that have lost their primary version, and returns the updated report.
+
+        The restore has already taken effect, so a failure is added to the report and not raised.
+        """
         failed: dict[str, RestoreFinding] = {}
         outage = (yield from self._wait_for_root(restored_epoch)) if report.rotations else None
         for count, (name, primary) in enumerate(sorted(report.rotations.items())):
@@ -204,7 +213,10 @@ class Restoring:
         return replace(report, rotations=rotations, unapplied=(*report.unapplied, *failed.values()))
 
     def _wait_for_root(self, restored_epoch: int) -> Flow[QkmsError | None]:
-        """Returns why there is no new root, if so. The backup's may be known, or below the root policy."""
+        """Waits for a root epoch after the restored one. Returns None once it is active, or else the error.
+
+        New versions need a new root, because the backup's may be known to others, or be below the root policy.
+        """
         limit_s = self._timeout or ROOT_WAIT_S
         start_s = (yield Pause(0)).time
         while True:

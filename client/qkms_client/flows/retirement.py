@@ -102,14 +102,21 @@ def _keep_disabled(name: str, reason: str, advice: str) -> AuditUnavailable:
 
 
 def _is_object(key: Key) -> bool:
-    """A node before 0.4.0 shows only the label. A key of another protocol counts from Activate to Revoke."""
+    """Whether KMIP manages the key.
+
+    Nodes before 0.4.0 show that only in its labels. A key that was created through another protocol counts from
+    its KMIP Activate until its Revoke.
+    """
     is_activated = key.labels.get("kmip-activated", "0") != "0" and "kmip-deactivated" not in key.labels
     is_labelled = is_object_id(key.key_id) and key.labels.get("kmip") == "object"
     return key.kmip is not None or is_labelled or is_activated
 
 
 def _require_unsearched(key: Key, version: KeyVersion) -> None:
-    """Every search of an index uses every version from the key's minimums on, and would fail without one."""
+    """Raises IllegalTransition if searches of an index may still need this version of a MAC key.
+
+    Every search uses every version from the key's minimum versions on, and would fail if one were disabled.
+    """
     is_searched = version.version >= max(key.min_encrypt_version, key.min_decrypt_version)
     if key.allow_older_versions and key.algorithm in MACS and is_searched and version.activate_time:
         raise IllegalTransition(
@@ -120,7 +127,10 @@ def _require_unsearched(key: Key, version: KeyVersion) -> None:
 
 
 def _list_unreached(rules: Rules, members: list[str], timeout: float | None) -> Flow[tuple[str, ...]]:
-    """The members that the profile lacks and that do not respond, as behind a firewall. Raises if that is all."""
+    """Returns the members that are not in the profile and do not respond, as behind a firewall.
+
+    If that is true of all members, it raises the last one's error.
+    """
     configured = members if rules.directory is None else rules.directory.configured
     anything = audit_filter("", "", "", "", "", None, None)
     unreached: list[str] = []

@@ -111,9 +111,10 @@ class NewRecovery:
     _may_have_removed: bool = field(default=False, init=False)
 
     def create(self, request_id: str) -> Flow[RecoveryShares]:
-        """Raises ValueError for impossible numbers, before it changes anything.
+        """Creates the recovery key, and returns its shares.
 
-        A retryable error has MAY_BE_REMOVED in its metadata if a node may have removed the current set.
+        Raises ValueError for impossible numbers of shares, before it changes anything. A retryable error has
+        MAY_BE_REMOVED in its metadata if a node may have removed the current set.
         """
         try:
             return (yield from self._create(request_id))
@@ -156,7 +157,10 @@ class NewRecovery:
         return make_shares(value, set_id, self.threshold, self.shares, coefficients)
 
     def _prepare(self, deadline: float) -> Flow[pb.PrepareRecoveryResponse]:
-        """Gives up waiting at the deadline, because stolen shares must be replaceable while QKD fails."""
+        """Polls PrepareRecovery until the cluster is ready, and returns the last response.
+
+        At the deadline it stops waiting and goes on, because stolen shares must be replaceable while QKD fails.
+        """
         request = pb.PrepareRecoveryRequest(expected_set_id=self.replace)
         shown = ""
         while True:
@@ -237,7 +241,10 @@ def _fetch_recovery(rules: Rules, node: str | None, timeout: float | None) -> Fl
 
 
 def _warn_if_outdated(known: pb.GetRecoveryResponse) -> None:
-    """Only warns, because shares are needed most when there is no quorum."""
+    """Warns if the node has no quorum, so that it may not know of newer recovery shares.
+
+    This is no error, because shares are needed most when there is no quorum.
+    """
     if is_cut_off(known.header):
         log.warning(
             "%s has no contact with a quorum, so it is unknown whether the recovery shares have been replaced; "
@@ -265,7 +272,10 @@ def _unwrap_roots(known: pb.GetRecoveryResponse, key: RecoveryKey) -> dict[int, 
 
 
 def _unwrap_root(root: pb.RecoverableRoot, cluster_id: str, key: RecoveryKey) -> bytes:
-    """Only a root with QKD is wrapped with the secret, and only if the cluster has that."""
+    """Unwraps a root, first with the recovery secret and then without it. Raises SealedRejected.
+
+    A root is wrapped with the secret only if it has QKD, and only if the cluster has that secret.
+    """
     purpose = root_purpose(cluster_id, key.set_id, root.epoch)
     with suppress(SealedRejected):
         return decrypt_with(key.private, root.sealed, purpose, key.secret)

@@ -264,7 +264,11 @@ def get_jwks(
 def _list_published(
     rules: Rules, key: str | Key, consistency: Consistency | None, timeout: float
 ) -> Flow[pb.PublishedVersions]:
-    """An older node responds with its primary version, or with why it cannot; ListVersions serves there."""
+    """Returns the published versions of a key.
+
+    An older node ignores `list_published`, and returns its primary version or an error about it. The versions then
+    come from ListVersions.
+    """
     start = (yield Pause(0)).time
     request = pb.GetPublicKeyRequest(name=key_name(key), list_published=True)
     with suppress(*_NOT_USED):

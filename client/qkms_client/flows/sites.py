@@ -18,7 +18,10 @@ def get_topology(rules: Rules, consistency: Consistency | None, timeout: float |
 
 
 def recall_change(rules: Rules, request_id: str, intent: str) -> Flow[tuple[Topology, bool | None]]:
-    """Returns the current topology, and whether an earlier SetTopology changed it; None if there was none."""
+    """Returns the current topology, and whether the SetTopology with this request id changed it.
+
+    The second value is None if there was no such request.
+    """
     request = pb.GetTopologyRequest(earlier_request_id=request_id, earlier_intent=intent)
     return (yield from _read(rules, request, linearizable(), None))
 

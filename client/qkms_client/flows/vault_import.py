@@ -87,9 +87,10 @@ def _find_higher_minimums(key: Key, bundle: pb.KeyBundle) -> dict[str, int]:
 
 
 def _raise_minimums(rules: Rules, key: Key, bundle: pb.KeyBundle, timeout: float | None) -> Flow[Key | None]:
-    """An existing key keeps its settings, but what Vault has retired since must not stay usable here.
+    """Raises the key's minimum versions to the bundle's. Returns the updated key, or None if it is unchanged.
 
-    The etag keeps this from lowering a minimum that somebody has just raised.
+    An existing key keeps its other settings, but versions that Vault has retired since must not stay usable here.
+    The etag prevents lowering a minimum that somebody has just raised.
     """
     while higher := _find_higher_minimums(key, bundle):
         try:

@@ -143,7 +143,11 @@ class WatchState:
             now = (yield Pause(LOGIN_POLL_S)).time
 
     def _may_pass(self, refusal: QkmsError) -> bool:
-        """Whether to wait after a refused login. The first one is more likely to fail by a mistake."""
+        """Whether a refused login may be temporary, so that the watch should wait and try again.
+
+        A refusal of the very first login is more likely a mistake. It counts as temporary only if the platform has
+        no token yet, and the watch has no time limit.
+        """
         login = self._rules.login
         if self._identity is None and (login is None or login.identity is None):
             return self._give_up_after is None and lacks_token(refusal)
