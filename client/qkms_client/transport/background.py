@@ -29,9 +29,10 @@ def start(name: str, function: Callable[..., None], *args: object) -> bool:
 
 
 def clean_up(function: Callable[[], object], pid: int) -> None:
-    """Releases objects of gRPC for a finalizer, unless they are inherited from the process `pid`.
+    """Runs `function`, which releases objects of gRPC, in the background on behalf of a finalizer.
 
-    A finalizer interrupts any code, also gRPC's own threads and gevent's hub, so it must neither lock nor wait.
+    It does nothing unless this is the process `pid`, because the child of a fork has only inherited the objects. A
+    finalizer can interrupt any code, even gRPC's own threads and gevent's hub, so it must neither lock nor wait.
     """
 
     def run() -> None:

@@ -119,7 +119,7 @@ class ClientState:
         return Send(endpoint, method, request, self.profile.attempt_timeout_s)
 
     def _require_unchanged(self, endpoint: str, address: str, credentials: BaseCredentials) -> None:
-        """Raises NotSent if a probe has been overtaken by a new profile or list of members."""
+        """Raises NotSent if the node's address or the credentials have changed while the node was being probed."""
         if self._addresses.get(endpoint) != address or self._credentials is not credentials:
             raise NotSent(f"the profile or the address of {endpoint} changed while connecting")
 
@@ -190,7 +190,10 @@ class ClientState:
         self._rules.login = login
 
     def _use_endpoints(self) -> None:
-        """Starts anew from the profile's endpoints, which may be those of a cluster that replaces the last."""
+        """Forgets what is known about the nodes, and starts again from the profile's endpoints.
+
+        They may belong to a cluster that replaces the previous one.
+        """
         profile = self.profile
         rules = self._rules
         rules.router = _create_router(profile)
@@ -211,7 +214,10 @@ class ClientState:
             self._rules.login.attach(self._rules.directory, self._rules.token)
 
     def _draw_again(self) -> None:
-        """In the child of a fork, or all workers of a server would choose the same node and the same moments."""
+        """Reseeds the client's random choices in the child of a fork.
+
+        Otherwise all workers of a server would choose the same node, and act at the same moments.
+        """
         self._rules.spread.seed()
         if self._rules.directory is not None:
             self._rules.directory.draw_again()
@@ -228,10 +234,10 @@ class ClientState:
         return has_named or directory.was_remembered or directory.is_needed or is_logged_in
 
     def _follow(self, *, closing: bool = False) -> Flow[bytes | None]:
-        """One round of following the cluster. Returns new content for the member file, if there is any.
+        """Runs one round of following the cluster. Returns new content for the member file, if there is any.
 
-        A program that ends before its first round only asks for members that have changed, and only if it can keep
-        them for its next run.
+        When the client is `closing`, it asks for the members only if they have changed, and only if it can save
+        them for the program's next run.
         """
         follower = self._follower
         directory = self._rules.directory

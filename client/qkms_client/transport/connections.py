@@ -33,7 +33,10 @@ class Connections(Generic[Channel]):
         return is_silent
 
     def is_silent_after_cancel(self, endpoint: str, begun: float, now: float, limit_s: float) -> bool:
-        """Like `is_silent`, for a caller that gives up early: its attempts add up until the node responds."""
+        """Like `is_silent`, for an attempt that its caller has cancelled.
+
+        The node is silent if it has not responded for `limit_s` since the first such attempt began.
+        """
         trusted = self._trusted_at.get(endpoint, -inf)
         if self._abandoned_at.get(endpoint, -inf) <= trusted:
             self._abandoned_at[endpoint] = begun
@@ -54,9 +57,10 @@ class Connections(Generic[Channel]):
         self.retire_crypto(endpoints, grace_s)
 
     def replace(self, endpoint: str, old: Channel, new: Channel | None, grace_s: float) -> str | None:
-        """Retires a node's channels in favour of `new`; or `new`, if `old` has been replaced meanwhile.
+        """Replaces the node's channel `old` with `new`, and retires its previous channels.
 
-        Returns the node's crypto port, if the caller must connect to it again.
+        If `old` has already been replaced, it retires `new` instead. Returns the node's crypto port if the caller
+        must connect to it again.
         """
         if self.main.get(endpoint) is not old:
             if new is not None:

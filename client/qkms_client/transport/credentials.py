@@ -71,7 +71,7 @@ class BaseCredentials(ABC):
         """The CA, the certificate and its key."""
 
     def _record_rejection(self) -> None:  # noqa: B027
-        """A node has refused the certificate in a handshake. Called from any thread."""
+        """Is called, from any thread, when a node has refused the certificate in a handshake."""
 
     @contextmanager
     def reconnecting(self) -> Iterator[None]:

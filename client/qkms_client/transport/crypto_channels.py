@@ -45,7 +45,7 @@ class CryptoChannels(Generic[Channel]):
         return self._channels.get(step.endpoint) if _is_served(step) else None
 
     def wanted(self, step: Send, metadata: Iterable[tuple[str, Any]]) -> str | None:
-        """The port to connect to after a response on the main connection."""
+        """Returns the crypto port that a response on the main connection names, if it is time to connect to it."""
         if not _is_served(step) or step.endpoint in self._channels:
             return None
         sent = dict(iter(metadata))
@@ -61,7 +61,10 @@ class CryptoChannels(Generic[Channel]):
         return str(port)
 
     def reserve(self, endpoint: str) -> str | None:
-        """The port of a node's channel, for a caller that replaces it; no call opens one meanwhile."""
+        """Returns the port of a node's channel to a caller that will replace it, or None if there is no channel.
+
+        For the next RETRY_S seconds, no other call opens a channel to that port.
+        """
         if endpoint not in self._channels:
             return None
         self._retry_at[endpoint] = time.monotonic() + RETRY_S

@@ -163,8 +163,10 @@ class Directory:
             self.arrange()
 
     def record_members(self, members: Mapping[str, Endpoint], revision: int, cluster_id: str) -> None:
-        """Takes these as the members, unless a later list is known. A list names only its sender's enrolment
-        listener, so those of all lists are kept.
+        """Takes these as the members, unless a later list is known.
+
+        A list names only its sender's enrolment listener, so the listeners from all lists are kept, even from old
+        ones.
         """
         if not 0 < len(members) <= MAX_MEMBERS:
             return
@@ -217,7 +219,10 @@ class Directory:
         self.arrange()
 
     def forget_history(self) -> None:
-        """Records a new history. Nodes that were outside the last one, or outside the cluster, may be in it."""
+        """Gives every node a new chance when a new history begins.
+
+        Nodes that were outside the previous history, or in another cluster, may belong to the new one.
+        """
         self._outdated = set()
         self._foreign = set()
         self.arrange()
@@ -282,7 +287,7 @@ class Directory:
 
 
 def _add_enrolment(member: Endpoint, other: Endpoint | None) -> Endpoint:
-    """The member with the enrolment listener in `other`, if that is the same node and names one."""
+    """Returns `member` with the enrolment address of `other`, if that is the same node and has reported one."""
     if other is None or other.address != member.address or other.enrol_address is None:
         return member
     return replace(member, enrol_address=other.enrol_address)

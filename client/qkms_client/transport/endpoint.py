@@ -7,10 +7,14 @@ from qkms_client.types.frozen import frozen
 
 @frozen
 class Endpoint:
-    """A member. `address`: as advertised. `serves`: it holds the active root.
+    """A member of the cluster.
 
-    `enrol_address`: of its enrolment listener; empty if it has none, None until the node itself has said so.
-    `site`: empty if it has none, None if the list does not say.
+    Attributes:
+        address: The address that it advertises.
+        serves: Whether it holds the active root.
+        enrol_address: The address of its enrolment listener. It is empty if there is none, and None until the node
+            itself has reported it.
+        site: Its site. It is empty if it has none, and None if the list of members does not say.
     """
 
     address: str

@@ -153,7 +153,7 @@ def _unwrap(channel: Any) -> Any:
 
 
 def _adopt(channel: Any) -> None:
-    """Has the channel's waits yield."""
+    """Makes the channel's waits yield to other greenlets."""
     if (channel := _unwrap(channel)) is not None:
         channel._call_state.channel = _OwnChannel(channel._call_state.channel)
         _channels.add(channel)

@@ -37,7 +37,10 @@ class _Outage:
 
 
 class Home:
-    """`configured`, `site` and `may_leave` are from the profile. Not thread-safe."""
+    """Keeps track of the client's site, and of the nodes in it. Not thread-safe.
+
+    The arguments are the profile's `endpoints`, `site` and `leave_site`.
+    """
 
     def __init__(self, configured: Mapping[str, str], site: str = "", *, may_leave: bool = True) -> None:
         self._configured = configured
@@ -69,7 +72,11 @@ class Home:
         return member.is_site_declared or not self._is_named
 
     def presumes(self, name: str) -> bool:
-        """Whether the site is that of the profile's nodes, and this is one of them, in no other site so far."""
+        """Whether a node is assumed to be in the client's site, although it has not said so.
+
+        That holds for a node of the profile without a known site, if the profile names no site and allows leaving
+        it.
+        """
         member = self._find(name)
         return self.may_leave and not self._is_named and name in self._configured and not (member and member.site)
 
@@ -78,7 +85,11 @@ class Home:
         return (self._is_named or not self.may_leave) and name not in self._asked
 
     def select(self, names: Iterable[str], now: float) -> list[str]:
-        """Those of `names` to choose from for a secret. None are left only if the client may not leave."""
+        """Returns those of `names` that may get a secret: the ones in the site, or yet to be asked for theirs.
+
+        If the client may leave its site and none of those works, it returns all names. Otherwise the result may be
+        empty.
+        """
         names = list(names)
         inside = [name for name in names if self.contains(name) or self._is_open(name)]
         if not self.may_leave:
@@ -116,7 +127,7 @@ class Home:
         return ((LEFT_SITE, self.site),)
 
     def record_service(self, name: str) -> None:
-        """Records that a node has decided a call with a secret, or is only too busy for it."""
+        """Records that a node is working: it has served or refused a call with a secret, or was only too busy."""
         self._outages.pop(name, None)
         if self._has_left and self.contains(name):
             self._has_left = False
@@ -133,7 +144,7 @@ class Home:
             self._asked.discard(name)  # another node may take its address
 
     def record_asked(self, name: str) -> None:
-        """Records that the node under a name has said what it will say about sites."""
+        """Records that the node under a name has been asked for its site, so that it is not asked again."""
         self._asked.add(name)
 
     def record_responder(self, name: str, node: str) -> None:
@@ -150,7 +161,10 @@ class Home:
             self._infer_site()
 
     def remember(self, site: str) -> None:
-        """Takes the site that an earlier client of this profile has found: its nodes may be gone by now."""
+        """Adopts the site that an earlier client of this profile has found, unless a site is already known.
+
+        The nodes from which that site was inferred may be gone by now.
+        """
         self.site = self.site or site
 
     def list_sites(self) -> dict[str, tuple[str, bool]]:
@@ -183,7 +197,7 @@ class Home:
         return f"{name} is in {self.find_site(name) or 'an unknown site'}"
 
     def _is_open(self, name: str) -> bool:
-        """Whether only the node itself can tell its site."""
+        """Whether the node under a name must still be asked for its site, because it is no known member."""
         return self.must_ask(name) and self._find(name) is None
 
     def _is_down(self, name: str, now: float) -> bool:
@@ -197,7 +211,11 @@ class Home:
         return next((one for one in self._members.values() if one.address == self._configured.get(name)), None)
 
     def _infer_site(self) -> None:
-        """A node that is gone may have been in another site, so it keeps a client from getting a site."""
+        """Sets the site to the one that all the profile's nodes share, unless the profile names a site.
+
+        A node of the profile that is no longer a member may have been in another site. So it keeps a client that
+        has no site yet from getting one.
+        """
         if self._is_named:
             return
         members = list(map(self._find, self._configured))
@@ -213,7 +231,7 @@ class Home:
             self.site = sites.pop() if len(sites) == 1 else ""
 
     def _has_missed_own_nodes(self) -> bool:
-        """Whether the cluster has sites, and a node of the profile has responded, but no list has had any of them.
+        """Whether the cluster has sites, and a profile's node has responded, but none was ever listed as a member.
 
         Every member may then be in another site, so the client must announce its calls as a failover.
         """

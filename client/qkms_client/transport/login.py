@@ -49,7 +49,7 @@ _RANDOM = random.SystemRandom()
 
 
 class LoginCredentials(BaseCredentials):
-    """Raises ProfileInvalid if the CA is unusable at the start."""
+    """Credentials that the client gets by logging in. Raises ProfileInvalid if the CA is unusable at the start."""
 
     def __init__(self, profile: Profile) -> None:
         super().__init__()
@@ -145,7 +145,10 @@ class LoginCredentials(BaseCredentials):
         return self._ca, read_source(profile.certificate), PemText(read_source(profile.private_key))
 
     def _record_rejection(self) -> None:
-        """The certificate may have expired while the machine slept, or its CA may have been replaced."""
+        """Notes that a node has refused the certificate, so that the client logs in again.
+
+        The certificate may have expired while the machine slept, or its CA may have been replaced.
+        """
         self._was_rejected = True
 
     def _advance(self, now: float) -> None:
@@ -163,7 +166,10 @@ class LoginCredentials(BaseCredentials):
                 self._start(now, early=True)
 
     def _start(self, now: float, *, early: bool) -> None:
-        """`early`: because a node has refused the certificate."""
+        """Starts an attempt to log in.
+
+        It is `early` if no renewal is due, but a node has refused the certificate or no known member responds.
+        """
         profile = self._profile
         directory = self._directory
         token = self._token
@@ -228,7 +234,10 @@ class LoginCredentials(BaseCredentials):
         self._error = error
 
     def _explain(self, now: float) -> QkmsError:
-        """A new error for each call, which writes its request id into it."""
+        """Returns the error for a call that got no certificate.
+
+        It is a new object each time, because each call writes its request id into it.
+        """
         assert self._profile.login is not None
         error = copy.copy(self._error)
         if error is not None and _is_refusal(error) and self._attempt is None:
@@ -249,7 +258,10 @@ class LoginCredentials(BaseCredentials):
 
 
 def limit_attempt(first_s: float, failures: int) -> float:
-    """Seconds for one address. More each time: a node that is slow under many logins would work for nothing."""
+    """Returns the time limit for one address, which doubles after each of the first two failures.
+
+    With a fixed limit, a node that is slow under many logins would keep working for clients that have given up.
+    """
     return min(first_s * 2.0 ** min(failures, 2), MAX_ATTEMPT_S)
 
 

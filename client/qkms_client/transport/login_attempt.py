@@ -39,10 +39,13 @@ _RANDOM = random.SystemRandom()  # has no state that a fork would share
 
 @dataclass(frozen=True, eq=False)
 class Identity:
-    """A certificate from a login. `profile` has it and its key as PEM text.
+    """A certificate from a login.
 
-    It is valid for `lifetime` seconds from the monotonic time `begun`, so the client's clock does not matter.
-    `members`: those at `revision`.
+    It is valid for `lifetime` seconds from the monotonic time `begun`, so the client's wall clock does not matter.
+
+    Attributes:
+        profile: A profile with the certificate and its key as PEM text.
+        members: The cluster's members at `revision`.
     """
 
     result: LoginResult
@@ -136,7 +139,10 @@ def _check_origin(plan: Plan, target: Target, response: pb.LoginResponse) -> Non
 
 
 def _resolve(targets: Sequence[Target], proxy: str) -> Iterator[tuple[Target, str]]:
-    """Yields each target with each host to dial for it. The resolver would give all clients the same order."""
+    """Yields each target once for each IP address of its host.
+
+    The addresses are shuffled, because the resolver would give all clients the same order.
+    """
     for target in targets:
         name, port = split_address(target.address)
         try:

@@ -38,9 +38,13 @@ class Freshness(Enum):
 
 @dataclass(frozen=True)
 class Method(Generic[Request, Response]):
-    """One gRPC method. `path` is its name on the wire. `secret`: the request or the response may carry one.
+    """One gRPC method.
 
-    `writes`: the call may change something, also if it has no `request_id` and so is not a `mutation`.
+    Attributes:
+        path: Its name on the wire.
+        mutation: Whether its request has a `request_id`.
+        secret: Whether its request or response may carry a secret.
+        writes: Whether a call may change something, even if it is not a `mutation`.
     """
 
     path: str

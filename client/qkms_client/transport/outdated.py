@@ -5,7 +5,10 @@ from qkms_client.errors import QkmsError, RevisionNotReached
 
 
 class OtherHistory(RevisionNotReached):
-    """The node will not catch up in a moment, so the client backs off as after a failure."""
+    """The node is in another history than the client has seen.
+
+    It will not catch up in a moment, so the client backs off as after a failure.
+    """
 
 
 def explain_earlier_history(endpoint: str, history: int) -> QkmsError:

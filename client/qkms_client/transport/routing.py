@@ -106,7 +106,10 @@ class Router:
         return {self._order[0], *(node for node, time in self._chosen_at.items() if time >= since)}
 
     def is_witness(self, endpoint: str) -> bool:
-        """Whether a node is known to be a witness. If all seem to be, they may stand for load balancers."""
+        """Whether a node is known to be a witness.
+
+        If all nodes seem to be witnesses, none counts as one, because their names may stand for load balancers.
+        """
         return endpoint in self._witnesses and endpoint not in self.list_candidates()
 
     def list_candidates(self) -> tuple[str, ...]:
@@ -147,7 +150,10 @@ class Router:
             self._turn_calls += 1
 
     def _count_call(self, now: float) -> None:
-        """The calls of a batch have the same time, and stay together."""
+        """Counts a call towards the preferred node's turn. At a busy client, the next near node then takes over.
+
+        The calls of a batch have the same time, and so stay with one node.
+        """
         if self._turn_calls >= TURN_CALLS and now != self._now:
             if now - self._turn_began <= TURN_S * self._turn_calls / TURN_CALLS:
                 order = self._order
@@ -214,9 +220,9 @@ class Router:
             self._leader = None
 
     def forget_history(self) -> None:
-        """Records a new history, whose terms may begin again, and whose witnesses may be other nodes.
+        """Forgets the leader, its term and the witnesses, all of which may differ in a new history.
 
-        Health stays: it excludes no node, and spares calls the machines that were lost.
+        The nodes' health is kept. It excludes no node, and keeps calls away from the machines that were lost.
         """
         self._leader = None
         self._term = 0

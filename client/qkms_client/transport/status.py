@@ -99,7 +99,7 @@ def error_of(code: grpc.StatusCode, details: str | None, metadata: Iterable[tupl
 
 
 def unless_expired(error: QkmsError) -> QkmsError:
-    """Returns the error, or CertificateExpired if that is why a node has refused. Only its text tells."""
+    """Converts a refusal to CertificateExpired if that is its cause, which only the error's message reveals."""
     has_expired = UNAUTHENTICATED in error.metadata and "certificate expired on" in error.message
     return CertificateExpired(error.message) if has_expired else error
 

@@ -52,7 +52,10 @@ def _convert(error: QkmsError, kind: type[UpgradeRequired], message: str) -> Qkm
 
 
 def _has_older_member(error: NotCommitted) -> bool:
-    """The cluster version also waits for a member that is away, and for a moment after the last upgrade."""
+    """Whether the cluster refused a change because a member runs an older release.
+
+    The cluster version can also lag for other reasons: while a member is away, and briefly after the last upgrade.
+    """
     if "required_version" not in error.metadata:
         return False
     older = error.metadata.get("older_members")  # since 0.4.0
@@ -71,7 +74,10 @@ def _names_key(request: Any) -> bool:
 
 
 def _names_settings(request: Any) -> bool:
-    """The SDK sends only masks that its own release takes."""
+    """Whether the request has an update mask of key settings.
+
+    The SDK sends only masks that its own release accepts, so a node that refuses one is older.
+    """
     return isinstance(request, key_pb2.UpdateKeyRequest)
 
 
