@@ -176,7 +176,11 @@ def check_caller(caller: Caller, now: datetime) -> Iterator[Finding]:
 
 
 def _ends_soon(own: Certificate, renews: bool, now: datetime) -> bool:
-    """A certificate that is short-lived and renews itself is always near its end."""
+    """Whether the caller's certificate is close enough to its end for a warning.
+
+    A short-lived certificate that renews itself is always near its end, so it counts only once its renewal is
+    overdue.
+    """
     if renews:
         return own.end - now < NOTICE and is_expiring(own.begin, own.end, now)
     return own.end - now < CALLER_EXPIRY or needs_notice(own.begin, own.end, now)

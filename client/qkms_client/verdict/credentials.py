@@ -26,10 +26,15 @@ class Certificate:
 
 @dataclass(frozen=True)
 class Caller:
-    """`endpoints`: the nodes in its profile. `renews`: `certificate` is renewed for it. `cas`: those in use.
+    """What the verdict needs to know about the caller's profile.
 
-    `has_intermediates`: its files hold the intermediate of a signing node, under whatever root. `is_foreign`:
-    `certificate` is from a foreign trust domain. `principal`: the name in it.
+    Attributes:
+        endpoints: The nodes in the profile.
+        renews: Whether the certificate is renewed automatically.
+        cas: The CAs in use.
+        has_intermediates: Whether the profile's files hold the intermediate of a signing node, under any root.
+        is_foreign: Whether the certificate is from a foreign trust domain.
+        principal: The name in the certificate.
     """
 
     endpoints: tuple[str, ...] = ()

@@ -47,12 +47,19 @@ class Level(Enum):
 
 @dataclass(frozen=True)
 class Verdict:
-    """The state of a cluster. `summary` says in one line what works; `headline` adds the worst finding.
+    """The state of a cluster.
 
-    `writes`, `keys`: whether they work now; None if no node has responded. `keys_left`: without a quorum, how long
-    keys with the default `max_staleness` are still served; None if unknown. `node_failures`, `site_failures`: how
-    many more nodes, or sites, may fail while both go on, whichever they are; None if unknown. `findings`: the
-    most severe first. `history`: the current one, after a restore or `continue-alone`.
+    Attributes:
+        summary: One line that says what works. `headline` adds the worst finding.
+        writes: Whether writes work now, or None if no node has responded.
+        keys: Whether keys are served now, or None if no node has responded.
+        keys_left: Without a quorum, how much longer keys with the default `max_staleness` are served; None if
+            unknown.
+        node_failures: How many more nodes may fail, in the worst case, while writes and keys work; None if
+            unknown.
+        site_failures: The same for whole sites.
+        findings: The findings, the most severe first.
+        history: The current history, if there was a restore or `continue-alone`.
     """
 
     level: Level
@@ -93,9 +100,11 @@ def judge(
 ) -> Verdict:
     """Returns the verdict on the result of `status_of_all`.
 
-    `earlier`: the responses of a second or more before; rival leaders show only in two rounds. `ignore`: warnings
-    that the operator accepts, as NAME or NAME:SUBJECT. `max_backup_age`: by default two intervals of the schedule,
-    or 48 hours without one.
+    Args:
+        earlier: The responses of a round at least a second earlier. Rival leaders can be detected only in two
+            rounds.
+        ignore: The warnings that the operator accepts, each as NAME or NAME:SUBJECT.
+        max_backup_age: By default, two intervals of the backup schedule, or 48 hours if there is no schedule.
     """
     found = survey(responses)
     if found is None:

@@ -36,7 +36,12 @@ class Condition(Enum):
 
 @dataclass(frozen=True)
 class MemberState:
-    """A member now. `voter`: the quorum is a majority of these. `votes`: it would acknowledge a write."""
+    """The current state of a member.
+
+    Attributes:
+        voter: Whether it is one of the members of which a quorum is a majority.
+        votes: Whether it would acknowledge a write now.
+    """
 
     id: str
     site: str
@@ -49,10 +54,12 @@ class MemberState:
 
 @dataclass(frozen=True)
 class Survey:
-    """All responses, sorted out.
+    """The responses of all nodes, sorted by whether they belong to the cluster.
 
-    `reference`: the view that decides who is a member. `statuses`: the responses of its members, by node id.
-    `others`: those of nodes that are no members, or have another history.
+    Attributes:
+        reference: The status whose list of members counts.
+        statuses: The responses of those members, by node id.
+        others: The responses of nodes that are not members, or have another history.
     """
 
     reference: NodeStatus
@@ -118,7 +125,10 @@ def get_history(status: NodeStatus) -> int:
 
 
 def has_other_history(status: NodeStatus, reference: NodeStatus) -> bool:
-    """Whether a node's ledger is not the reference's. One that is empty, or follows its leader, catches up."""
+    """Whether a node belongs to another cluster or history than the reference.
+
+    A node whose ledger is empty, or that follows the reference's leader, does not count, because it will catch up.
+    """
     if status.cluster_id != reference.cluster_id:
         return True
     follows = bool(_get_leader(status)) and _get_leader(status) == _get_leader(reference)
@@ -151,7 +161,10 @@ def count_used_epochs(status: NodeStatus) -> dict[int, int]:
 
 
 def list_holders(found: Survey, epoch: int) -> set[str]:
-    """The members that serve the key versions under an epoch. One that was not reached is taken to."""
+    """Returns the members that serve the key versions under an epoch.
+
+    A serving member that did not respond to this client is assumed to be among them.
+    """
     unreached = {member.id for member in found.members if member.serves and member.id not in found.statuses}
     running = {member.id for member in found.members if member.condition is Condition.UP}
     return unreached | {
@@ -170,7 +183,10 @@ def _get_leader(status: NodeStatus) -> str:
 
 
 def _rank(status: NodeStatus) -> tuple[int, bool, bool, bool, int, int]:
-    """The newest history first; in it the leader, who alone knows how far the others are behind."""
+    """Ranks a status as a candidate for the reference; the highest wins.
+
+    The newest history comes first. Within it the leader does, because only it knows how far the others are behind.
+    """
     confirmed = has_quorum(status)
     leads = confirmed and status.role is Role.LEADER
     return get_history(status), confirmed, leads, status.revision > 0, status.term if leads else 0, status.revision
@@ -201,7 +217,7 @@ def _assess(
 
 
 def _is_connected(node: str, reference: NodeStatus, statuses: Mapping[str, NodeStatus]) -> bool:
-    """What counts is the connection to the leader. If that did not respond, any peer's has to do."""
+    """Whether the leader is connected to a node. If the leader did not respond, the other nodes' views count."""
     views = [reference] if reference.role is Role.LEADER else statuses.values()
     seen = [member for view in views for member in view.members if member.id == node]
     return any(member.connected for member in seen) and not any(member.silent for member in seen)

@@ -14,7 +14,7 @@ from qkms_client.verdict.members import Condition, Responses, Survey, compute_ti
 
 
 def list_unserved_sites(found: Survey) -> list[str]:
-    """The sites whose nodes have served keys, but of which none does now, although another site's do."""
+    """Returns the sites that have joined nodes but serve no keys now, provided that some other site does."""
     holders = [member for member in found.members if not member.witness]
     if not all(member.site for member in holders) or not any(member.serves for member in holders):
         return []
