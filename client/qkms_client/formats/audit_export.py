@@ -50,9 +50,11 @@ Report = Callable[[int, int], object]
 
 @frozen
 class Anchors:
-    """The content of `anchors.json`. `ends`: the end of the mutations as reported by each node.
+    """The content of `anchors.json`.
 
-    `firsts`: number of the first record in each file; missing in older exports.
+    Attributes:
+        ends: The head of the chain of mutations, as each node reported it.
+        firsts: By file, the number of its first record. Older exports lack it.
     """
 
     cluster_id: str

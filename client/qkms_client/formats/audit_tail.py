@@ -38,7 +38,12 @@ WITHDRAWALS = (
 
 @frozen
 class AuditTail:
-    """The lines after the backup's head. `left_out` has the other records of the nodes' copies, by history."""
+    """The audit records that follow a backup.
+
+    Attributes:
+        lines: The records after the backup's head.
+        left_out: By history, the records in the nodes' copies that are not among `lines`.
+    """
 
     lines: list[bytes]
     warnings: list[str]
@@ -47,7 +52,12 @@ class AuditTail:
 
 @dataclass
 class _File:
-    """`lines`: from the backup's last record on. `ends`: the heads that the file is known to reach."""
+    """One file of audit records.
+
+    Attributes:
+        ends: The heads that the file is known to reach.
+        lines: Its lines from the backup's last record on.
+    """
 
     path: Path
     is_required: bool
@@ -68,14 +78,19 @@ def read_tail(
     with_marks: bool = False,
     branch: Branch | None = None,
 ) -> AuditTail:
-    """Returns the verified records after `start`. Damage after `until` only gives a warning.
+    """Returns the verified audit records that follow the head `start`.
 
-    `merged`: the time of `start`, if segments have led there. The log may then end before it. With `until`, the
-    later records of the cluster's other histories follow, because they may hold a defence too.
-    `history` is that of `start`, and `survey` says which records of the other histories it has inherited.
-    `with_marks` adds the compromises and revocations of versions among the rest.
-    With a `branch`, it leaves out the copies that a clone has written in the same history.
-    Raises ExportInvalid if a source cannot be read, or a record of the chain is missing or altered.
+    Args:
+        until: The time to restore to. Damage after it only gives a warning. The later records of the cluster's
+            other histories are then appended, because they too may have withdrawn access.
+        merged: The time of `start`, if segments have led there. The log may then end before `start`.
+        history: The history of `start`.
+        survey: Says which records of the other histories that history has inherited.
+        with_marks: Whether to add the compromises and revocations of versions from the remaining records.
+        branch: The branch to restore. Copies that a clone has written in the same history are left out.
+
+    Raises:
+        ExportInvalid: A source cannot be read, or a record of the chain is missing or altered.
     """
     files = [file for source in sources for file in _list_files(source)]
     if branch is not None:
@@ -116,7 +131,10 @@ def read_tail(
 
 
 def describe_left_out(tail: AuditTail, covered: Sequence[int]) -> Iterator[str]:
-    """Names the withdrawals that no compared state has: those of a last second, or of a history that is closed."""
+    """Yields a warning for each history with withdrawals that are neither replayed nor in a compared state.
+
+    These were made in the last moments of a history, or belong to a history whose backups could not be opened.
+    """
     for history, lines in sorted(tail.left_out.items()):
         floor = find_covered(covered, history, max(map(_read_revision, lines), default=0))
         if names := _name_withdrawals(_sort(line for line in lines if _read_revision(line) > floor)):
@@ -142,7 +160,10 @@ def _read_uncovered(history: int, files: list[_File], covered: Sequence[int]) ->
 def _read_chain(
     files: list[_File], start: Head, until: datetime | None, merged: datetime | None
 ) -> tuple[list[bytes], set[bytes], list[str]]:
-    """Returns what `_follow_branches` does, and a warning if there is damage after `until`."""
+    """Reads the files, and returns the two results of `_follow_branches` and a list of warnings.
+
+    Damage after `until` gives a warning. Any other damage raises ExportInvalid.
+    """
     distinct: dict[bytes, bytes] = {}
     for file in files:
         for line in _read_lines(file.path):
@@ -169,7 +190,10 @@ def _sort(lines: Iterable[bytes]) -> list[bytes]:
 
 
 def _link_anew(head: Head, lines: list[bytes]) -> Iterator[bytes]:
-    """A node takes only one chain, and --skip-record needs one number for each record."""
+    """Yields the records renumbered and hashed again, so that they continue the chain at `head`.
+
+    A node accepts only one chain, and --skip-record needs a unique number for each record.
+    """
     for line in lines:
         fields = {name: value for name, value in fields_of(line).items() if name not in ("n", "h")}
         linked, head = append(head, fields)
@@ -220,7 +244,11 @@ def _read_lines(path: Path) -> Iterator[bytes]:
 
 
 def _follow_branches(start: Head, lines: list[bytes]) -> tuple[list[bytes], set[bytes]]:
-    """Returns the branch that ends last, and the lines of all branches, with that of `start`."""
+    """Follows every branch of the chain from `start`.
+
+    Returns the lines of the branch whose last record is the latest, and the set of the lines of all branches. That
+    set includes the record at `start` itself.
+    """
     by_number: dict[int, list[bytes]] = {}
     for line in lines:
         by_number.setdefault(number_of(line), []).append(line)

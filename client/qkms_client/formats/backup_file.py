@@ -54,8 +54,9 @@ START_BYTES = len(MAGIC) + 4 + MAX_HEADER_BYTES
 class OpenedBackup(Redacted):
     """A backup with its parsed header and its file key.
 
-    `history_start`: None for a first history, and before 0.5.0.
-    `passphrase_truncated`: only the first line of a binary or PEM passphrase file protects it.
+    Attributes:
+        history_start: How its history began. It is None for a first history, and for backups before 0.5.0.
+        passphrase_truncated: Whether only the first line of a binary or PEM passphrase file protects the backup.
     """
 
     info: BackupInfo

@@ -101,7 +101,10 @@ def survey_folders(
 
 
 def find_covered(covered: Iterable[int], history: int, last_revision: int) -> int:
-    """Returns the highest of these revisions that belongs to a history; if none does, that before its first."""
+    """Returns the highest of the `covered` revisions that belongs to a history.
+
+    If none does, it returns the revision before the history's first.
+    """
     return max((each for each in covered if history <= each < last_revision + _SAME_HISTORY), default=history - 1)
 
 

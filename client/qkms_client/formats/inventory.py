@@ -56,7 +56,10 @@ class StoredBackup:
 
 @dataclass(frozen=True)
 class Reach:
-    """Where a backup and the segments after it end. `is_cut`: later changes are damaged, or behind a gap."""
+    """How far a backup and the segments after it reach.
+
+    If `is_cut`, there are later changes, but they are damaged or lie behind a gap.
+    """
 
     backup: StoredBackup
     is_signed: bool
@@ -69,12 +72,15 @@ class Reach:
 
 @dataclass
 class StoredHistory:
-    """The files of one history. `first_time`, `last_time` and `revision` span them all, whatever their state.
-
-    `reaches`: of the backups worth restoring, best first. `damaged`: newer ones, each with its problem.
+    """The files of one history.
 
     A history to which a clone has written is listed once for each `branch`. The files from before the fork count
-    for each of them, and `own_files` are those that no other branch needs.
+    for each of them. `first_time`, `last_time` and `revision` cover all files, whether or not they are usable.
+
+    Attributes:
+        reaches: How far each backup that is worth restoring reaches, the best first.
+        damaged: Newer backups that cannot be used, each with its problem.
+        own_files: The files that no other branch needs.
     """
 
     cluster_id: str
@@ -107,9 +113,12 @@ class StoredHistory:
 
 @dataclass(frozen=True)
 class Inventory:
-    """`histories`: oldest first. `unreadable`: the files `*.backup` without a header, each with its problem.
+    """The content of a backup folder.
 
-    `read_errors` has the backups and signatures that the system failed to read. They may well be intact.
+    Attributes:
+        histories: The histories, the oldest first.
+        unreadable: The files `*.backup` that have no valid header, each with its problem.
+        read_errors: The backups and signatures that the system failed to read. They may well be intact.
     """
 
     histories: Sequence[StoredHistory]
@@ -126,7 +135,11 @@ class Inventory:
         return ""
 
     def list_current(self, cluster_id: str) -> list[StoredHistory]:
-        """Returns each branch of the newest history with a backup, after those that went on when it had begun."""
+        """Returns the histories that may be the current one.
+
+        The result ends with each branch of the newest history that has a backup. Before those come older histories
+        that were still being written after that one had begun.
+        """
         saved = [
             each for each in self.histories if each.cluster_id == cluster_id and (each.reaches or each.damaged)
         ]
@@ -209,7 +222,10 @@ def _list_histories(
 
 
 def _note_read_error(read_errors: dict[Path, OSError], path: Path, error: Exception) -> None:
-    """Leaves out damage, a folder with the name of a backup, and a file that retention has just deleted."""
+    """Adds the error to `read_errors` if the system failed to read a file that may be intact.
+
+    It ignores a damaged file, a folder with the name of a backup, and a file that retention has just deleted.
+    """
     if isinstance(error, OSError) and not isinstance(error, FileNotFoundError | IsADirectoryError):
         read_errors[path] = error
 
@@ -291,7 +307,11 @@ def _summarize(
 def _follow_newest(
     history: StoredHistory, segments: Path, before: datetime | None, read_errors: dict[Path, OSError]
 ) -> Iterator[Reach]:
-    """Follows the newest backup of each kind. None reaches beyond a later, intact one to the recovery key."""
+    """Yields the reach of the newest intact backup of each kind, and notes damaged backups in `history`.
+
+    Backups differ in kind by whether they are signed, and whether they are encrypted to the recovery key. The
+    search ends at the first that is both, because no older backup reaches further.
+    """
     kinds = set()
     # A clock may have been wrong, so the revision decides.
     for backup in sorted(history.backups, key=lambda each: (each.info.revision, each.time), reverse=True):

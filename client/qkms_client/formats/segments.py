@@ -52,10 +52,10 @@ class Run:
 
 
 class SegmentChain:
-    """The frames after a backup's `position`, and before `until`. Raises BackupInvalid if a file cannot be read.
+    """Chooses the frames that follow a backup's `position`, up to the time `until`.
 
-    `position`, `end_time`, `revision` and `key_count` say how far the frames so far reach. If a clone has
-    written to the folder, `branch` says whose files to take.
+    `position`, `end_time`, `revision` and `key_count` say how far the frames merged so far reach. If a clone has
+    written to the folder, `branch` says whose files to take. Raises BackupInvalid if a file cannot be read.
     """
 
     def __init__(
@@ -97,7 +97,10 @@ class SegmentChain:
         return Run(best.segment, list(dropwhile(lambda frame: not self._is_ahead(frame), best.frames)))
 
     def advance(self, run: Run, position: Position, rejection: str = "") -> None:
-        """Notes the position after a run, and why the next of its frames was not merged."""
+        """Records the position that the node has reached by merging a run.
+
+        If it has stopped before the end of the run, `rejection` is noted as the reason.
+        """
         self.position = position
         for frame in run.frames:
             if self._is_ahead(frame):
@@ -181,7 +184,7 @@ def reject_broken_link(folder: Path) -> None:
 
 
 def _build_unreadable(error: OSError, path: Path) -> BackupInvalid:
-    """Passing over a segment could lose keys."""
+    """Returns the error for a segment that cannot be read. Skipping the segment could lose keys."""
     return BackupInvalid(describe_unreadable(error, path))
 
 
