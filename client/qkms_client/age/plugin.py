@@ -119,8 +119,10 @@ def wrap(connect: Connect, connection: Connection) -> None:
 
 
 def _wrap_file_key(client: Client, key: str, file_key: bytes, post_quantum: bool) -> Stanza:
-    """Only symmetric keys accept AAD, and none is shorter than the file key. So the origin of the key decides
-    whether the stanza is post-quantum.
+    """Encrypts a file key, and returns its stanza. With `post_quantum`, raises ValueError for an unfit grade.
+
+    Only symmetric keys accept AAD, and none of them is shorter than the file key. So the grade of the key alone
+    decides whether the stanza is post-quantum.
     """
     encrypted = client.encrypt(key, file_key, aad=AAD)
     if post_quantum and encrypted.grade not in _POST_QUANTUM_GRADES:
@@ -200,7 +202,11 @@ def main() -> int:
 
 
 def _serve(machine: Callable[[Connect, Connection], None]) -> int:
-    """Loads the profile on first use: a file without a stanza of ours is left to age's other identities."""
+    """Runs a state machine of the plugin protocol, and returns the exit code.
+
+    The profile is loaded only on first use, so that a file without a stanza of ours is left to age's other
+    identities.
+    """
     connection = Connection(sys.stdin.buffer, sys.stdout.buffer)
     try:
         with ExitStack() as stack:
