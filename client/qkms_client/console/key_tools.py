@@ -105,7 +105,10 @@ def _add_text(label: str, value: str = "") -> ui.textarea:
 
 
 def _add_copy_button(source: ui.textarea, label: str, result: ui.label) -> ui.button:
-    """Copies in the browser: some allow that only while they handle the click."""
+    """Adds a button that copies the text of `source`.
+
+    The copying runs in the browser, because some browsers allow it only while they handle the click.
+    """
     texts = {True: "Copied.", False: "The browser refused to copy: select the text instead."}
     button = ui.button(label).props("no-caps")
     return button.on(

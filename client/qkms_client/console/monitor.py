@@ -52,7 +52,7 @@ class Monitor(View):
 
     @property
     def consistency(self) -> Consistency | None:
-        """How pages read: as usual or, without a quorum, what a node has."""
+        """The consistency with which pages read: the default, or STALE_OK while there is no quorum."""
         return STALE_OK if self.writes_stopped else None
 
     @property
@@ -101,7 +101,11 @@ class Monitor(View):
         self._judge()
 
     def _judge(self) -> None:
-        """The first node to respond may be the one that is cut off, so bad news waits for the others."""
+        """Updates the verdict.
+
+        The first node to respond may be one that is cut off. So a first verdict without writes is held back until
+        every node's poll has ended.
+        """
         verdict = judge(self.nodes, datetime.now(UTC), self._caller, earlier=self._earlier)
         if verdict.writes or self.verdict is not None or self.nodes.keys() >= set(self.asked):
             self.verdict = verdict
@@ -129,7 +133,7 @@ class Monitor(View):
         self.reports = {node: links for node, links in self.reports.items() if node in member_ids}
 
     async def _poll_topology(self) -> None:
-        """Needs no quorum. While no node responds, the last one stays."""
+        """Reads the topology, which needs no quorum. While no node responds, the last known one is kept."""
         reference = self.reference
         if reference is None or self._is_denied("topology"):
             return
@@ -170,7 +174,7 @@ class Monitor(View):
             self._denied_at[what] = datetime.now(UTC)
 
     def _record_points(self) -> None:
-        """What nobody reports now leaves a gap."""
+        """Adds the current figures to the charts. A figure that no node reports now leaves a gap."""
         now = datetime.now(UTC)
         links = self.links
         self.curves = {pair: series for pair, series in self.curves.items() if pair in links}

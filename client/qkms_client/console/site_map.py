@@ -107,7 +107,10 @@ def _list_partners(view: View) -> list[Site]:
 
 
 def _group_links(view: View, site_of: Mapping[str, str]) -> dict[Pair, Link | None]:
-    """For each two linked sites, their nodes' worst report, a current one if possible; None without any."""
+    """Returns, for each pair of linked sites, the worst report of their nodes, or None if there is no report.
+
+    A current report is preferred to an old one.
+    """
     found: dict[Pair, Link | None] = {}
     for known in view.topology.links if view.topology else ():
         found[min(known.sites), max(known.sites)] = None

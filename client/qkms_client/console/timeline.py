@@ -30,7 +30,7 @@ _STATES = {
 
 
 def describe_state(version: KeyVersion) -> str:
-    """A version that was destroyed before it was ever active was aborted."""
+    """Returns a version's state in words. One that was destroyed without ever being active is "aborted"."""
     if version.state is VersionState.DESTROYED and version.activate_time is None:
         return "aborted"
     return version.state.name.lower().replace("_", " ")

@@ -14,11 +14,14 @@ Pair = tuple[str, str]
 
 @dataclass(kw_only=True)
 class View:
-    """The state of the cluster. `nodes` has the reason for each one that does not respond.
+    """The state of the cluster, as the nodes have reported it.
 
-    `asked`: the nodes that are polled; `nodes` lacks one until its first poll ends. `reports`: each node's links,
-    as it last reported them. `link_errors`: why a node did not report them just now. `topology`: None if the
-    cluster has no sites yet, or the caller may not read them.
+    Attributes:
+        asked: The nodes that are polled.
+        nodes: Each node's status, or why it did not respond. A node is missing until its first poll ends.
+        reports: Each node's links, as it last reported them.
+        link_errors: Why a node did not report its links in the last poll.
+        topology: It is None if the cluster has no sites yet, or the caller may not read them.
     """
 
     asked: Sequence[str] = ()
