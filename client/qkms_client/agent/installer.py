@@ -20,7 +20,13 @@ MAX_RESTORES = 3
 
 @dataclass
 class InstalledKey:
-    """`begins`: this end begins to use the key; `in_use`: the tunnel uses it; `reported`: that was reported."""
+    """The key that this end has installed.
+
+    Attributes:
+        begins: Whether this is the end that begins to use the key.
+        in_use: Whether the tunnel uses the key.
+        reported: Whether its use has been reported.
+    """
 
     key: AgreedKey
     turn: Turn

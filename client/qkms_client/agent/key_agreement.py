@@ -49,9 +49,11 @@ class StaleSession(Exception):
 
 
 class KeyAgreement(ABC):
-    """One end of the session. `attempt_s`: time limit for the other end's part.
+    """One end of the session that agrees on a key.
 
-    `ready` is called before this end commits itself. `agree` passes on what it raises; no end then gets a key.
+    Args:
+        ready: Is called before this end commits itself. If it raises, so does `agree`, and neither end gets a key.
+        attempt_s: The time limit for the other end's part.
     """
 
     def __init__(

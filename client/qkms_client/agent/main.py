@@ -309,7 +309,10 @@ def _run(
 
 
 def _wait_for_principal(client: Client, stop: threading.Event, report: EventSink) -> str | None:
-    """Outlasts failed logins, since the agent may start before its cluster or issuer. None if it is stopped."""
+    """Returns the client's principal once it has one, or None if the agent is stopped first.
+
+    Failed logins are retried, because the agent may start before its cluster or its issuer does.
+    """
     reported = ""
     while True:
         try:

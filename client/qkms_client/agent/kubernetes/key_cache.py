@@ -85,7 +85,10 @@ class KeyCache:
         return entry is not None and entry.key is not None
 
     def find_keys(self, wrapped: bytes) -> set[bytes]:
-        """Returns the keys in memory that `wrapped` may hold: plugins that derive them share one per version."""
+        """Returns the keys in memory that belong to the same key version as `wrapped`.
+
+        One of them may be the key in `wrapped`, because plugins that derive their keys share one per version.
+        """
         version = ciphertext_version(wrapped)
         return {key for _, entry in self._list() if entry.version == version and (key := entry.key)}
 

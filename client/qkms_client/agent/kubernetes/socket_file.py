@@ -68,7 +68,7 @@ def serve_at(server: grpc.Server, path: Path) -> Iterator[Callable[[], None]]:
 
 @contextmanager
 def _lock_folder(path: Path) -> Iterator[None]:
-    """Makes plugins that start together take turns."""
+    """Locks the socket's folder during the block, so that plugins that start together take turns."""
     folder = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
     try:
         fcntl.flock(folder, fcntl.LOCK_EX)

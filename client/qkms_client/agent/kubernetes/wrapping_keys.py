@@ -114,8 +114,9 @@ class WrappingKeys:
     def announce(self) -> tuple[str, str]:
         """Returns `problem` and `key_id`, of which exactly one is empty. An `encrypt` soon after uses that key.
 
-        An API server ignores the problem, and goes on writing, for as long as it gets a key_id. It counts another
-        key_id from Encrypt than from Status as a failure.
+        Only one is set because an API server ignores the problem, and goes on writing, as long as it gets a
+        key_id. The key is held because the server counts it as a failure if Encrypt returns another key_id than
+        Status did.
         """
         problem, current = self._read_state()
         self._announced = (current, self._now_s() + ANNOUNCED_S) if current else None
@@ -250,7 +251,10 @@ class WrappingKeys:
         return WrappingKey(secret, wrapped.ciphertext, wrapped.version, key_id)
 
     def _name_version(self, number: int, versions: Mapping[int, KeyVersion]) -> str:
-        """An API server keeps its data key, and the annotation of any lost material, until the key_id changes."""
+        """Returns the key_id of a version, with a suffix if its number may have stood for other material before.
+
+        An API server keeps using its data key, even one that lost material has wrapped, until the key_id changes.
+        """
         if history := self._client.history:
             return f"{self.name}/{number}-{history}"
         if number in versions and self._cache.was_replaced(number):  # nodes of 0.1.0 know no histories
