@@ -75,7 +75,8 @@ class KeyAgreement(ABC):
     def agree(self, turn: Turn) -> EstablishedSession | None:
         """Returns the session once both ends have confirmed it; None while there is no offer.
 
-        Raises GaveUp, Passed, and QkmsError if the same turn should be tried again.
+        Raises AttemptFailed or StaleSession if the next attempt must follow, and QkmsError if the same turn should
+        be tried again.
         """
         if turn != self._turn:
             self._turn = turn
