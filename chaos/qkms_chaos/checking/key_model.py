@@ -41,11 +41,12 @@ _DECIDED_BY_STATE = {
 
 
 class State(NamedTuple):
-    """State of a key. `primary` 0: the key does not exist.
+    """The state of a key in the model.
 
-    `gone`: destroyed, scheduled for destruction, or aborted.
-
-    `done`: request ids that took effect, both alone and paired with their answer.
+    Attributes:
+        primary: The primary version, or 0 if the key does not exist.
+        gone: The versions that are destroyed, scheduled for destruction, or aborted.
+        done: The request ids that took effect. Each is there twice: alone, and paired with its answer.
     """
 
     primary: int = 0

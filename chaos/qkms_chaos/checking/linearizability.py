@@ -44,10 +44,12 @@ class SearchResult(NamedTuple):
 
 
 class _Placed(NamedTuple):
-    """The operations that have their place.
+    """The set of operations that already have their place in the order.
 
-    Of those with a known outcome: all below `low` and, counted from there, the bits of `above`. Of the others: the
-    bits of `unknown`.
+    Attributes:
+        low: Of the operations with a known outcome, all with a lower number are placed.
+        above: A bit mask of further ones that are placed. Bit i stands for the operation `low + i`.
+        unknown: A bit mask of the placed operations whose outcome is unknown.
     """
 
     low: int = 0
@@ -99,7 +101,11 @@ def check_key(key: str, ops: Sequence[Op], budget: int = BUDGET) -> SearchResult
 
 
 class _Search:
-    """List entries are numbered from 1 in order of time; `_pair` is the return of a call, and 0 for a return."""
+    """The search for an order of the operations on one key.
+
+    The list's entries, calls and returns, are numbered from 1 in order of time. For a call, `_pair` has the number
+    of its return. For a return, it has 0.
+    """
 
     def __init__(self, key: str, ops: Sequence[Op]) -> None:
         chosen = sorted(calls(ops), key=lambda one: one[0].start)

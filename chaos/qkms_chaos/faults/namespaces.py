@@ -180,7 +180,10 @@ class NamespaceNetwork(Loopback):
             _run(*self.inside(members[0], (_program("nft"), "-f", "-")), data=table)
 
     def _build_rules(self, sender: str, receiver: str) -> list[str]:
-        """Drops all packets from one host to another. Between two KMEs only theirs: the nodes stay connected."""
+        """Returns the nftables rules that drop all packets from one member's host to another's.
+
+        Between two KMEs, they drop only the KMEs' own traffic, so that the nodes on those hosts stay connected.
+        """
         hosts = f"ip saddr {self.host(sender)} ip daddr {self.host(receiver)}"
         kmes = self._layout.kme_ports
         if sender in kmes and receiver in kmes:

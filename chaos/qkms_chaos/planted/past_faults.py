@@ -15,7 +15,7 @@ REFUSALS = f"{NODE}/service/ledger/refusals.py"
 
 @dataclass(frozen=True)
 class PastFault:
-    """`edits` undo the fix that commit `fixed_in` made."""
+    """A fault that the product once had. `edits` undo the fix that the commit `fixed_in` made."""
 
     breaks: str
     fixed_in: str

@@ -51,7 +51,11 @@ def _kill_all(rng: random.Random, seconds: float) -> FaultPlan:
 
 
 def _reverted(rng: random.Random, seconds: float) -> FaultPlan:
-    """First only the reverted node and the one that was down run; then the one that has every entry comes back."""
+    """Plans a run in which one node's disk is reverted while another node has missed entries.
+
+    After all nodes are killed, only those two can reach each other at first. The node that has every entry returns
+    later.
+    """
     whole, away, reverted = rng.sample(NODES, 3)
     steps: list[tuple[float, AnyFault]] = [
         (0.1, KeepDisk(reverted)),

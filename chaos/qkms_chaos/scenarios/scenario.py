@@ -19,11 +19,14 @@ NODES = ("node-1", "node-2", "node-3")
 
 @dataclass(frozen=True)
 class FaultPlan:
-    """The faults in order of time, the load, and the differences of the cluster from the default.
+    """The faults in order of time, the load, and how the cluster differs from the default.
 
-    `disks`, `clocks`: nodes started with a disk that can fail, or a clock that can be set. `short_certificates`:
-    the nodes' certificates expire during the run. `follow_root`: see `run_faulted`. `topology`: replaces the
-    full mesh of NODES.
+    Attributes:
+        disks: The nodes that start with a disk that can fail.
+        clocks: The nodes that start with a clock that can be set.
+        short_certificates: Whether the nodes' certificates expire during the run.
+        follow_root: See `run_faulted`.
+        topology: Replaces the full mesh of NODES.
     """
 
     steps: Sequence[Step]

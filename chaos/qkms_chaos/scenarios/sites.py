@@ -56,7 +56,10 @@ def _cut_fibres(name: str, rng: random.Random, seconds: float, *, detour: bool) 
 
 
 def _lose_sites(rng: random.Random, seconds: float) -> FaultPlan:
-    """Loses each site in turn: one with a KME at a random moment of a root rotation, the witness before one."""
+    """Plans a run that loses each site in turn.
+
+    A site that holds roots is lost at a random moment of a root rotation. The witness's site is lost before one.
+    """
     topology = _example("witness")
     sites = rng.sample([site.id for site in topology.sites], len(topology.sites))
     steps = _at(0, AwaitRoot())

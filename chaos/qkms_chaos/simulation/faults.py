@@ -199,9 +199,12 @@ PARTITIONS = (halves, halves, isolated_leader, isolated_leader, one_way, bridge,
 class Profile:
     """The episodes that a run draws from, and its load.
 
-    `small`: tiny limits, so that backlogs span many messages; `snapshots`: limits that cause frequent snapshots;
-    `load`: proposals and barriers per second; `padding`: bytes in a large command; `spares`: machines besides
-    the initial members that may join.
+    Attributes:
+        snapshots: Whether to use limits that cause frequent snapshots.
+        small: Whether to use tiny limits, so that backlogs span many messages.
+        load: Proposals and barriers per second.
+        padding: The bytes in a large command.
+        spares: The number of machines, besides the initial members, that may join.
     """
 
     name: str

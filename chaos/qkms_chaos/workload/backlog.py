@@ -33,11 +33,12 @@ CATCH_UP_TIMEOUT_S = 60.0
 
 @dataclass(frozen=True)
 class Trial:
-    """One trial. `cut_off`, `part`: the node and its role;
+    """One trial. Times are in seconds, and None means that the event did not happen.
 
-    `behind`: revisions it lacked at the end, as it reported.
-
-    Times are in seconds; None means that the event did not happen.
+    Attributes:
+        cut_off: The node that was cut off.
+        part: Its role.
+        behind: How many revisions it lacked at the end, by its own report.
     """
 
     cut_off: str

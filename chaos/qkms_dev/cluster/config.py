@@ -98,7 +98,10 @@ def node_table(layout: Layout, network: Network, node: str, tls: Material) -> Ta
 
 
 def _refuses_weak(layout: Layout, node: str) -> bool:
-    """A cluster that an earlier release has created goes on accepting weak certificates."""
+    """Returns the value for `tls.refuse_weak_certificates`: True, unless the node's existing file lacks it.
+
+    So a cluster that an earlier release has created goes on accepting weak certificates.
+    """
     try:
         return bool(tomllib.loads(layout.config(node).read_text())["tls"].get("refuse_weak_certificates"))
     except (OSError, KeyError, ValueError):

@@ -225,7 +225,7 @@ def _height(base: int, took_s: float) -> float:
 
 
 def _kept(roots: Iterable[tuple[float, str]]) -> list[tuple[float, str]]:
-    """The last known root stands while nobody answers."""
+    """Returns the newest root known at each sample, so that the row has no gap while no node responds."""
     found: list[tuple[float, str]] = []
     for at_s, root in sorted(roots):
         newest = max((root, found[-1][1]) if found else (root,))

@@ -34,7 +34,7 @@ class StepFailed(Exception):
 
 
 def expect(holds: bool, promise: str) -> None:
-    """Raises DoesNotHold unless the promise holds."""
+    """Raises StepFailed unless the promise holds."""
     if not holds:
         raise StepFailed(promise)
 

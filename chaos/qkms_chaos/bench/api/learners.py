@@ -34,9 +34,11 @@ LOADS = (WORK["encrypt"], WORK["batch"])
 
 @dataclass(frozen=True)
 class Row:
-    """One load on the voters and `learners` learners; medians of the repetitions.
+    """The medians for one load on the voters and `learners` learners.
 
-    `gain`: the rate as a multiple of that without learners in the same repetition. `cpu_us`: by node, per item.
+    Attributes:
+        gain: The rate as a multiple of the rate without learners in the same repetition.
+        cpu_us: By node, the CPU time per item in microseconds.
     """
 
     load: str

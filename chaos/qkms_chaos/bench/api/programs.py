@@ -64,7 +64,11 @@ class Usage:
 
 @dataclass(frozen=True)
 class Comparison:
-    """Medians. `ratio`: of our CPU time to the peer's in the next run. None if the peer is not installed."""
+    """The median usage of our program and of the peer's.
+
+    `ratio` is our CPU time divided by the peer's in the following run. It and `theirs` are None if the peer is not
+    installed.
+    """
 
     ours: Usage
     peer: str

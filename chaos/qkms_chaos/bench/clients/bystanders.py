@@ -15,7 +15,7 @@ PAUSE_S = 0.1
 
 @dataclass(frozen=True)
 class Probe:
-    """The calls of one kind. `latencies` includes those that failed; `last_error`: of the last one."""
+    """The results of one kind of call. `latencies` includes failed calls, and `last_error` is the last one's."""
 
     latencies: Latencies
     failed: int

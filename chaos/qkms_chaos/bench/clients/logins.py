@@ -48,11 +48,17 @@ _MUTATION = "mutation"
 
 @dataclass(frozen=True)
 class LoginsResult:
-    """`logins`, `first_calls`: from the common start, of the pods that got so far; None if none did.
+    """The result of `bench-logins`.
 
-    `slow`: pods that needed more than the SDK's default time limit. `growth`: of the ledger, without the mutations
-    of the established client; it includes the join. `join`: its error, or empty. CPU time and memory are those of
-    all nodes together, with the first calls, and beyond what they used before.
+    CPU time and memory are those of all nodes together, beyond what they used before. They include the first
+    calls.
+
+    Attributes:
+        logins: The times from the common start until the pods had logged in, or None if none did.
+        first_calls: The same until their first call had succeeded.
+        slow: How many pods needed more than the SDK's default time limit.
+        growth: How much the ledger has grown. It includes the join, but not the established client's mutations.
+        join: The error of the node that joined meanwhile, or empty.
     """
 
     pods: int

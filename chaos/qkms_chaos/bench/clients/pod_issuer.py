@@ -22,7 +22,7 @@ SUBJECT = "system:serviceaccount:shop:billing"
 
 
 class PodIssuer(HTTPServer):
-    """`fetches`: the requests for its key so far."""
+    """The issuer's HTTPS server. `fetches` counts the requests for its key."""
 
     def __init__(self, authority: DevelopmentPki) -> None:
         super().__init__((HOST, 0), _Keys)
@@ -47,7 +47,10 @@ class PodIssuer(HTTPServer):
                 self.shutdown()
 
     def register(self, operator: Client) -> None:
-        """All its pods get one principal, which is the hardest case for the limits of a node."""
+        """Registers the issuer with the cluster.
+
+        All its pods get one principal, which is the hardest case for the limits of a node.
+        """
         operator.create_issuer(
             "k8s",
             url=self._url,

@@ -60,9 +60,12 @@ class Phase:
 
 @dataclass
 class KeysResult:
-    """Sizes in bytes, durations in seconds. `bytes_per_key`: growth of a node's resident memory per key.
+    """The result of `bench-keys`. Sizes are in bytes, and durations in seconds.
 
-    `buffered_bytes`, `unwritten_s`: the most that the changes for one node's backup folder took, and waited.
+    Attributes:
+        bytes_per_key: The growth of a node's resident memory per key.
+        buffered_bytes: The largest size of the changes that waited for one node's backup folder.
+        unwritten_s: The longest time that a change waited for it.
     """
 
     keys: int

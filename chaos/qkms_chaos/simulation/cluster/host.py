@@ -23,7 +23,7 @@ RESTART_S = 1.0
 
 
 class Host:
-    """`config` None: no node is installed. `node`: the running node, once it accepts calls."""
+    """One machine. `config` is None if no node is installed. `node` is set once the node accepts calls."""
 
     def __init__(self, runtime: Runtime, network: Network, transport: Transport, name: str) -> None:
         self.name = name

@@ -42,7 +42,11 @@ def issue_new(identity: Identity) -> Material:
 
 
 def _spare_the_seed() -> Patches:
-    """Only the first run of a process creates some certificates, so they must not use up its random bytes."""
+    """Returns patches that give the code real random bytes instead of the run's seeded ones.
+
+    Only the first run in a process creates some certificates. If they used seeded bytes, a seed would give another
+    run when it comes first.
+    """
     patches = Patches()
     patches.patch(os, "urandom", ssl.RAND_bytes)
     patches.patch(random, "_urandom", ssl.RAND_bytes)

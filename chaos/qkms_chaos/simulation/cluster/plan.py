@@ -16,9 +16,13 @@ SealMode = Literal["keyfile", "passphrase", "typed passphrase", "peers"]
 
 @dataclass(frozen=True)
 class Plan:
-    """`spares`: machines that may join later. `sync_ms`: the time of an fsync.
+    """The size, network and configuration of a simulated cluster.
 
-    `sites` decides `nodes` and `spares`; without it, each node is a site. `round_trip_ms`: between sites.
+    Attributes:
+        spares: The number of machines that may join later.
+        sites: The topology, which also decides `nodes` and `spares`. Without it, each node is a site.
+        round_trip_ms: The round trip between sites.
+        sync_ms: The time that an fsync takes.
     """
 
     nodes: int = 3
@@ -89,7 +93,7 @@ class Plan:
 
 
 def draw_plan(rng: random.Random) -> Plan:
-    """Small clusters are the most likely: they cost the least, and reach their limits soonest."""
+    """Draws a plan. Small clusters are the most likely, because they cost least and reach their limits soonest."""
     [nodes] = rng.choices(range(1, 8), (10, 9, 58, 7, 11, 2, 3))
     policies: tuple[Policy, ...] = ("require_qkd", "require_qkd", "prefer_qkd", "prefer_qkd", "pqc_only")
     seals: tuple[SealMode, ...] = ("keyfile", "keyfile", "passphrase", "typed passphrase", "peers")

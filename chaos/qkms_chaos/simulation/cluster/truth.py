@@ -33,8 +33,11 @@ from qkms_node.service.ledger.store import LedgerStore
 class Facts:
     """The ledger at one revision, which was the latest from `since` to `until` (true time).
 
-    `has_roles`: whether services have their permissions yet. `denied`: the keys that a deny rule names.
-    `history`: its id. `first_version`: the number below which a missing version counts as lost.
+    Attributes:
+        has_roles: Whether the services have their permissions yet.
+        denied: The keys that a deny rule names.
+        history: The id of the revision's history.
+        first_version: The number below which a missing version counts as lost.
     """
 
     revision: int
@@ -112,7 +115,7 @@ class Truth:
         self.active_epoch = 0
 
     def lose_entries(self) -> None:
-        """Call it when a survivor is left: its log, whatever it holds, counts from its new history on."""
+        """Records that only a survivor is left. Whatever its log holds is the reference for the new history."""
         self._forget_log()
         self._is_losing = self._is_survivors_first = True
 
@@ -196,12 +199,15 @@ class Truth:
 
 
 def _is_unsalted_again(version: VersionRecord, known: bytes) -> bool:
-    """A history may have lost the salting of a version."""
+    """Whether a version has lost its salt, which can happen when a new history gives up changes."""
     return version.confirms_guesses and is_salted(known)
 
 
 def _is_set_aside(command: AnyCommand, key: KeyRecord, version: VersionRecord) -> bool:
-    """A survivor keeps its uncommitted entries, so it must name their versions, and take them out of use."""
+    """Whether the command starts a history, names the version as doubtful, and takes it out of use.
+
+    A survivor keeps its uncommitted entries, so it must do that with the versions that they created.
+    """
     if not isinstance(command, StartHistory) or (key.key_id, version.version) not in (command.doubtful or ()):
         return False
     is_replaced = key.primary != version.version or key.requested_ms or version.grade is Grade.IMPORTED

@@ -33,7 +33,10 @@ class VendorClient:
 
 @dataclass(frozen=True)
 class Vendor:
-    """`cas`: PEM by name. Each CA has given the serial number 1, and one that no other has."""
+    """A vendor's CAs, as PEM by name, and its clients.
+
+    Each CA has issued two client certificates: one with the serial number 1, and one with a number of its own.
+    """
 
     cas: dict[str, bytes]
     clients: tuple[VendorClient, ...]
@@ -45,7 +48,7 @@ class Vendor:
 
 @cache
 def build_vendor(number: int) -> Vendor:
-    """Ed25519 signs without randomness, so this uses none of the run's."""
+    """Builds a vendor's certificates without using the run's randomness, since Ed25519 signs without any."""
     names = {ca: f"vendor {number} {ca}" for ca in _PARENTS}
     keys = {ca: ed25519.Ed25519PrivateKey.from_private_bytes(_derive(name)) for ca, name in names.items()}
 

@@ -23,7 +23,12 @@ class _Record(msgspec.Struct):
 
 @dataclass
 class _Account:
-    """Of one process: the durable records that no response has claimed, and how far its files are read."""
+    """The audit records of one process.
+
+    Attributes:
+        read: How far each of its files has been read.
+        records: By method, the number of durable records that no response has claimed yet.
+    """
 
     read: dict[Inode, int]
     records: Counter[str] = field(default_factory=Counter)
@@ -39,7 +44,7 @@ class _Account:
 
 
 class Audit:
-    """Holds `audited` during the run; `recovery` verifies the chains at its end."""
+    """Checks the invariant `audited` during the run. `recovery` verifies the chains at the run's end."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster

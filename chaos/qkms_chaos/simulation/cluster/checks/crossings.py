@@ -9,7 +9,7 @@ _SECRET = ("CryptoService/", "SessionService/", "/Export", "/Import", "Token", "
 
 
 class Crossings:
-    """Holds `secrets-stay-in-site` for the processes in `Cluster.may_leave`."""
+    """Checks the invariant `secrets-stay-in-site` for the processes in `Cluster.may_leave`."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster

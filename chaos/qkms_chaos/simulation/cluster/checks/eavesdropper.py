@@ -66,7 +66,10 @@ class _BrokenKey:
 
 
 class Eavesdropper:
-    """Holds `qkd-between-sites` and `no-guess-confirmed`. What it opens appears in the timeline."""
+    """Checks the invariants `qkd-between-sites` and `no-guess-confirmed`.
+
+    Whatever the attacker decrypts appears in the timeline.
+    """
 
     def __init__(self, cluster: Cluster, envelopes: Envelopes) -> None:
         self._cluster = cluster
@@ -264,7 +267,10 @@ class Eavesdropper:
         self._admitted |= {root.commitment for root in state.roots.values() if root.epoch <= exposed}
 
     def _has_seen(self, data: bytes) -> bool:
-        """Half of it suffices: the end of a snapshot chunk may cut it in two."""
+        """Whether the recorded traffic contains either half of `data`.
+
+        Half of it suffices, because the end of a snapshot chunk may cut it in two.
+        """
         middle = len(data) // 2
         return data[:middle] in self._traffic or data[middle:] in self._traffic
 
@@ -279,7 +285,10 @@ class Eavesdropper:
         return None
 
     def _list_keys(self, key_id: str) -> list[QkdSecret | None]:
-        """What it can try as an envelope's QKD key: zeros, which stand for none, and keys that crossed no link."""
+        """Returns what the attacker can try as an envelope's QKD key.
+
+        These are zeros, which stand for no key, and the keys that crossed no link.
+        """
         if not key_id:
             return [None]
         deliveries = self._cluster.qkd.deliveries.values() if self._cluster.qkd is not None else ()

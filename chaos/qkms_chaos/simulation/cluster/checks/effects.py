@@ -69,7 +69,7 @@ EFFECTS: dict[str, Effect] = {
 
 
 class Effects:
-    """Holds `has-its-effect`, and counts the methods that are served."""
+    """Checks the invariant `has-its-effect`, and counts the methods that are served."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -98,7 +98,7 @@ class Effects:
             runtime.breach("has-its-effect", f"{node} has acknowledged {method} {subject} without its effect")
 
     def check_root(self) -> None:
-        """Call it at a cluster at rest."""
+        """Reports a breach if the last acknowledged RotateRoot has had no effect. The cluster must be at rest."""
         truth = self._cluster.truth
         (lost_logs, epoch) = self._replaced_epoch
         if lost_logs == truth.lost_logs and truth.active_epoch <= epoch:

@@ -13,7 +13,7 @@ _COMPARED = (*SCALARS, "time_ms", "index", "due", "audit", *(name for name in TA
 
 
 class Frames:
-    """Holds `frames-merge`. It leaves out the nodes that cut frames themselves, for a backup folder."""
+    """Checks the invariant `frames-merge`, except at nodes that cut frames themselves for a backup folder."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._runtime = cluster.runtime

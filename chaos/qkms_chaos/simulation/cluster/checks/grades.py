@@ -19,7 +19,7 @@ from qkms_node.ledger.state import State
 
 
 class Grades:
-    """Holds `honest-grade`, and the nodes' part of `qkd-key-once`."""
+    """Checks the invariant `honest-grade`, and the nodes' part of `qkd-key-once`."""
 
     def __init__(self, cluster: Cluster, envelopes: Envelopes) -> None:
         self._cluster = cluster
@@ -82,7 +82,10 @@ class Grades:
             self._used[key_id] = epoch
 
     def _check_activated(self, root: RootRecord) -> None:
-        """Not later, because a restore drops the path, which may have the only QKD key."""
+        """Reports a breach if a root that has just been activated claims QKD without a QKD key.
+
+        This cannot be checked later, because a restore drops the root's path, which may have its only QKD key.
+        """
         has_key = root.qkd_key_ids or any(hop.qkd_key_id for hop in root.path or ())
         if root.grade is not Grade.PQC and not has_key:
             self._breach("honest-grade", f"epoch {root.epoch} has grade {root.grade.name} without a QKD key")

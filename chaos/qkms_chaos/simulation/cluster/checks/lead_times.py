@@ -8,7 +8,7 @@ from qkms_node.ledger.state import State
 
 
 class LeadTimes:
-    """Holds `lead-time-kept`."""
+    """Checks the invariant `lead-time-kept`."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster

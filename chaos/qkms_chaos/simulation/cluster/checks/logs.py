@@ -24,7 +24,7 @@ RARE_EVENTS = {
 
 
 def watch_logs(cluster: Cluster) -> None:
-    """Holds the nodes' part of `no-crash`, and `witness-only-votes`."""
+    """Checks the nodes' logs for breaches of the invariants `no-crash` and `witness-only-votes`."""
     witnesses = WitnessChecks(cluster)
 
     def read(name: str, _: str, fields: Mapping[str, Any]) -> None:

@@ -23,7 +23,7 @@ IDLE_S = 2.5
 
 
 class Recovery:
-    """Holds `recovers`, and the last part of `ledgers-agree` and `audited`."""
+    """Checks the invariant `recovers`, and `ledgers-agree` and `audited` at the end of the run."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster

@@ -17,7 +17,7 @@ SETTLED_S = 1.0
 
 
 class Sealing:
-    """Holds `sealed-holds-nothing`, by following every secret that a node creates."""
+    """Checks the invariant `sealed-holds-nothing`, by following every secret that a node creates."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster

@@ -13,7 +13,7 @@ from qkms_node.keys.secret import RootSecret, VersionSecret
 
 
 class Secrecy:
-    """Holds `no-secret-on-disk`."""
+    """Checks the invariant `no-secret-on-disk`."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster

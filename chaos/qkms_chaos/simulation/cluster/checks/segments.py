@@ -34,7 +34,10 @@ class CopiedSegments:
     def decrypt(
         self, break_key: Callable[[bytes], HybridPrivateKey], secrets: Iterable[bytes], roots: Iterable[RootSecret]
     ) -> Iterator[tuple[pb.BackupHeader, bytes]]:
-        """Yields, once, the header and content of each segment that these secrets and roots open, or zeros do."""
+        """Yields the header and content of each segment that these secrets and roots decrypt, once per segment.
+
+        It also tries zeros in place of a root's contribution to the key.
+        """
         branches = [segment.derive_branch(root.reveal()) for root in roots]
         attempts = list(product(secrets, (bytes(SECRET_BYTES), *branches)))
         for name, (first, *others) in list(self._files.items()):

@@ -19,7 +19,7 @@ from qkms_node.service.root_store.roots import RootId, RootStore
 
 
 class SiteChecks:
-    """Holds `witness-holds-nothing`, `held-in-two-sites` and `true-path`."""
+    """Checks the invariants `witness-holds-nothing`, `held-in-two-sites` and `true-path`."""
 
     def __init__(self, cluster: Cluster, envelopes: Envelopes) -> None:
         self._runtime = runtime = cluster.runtime

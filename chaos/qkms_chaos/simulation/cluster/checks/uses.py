@@ -29,7 +29,7 @@ _SLACK_S = 0.002
 
 @dataclass(frozen=True)
 class Use:
-    """A call on a key. `version` 0: the primary one. `seen`: the client's revision when the call began."""
+    """A call on a key. Version 0 is the primary one. `seen` is the client's revision when the call began."""
 
     client: str
     action: Action
@@ -71,7 +71,12 @@ def list_refusals(facts: Facts, use: Use) -> set[str]:
 
 
 def judge_result(cluster: Cluster, use: Use, version: int, header: Header | None) -> None:
-    """Checks a result. `version`: the one that was used, or reported as primary. No header: from a lease."""
+    """Reports a breach unless some revision that the call may see explains its result.
+
+    Args:
+        version: The version that was used, or reported as primary.
+        header: The response's header, or None if the result comes from a lease.
+    """
     bound_s = _find_bound_s(cluster, use)
     for facts in cluster.truth.list_since(use.start - bound_s - _SLACK_S):
         if header is not None and not _may_report(facts, use, header):
@@ -89,7 +94,10 @@ def judge_result(cluster: Cluster, use: Use, version: int, header: Header | None
 
 
 def judge_error(cluster: Cluster, use: Use, error: QkmsError) -> bool:
-    """Checks an error, and returns whether it is final. Only a healthy majority may not ask for a retry."""
+    """Checks an error, and returns whether it is final.
+
+    An error that asks for a retry is a breach only at a node of a healthy majority (`Cluster.must_serve`).
+    """
     if verdict(error) is not Verdict.REFUSED:
         if use.start >= cluster.must_serve.get(use.client.removeprefix("app@"), inf):
             cluster.runtime.breach("majority-serves", f"{use}: {error}")

@@ -1,4 +1,4 @@
-"""Holds `witness-only-votes`: what a marked witness may lead, and what may enter a log from it."""
+"""Checks the invariant `witness-only-votes`: when a marked witness may lead, and what it may add to a log."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -10,7 +10,7 @@ from qkms_node.ledger.state import State
 
 
 class WitnessChecks:
-    """Needs every line of the nodes' logs in `read_log`."""
+    """Watches the witnesses. Pass every line of the nodes' logs to `read_log`."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._runtime = cluster.runtime
@@ -20,7 +20,7 @@ class WitnessChecks:
         cluster.truth.listeners.append(self._check_command)
 
     def read_log(self, node: str, fields: Mapping[str, Any]) -> None:
-        """Follows the marks and the trust, and reports a leader or snapshot against them."""
+        """Notes whom a node marks as a witness, and whether it trusts one. Reports events that break the rule."""
         event = fields["event"]
         marked = () if node in self._trusted else self._marked.get(node, ())
         if event == "consensus.members":

@@ -12,7 +12,10 @@ from qkms_chaos.simulation.cluster.host import Host
 
 
 class FaultBudget:
-    """`at_risk`: the one node that may lose its roots at any moment, and so does not count as a holder."""
+    """Decides whether a further fault stays within the losses that qkms promises to survive.
+
+    `at_risk` is the one node that may lose its roots at any moment, and so does not count as a holder.
+    """
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster

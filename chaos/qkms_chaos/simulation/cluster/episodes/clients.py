@@ -18,9 +18,9 @@ SETTLE_S = 30.0
 
 
 async def seal_node_in_use(episode: EpisodeContext, service: Service | None = None) -> None:
-    """Holds `clients-fail-over`. It needs a phase to itself, so that the other nodes stay healthy.
+    """Seals the node that a service uses, and checks the invariant `clients-fail-over`.
 
-    `service`: by default, the one that roams.
+    It needs a phase to itself, so that the other nodes stay healthy. The default `service` is the roaming one.
     """
     cluster = episode.cluster
     service = service or episode.run.workload.services[-1]

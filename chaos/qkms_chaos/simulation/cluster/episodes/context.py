@@ -17,9 +17,12 @@ from qkms_chaos.simulation.cluster.workload.workload import Workload
 class RunContext:
     """What all episodes of a run share.
 
-    `kept_sealed`: nodes that operators do not unseal now. `busy`: machines that are joining, leaving or rebuilt.
-    `removed_links`: those that operators leave out of their declarations now. `backups`: the files saved so far.
-    `shares`: by recovery set.
+    Attributes:
+        kept_sealed: The nodes that operators do not unseal now.
+        busy: The machines that are joining, leaving or being rebuilt.
+        removed_links: The links that operators leave out of their declarations now.
+        backups: The backup files saved so far.
+        shares: The recovery shares, by recovery set.
     """
 
     cluster: Cluster

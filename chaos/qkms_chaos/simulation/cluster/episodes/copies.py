@@ -1,4 +1,4 @@
-"""A copy of a member runs beside the cluster while a service writes. Holds `copies-do-no-harm`."""
+"""Runs a copy of a member beside the cluster while a service writes. Checks the invariant `copies-do-no-harm`."""
 
 import asyncio
 import io

@@ -76,9 +76,10 @@ async def restore(episode: EpisodeContext, empty_s: float = 0.0) -> None:
 
 
 async def restore_twice(episode: EpisodeContext) -> None:
-    """Lets a service that knows a restored history meet an empty cluster for a while, and then lose its node.
+    """Restores twice, so that a service that knows a restored history meets an empty cluster for a while.
 
-    It lists only members: a listed machine that never responds would make it look at all nodes again and again.
+    Afterwards it seals the node that the service uses. The service's profile lists only members, because a listed
+    machine that never responds would make it probe all nodes again and again.
     """
     cluster = episode.cluster
     workload = episode.run.workload
@@ -120,7 +121,10 @@ async def continue_alone(episode: EpisodeContext) -> None:
 async def _continue_alone(
     episode: EpisodeContext, survivor: Host, lost: list[Host], returning: list[Host], down: ExitStack
 ) -> None:
-    """The `returning` machines only lose their power, and stay off until `down` is closed."""
+    """Loses the `lost` machines after changes that the survivor has missed, and has the survivor continue alone.
+
+    Those among them that are `returning` only lose their power, and stay off until `down` is closed.
+    """
     cluster = episode.cluster
     with ExitStack() as stack:
         stack.enter_context(cluster.isolate(survivor.name))

@@ -18,7 +18,7 @@ SERVING_S = 2.0
 
 
 async def lose_minority(episode: EpisodeContext) -> None:
-    """Holds `majority-serves`. It needs a phase to itself."""
+    """Takes a minority away, and checks the invariant `majority-serves`. It needs a phase to itself."""
     cluster = episode.cluster
     if not await cluster.wait_until(partial(is_whole, episode), SETTLE_S) or not (lost := _choose(episode)):
         return
@@ -51,7 +51,10 @@ def is_whole(episode: EpisodeContext) -> bool:
 
 
 def _choose(episode: EpisodeContext) -> list[Host]:
-    """The largest minority; but with a witness one node, because a second loss may need an operator's trust."""
+    """Chooses the voters to lose: the largest minority, or none if the fault budget forbids that.
+
+    With a witness it chooses only one, because a second loss may need an operator to trust the witness.
+    """
     cluster = episode.cluster
     voters = [cluster.hosts[name] for name in cluster.truth.voters]
     size = min((len(voters) - 1) // 2, 1 if cluster.plan.topology.witnesses else len(voters))
@@ -83,7 +86,7 @@ def _take_away(episode: EpisodeContext, host: Host, stack: ExitStack) -> None:
 
 
 async def _write(episode: EpisodeContext, node: str) -> None:
-    """The services' reads are judged meanwhile."""
+    """Reports a breach unless a write at this node succeeds. The services' reads are judged meanwhile."""
     cluster = episode.cluster
     async with cluster.connect(OPERATOR, [node], timeout_s=SERVING_S + 5) as client:
         try:

@@ -1,4 +1,4 @@
-"""The nodes that a survivor has given up return with their data. Holds `one-cluster`."""
+"""The nodes that a survivor has given up return with their data. Checks the invariant `one-cluster`."""
 
 import asyncio
 from collections.abc import Callable
@@ -13,9 +13,10 @@ HEARING_S = 2.0
 async def return_as_old_majority(
     episode: EpisodeContext, survivor: Host, returning: list[Host], power_on: Callable[[], None]
 ) -> None:
-    """Starts them. Some cannot reach the survivor, and must hear of it from one that can.
+    """Starts the old nodes, and reports a breach unless they stop while the survivor goes on.
 
-    They reach each other only after that: a side that hears nothing may rightly serve.
+    Some cannot reach the survivor, and must hear of it from a node that can. They can reach each other only after
+    that, because a side that hears nothing may rightly serve.
     """
     cluster = episode.cluster
     rng = episode.rng

@@ -1,4 +1,4 @@
-"""A partner without qkms sends tickets while other episodes go on. Holds `partner-keys-agree`."""
+"""A partner without qkms sends tickets while other episodes go on. Checks the invariant `partner-keys-agree`."""
 
 import asyncio
 import hmac

@@ -69,7 +69,10 @@ def _draw_target(rng: random.Random, vendor: Vendor) -> tuple[CertificateSelecto
 async def _check(
     episode: EpisodeContext, host: Host, revision: int, vendor: Vendor, revoked: set[VendorClient]
 ) -> None:
-    """A node that restarts meanwhile, or fails for another reason, tells nothing."""
+    """Reports a breach unless the node refuses exactly the revoked clients.
+
+    It checks nothing if the node does not catch up, restarts meanwhile, or fails for another reason.
+    """
     cluster = episode.cluster
 
     def has_caught_up() -> bool:

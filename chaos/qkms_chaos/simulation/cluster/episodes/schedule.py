@@ -99,9 +99,13 @@ _COUNT_VERSIONS = ("contend", "stage-version")
 
 @dataclass(frozen=True)
 class Episode:
-    """`start`: seconds after its phase began. `member`: its place among the members at that time, or LEADER.
+    """One episode of a run.
 
-    A phase begins when the episodes of the one before have ended. Each disaster has a phase to itself.
+    A phase begins when the episodes of the previous phase have ended. Each disaster has a phase to itself.
+
+    Attributes:
+        start: The seconds from the beginning of its phase.
+        member: The position of its node among the members at that time, or LEADER.
     """
 
     number: int
@@ -118,7 +122,10 @@ class Episode:
 
 
 def draw_episodes(rng: random.Random, plan: Plan) -> list[Episode]:
-    """Faults often overlap, on the same node or another, and most come with work that they can disturb."""
+    """Draws the faults and the work of a run.
+
+    Faults often overlap, on the same node or another, and most come with work that they can disturb.
+    """
     faults = _draw_subset(rng, FAULTS | (KME_FAULTS if plan.has_kmes else {}))
     work = _draw_subset(rng, WORK | (SITE_WORK if plan.sites else {})) | {"change-keys": WORK["change-keys"][0]}
     first = 0.0 if rng.random() < 0.15 else 4.0 + plan.election_timeout_ms / 300  # during the bootstrap, or after

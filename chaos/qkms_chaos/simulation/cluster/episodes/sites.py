@@ -72,7 +72,10 @@ async def declare_policy(episode: EpisodeContext) -> None:
 
 
 async def keep_roots_reachable(run: RunContext) -> None:
-    """Follows the advice of a root that waits, for ever: leaves the policy pqc_only, or promotes a learner."""
+    """Follows the advice that nodes give when a root waits, as an operator would. Runs forever.
+
+    It changes the policy from pqc_only to prefer_qkd, or promotes a learner.
+    """
     cluster = run.cluster
     while True:
         await asyncio.sleep(LOOK_EVERY_S)

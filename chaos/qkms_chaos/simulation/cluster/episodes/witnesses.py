@@ -39,7 +39,7 @@ async def forge_frames(episode: EpisodeContext) -> None:
 
 
 async def keep_a_leader(run: RunContext) -> None:
-    """Trusts the witness whenever a node's status has offered that for a while, for ever."""
+    """Trusts the witness at each node that has offered that for a while, as an operator would. Runs forever."""
     cluster = run.cluster
     waiting = set[Host]()
     while True:

@@ -66,10 +66,13 @@ class _Path:
 
 
 class Transport:
-    """The servers of all nodes, by host name; those at other ports, by address.
+    """The simulated gRPC servers of all nodes.
 
-    `sites`: for a client's machine, the node whose latency and partitions it shares; others reach every node.
-    Each of `disturbers` gets the node and the client's end of each call that arrives.
+    Attributes:
+        servers: The main servers by host name, and those at other ports by address.
+        sites: For a client's machine, the node whose latency and partitions it shares. A client without an entry
+            reaches every node.
+        disturbers: Functions that get the node and the client's end of each call that arrives.
     """
 
     def __init__(self, runtime: Runtime, network: Network) -> None:

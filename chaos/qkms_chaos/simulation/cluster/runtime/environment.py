@@ -72,7 +72,10 @@ def _replace(patches: Patches, module: object, name: str, simulated: Callable[..
 
 @cache
 def _asks_for_now(module: object) -> bool:
-    """Other modules keep the real class, with which they may compare types."""
+    """Whether a module calls `datetime.now`, and so needs the simulated class.
+
+    Other modules keep the real class, because they may compare types with it.
+    """
     return isinstance(module, ModuleType) and "datetime.now(" in inspect.getsource(module)
 
 

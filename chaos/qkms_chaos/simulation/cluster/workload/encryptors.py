@@ -1,6 +1,7 @@
-"""Pairs of encryptors in two sites, and a thief who later gets all but their traffic's keys.
+"""Pairs of encryptors in two sites, and a thief who later gets everything except the keys of their traffic.
 
-Holds `fresh-keys-agree` and `fresh-keys-erased`. The encryptors call the nodes' operations without HTTP.
+Checks the invariants `fresh-keys-agree` and `fresh-keys-erased`. The encryptors call the nodes' operations without
+HTTP.
 """
 
 import asyncio
@@ -158,7 +159,10 @@ class Encryptors:
 
 
 async def _run_at(host: Host, work: Any) -> DeliveredKeys:
-    """A task of a process that dies never ends."""
+    """Runs `work` in a node's process. Raises TimeoutError if the node is down or does not finish in time.
+
+    The time limit is needed because the task of a process that dies never ends.
+    """
     if host.process is None:
         work.close()
         raise TimeoutError

@@ -19,7 +19,7 @@ PAUSE_S = 0.2
 
 
 class Histories:
-    """Holds `linearizable`. `stack` closes its file."""
+    """Checks the invariant `linearizable`. The history's file is closed with `stack`."""
 
     def __init__(self, cluster: Cluster, stack: ExitStack) -> None:
         self._cluster = cluster

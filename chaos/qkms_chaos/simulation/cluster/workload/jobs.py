@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 
 class Job:
-    """Holds `repeats-replay`: a step that has succeeded gives the same result in every later run."""
+    """Checks the invariant `repeats-replay`: a step that has succeeded gives the same result in later runs."""
 
     def __init__(self, cluster: Cluster, rng: random.Random) -> None:
         self._cluster = cluster

@@ -77,7 +77,7 @@ class Platform:
 
 
 class Pod:
-    """Holds `logins-continue`. Create it once `platform` is registered."""
+    """Checks the invariant `logins-continue`. Create it once `platform` is registered."""
 
     def __init__(self, cluster: Cluster, platform: Platform) -> None:
         self._cluster = cluster
@@ -87,7 +87,7 @@ class Pod:
         self._process.spawn(self._watch())
 
     async def check(self) -> None:
-        """At a cluster at rest, it must log in and be served, if it has ever heard of a present member."""
+        """Checks, at a cluster at rest, that the pod logs in and is served if it knows of a present member."""
         cluster = self._cluster
         login = self._client._rules.login
         assert login is not None
@@ -102,7 +102,7 @@ class Pod:
             cluster.runtime.reach("a pod outlives the node that it lists")
 
     async def _open_watch(self) -> None:
-        """Unlike the use of a key, no episode denies it."""
+        """Opens a watch to show that the pod is served. Episodes may deny the use of a key, but never a watch."""
         async with self._client.watch_keys():
             pass
 

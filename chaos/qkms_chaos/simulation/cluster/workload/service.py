@@ -44,12 +44,16 @@ class Database:
 
 
 class Service:
-    """A process at the node `site`. It calls only that node if it is `bound`, and otherwise any.
+    """A service whose process runs at the node `site`.
 
-    Its profile then has the `listed` machines; by default, all. `site_name` is its field `site`.
+    Args:
+        bound: Whether it calls only that node. Otherwise it may call any.
+        listed: The machines in its profile if it is not bound. The default is all of them.
+        site_name: The field `site` of its profile.
 
-    While `cancelling` is positive, it cancels some of its calls at a random await. `unanswered`: the number of
-    calls that ended with neither a result nor a final error.
+    Attributes:
+        cancelling: While this is positive, the service cancels some of its calls at a random await.
+        unanswered: The number of calls that ended with neither a result nor a final error.
     """
 
     def __init__(

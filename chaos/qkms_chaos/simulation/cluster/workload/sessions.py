@@ -22,7 +22,10 @@ TTL = timedelta(hours=6)
 
 
 async def establish_session(cluster: Cluster, rng: random.Random, revision: int) -> None:
-    """Holds `sessions-agree`. `revision`: one at which the services have their permissions."""
+    """Has two services establish a session, and checks the invariant `sessions-agree`.
+
+    `revision` is one at which the services have their permissions.
+    """
     session_id = str(uuid.uuid4())
     closes = rng.random() < 0.7
     alice, bob = (

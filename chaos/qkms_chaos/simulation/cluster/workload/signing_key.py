@@ -50,7 +50,10 @@ async def change_signing_key(cluster: Cluster, rng: random.Random) -> None:
 
 
 async def settle_signing_key(cluster: Cluster) -> None:
-    """Once the key has no period: removes what blocks its rotation, which must then end by itself."""
+    """Removes whatever blocks the key's pending rotation, and reports a breach unless that then ends by itself.
+
+    Call it once the key has no rotation period any more.
+    """
     kms = cluster.operator
     truth = cluster.truth
     if KEY not in truth.latest.keys:

@@ -16,7 +16,7 @@ Event = tuple[int, str, str, int]  # (revision, type, name, version)
 
 
 class Watcher:
-    """Holds `watch-complete` for the events after the revision that the service has seen."""
+    """Checks the invariant `watch-complete` for the events after the revision that the service has seen."""
 
     def __init__(self, service: Service) -> None:
         self._service = service

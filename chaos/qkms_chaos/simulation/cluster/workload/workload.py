@@ -99,7 +99,10 @@ class Workload:
         await asyncio.gather(*(self._check_ciphertexts(s, s is services[0]) for s in services))
 
     def _create_local_service(self) -> list[Service]:
-        """One that has a site, if there is another: by its name, or because it lists only one node."""
+        """Returns a service that belongs to one site, or none if the cluster has only one site.
+
+        Its profile either names the site, or lists only one node, from which the site follows.
+        """
         cluster = self._cluster
         sites = self._cluster.plan.topology
         if len(sites.names) < 2:
