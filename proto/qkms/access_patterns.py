@@ -75,8 +75,11 @@ PART_OF = {
     "keys.make_exportable": "keys.export",
     "keys.purge": "keys.destroy",
 }
-"""Actions that are a part of an older one. Its patterns match them, and otherwise only their own name does, so
-rules that were written before keep their meaning."""
+"""Maps an action to the older action that it is a part of.
+
+A pattern matches such an action if it matches the older one, or is exactly the action's own name. So rules that
+were written before keep their meaning.
+"""
 
 PAIRS = "saePairs/"
 PARTNERS = "partners/"

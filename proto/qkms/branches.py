@@ -20,7 +20,7 @@ from typing import NamedTuple
 ID_BYTES = 6
 MAX_STARTS = 24
 MAX_FORKS = 8
-"""A ledger keeps this many marks of each kind, so restarts cannot push out the marks of a fork."""
+"""A ledger keeps MAX_FORKS marks of forks besides MAX_STARTS of starts, so restarts cannot push the former out."""
 
 
 class Mark(NamedTuple):

@@ -53,10 +53,12 @@ LIES: tuple[dict[str, bool | float], ...] = (
     {"clock_s": -2 * 86_400.0},
     {"redeliver": True},
 )
-"""Two days exceed the maximum age of a usable key."""
+"""The faults of a whole KME. A wrong clock is off by two days, more than the maximum age of a usable key."""
 
 Made = tuple[list[tuple[float, AnyFault]], float]
-"""Faults by the share of the duration at which each begins, the last one healing; the duration in s.
+"""The faults of an episode, and its duration in seconds.
+
+Each fault comes with the share of that duration at which it begins. The last one heals the others.
 """
 
 

@@ -19,7 +19,10 @@ from qkms_client.types.enums import HistoryCause
 from qkms_client.types.history import History, lacks_base
 
 _SAME_HISTORY = 100_000
-"""A new history skips at least ten times as many revisions."""
+"""How far past a history's last known revision another may lie, and still count as part of that history.
+
+A new history skips at least ten times as many revisions.
+"""
 
 
 class End(NamedTuple):

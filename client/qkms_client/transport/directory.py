@@ -17,9 +17,9 @@ from qkms_client.transport.home import Home
 from qkms_client.transport.routing import Router
 
 NEAR_S = 0.005
-"""A node is as near as the nearest if its round trip is longer by at most this time,"""
+"""A node is as near as the nearest if its round trip is longer by at most this time, or by NEAR_FACTOR."""
 NEAR_FACTOR = 1.5
-"""or by at most this factor."""
+"""A node is also as near as the nearest if its round trip is longer by at most this factor."""
 MAX_MEMBERS = 256
 
 

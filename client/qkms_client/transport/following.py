@@ -33,9 +33,9 @@ LOST_POLLS = 3
 SAMPLES = 3
 """Calls per measurement; the fastest counts."""
 MEASURE_AGAIN_S = (60.0, 3_600.0)
-"""The first and the longest interval between measurements of a node that responds,"""
+"""The first and the longest interval between measurements of a node that responds."""
 RETRY_S = (2.0, 300.0)
-"""and of one that does not."""
+"""The first and the longest interval between measurements of a node that does not respond."""
 
 UNUSED_S = 60.0
 """A connection without calls for this time is closed."""

@@ -26,7 +26,7 @@ MIN_MUTATION_FAILOVER_S = 1.0
 """or this one for mutations: an election takes about half of it, and delays them at every node."""
 
 DECAY = 0.99
-"""What remains of the longest time after each further response, so that it halves in 70."""
+"""The share of the longest latency that remains after each further response. It halves in 70 responses."""
 
 
 @dataclass

@@ -17,7 +17,7 @@ from qkms_node.pki.expiry import describe_end
 RENEWAL_TAKES_S = 86_400
 REMEMBERED_S = 7 * 86_400
 REPLACED_S = 300
-"""How long a call counts: in general, and if its principal has a certificate that lasts longer."""
+"""How long a call counts if its principal has a certificate that lasts longer. Otherwise it is REMEMBERED_S."""
 MAX_REMEMBERED = 1_000
 MAX_NAMED = 3
 

@@ -57,8 +57,10 @@ MANAGES_ACCESS = (
 """Actions that an admin may always perform."""
 
 FILTERED = ("keys.list", "keys.watch", "keys.import")
-"""Actions whose first step names no key, and is open to whoever may do them to some key: listings show each
-caller only its keys, and an import checks its key later."""
+"""Actions whose first check names no key, and passes for whoever may perform them on some key.
+
+A listing then shows each caller only its keys, and an import checks its key later.
+"""
 
 MAX_INDEXES = 256
 """How many indexes a principal's rules keep. There is one for each action and effect that was asked about."""

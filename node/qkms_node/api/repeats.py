@@ -18,7 +18,7 @@ from qkms_node.ledger.state import State
 from qkms_node.service.ledger.store import LedgerStore
 
 MAX_CANDIDATES = 1_000
-"""Each takes a few microseconds."""
+"""How many values are tried for a field. Each takes a few microseconds."""
 
 Candidates = Callable[[State, Outcome], Iterable[int | bytes]]
 """Lists the values that a field may have had in the request with this outcome, the most likely first."""

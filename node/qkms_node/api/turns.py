@@ -21,7 +21,7 @@ TURN_S = 0.004
 SMALL_BYTES = 4 << 10
 
 Account = tuple[str, Literal["input", "small", "large"]]
-"""A principal has three, so that reading its input and its small requests do not wait for its large requests."""
+"""A principal and a kind of work. With three accounts, its input and small requests do not wait for large ones."""
 
 
 def choose_account(principal: str, size: int) -> Account:

@@ -10,7 +10,7 @@ import grpc
 import grpc.aio
 
 LIFETIME_S = 60.0
-"""Then a new channel takes over, with the certificates as they are by then."""
+"""How long a channel is used. Then a new one takes over, with the certificates as they are by then."""
 DRAIN_S = 10.0
 """How long a replaced channel stays open for its calls."""
 PAUSE_S = 1.0

@@ -55,7 +55,7 @@ SIGNERS = 2
 OPERATOR = "operator"
 PROMETHEUS = "prometheus"
 METRICS_OFFSET = 9465 - RAFT_PORT
-"""Of `metrics.tls_listen`. The listener without TLS has the port below."""
+"""The port of `metrics.tls_listen`, relative to the Raft port. The listener without TLS has the port below."""
 
 _ID = re.compile(BASIC_NAME)
 AUDIT_BYTES = 4 * 1024**3

@@ -12,8 +12,9 @@ from qkms.serials import format_serial, has_lineage
 
 RENEW_AT = 1 / 3
 WARN_AT = 1 / 6
-NOTICE = timedelta(days=30)
 """The fractions of the lifetime that remain at renewal, and at the warning."""
+NOTICE = timedelta(days=30)
+"""How long before a certificate's end its expiry is announced."""
 FOREIGN_ADVICE = (
     "it is not from the cluster's CA, so its own issuer, such as SPIRE or cert-manager, must replace it"
 )

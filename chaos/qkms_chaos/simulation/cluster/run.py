@@ -56,7 +56,7 @@ AFTERMATH_S = 2.5
 """How long the services go on after the last episode."""
 LONGEST_S = 900.0
 _HASHES = re.compile("[0-9a-f]{16,}")
-"""Some depend on keys from OpenSSL, which differ between runs."""
+"""Hashes are left out of the timeline's digest: some depend on keys from OpenSSL, which differ between runs."""
 
 
 @dataclass(frozen=True)

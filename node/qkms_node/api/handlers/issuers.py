@@ -22,7 +22,7 @@ from qkms_node.service.access.policies import Access
 from qkms_node.service.ledger.freshness import LINEARIZABLE
 
 MAX_PAGE = 16
-"""The largest issuers have about 170 KiB."""
+"""The most issuers on one page. It is low because the largest issuers have about 170 KiB."""
 
 
 class IssuerHandlers(Handlers):

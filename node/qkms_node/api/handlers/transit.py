@@ -39,7 +39,7 @@ class Message(Opaque):
     version: int
     data: bytes = b""
     hash_name: str = ""
-    """Of a MAC or hash: one of HASH_NAMES, or empty for the key's default."""
+    """For a MAC or hash: one of HASH_NAMES, or empty for the key's default."""
     proof: bytes = b""
     former_hash: str = ""
     """Of a MAC: replaces `hash_name` for keys without Vault's defaults."""

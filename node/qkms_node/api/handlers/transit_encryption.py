@@ -13,7 +13,7 @@ from qkms_node.service.crypto.transit_encryption import Item as Item
 from qkms_node.service.crypto.transit_encryption import Result as Result
 
 MAX_CONTEXT_BYTES = 32_766
-"""A multiple of 3, so that the length in base64 tells."""
+"""A multiple of 3, so that the limit can be checked exactly on the length of the base64 text."""
 
 
 class ItemRequest(Opaque):

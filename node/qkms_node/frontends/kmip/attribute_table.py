@@ -14,10 +14,10 @@ class Setter(Enum):
 
     SERVER = auto()
     CREATOR = auto()
-    """The request that creates the object; then it is fixed."""
+    """The request that creates the object sets the value, which is fixed afterwards."""
     CLIENT = auto()
     METADATA = auto()
-    """The client, and the value has no effect on the key."""
+    """The client sets the value, which has no effect on the key."""
 
 
 @dataclass(frozen=True)

@@ -27,7 +27,7 @@ _CONTAINERS = (Tag.ATTRIBUTE, Tag.ATTRIBUTES, Tag.TEMPLATE_ATTRIBUTE)
 _LOOSE = tuple(Tag(tag) for tag in DEFINITIONS if tag != Tag.CUSTOM_ATTRIBUTE)
 """Attributes that some clients send as fields of the payload."""
 _UNINDEXED = (Tag.LINK, Tag.ORIGINAL_CREATION_DATE)
-"""Metadata of which the server derives instances."""
+"""Metadata that the index cannot narrow a search by, because the server derives some of its instances."""
 
 
 @dataclass(frozen=True)

@@ -32,7 +32,7 @@ _SIMILAR = 0.85
 
 _CREATED_ACTIVE = Item(Tag.STATE, Type.ENUMERATION, int(State.ACTIVE))
 _REGISTERED_WRAPPED = Item(Tag.KEY_WRAP_TYPE, Type.BOOLEAN, True)
-"""Both are stored among the metadata, under tags that no client can set there or read."""
+"""This and _CREATED_ACTIVE are stored among the metadata, under tags that no client can set there or read."""
 
 
 def build_record(shape: Shape, items: Iterable[Item], *, was_wrapped: bool = False) -> KmipRecord:

@@ -24,7 +24,7 @@ _SOURCES = {
 }
 """By the enumeration Unique Identifier: the operation, and the field of its response."""
 _ABOUT_THE_SERVER = (Operation.QUERY, Operation.DISCOVER_VERSIONS)
-"""No field but their own can change the result of these."""
+"""Operations whose payload is not checked, because no unknown field could change their result."""
 
 Payload = list[Item | None]
 """The fields of a response; those that are None are left out."""

@@ -23,7 +23,7 @@ SUPPORTED = (
 
 _ANY_METHOD = re.compile(r"auth/(?!token/).+/(login(/.+)?|oidc/(auth_url|callback|poll)|sso_service_url)")
 _SERVED = re.compile(r"auth/(?!(azure|gcp)/login$).+/login")
-"""Those two also send a `jwt`, and rely on checks at the cloud's API."""
+"""The paths of supported logins. Azure's and GCP's also send a `jwt`, but rely on checks at the cloud's API."""
 
 
 def is_login(path: str) -> bool:

@@ -13,7 +13,7 @@ from qkms_client import QkmsError, Rule
 
 DETECTION_S = 4.0
 ELECTIONS = 10
-"""The time for the others to notice the loss, and the election timeouts that they get beyond it."""
+"""How many election timeouts the others get, after DETECTION_S to notice the loss."""
 SERVING_S = 2.0
 
 

@@ -94,7 +94,7 @@ KINDS["share-key"] = 0, partners.share_key
 KINDS["forge-frames"] = 0, witnesses.forge_frames
 KINDS |= {kind: (0, partial(revocations.revoke_certificates, n)) for n, kind in enumerate(revocations.KINDS)}
 _COUNT_VERSIONS = ("contend", "stage-version")
-"""Their checks of linearizability know only one history."""
+"""Episodes that do not follow a disaster, because their checks of linearizability know only one history."""
 
 
 @dataclass(frozen=True)
