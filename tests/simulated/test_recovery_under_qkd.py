@@ -297,15 +297,18 @@ async def test_a_node_that_is_cut_off_does_not_vouch_for_shares(sim):
     assert [call.args[1] for call in warning.mock_calls if "been replaced" in call.args[0]] == [stale] * 2
 
 
-@simulated(sites=WITNESS)
+@simulated(sites=Sites.parse("a:1,2 b:3", "a-b"))
 async def test_a_root_that_is_restored_into_one_site_keeps_its_grade(sim):
     await sim.operator.create_key("old")
     file = await save(sim, PASSPHRASE)
     for host in sim.hosts.values():
         _lose(host)
     sim.truth.lose_cluster()
-    sim.install("node-1", ["node-1"], joining=False, await_restore=True)
+    one_site = "node-1", "node-2"
+    for name in one_site:
+        sim.install(name, one_site, joining=False, await_restore=True)
     async with sim.connect(OPERATOR) as operator:
         await sim.retry(lambda: operator.restore_backup(file, "node-1", passphrase=PASSPHRASE))
         encrypted = await sim.retry(lambda: operator.encrypt("old", b"data"))
+    await wait_for_root(sim)
     assert encrypted.grade is Grade.QKD_PQC
