@@ -172,13 +172,22 @@ def list_segments(folder: Path) -> list[Segment]:
 
 
 def reject_broken_link(folder: Path) -> None:
-    """Raises BackupInvalid for a link that leads to no folder, since its files may be on an unmounted disk."""
+    """Raises BackupInvalid if a folder of segments or audit files, or such a file in it, is a link to nothing.
+
+    The link's target may be on an unmounted disk, so it must not pass for a file that retention has deleted.
+    """
     try:
         if lookup.is_symlink(folder) and not lookup.is_dir(folder):
             raise BackupInvalid(
                 f"{folder} is a link to {folder.readlink()}, where there is no folder; mount or copy that folder. "
                 "To go on without the later changes in it, remove the link"
             )
+        for path in lookup.list_folder(folder, "*@*"):
+            if lookup.is_symlink(path) and not lookup.exists(path):
+                raise BackupInvalid(
+                    f"{path} is a link to {path.readlink()}, where there is no file; mount or copy that file. "
+                    "To go on without the changes in it, remove the link"
+                )
     except OSError as error:
         raise _build_unreadable(error, folder) from None
 

@@ -238,6 +238,10 @@ async def test_a_read_error_or_a_broken_link_stops_a_restore_but_old_damage_does
         await kms.create_key("payments")
         old = await site.start()
         new = await site.wait_for_backup(site.pass_interval)
+        await kms.create_key("later")
+        await site.wait_until_copied(b"later")
+        await site.wait_until_written()
+    newest_files = site.list_segments()[-1], site.list_audit()[-1]
     old.unlink()
     old.symlink_to(old)  # even root cannot read a loop
     with pytest.raises(click.UsageError, match="move it out of the folder"):
@@ -247,10 +251,10 @@ async def test_a_read_error_or_a_broken_link_stops_a_restore_but_old_damage_does
             await send(site, kms.recover_versions, new, ["payments"])
         old.unlink()
         old.write_bytes(b"damaged")
-        assert (await send(site, kms.plan_restore, choose_backup(site.folder, None))).restored["keys"] == 1
+        assert (await send(site, kms.plan_restore, choose_backup(site.folder, None))).restored["keys"] == 2
         old.unlink()
-        for link in (site.folder / "segments", site.folder / "audit"):
-            shutil.rmtree(link)
+        for link in (*newest_files, site.folder / "segments", site.folder / "audit"):
+            link.rename(site.home / link.name)
             link.symlink_to("unmounted")
             for words in (("check", site.folder), ("restore", new)):
                 done = await site.run_command(node, *words)
