@@ -92,6 +92,8 @@ class Anchorer:
                 self._restart_spool()
                 await self._register()
                 await self._compare_with_last_anchor()
+                with self._store.view() as state:  # the ledger has caught up for that comparison
+                    self._spool.compare(state)
                 if loop.time() >= due:
                     due = loop.time() + anchor_s
                     await self._anchor_if_grown()

@@ -106,3 +106,27 @@ def test_a_failed_spool_reports_the_reason_and_recovers_when_started_again(tmp_p
     assert spool.failure == ""
     spooled = [line.text for line in lines_after(blocked, STEM, 0)]
     assert head_of(spooled[-1]) == Head(world.state.audit_length, world.state.audit_head)
+
+
+def test_a_ledger_that_replays_its_journal_is_not_reported(tmp_path: Path) -> None:
+    grow(world := seeded(), spool := started(tmp_path), 25)
+    spool.close()
+    spool = started(tmp_path)
+    spool.follow(seeded().state)
+    assert spool.failure == ""
+    for _ in range(10):
+        spool.compare(world.state)
+        grow(world, spool, 1)
+    assert (spool.failure, spool.files.head.length > world.state.audit_length - 8) == ("", True)
+
+
+def test_the_files_of_another_history_are_reported_and_not_continued(tmp_path: Path) -> None:
+    grow(seeded(), spool := started(tmp_path), 25)
+    spool.close()
+    before = [line.text for line in lines_after(tmp_path, STEM, 0)]
+    other = seeded()
+    other.create("another")
+    grow(other, spool := started(tmp_path), 40)
+    spool.start()
+    assert "do not continue" in spool.failure
+    assert [line.text for line in lines_after(tmp_path, STEM, 0)] == before
