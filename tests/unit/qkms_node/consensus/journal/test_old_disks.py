@@ -101,3 +101,25 @@ def test_a_disk_still_knows_a_start_before_the_clock_was_set_back(
         starts.settle()
         early.append(starts.latest)
     assert all(map(Starts(tmp_path).include, early))
+
+
+def test_a_member_whose_start_ids_are_damaged_does_not_help_a_reverted_disk(make_world: MakeWorld) -> None:
+    """n2 has forgotten the later start of n3, but also its own starts, which n3 remembers."""
+    world = make_world()
+    write(world, leader_of(world), 3)
+    world.crash("n3")
+    keep(world, "n3", "old")
+    world.start("n3")
+    write(world, leader_of(world), 1)
+    world.crash("n2")
+    assert world.run(10, until=lambda: leader_of(world) in ("n1", "n3"))
+    write(world, leader_of(world), 5)
+    world.crash("n1")
+    world.crash("n3")
+    go_back(world, "n3", "old")
+    (world.nodes["n2"].folder / "journal" / "starts").write_bytes(b"\xc1")
+    world.start("n3")
+    world.start("n2")
+    assert not world.run(20, until=lambda: world.nodes["n2"].raft.core.leader), "neither may lead without n1"
+    assert ("n2", "consensus.disk_went_back", {"peer": "n3"}) in world.reports
+    assert world.newcomers() == ["n2"]
