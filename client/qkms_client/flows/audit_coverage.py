@@ -1,13 +1,16 @@
 """Proves that the nodes' logs have every call since a time. Only then does an empty query mean "no such call"."""
 
 import json
+from collections.abc import Sequence
 from datetime import datetime, timedelta
+from itertools import pairwise
 
+from qkms_client.consistency import Consistency
 from qkms_client.errors import HistoryCompacted
 from qkms_client.flows.audit import anchor_page, audit_filter, audit_heads, audit_page
 from qkms_client.transport.call import Rules
 from qkms_client.transport.flow import Flow
-from qkms_client.types.access import AuditChain, AuditRecord
+from qkms_client.types.access import AuditAnchor, AuditChain, AuditKey, AuditRecord
 
 _PAGE = 1000
 _CLOCK_TOLERANCE = timedelta(seconds=30)
@@ -43,9 +46,6 @@ def find_gap(rules: Rules, nodes: tuple[str, ...], since: datetime, timeout: flo
     """
     _, keys, _ = yield from anchor_page(rules, "", "", None, timeout)
     for node in nodes:
-        begun = sorted(key.register_time for key in keys if key.node_id == node and key.register_time)
-        if len(begun) > 1 and begun[-1] > since:  # each audit folder has its own key
-            return f"{node} has begun a new log of calls"
         changes = yield from query_all(
             rules, node, AuditChain.MUTATIONS, timeout, method="remove_member", since=since
         )
@@ -56,7 +56,60 @@ def find_gap(rules: Rules, nodes: tuple[str, ...], since: datetime, timeout: flo
                 return f"{node} {gap}"
         except HistoryCompacted:
             return f"{node} has archived or deleted calls of that period"
+        if (yield from find_new_log(rules, node, [key for key in keys if key.node_id == node], since, timeout)):
+            return f"{node} has begun a new log of calls"
     return ""
+
+
+def find_new_log(
+    rules: Rules,
+    node: str,
+    keys: Sequence[AuditKey],
+    since: datetime | None,
+    timeout: float | None,
+    consistency: Consistency | None = None,
+) -> Flow[datetime | None]:
+    """Returns when a node began a new log of calls, if that was after `since`. `keys` are its audit keys.
+
+    A new log has a new key, but so has each start in seal mode `peers`. So a log reaches back to an earlier key
+    only if it has the last record that this key anchored. A key that anchored nothing proves nothing, and the key
+    before it decides.
+    """
+    registered = sorted((key.register_time, key.key_id) for key in keys if key.register_time)
+    anchors = None
+    begun = None
+    for (_, earlier), (replaced, _) in reversed(list(pairwise(registered))):
+        if begun is None and since is not None and replaced <= since:
+            break
+        begun = begun or replaced
+        if anchors is None:
+            anchors = yield from _fetch_last_anchors(rules, keys[0].node_id, consistency, timeout)
+        if earlier in anchors:
+            if not (yield from _has_anchored_record(rules, node, anchors[earlier], timeout)):
+                break
+            begun = None
+    return begun
+
+
+def _fetch_last_anchors(
+    rules: Rules, node_id: str, consistency: Consistency | None, timeout: float | None
+) -> Flow[dict[str, AuditAnchor]]:
+    """Returns the last anchor of each audit key of a node, unless it is that of an empty log."""
+    last: dict[str, AuditAnchor] = {}
+    token = ""
+    while True:
+        anchors, _, token = yield from anchor_page(rules, node_id, token, consistency, timeout)
+        last |= {each.key_id: each for each in anchors if each.length}  # a key's anchors come by length
+        if not token:
+            return last
+
+
+def _has_anchored_record(rules: Rules, node: str, anchor: AuditAnchor, timeout: float | None) -> Flow[bool]:
+    try:
+        record = yield from _read(rules, node, anchor.length, timeout)
+    except HistoryCompacted:
+        return False
+    return record is not None and record.line.endswith(anchor.head.hex().encode() + b'"}')
 
 
 def find_slow_clock(rules: Rules, nodes: tuple[str, ...], now: datetime, timeout: float | None) -> Flow[str]:

@@ -3,18 +3,18 @@
 It reads little more than the search did. `audit_coverage` has the stricter proof that a destruction needs.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 
 from qkms_client.consistency import STALE_OK
 from qkms_client.errors import QkmsError
 from qkms_client.flows.audit import anchor_page, audit_filter, audit_heads, audit_page
 from qkms_client.flows.audit_backwards import BackwardScan, position_of
-from qkms_client.flows.audit_coverage import count_unrecorded, query_all
+from qkms_client.flows.audit_coverage import count_unrecorded, find_new_log, query_all
 from qkms_client.flows.census import Census
 from qkms_client.transport.call import Rules
 from qkms_client.transport.flow import Flow
-from qkms_client.types.access import AuditChain
+from qkms_client.types.access import AuditChain, AuditKey
 
 
 def list_gaps(
@@ -38,10 +38,22 @@ def list_gaps(
     try:
         if chain is AuditChain.MUTATIONS:
             return (yield from _list_lost_mutations(rules, nodes, start, timeout))
+        beginnings = {}
         for node, name in nodes.items():
-            lost = yield from _list_lost_calls(rules, name, start, end, timeout, bisects=bisects)
+            if beginning := (yield from _find_late_beginning(rules, chain, name, start, timeout)):
+                beginnings[node] = beginning
+                gaps.append(f"{node} has archived or deleted its calls before {_format(beginning)}")
+            lost = yield from _list_unrecorded_calls(rules, name, start, end, timeout, bisects=bisects)
             gaps += [f"{node} {gap}" for gap in lost]
-        gaps += yield from _list_lost_logs(rules, nodes, census, start, timeout)
+        _, keys, _ = yield from anchor_page(rules, "", "", STALE_OK, timeout)
+        for node, name in nodes.items():
+            own = [key for key in keys if key.node_id == node]
+            # The time before a late beginning is reported already, and its anchors cannot be compared.
+            if begun := (
+                yield from find_new_log(rules, name, own, beginnings.get(node, start), timeout, STALE_OK)
+            ):
+                gaps.append(f"{node} began a new log at {_format(begun)}, and lacks its earlier calls")
+        gaps += yield from _list_former_members(rules, nodes, keys, census, start, timeout)
     except QkmsError as error:
         gaps.append(f"it is unknown whether the logs cover the whole period: {error}")
     return gaps
@@ -59,12 +71,10 @@ def _list_lost_mutations(
     return [f"the mutations before {_format(min(beginnings))} are not at {', '.join(nodes)}; see your archives"]
 
 
-def _list_lost_calls(
+def _list_unrecorded_calls(
     rules: Rules, name: str, start: datetime | None, end: datetime | None, timeout: float | None, *, bisects: bool
 ) -> Flow[list[str]]:
     gaps = []
-    if beginning := (yield from _find_late_beginning(rules, AuditChain.CALLS, name, start, timeout)):
-        gaps.append(f"has archived or deleted its calls before {_format(beginning)}")
     heads = yield from audit_heads(rules, name, timeout)
     if heads.failure:
         gaps.append(f"has a failing audit log ({heads.failure})")
@@ -78,25 +88,24 @@ def _list_lost_calls(
     return gaps
 
 
-def _list_lost_logs(
-    rules: Rules, nodes: Mapping[str, str], census: Census | None, start: datetime | None, timeout: float | None
+def _list_former_members(
+    rules: Rules,
+    nodes: Mapping[str, str],
+    keys: Sequence[AuditKey],
+    census: Census | None,
+    start: datetime | None,
+    timeout: float | None,
 ) -> Flow[list[str]]:
-    """Each log of calls has its own audit key, so the keys reveal the logs of rebuilt and of former members."""
-    _, keys, _ = yield from anchor_page(rules, "", "", STALE_OK, timeout)
-    gaps = []
-    for node in nodes:
-        begun = sorted(key.register_time for key in keys if key.node_id == node and key.register_time)
-        if len(begun) > 1 and (start is None or begun[-1] > start):
-            gaps.append(f"{node} began a new log at {_format(begun[-1])}, and lacks its earlier calls")
+    """Audit keys stay in the ledger, so they reveal the logs of former members."""
     if census is None or census.error is not None:
-        return gaps
+        return []
     former = {key.node_id for key in keys} - {*census.names, *census.excluded, *census.witnesses}
     if former and start is not None:
         name = next(iter(nodes.values()))
         removals = yield from query_all(rules, name, AuditChain.MUTATIONS, timeout, method="remove_member")
         last = {each.resource.partition("/")[2]: each.time for each in removals if each.time and not each.damage}
         former -= {node for node, time in last.items() if time < start}
-    return gaps + [f"{node} is no longer a member, so its calls were not searched" for node in sorted(former)]
+    return [f"{node} is no longer a member, so its calls were not searched" for node in sorted(former)]
 
 
 def _find_late_beginning(
