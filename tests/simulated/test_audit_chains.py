@@ -80,7 +80,7 @@ async def test_an_export_verifies_and_altered_or_missing_records_are_located(sim
 
     exported.write_bytes(original.partition(b"\n")[2])
     [verdict] = [verdict for verdict in audit_export.check(tmp_path) if not verdict.intact]
-    assert "is missing: it was the first one exported" in verdict.problem
+    assert "is missing: the export should begin with it" in verdict.problem
 
     exported.unlink()
     [verdict] = [verdict for verdict in audit_export.check(tmp_path) if not verdict.intact]

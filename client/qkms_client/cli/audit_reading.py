@@ -1,10 +1,13 @@
 """Writes one audit chain of a cluster into the file of an export."""
 
+from contextlib import suppress
+from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
 
 from qkms_client.cli.progress import Progress
 from qkms_client.errors import HistoryCompacted
+from qkms_client.flows.audit_backwards import position_of
 from qkms_client.sync.client import Client
 from qkms_client.types.access import AuditChain
 
@@ -13,29 +16,38 @@ ATTEMPTS = 3
 MAX_DAMAGE = 1_000
 
 
-def export_chain(
-    client: Client, path: Path, node: str | None, length: int, *, start: datetime | None, damage: list[str]
-) -> int:
-    """Writes the calls of `node`, or else the mutations, and returns their number. Raises QkmsError, OSError.
+@dataclass(frozen=True)
+class Exported:
+    """What was written into one file.
 
-    `length`: the chain's expected end. It begins again if the node deletes records before they are read. The first
-    damaged records are described in `damage`.
+    Attributes:
+        count: The number of records.
+        damage: Descriptions of the first damaged records.
+        missing_first: The number of the record with which the file should begin, if the node has lost it.
     """
-    known = len(damage)
+
+    count: int
+    damage: list[str]
+    missing_first: int
+
+
+def export_chain(client: Client, path: Path, node: str | None, length: int, start: datetime | None) -> Exported:
+    """Writes the calls of `node`, or else the mutations. Raises QkmsError, OSError.
+
+    `length`: the chain's expected end. It begins again if the node deletes records before they are read.
+    """
     for _ in range(ATTEMPTS - 1):
-        try:
-            return _write(client, path, node, length, start, damage)
-        except HistoryCompacted:
-            del damage[known:]
-    return _write(client, path, node, length, start, damage)
+        with suppress(HistoryCompacted):
+            return _write(client, path, node, length, start)
+    return _write(client, path, node, length, start)
 
 
-def _write(
-    client: Client, path: Path, node: str | None, length: int, start: datetime | None, damage: list[str]
-) -> int:
+def _write(client: Client, path: Path, node: str | None, length: int, start: datetime | None) -> Exported:
     chain = AuditChain.CALLS if node else AuditChain.MUTATIONS
     after = 0
     count = 0
+    damage: list[str] = []
+    missing_first = 0
     progress = Progress()
     if start is not None:
         # Verification needs a first record that is no later than the signed head.
@@ -45,10 +57,12 @@ def _write(
         for record in client.query_audit(chain, node=node, after=after, page_size=PAGE):
             file.write(record.line + b"\n")
             count += 1
+            if count == 1 and position_of(record) < record.number:
+                missing_first = position_of(record)
             if record.damage and len(damage) < MAX_DAMAGE:
                 damage.append(f"{path.name}, line {count}: {record.damage}")
             if not count % PAGE:
                 progress.report(
                     f"{path.name}: exported {count:,} records, {max(0, length - record.number):,} remain"
                 )
-    return count
+    return Exported(count, damage, missing_first)

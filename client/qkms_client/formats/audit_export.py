@@ -54,7 +54,8 @@ class Anchors:
 
     Attributes:
         ends: The head of the chain of mutations, as each node reported it.
-        firsts: By file, the number of its first record. Older exports lack it.
+        firsts: By file, the number of the record with which it must begin. Older exports lack it.
+        nodes: The nodes that have an audit key.
     """
 
     cluster_id: str
@@ -63,6 +64,7 @@ class Anchors:
     heads: Sequence[SignedHead]
     ends: Sequence[Head]
     firsts: Mapping[str, int]
+    nodes: Collection[str] = ()
 
 
 def calls_file(node_id: str) -> str:
@@ -76,8 +78,14 @@ def write_anchors(
     keys: Sequence[AuditKey],
     anchors: Sequence[AuditAnchor],
     heads: Sequence[AuditHeads],
+    missing_firsts: Mapping[str, int] | None = None,
 ) -> None:
-    """Writes `anchors.json` into `folder`, which has the chains' files already. Raises OSError."""
+    """Writes `anchors.json` into `folder`, which has the chains' files already. Raises OSError.
+
+    `missing_firsts` has the number of the record with which a file should begin, by the file's name, if the node
+    has lost that record. The verification then reports the loss, which it could not tell from archiving otherwise.
+    """
+    firsts = {path.name: _first_of(path) for path in lookup.list_folder(folder, "*.jsonl")}
     content = {
         "cluster_id": cluster_id,
         "keys": [
@@ -92,7 +100,7 @@ def write_anchors(
         "anchors": [_encode_anchor(anchor) for anchor in anchors],
         "heads": [_encode_anchor(each.calls) for each in heads if each.calls.key_id],
         "ends": [{"length": h.mutations_length, "head": h.mutations_head.hex()} for h in heads],
-        "first_records": {path.name: _first_of(path) for path in lookup.list_folder(folder, "*.jsonl")},
+        "first_records": {**firsts, **(missing_firsts or {})},
     }
     (folder / ANCHORS_FILE).write_text(json.dumps(content, indent=1) + "\n", encoding="ascii")
 
@@ -141,9 +149,10 @@ def _check(folder: Path, trusted: Collection[str], progress: Report | None) -> l
 
 
 def list_unexported(folder: Path) -> list[str]:
-    """Returns the nodes that have anchored calls, but were not asked for the export. Raises ExportInvalid."""
+    """Returns the nodes that have an audit key, but were not asked for the export. Raises ExportInvalid."""
     anchors = read_anchors(folder)
-    nodes = {each.node_id for each in anchors.committed} - {each.node_id for each in anchors.heads}
+    nodes = {*anchors.nodes, *(each.node_id for each in anchors.committed)}
+    nodes -= {each.node_id for each in anchors.heads}
     return sorted(node for node in nodes if calls_file(node) not in anchors.firsts)
 
 
@@ -242,7 +251,7 @@ class _ChainReader:
     def start(self, genesis: Head, firsts: Mapping[str, int]) -> Head:
         """The head to follow the chain from: the genesis, or the first existing record.
 
-        Raises AuditBroken if that is not the record that the export began with.
+        Raises AuditBroken if that is not the record that the export should begin with.
         """
         with self._open() as file:
             first = file.readline().rstrip(b"\n")
@@ -250,7 +259,7 @@ class _ChainReader:
         stated = firsts.get(self._path.name, 0)
         if stated and not 0 < self.first <= stated:  # archived records may have been put in front
             found = f"the chain begins with record {self.first}" if first else "the chain is empty"
-            raise AuditBroken(stated, f"is missing: it was the first one exported, but {found}")
+            raise AuditBroken(stated, f"is missing: the export should begin with it, but {found}")
         if not first or self.first <= 1:
             return genesis
         self._skip = self._line = 1
@@ -317,6 +326,7 @@ def read_anchors(folder: Path) -> Anchors:
             heads=[_decode_anchor(each) for each in content["heads"]],
             ends=[_decode_head(end) for end in content["ends"]],
             firsts={str(name): int(number) for name, number in content.get("first_records", {}).items()},
+            nodes={str(key["node_id"]) for key in content["keys"] if "node_id" in key},
         )
     except OSError as error:
         raise ExportInvalid(f"{path}: cannot be read: {error.strerror}") from None

@@ -248,23 +248,28 @@ def export(settings: Settings, folder: Path, start: datetime | None) -> None:
     The export has the records and anchors of all members. Damaged records are exported unchanged
     and reported on stderr; the exit code is then 6.
     """
-    damage: list[str] = []
     with new_folder(folder) as made, settings.client() as client:
         # Heads first: later records are exported too, which does no harm.
         heads = _fetch_heads(client)
         anchors, keys = client.list_anchors()
         cluster_id = client.status().cluster_id
-        write = partial(export_chain, client, start=start, damage=damage)
         length = max(each.mutations_length for each in heads.values())
-        counts = {"mutations": write(made / "mutations.jsonl", None, length)}
+        chains = {MUTATIONS: export_chain(client, made / "mutations.jsonl", None, length, start)}
+        missing_firsts = {}
         for node, each in heads.items():
-            counts[f"calls of {node}"] = write(made / audit_export.calls_file(node), node, each.calls.length)
-        audit_export.write_anchors(made, cluster_id, keys, anchors, list(heads.values()))
+            name = audit_export.calls_file(node)
+            calls = chains[f"{CALLS} of {node}"] = export_chain(
+                client, made / name, node, each.calls.length, start
+            )
+            if calls.missing_first:
+                missing_firsts[name] = calls.missing_first
+        audit_export.write_anchors(made, cluster_id, keys, anchors, list(heads.values()), missing_firsts)
+    counts = {chain: exported.count for chain, exported in chains.items()}
     if settings.json:
         print_json(counts)
     else:
         click.echo(table(("chain", "records"), counts.items()))
-    _report_damage(damage)
+    _report_damage([each for exported in chains.values() for each in exported.damage])
 
 
 @audit.command()
