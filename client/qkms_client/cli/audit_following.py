@@ -22,6 +22,7 @@ from qkms.cli.signals import set_on_signals
 from qkms.fs import lookup
 from qkms.fs.atomic import replace_durably
 from qkms.fs.bounded import read_file
+from qkms_client.cli.audit_reading import format_json
 from qkms_client.cli.output import print_lines
 from qkms_client.errors import HistoryCompacted, ProfileInvalid, Retryable
 from qkms_client.flows.audit_backwards import position_of
@@ -182,7 +183,7 @@ class Follower:
         return records
 
     def _print(self, name: str, records: list[AuditRecord]) -> None:
-        sys.stdout.buffer.write(b"".join(record.line + b"\n" for record in records))
+        sys.stdout.buffer.write(b"".join(format_json(record) + b"\n" for record in records))
         sys.stdout.buffer.flush()
         _sync_output()
         for record in records:

@@ -1,15 +1,17 @@
-"""Writes one audit chain of a cluster into the file of an export."""
+"""Writes audit records: one chain into the file of an export, or single ones as JSON."""
 
+import json
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
 
+from qkms.audit import fields_of
 from qkms_client.cli.progress import Progress
 from qkms_client.errors import HistoryCompacted
 from qkms_client.flows.audit_backwards import position_of
 from qkms_client.sync.client import Client
-from qkms_client.types.access import AuditChain
+from qkms_client.types.access import AuditChain, AuditRecord
 
 PAGE = 1_000
 ATTEMPTS = 3
@@ -29,6 +31,17 @@ class Exported:
     count: int
     damage: list[str]
     missing_first: int
+
+
+def format_json(record: AuditRecord) -> bytes:
+    """Returns a record's line, or an object that describes it if damage has left no JSON object in ASCII."""
+    if not record.damage:
+        return record.line
+    with suppress(ValueError):
+        fields_of(record.line)
+        if record.line.isascii():
+            return record.line
+    return json.dumps({"damage": record.damage, "line": record.line.decode("ascii", "replace")}).encode()
 
 
 def export_chain(client: Client, path: Path, node: str | None, length: int, start: datetime | None) -> Exported:

@@ -13,7 +13,7 @@ from qkms.cli.parameters import DiskPath
 from qkms.cli.times import TimeType
 from qkms_client.cli import options
 from qkms_client.cli.audit_following import follow
-from qkms_client.cli.audit_reading import export_chain
+from qkms_client.cli.audit_reading import export_chain, format_json
 from qkms_client.cli.command_client import CommandClient
 from qkms_client.cli.failure import UNAVAILABLE, UNTRUSTED
 from qkms_client.cli.options import Settings
@@ -162,7 +162,7 @@ def query(
     found = matches.records
     if settings.json:
         for record in found:
-            click.echo(record.line.decode("ascii", "replace"))
+            click.echo(format_json(record).decode("ascii", "replace"))
     else:
         columns = ("number", "time", "principal", "method", "resource", "code", "decided by")
         # Details that no record has get no column.
