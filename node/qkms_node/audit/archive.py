@@ -39,14 +39,22 @@ class _Archived(msgspec.Struct, frozen=True):
 
 
 def chain_start(folder: Path, genesis: Head) -> Head:
-    """The head from which the node's own files continue the chain of calls.
+    """Like `read_chain_start`, but returns `genesis` after a read error, which must not stop the writers."""
+    try:
+        return read_chain_start(folder, genesis)
+    except OSError:
+        return genesis
 
-    Without a readable record it is `genesis`; verification then reports the archived calls as missing.
+
+def read_chain_start(folder: Path, genesis: Head) -> Head:
+    """The head from which the node's own files continue the chain of calls. Raises OSError.
+
+    Without a valid record it is `genesis`; verification then reports the archived calls as missing.
     """
     try:
         found = msgspec.json.decode((folder / RECORD).read_bytes(), type=_Archived)
         return Head(found.length, bytes.fromhex(found.head))
-    except (OSError, ValueError, *UNREADABLE):
+    except (FileNotFoundError, NotADirectoryError, ValueError, *UNREADABLE):
         return genesis
 
 

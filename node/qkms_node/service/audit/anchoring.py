@@ -11,7 +11,7 @@ from operator import attrgetter
 import structlog
 
 from qkms.audit import Head, SignedHead, calls_genesis
-from qkms_node.audit.archive import chain_start
+from qkms_node.audit.archive import read_chain_start
 from qkms_node.audit.call_log import CallLog
 from qkms_node.audit.segments import lines_after
 from qkms_node.audit.spool import Spool
@@ -106,7 +106,7 @@ class Anchorer:
             except SealError as error:
                 self._problem = f"cannot encrypt or decrypt the audit key: {error}"
             except OSError as error:
-                self._problem = f"cannot store the audit key: {error.strerror}"
+                self._problem = f"cannot store the audit key, or read the audit files: {error.strerror}"
             await asyncio.sleep(min(RETRY_S, max(0.01, due - loop.time())))
 
     def _restart_spool(self) -> None:
@@ -216,8 +216,8 @@ class Anchorer:
         return await self._proposer.execute(AnchorAudit(request, record))
 
     def read_start(self) -> Head:
-        """Returns the head before the oldest call that is not archived."""
-        return chain_start(self._folder, Head(0, calls_genesis(self._config.cluster.id, self.node_id)))
+        """Returns the head before the oldest call that is not archived. Raises OSError."""
+        return read_chain_start(self._folder, Head(0, calls_genesis(self._config.cluster.id, self.node_id)))
 
 
 def make_own_request(principal: str, request_id: str) -> Request:

@@ -149,16 +149,19 @@ class Verification:
             return max(0, self._calls.head.length - rest.length)
         with self._store.view() as state:
             mutations = state.audit_length - rest.length if rest else 0
-        first = max(progress.after_call, self._anchorer.read_start().length)
+        first = progress.after_call
+        with suppress(OSError):  # the verdict names the error
+            first = max(first, self._anchorer.read_start().length)
         return max(0, mutations) + max(0, self._calls.head.length - first)
 
     def _verify_calls(self, start: Head | None, limit: int) -> Verdict:
-        oldest = self._anchorer.read_start()
-        start = start if start is not None and start.length > oldest.length else oldest
         try:
+            oldest = self._anchorer.read_start()
+            start = start if start is not None and start.length > oldest.length else oldest
             records, others = self._anchorer.find_anchors()
         except OSError as error:
-            return Verdict(CALLS, 0, 0, start.length + 1, describe_read_error(error), start.length + 1)
+            first = start.length + 1 if start else 1
+            return Verdict(CALLS, 0, 0, first, describe_read_error(error), first)
         with self._store.view() as state:
             keys = {
                 k.key_id: AuditPublicKey(k.ed25519_public, k.mldsa65_public) for k in state.audit_keys.values()

@@ -10,6 +10,7 @@ from itertools import islice
 from pathlib import Path
 
 from qkms.audit import (
+    CANNOT_BE_READ,
     MAX_NUMBER,
     MUTATIONS_GENESIS,
     AuditBroken,
@@ -120,4 +121,4 @@ def verify_calls(
 
 def describe_read_error(error: OSError) -> str:
     """Describes why a file cannot be read."""
-    return f"cannot be read: {error.filename}: {error.strerror}"
+    return f"{CANNOT_BE_READ}: {error.filename}: {error.strerror}"

@@ -9,6 +9,7 @@ from uuid import UUID
 
 import click
 
+from qkms.audit import CANNOT_BE_READ
 from qkms.cli.parameters import DiskPath
 from qkms.cli.times import TimeType
 from qkms_client.cli import options
@@ -200,7 +201,7 @@ def verify(settings: Settings, folder: Path | None, trust: tuple[str, ...], star
 
     Verifies the export in FOLDER offline; without FOLDER, every node verifies its own files. Shows the
     first broken record of each chain; the exit code is 6 if there is one, and otherwise 4 if a member could not
-    be asked. Ctrl-C also ends the nodes' work.
+    be asked or could not read a file. Ctrl-C also ends the nodes' work.
     """
     if trust and folder is None:
         raise click.UsageError("--trust needs FOLDER: nodes verify with their own keys")
@@ -232,8 +233,15 @@ def verify(settings: Settings, folder: Path | None, trust: tuple[str, ...], star
                 f"the {chain} are a new log, so the calls that were anchored before it are not verified. That is "
                 "expected only if the node was rebuilt, or its audit folder was moved aside"
             )
-    broken = [(node, verdict) for node, verdict in verdicts if not verdict.intact]
-    _report_damage([f"{n}: {v.chain}: record {v.broken_record} {v.problem}" for n, v in broken])
+    damage = []
+    for node, verdict in verdicts:
+        problem = f"{node}: {verdict.chain}: record {verdict.broken_record} {verdict.problem}"
+        if _is_unread(verdict):
+            failed = True
+            print_lines(f"qkms: not verified: {problem}; fix the cause, and verify again", err=True)
+        elif not verdict.intact:
+            damage.append(problem)
+    _report_damage(damage)
     if failed:
         raise click.exceptions.Exit(UNAVAILABLE)
 
@@ -397,8 +405,14 @@ def _row(record: AuditRecord) -> tuple[object, ...]:
     )
 
 
+def _is_unread(verdict: AuditVerdict) -> bool:
+    return verdict.problem.startswith(CANNOT_BE_READ)
+
+
 def _verdict_row(node: str, verdict: AuditVerdict) -> tuple[object, ...]:
     intact = "yes" if verdict.intact else "NO"
+    if _is_unread(verdict):
+        intact = "unknown"
     first = verdict.first_record or None
     broken = verdict.broken_record or None
     return node, verdict.chain, intact, first, verdict.records, verdict.anchors, broken, verdict.problem
