@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from qkms.fs.atomic import write_durably
 from qkms_node.service.qkd.monitoring.alarms import NEW_KINDS, Alarm
 from qkms_node.service.qkd.monitoring.baseline import Baseline
+from qkms_node.service.qkd.monitoring.peaks import Peak
 from qkms_node.service.qkd.monitoring.sample import LinkSample
 
 log = structlog.get_logger(__name__)
@@ -34,6 +35,7 @@ class LinkHistory(msgspec.Struct, frozen=True):
     Attributes:
         watched_s: The time of the last sample that had a QBER, or that showed the link as down.
         gaps: The start and end of the periods without such a sample.
+        peaks: The highest QBERs, which `samples` may have missed.
     """
 
     baseline: Baseline
@@ -42,6 +44,7 @@ class LinkHistory(msgspec.Struct, frozen=True):
     samples: list[LinkSample]
     watched_s: float | None = None
     gaps: tuple[tuple[float, float], ...] = ()
+    peaks: tuple[Peak, ...] = ()
 
 
 class History(msgspec.Struct, frozen=True, tag="qkms-links-1"):

@@ -25,6 +25,7 @@ from qkms_node.service.qkd.monitoring.baseline import FIRST_SAMPLES, Baseline
 from qkms_node.service.qkd.monitoring.figures import CONSUMPTION_S, Figures, figures
 from qkms_node.service.qkd.monitoring.findings import Finding, Thresholds, findings
 from qkms_node.service.qkd.monitoring.history_file import LinkHistory, Suspicion
+from qkms_node.service.qkd.monitoring.peaks import Peak, add_peak
 from qkms_node.service.qkd.monitoring.sample import LinkSample
 from qkms_qkd.admission import AdmissionRules, admit_link
 from qkms_qkd.errors import LinkError
@@ -75,6 +76,7 @@ class LinkView:
         self._history = deque(samples, HISTORY_KEPT)
         self._recent: deque[LinkSample] = deque(maxlen=RECENT_KEPT)
         self._used: deque[tuple[float, int]] = deque(maxlen=USES_KEPT)
+        self._peaks = list(kept.peaks if kept is not None else ())
         self._gaps = kept.gaps if kept is not None else ()
         measured_s = max((each.time_s for each in self._history if each.qber is not None), default=None)
         self._watched_s = (kept.watched_s if kept is not None else None) or measured_s
@@ -142,6 +144,8 @@ class LinkView:
         self._recent.append(sample)
         if sample.qber is not None or sample.up is False:
             self._note_watched(sample.time_s)
+        if sample.qber is not None or sample.qber_lost:
+            add_peak(self._peaks, sample.time_s, _limit(sample.qber or 0.0), is_lost=sample.qber_lost)
         vars(self).pop("highest_qber", None)
         if not self._history or sample.time_s - self._history[-1].time_s >= HISTORY_STEP_S:
             self._history.append(replace(sample, detail="", draw_error=""))
@@ -162,12 +166,9 @@ class LinkView:
         return steps
 
     def _note_watched(self, time_s: float) -> None:
-        """Records the gap that a sample at this time ends, if any. Beyond the limit, the two oldest gaps merge.
-
-        The sample has the QBER of the latest block, so the keys from just before it are not in the gap.
-        """
+        """Records the gap that a sample at this time ends, if any. Beyond the limit, the two oldest gaps merge."""
         if (start_s := self._find_gap_start(time_s)) is not None:
-            self._gaps += ((start_s, time_s - 2 * self._thresholds.poll_s),)
+            self._gaps += ((start_s, time_s),)
             if len(self._gaps) > GAPS_KEPT:
                 self._gaps = ((self._gaps[0][0], self._gaps[1][1]), *self._gaps[2:])
         self._watched_s = time_s
@@ -228,10 +229,10 @@ class LinkView:
     def worst_qber(self, earliest_s: float, latest_s: float) -> float | None:
         """The highest QBER a key distilled between these times may have had; None: it is unknown.
 
-        Takes the samples from the last one before `earliest_s` to the first one after `latest_s`. Older history
-        has one sample every HISTORY_STEP_S. A lost QBER among them makes the result unknown; for a key of
-        unknown age, which has all samples, only a current or a long loss does. For a key of known age, a gap in
-        the samples makes it unknown too.
+        Takes the samples from the last one before `earliest_s` to the first one after `latest_s`. Where the
+        history has been thinned out, the peaks of that time count too. A lost QBER among them makes the result
+        unknown; for a key of unknown age, which has all samples, only a current or a long loss does. For a key of
+        known age, a gap in the samples makes it unknown too.
         """
         if earliest_s > -inf and overlaps((earliest_s, latest_s), self.gaps):
             return None
@@ -241,9 +242,23 @@ class LinkView:
         window = reported[first : last + 1]
         if _has_loss(window, HISTORY_STEP_S if earliest_s == -inf else 0.0):
             return None
-        qbers = (sample.qber for sample in window if sample.qber is not None)
-        # A value outside 0 to 1, NaN included, counts as the worst possible QBER.
-        return max((qber if 0 <= qber <= 1 else 1.0 for qber in qbers), default=None)
+        peaks = self._select_peaks(earliest_s, latest_s)
+        if earliest_s > -inf and any(peak.is_lost for peak in peaks):
+            return None
+        qbers = [_limit(sample.qber) for sample in window if sample.qber is not None]
+        return max([*qbers, *(peak.qber for peak in peaks if peak.qber)], default=None)
+
+    def _select_peaks(self, earliest_s: float, latest_s: float) -> list[Peak]:
+        """Returns the peaks between these times, unless every sample since then is still in memory.
+
+        For a key of unknown age, they go back only as far as the samples do.
+        """
+        if self._recent and earliest_s >= self._recent[0].time_s:
+            return []
+        if earliest_s == -inf and self._history:
+            earliest_s = self._history[0].time_s
+        since_s = earliest_s - self._thresholds.poll_s
+        return [peak for peak in self._peaks if peak.start_s <= latest_s and since_s <= peak.end_s]
 
     def samples(self) -> Iterator[LinkSample]:
         """Samples, oldest first: one per minute for the older history, then every recent one."""
@@ -255,7 +270,9 @@ class LinkView:
         """The history to store for a restart."""
         raised = list(self._alarms.raised.values())
         suspicions = list(self._suspicions)
-        return LinkHistory(self._baseline, raised, suspicions, list(self._history), self._watched_s, self._gaps)
+        samples = list(self._history)
+        peaks = tuple(self._peaks)
+        return LinkHistory(self._baseline, raised, suspicions, samples, self._watched_s, self._gaps, peaks)
 
     def _refuses(self, alarm: Alarm | PastAlarm) -> bool:
         if alarm.kind is AlarmKind.QBER_HIGH:
@@ -275,6 +292,11 @@ class LinkView:
 def overlaps(period: Period, others: Iterable[Period]) -> bool:
     """Whether a period overlaps any of the others."""
     return any(start_s < period[1] and period[0] < end_s for start_s, end_s in others)
+
+
+def _limit(qber: float) -> float:
+    """A value outside 0 to 1, NaN included, counts as the worst possible QBER."""
+    return qber if 0 <= qber <= 1 else 1.0
 
 
 def _has_loss(samples: Sequence[LinkSample], minimum_s: float) -> bool:

@@ -1,6 +1,7 @@
 """Link alarms for generated samples: raising, clearing, hysteresis, and their effect on keys."""
 
 import math
+import random
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from math import inf, nan
@@ -12,11 +13,13 @@ from hypothesis import strategies as st
 
 from qkms_node.config.qkd import AlarmsSection
 from qkms_node.ledger.roots.records import AlarmKind, AlarmSeverity
+from qkms_node.service.qkd.monitoring import link_view
 from qkms_node.service.qkd.monitoring.alarms import Alarm
 from qkms_node.service.qkd.monitoring.baseline import Baseline
 from qkms_node.service.qkd.monitoring.findings import Thresholds
 from qkms_node.service.qkd.monitoring.history_file import FILE_NAME, History, HistoryFile, LinkHistory, Suspicion
 from qkms_node.service.qkd.monitoring.monitor import STEPS_KEPT, LinkMonitor
+from qkms_node.service.qkd.monitoring.peaks import PEAKS_KEPT, add_peak
 from qkms_node.service.qkd.monitoring.sample import LinkSample
 
 BASELINE = 0.033
@@ -294,9 +297,49 @@ def test_a_key_from_a_period_without_samples_has_an_unknown_qber(tmp_path, cause
             link.see(None, problem="KME_UNREACHABLE" * (cause == "silent KME"))
     link.see_all([BASELINE] * 3)
     for view in (link.monitor.view("peer"), restart(link, 0).monitor.view("peer")):
-        qbers = [view.worst_qber(start_s + offset_s, start_s + offset_s + 0.1) for offset_s in (-1, 15, 31)]
-        assert qbers == [BASELINE, None, BASELINE]
+        qbers = [view.worst_qber(start_s + offset_s, start_s + offset_s + 0.1) for offset_s in (-1, 15, 31, 33)]
+        assert qbers == [BASELINE, None, None, BASELINE]
         assert view.highest_qber == BASELINE
+
+
+@pytest.mark.parametrize("later", ["restart", "thinned", "dropped"])
+def test_a_short_tap_is_remembered_as_long_as_its_keys_may_be_in_store(tmp_path, monkeypatch, later):
+    monkeypatch.setattr(link_view, "HISTORY_KEPT", 40)
+    noise = random.Random(1)
+    link = with_baseline(folder=tmp_path)
+    link.see_all([BASELINE] * 300)
+    tapped_s = link.now_s + 3
+    link.see_all([0.04] * 3)
+    link.see_all([BASELINE] * 40)
+    if later == "restart":
+        link = restart(link, 0)
+    for _ in range({"restart": 1, "thinned": 400, "dropped": 1_500}[later]):
+        link.see(BASELINE + noise.uniform(-0.001, 0.001))
+    view = link.monitor.view("peer")
+    assert view.worst_qber(tapped_s, tapped_s + 0.1) == 0.04
+    assert view.worst_qber(tapped_s - 200, tapped_s - 199) < 0.035, "the tap does not spread to other keys"
+    assert (view.highest_qber == 0.04) == (later != "dropped")
+    assert len(view.kept().peaks) <= PEAKS_KEPT
+
+
+def test_a_slow_drift_does_not_spread_to_the_weeks_before_it():
+    noise = random.Random(1)
+    drift = [BASELINE + step / 20_000 for step in range(200)]
+    peaks = []
+    for hour, qber in enumerate([BASELINE] * 500 + drift + drift[::-1] + [BASELINE] * 1_000):
+        add_peak(peaks, hour * 3600, qber + noise.uniform(-0.001, 0.001), is_lost=False)
+    assert max(peak.qber for peak in peaks if peak.start_s < 400 * 3600) <= BASELINE + 0.001
+    assert max(peak.qber for peak in peaks) > BASELINE + 0.009
+
+
+def test_a_short_loss_of_the_qber_is_remembered_after_a_restart(tmp_path):
+    link = with_baseline(folder=tmp_path, alarms=AlarmsSection(on_telemetry_loss="report"))
+    lost_s = link.now_s = link.now_s + 2
+    link.monitor.record("peer", LinkSample(lost_s, up=True, telemetry_lost=True, qber_lost=True))
+    link.see_all([BASELINE] * 40)
+    view = restart(link, 0).monitor.view("peer")
+    assert [view.worst_qber(each_s, each_s) for each_s in (lost_s, lost_s + 70)] == [None, BASELINE]
+    assert view.highest_qber == BASELINE
 
 
 def test_a_slow_sample_and_a_link_that_is_down_leave_no_gap():
