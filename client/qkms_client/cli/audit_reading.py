@@ -1,6 +1,7 @@
 """Writes audit records: one chain into the file of an export, or single ones as JSON."""
 
 import json
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
@@ -25,11 +26,13 @@ class Exported:
     Attributes:
         count: The number of records.
         damage: Descriptions of the first damaged records.
+        skipped: The first and last number of each range of records that no node had, without a report of damage.
         missing_first: The number of the record with which the file should begin, if the node has lost it.
     """
 
     count: int
     damage: list[str]
+    skipped: list[tuple[int, int]]
     missing_first: int
 
 
@@ -44,38 +47,81 @@ def format_json(record: AuditRecord) -> bytes:
     return json.dumps({"damage": record.damage, "line": record.line.decode("ascii", "replace")}).encode()
 
 
-def export_chain(client: Client, path: Path, node: str | None, length: int, start: datetime | None) -> Exported:
-    """Writes the calls of `node`, or else the mutations. Raises QkmsError, OSError.
+def export_chain(
+    client: Client, path: Path, chain: AuditChain, nodes: Sequence[str], length: int, start: datetime | None
+) -> Exported:
+    """Writes the calls of one node, or the mutations that any of `nodes` has. Raises QkmsError, OSError.
 
-    `length`: the chain's expected end. It begins again if the node deletes records before they are read.
+    `length`: the chain's expected end. It begins again if a node deletes records before they are read.
     """
     for _ in range(ATTEMPTS - 1):
         with suppress(HistoryCompacted):
-            return _write(client, path, node, length, start)
-    return _write(client, path, node, length, start)
+            return _write(client, path, chain, nodes, length, start)
+    return _write(client, path, chain, nodes, length, start)
 
 
-def _write(client: Client, path: Path, node: str | None, length: int, start: datetime | None) -> Exported:
-    chain = AuditChain.CALLS if node else AuditChain.MUTATIONS
+def _write(
+    client: Client, path: Path, chain: AuditChain, nodes: Sequence[str], length: int, start: datetime | None
+) -> Exported:
     after = 0
     count = 0
     damage: list[str] = []
+    skipped = []
     missing_first = 0
     progress = Progress()
-    if start is not None:
+    for node in nodes if start is not None else ():
         # Verification needs a first record that is no later than the signed head.
         earlier = client.query_audit(chain, node=node, end_time=start, newest_first=True, before=length + 1)
-        after = next((record.number - 1 for record in earlier if not record.damage), 0)
+        after = max(after, next((record.number - 1 for record in earlier if not record.damage), 0))
+    if len(nodes) == 1:
+        records = client.query_audit(chain, node=nodes[0], after=after, page_size=PAGE)
+    else:
+        records = _join_copies(client, nodes, after, length)
     with path.open("wb") as file:
-        for record in client.query_audit(chain, node=node, after=after, page_size=PAGE):
+        for record in records:
             file.write(record.line + b"\n")
             count += 1
-            if count == 1 and position_of(record) < record.number:
-                missing_first = position_of(record)
+            position = position_of(record)
+            if count == 1 and position < record.number:
+                missing_first = position
+            if position > after + 1 and not record.damage:
+                skipped.append((after + 1, position - 1))
+            after = max(after + 1, position)
             if record.damage and len(damage) < MAX_DAMAGE:
                 damage.append(f"{path.name}, line {count}: {record.damage}")
             if not count % PAGE:
                 progress.report(
                     f"{path.name}: exported {count:,} records, {max(0, length - record.number):,} remain"
                 )
-    return Exported(count, damage, missing_first)
+    return Exported(count, damage, skipped, missing_first)
+
+
+def _join_copies(client: Client, nodes: Sequence[str], after: int, length: int) -> Iterator[AuditRecord]:
+    """Yields the mutations after record `after`, and continues at another node wherever a copy skips some.
+
+    A node that was rebuilt lacks the old records, and one that was down for long lacks those in between.
+    """
+    while after < length:
+        nexts = {node: position for node in nodes if (position := _find_next(client, node, after))}
+        if not nexts:
+            return
+        node = min(nexts, key=nexts.__getitem__)
+        begun = after = max(after, nexts[node] - 1)
+        for record in client.query_audit(AuditChain.MUTATIONS, node=node, after=after, page_size=PAGE):
+            if after > begun and position_of(record) > after + 1:
+                break
+            after = max(after + 1, position_of(record))
+            yield record
+        if after == begun:
+            return
+
+
+def _find_next(client: Client, node: str, after: int) -> int:
+    """Returns the position of a node's first mutation after record `after`; 0 if it has none."""
+    try:
+        records = client.query_audit(AuditChain.MUTATIONS, node=node, after=after, page_size=1)
+        return next(map(position_of, records), 0)
+    except HistoryCompacted:
+        if not after:
+            raise
+        return _find_next(client, node, 0)

@@ -262,12 +262,15 @@ def export(settings: Settings, folder: Path, start: datetime | None) -> None:
         anchors, keys = client.list_anchors()
         cluster_id = client.status().cluster_id
         length = max(each.mutations_length for each in heads.values())
-        chains = {MUTATIONS: export_chain(client, made / "mutations.jsonl", None, length, start)}
+        mutations = export_chain(client, made / "mutations.jsonl", AuditChain.MUTATIONS, [*heads], length, start)
+        for first, last in mutations.skipped:
+            warn(f"the export lacks the mutations {first} to {last}, because no member that was asked has them")
+        chains = {MUTATIONS: mutations}
         missing_firsts = {}
         for node, each in heads.items():
             name = audit_export.calls_file(node)
             calls = chains[f"{CALLS} of {node}"] = export_chain(
-                client, made / name, node, each.calls.length, start
+                client, made / name, AuditChain.CALLS, [node], each.calls.length, start
             )
             if calls.missing_first:
                 missing_firsts[name] = calls.missing_first
