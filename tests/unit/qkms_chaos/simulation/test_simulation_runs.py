@@ -14,34 +14,32 @@ from qkms_chaos.simulation.run import Task, run
 
 pytestmark = pytest.mark.slow
 
-SEEDS_PER_PROFILE = {"3": 1, "5": 1}
-"""`make soak` runs thousands more."""
 
-
-def test_a_known_seed_of_every_profile_breaks_nothing() -> None:
-    for task in tasks(PROFILES, 3, range(1)):
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_a_known_seed_of_every_profile_breaks_nothing(nodes: int) -> None:
+    """`make soak` runs thousands more."""
+    for task in tasks(PROFILES, nodes, range(1)):
         outcome = run(task)
         assert outcome.violation is None, replay_command(task)
         assert outcome.acknowledged > 20
         assert outcome.barriers > 5
 
 
-@pytest.mark.parametrize("nodes", SEEDS_PER_PROFILE)
-def test_fresh_random_seeds_break_nothing(nodes: str, capsys: pytest.CaptureFixture[str]) -> None:
+@pytest.mark.soak
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_fresh_random_seeds_break_nothing(nodes: int) -> None:
     first = SystemRandom().randrange(10**9)
-    seeds = range(first, first + SEEDS_PER_PROFILE[nodes])
-    with capsys.disabled():
-        print(f"\nsimulation: {nodes} nodes, seeds {seeds.start}:{seeds.stop} of all profiles")
-    tallies: dict[str, Tally] = run_all(tasks(PROFILES, int(nodes), seeds), None, lambda _: None)
+    seeds = range(first, first + 10)  # a single seed may have so many faults that it does little work
+    tallies: dict[str, Tally] = run_all(tasks(PROFILES, nodes, seeds), None, lambda _: None)
     failed = [
         f"{outcome.violation}: {replay_command(outcome.task)}"
         for tally in tallies.values()
         for outcome in tally.failed
     ]
     assert not failed
-    assert all(
-        tally.acknowledged > 20 * tally.runs and tally.barriers > 5 * tally.runs for tally in tallies.values()
-    )
+    for profile, tally in tallies.items():
+        assert tally.acknowledged > 20 * tally.runs, (profile, seeds)
+        assert tally.barriers > 5 * tally.runs, (profile, seeds)
 
 
 def test_a_snapshot_may_replace_a_longer_conflicting_tail() -> None:
