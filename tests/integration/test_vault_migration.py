@@ -23,6 +23,7 @@ from protocols.frontend_node import frontend_node
 from protocols.vault_backups import text
 from qkms_client import VersionFormat
 from qkms_dev.cluster.waits import patient
+from qkms_node.service.work import process
 
 pytestmark = pytest.mark.slow
 PAGE = Path(__file__).resolve().parents[2] / "docs/integrations/vault-migration.md"
@@ -57,7 +58,8 @@ async def vault(server):
 
 
 @pytest.fixture
-async def node(tmp_path):
+async def node(tmp_path, monkeypatch):
+    monkeypatch.setattr(process, "NICENESS", 0)  # or a busy machine starves the checks of RSA keys for minutes
     async with frontend_node(tmp_path) as started:
         yield started
 
@@ -86,7 +88,6 @@ async def move_key(vault, node, name, settings):
     made = await protect(vault, name, settings)
     await vault(f"keys/{name}/rotate")
     made += await protect(vault, name, settings)
-    # RSA keys are checked and generated in a process of low priority, which a busy machine starves.
     backup = (await vault(f"backup/{name}", "GET"))["backup"]
     await node.admin.import_vault_backup(name, backup, exportable=True, timeout=patient(60))
     await check(node.transit, name, made)
