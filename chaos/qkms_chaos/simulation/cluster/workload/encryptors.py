@@ -76,11 +76,12 @@ class Encryptors:
 
         async def draw() -> DeliveredKeys:
             hung = dict(self.hung)
+            node = host.node  # a node that is being stopped still finishes its calls, but has left its host
             drawn = await self._call(host, "etsi014_draw", Draw(master, Demand(slaves, number, 256)))
-            assert host.node is not None
+            assert node is not None
             for each in drawn.keys:
                 root = self._cluster.truth.roots[(each.extension or {})["root_epoch"]]
-                self._keys[each.key.key_id] = _Key(each.key.key, bytes(host.node.base.roots.kek(root).reveal()))
+                self._keys[each.key.key_id] = _Key(each.key.key, bytes(node.base.roots.kek(root).reveal()))
                 self._check_shares(each.key.key_id, hung)
             return drawn
 
