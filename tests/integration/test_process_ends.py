@@ -24,19 +24,27 @@ from runbooks.typed_site import TypedSite
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
-SLOW_IMPORT = """
+# It sleeps in short steps, because Python runs a signal's handler only between instructions or when the signal
+# interrupts a system call. One long sleep would miss a signal that arrives just before the call.
+LOAD_FOREVER = """
 import time
+
+def load_forever(*_):
+    print("starting", flush=True)
+    while True:
+        time.sleep(0.01)
+"""
+SLOW_IMPORT = f"""{LOAD_FOREVER}
 from qkms.cli import entry_points
 
-entry_points.load_module = lambda _: print("starting", flush=True) or time.sleep(3_600)
+entry_points.load_module = load_forever
 entry_points.qkms_kme()
 """
-SLOW_JOURNAL = """
-import time
+SLOW_JOURNAL = f"""{LOAD_FOREVER}
 from qkms.cli.entry_points import qkms_node
 from qkms_node.consensus import ticker
 
-ticker.DurableJournal = lambda *_: print("starting", flush=True) or time.sleep(3_600)
+ticker.DurableJournal = load_forever
 qkms_node()
 """
 DEAD_AUDIT_THREAD = """
