@@ -13,6 +13,7 @@ from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client.errors import InvalidField, LinkNotFound
 from qkms_client.types import Grade, LinkAlarmKind, LinkState
 from qkms_node.config.telemetry import TelemetrySection
+from qkms_node.service.qkd.monitoring import link_view
 from qkms_node.service.qkd.root_reserve import RESERVED
 from qkms_qkd.errors import LinkError
 from simulations.directed import simulated, wait_for_root
@@ -238,6 +239,35 @@ async def test_the_qber_of_the_receiving_end_is_recorded_and_obeyed(sim):
         async with sim.qkd.disturb("a", "b", intercept_resend=0.2):
             await asyncio.sleep(NOTICE_S)
             await check_waits(sim, "at node-2", "QBER_RISE")
+
+
+@pytest.fixture
+def short_history(monkeypatch):
+    """Nodes keep their samples for two minutes instead of a day."""
+    monkeypatch.setattr(link_view, "RECENT_KEPT", 10)
+    monkeypatch.setattr(link_view, "HISTORY_KEPT", 2)
+
+
+async def renew_stock(sim):
+    stored = count_keys(sim.qkd, "node-1", "node-2")
+    await drain(sim.qkd, "node-1", "node-2")
+    assert await sim.wait_until(lambda: count_keys(sim.qkd, "node-1", "node-2") >= stored)
+
+
+@pytest.mark.usefixtures("short_history")
+@pytest.mark.parametrize("blind_site", ["a", "b"])
+@simulated(sites=PAIR)
+async def test_old_keys_keep_the_qber_that_one_end_measured_at_their_time(sim, blind_site):
+    await lead(sim, "node-1")
+    async with sim.qkd.hold(NO_QBER, blind_site):
+        await asyncio.sleep(NOTICE_S)
+        async with sim.qkd.disturb("a", "b", extra_misalignment=0.005):
+            await asyncio.sleep(NOTICE_S)
+            await renew_stock(sim)
+        await asyncio.sleep(200)
+        assert (await rotate(sim)).qber == pytest.approx(0.025)
+        await renew_stock(sim)
+        assert (await rotate(sim)).qber == pytest.approx(0.02), "the peak does not spread to later keys"
 
 
 @simulated(sites=PAIR)

@@ -78,8 +78,9 @@ class Links:
         is_root_due: Tells whether the cluster needs keys for a root now.
         get_far_qbers: Returns what a peer has reported as its `list_qbers`.
         get_far_gaps: Returns what a peer has reported as its `list_gaps`.
+        get_far_peaks: Returns what a peer has reported as its `list_old_peaks`.
 
-    The node's assembly sets these four, because the parts that supply them are built later.
+    The node's assembly sets these five, because the parts that supply them are built later.
     """
 
     def __init__(
@@ -113,6 +114,7 @@ class Links:
         self.is_root_due: Callable[[], bool] = lambda: False
         self.get_far_qbers: Callable[[str], Mapping[str, EndQber]] = lambda _: {}
         self.get_far_gaps: Callable[[str], tuple[Period, ...]] = lambda _: ()
+        self.get_far_peaks: Callable[[str], tuple[tuple[float, float], ...]] = lambda _: ()
 
     @classmethod
     def none(cls) -> "Links":
@@ -243,6 +245,10 @@ class Links:
         """The periods in which this end did not measure the QBER at one of the link's KMEs."""
         return tuple(gap for kme in self.list_answers(peer) for gap in self._policies[peer].view(kme).gaps)
 
+    def list_old_peaks(self, peer: str) -> tuple[tuple[float, float], ...]:
+        """The end and the QBER of the peaks at the link's KMEs that are too old for `list_qbers`."""
+        return tuple(peak for kme in self.list_answers(peer) for peak in self._policies[peer].view(kme).old_peaks)
+
     def is_relayed(self, peer: str) -> bool:
         """Whether the next key will probably pass a trusted relay.
 
@@ -344,7 +350,7 @@ class Links:
 
         def add_provenance(key: AdmittedKey) -> AdmittedKey:
             delivering = _find_delivering(status, key)
-            far = self._find_far_qber(peer, delivering.target_kme)
+            far = self._find_far_qber(peer, delivering.target_kme, key.distilled_s)
             qber = combine_qbers(key.qber, delivering, far)
             if self._was_unwatched(policy, key, far):
                 qber = None
@@ -465,13 +471,18 @@ class Links:
         for policy in self._policies.values():
             policy.reserve.keep(None)
 
-    def _find_far_qber(self, peer: str, kme: str) -> EndQber | None:
+    def _find_far_qber(self, peer: str, kme: str, distilled_s: Period | None) -> EndQber | None:
         """Returns the QBER that the peer has reported for its KME `kme`.
 
-        If each end has only one KME, the name need not match.
+        If each end has only one KME, the name need not match. The highest value covers the last day, and reaches
+        further back for a key that was distilled earlier.
         """
-        far = self.get_far_qbers(peer)
-        return next(iter(far.values())) if len(far) == len(self.list_answers(peer)) == 1 else far.get(kme)
+        ends = self.get_far_qbers(peer)
+        far = next(iter(ends.values())) if len(ends) == len(self.list_answers(peer)) == 1 else ends.get(kme)
+        if far is None or far.highest is None or distilled_s is None:
+            return far
+        since = [qber for end_s, qber in self.get_far_peaks(peer) if end_s >= distilled_s[0]]
+        return far._replace(highest=max([far.highest, *since]))
 
     def _get_prefetched_status(self, peer: str) -> LinkStatus | None:
         """Returns the last status, if it is recent and the local stock has keys.

@@ -30,6 +30,7 @@ class LinkCondition(msgspec.Struct, frozen=True):
         refuses: Whether an alarm or a setting forbids using its keys.
         qbers: The QBERs that this end measures, by KME.
         gaps: The start and end of the periods in which it did not measure them.
+        old_peaks: The end and the QBER of earlier peaks, for keys that are older than what `qbers` covers.
     """
 
     responds: bool
@@ -40,6 +41,7 @@ class LinkCondition(msgspec.Struct, frozen=True):
     refuses: bool = False
     qbers: dict[str, EndQber] = {}
     gaps: tuple[tuple[float, float], ...] = ()
+    old_peaks: tuple[tuple[float, float], ...] = ()
 
 
 class Report(msgspec.Struct, frozen=True, tag="report"):

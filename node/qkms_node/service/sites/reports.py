@@ -37,6 +37,7 @@ class Reports:
         self.empty_stores: Mapping[str, str] = {}
         links.get_far_qbers = lambda peer: self._get_far_end(peer).qbers
         links.get_far_gaps = lambda peer: self._get_far_end(peer).gaps
+        links.get_far_peaks = lambda peer: self._get_far_end(peer).old_peaks
 
     def of(self, peer: str) -> Report | None:
         """The last report of a peer; None if it is not connected, hangs, or runs a release that sends none."""
@@ -98,6 +99,7 @@ class Reports:
             refuses=links.refuses(peer),
             qbers=links.list_qbers(peer),
             gaps=links.list_gaps(peer),
+            old_peaks=links.list_old_peaks(peer),
         )
 
     def _get_far_end(self, peer: str) -> LinkCondition:

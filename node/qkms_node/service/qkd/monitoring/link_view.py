@@ -25,7 +25,7 @@ from qkms_node.service.qkd.monitoring.baseline import FIRST_SAMPLES, Baseline
 from qkms_node.service.qkd.monitoring.figures import CONSUMPTION_S, Figures, figures
 from qkms_node.service.qkd.monitoring.findings import Finding, Thresholds, findings
 from qkms_node.service.qkd.monitoring.history_file import LinkHistory, Suspicion
-from qkms_node.service.qkd.monitoring.peaks import Peak, add_peak
+from qkms_node.service.qkd.monitoring.peaks import Peak, add_peak, list_steps
 from qkms_node.service.qkd.monitoring.sample import LinkSample
 from qkms_qkd.admission import AdmissionRules, admit_link
 from qkms_qkd.errors import LinkError
@@ -123,6 +123,12 @@ class LinkView:
     def highest_qber(self) -> float | None:
         """The QBER that a key of unknown age may have had."""
         return self.worst_qber(-inf, inf)
+
+    @property
+    def old_peaks(self) -> list[tuple[float, float]]:
+        """The QBERs above `highest_qber` from before the samples, each with the last time at which it may hold."""
+        steps = [] if self.highest_qber is None else list_steps(self._peaks, self.highest_qber)
+        return [(end_s + self._thresholds.poll_s, qber) for end_s, qber in steps]
 
     @property
     def is_overloaded(self) -> bool:

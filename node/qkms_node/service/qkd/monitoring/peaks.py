@@ -6,6 +6,7 @@ keep the higher QBER, so no key gets a lower one than was measured. It joins tho
 least. So 2.0%, 2.1%, 6.8%, 2.0% becomes 2.1%, 6.8%, 2.0%, and a tap does not spread to the keys around it.
 """
 
+from collections.abc import Sequence
 from itertools import pairwise, starmap
 
 import msgspec
@@ -37,6 +38,20 @@ def add_peak(peaks: list[Peak], time_s: float, qber: float, *, is_lost: bool) ->
         costs = list(starmap(_measure_cost, pairwise(peaks)))
         index = costs.index(min(costs))
         peaks[index : index + 2] = [_join(peaks[index], peaks[index + 1])]
+
+
+def list_steps(peaks: Sequence[Peak], above: float) -> list[tuple[float, float]]:
+    """Returns the end and the QBER of each peak that exceeds `above` and all later peaks, newest first.
+
+    These few tell the highest QBER since any time. Of 3.0%, 6.8%, 2.0%, 4.0% and 2.1%, with `above` at 2.1%, they
+    are 4.0% and 6.8%.
+    """
+    steps = []
+    for peak in reversed(peaks):
+        if peak.qber > above:
+            steps.append((peak.end_s, peak.qber))
+            above = peak.qber
+    return steps
 
 
 def _measure_cost(one: Peak, other: Peak) -> float:
