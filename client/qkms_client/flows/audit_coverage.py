@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Sequence
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 
 from qkms_client.consistency import Consistency
@@ -73,9 +73,13 @@ def find_new_log(
 
     A new log has a new key, but so has each start in seal mode `peers`. So a log reaches back to an earlier key
     only if it has the last record that this key anchored. A key that anchored nothing proves nothing, and the key
-    before it decides.
+    before it decides. A node that has not registered its present key, as while it is sealed, may have a new log
+    too. That log is dated by its oldest record.
     """
     registered = sorted((key.register_time, key.key_id) for key in keys if key.register_time)
+    present = (yield from audit_heads(rules, node, timeout)).calls.key_id
+    if registered and all(key.key_id != present for key in keys):
+        registered.append(((yield from _find_oldest_time(rules, node, timeout)), present))
     anchors = None
     begun = None
     for (_, earlier), (replaced, _) in reversed(list(pairwise(registered))):
@@ -89,6 +93,13 @@ def find_new_log(
                 break
             begun = None
     return begun
+
+
+def _find_oldest_time(rules: Rules, node: str, timeout: float | None) -> Flow[datetime]:
+    """Returns the time of a node's oldest call, or the present time if its log shows none."""
+    anything = audit_filter("", "", "", "", "", None, None)
+    records, _, _ = yield from audit_page(rules, AuditChain.CALLS, anything, node, "", 1, timeout)
+    return next((each.time for each in records if each.time and not each.damage), datetime.now(UTC))
 
 
 def _fetch_last_anchors(

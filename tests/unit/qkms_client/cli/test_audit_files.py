@@ -22,6 +22,7 @@ from qkms_node.audit.archive import RECORD, compress
 from qkms_node.audit.segments import first_of, name_compressed, segments
 from qkms_node.cli import archive_audit
 from qkms_node.config.sections import AuditSection
+from qkms_node.service.audit.anchoring import Anchorer
 from sdk_rigs.profile_files import write_profile
 
 pytestmark = pytest.mark.node
@@ -62,6 +63,28 @@ async def test_files_of_mutations_that_are_ahead_of_the_ledger_are_reported(tmp_
             return (await kms.status()).audit
 
         assert "end with record 500" in await eventually(read_failure)
+
+
+@pytest.mark.parametrize("is_wiped", [False, True])
+async def test_a_node_without_a_registered_audit_key_may_have_a_new_log(tmp_path, monkeypatch, is_wiped):
+    """A sealed node cannot open or create its audit key."""
+    async with local_node(tmp_path) as node, AsyncClient(node.profile()) as kms:
+        await kms.create_key("a", max_staleness=NOW)
+        await kms.rotate_key("a")
+        await kms.retire_version("a", 1)
+        await kms.anchor_audit("node-1")
+        ledger = node.ledger()
+    for file in (tmp_path / "data" / "audit").glob("calls-*") if is_wiped else ():
+        file.unlink()
+    monkeypatch.setattr(Anchorer, "run", lambda _: asyncio.Event().wait())
+    async with local_node(tmp_path, ledger=ledger) as node, AsyncClient(node.profile()) as kms:
+        gaps = (await kms.search_audit(AuditChain.CALLS, method="Decrypt")).gaps
+        assert ["began a new log" in gap for gap in gaps] == [True] * is_wiped
+        if is_wiped:
+            with pytest.raises(errors.AuditUnavailable, match="begun a new log"):
+                await kms.retire_version("a", 1, quiet=NOW)
+        else:
+            assert (await kms.retire_version("a", 1, quiet=NOW)).version.state is VersionState.DESTROY_SCHEDULED
 
 
 @pytest.mark.parametrize(
