@@ -10,7 +10,7 @@ from qkms.v1 import cluster_pb2 as pb
 from qkms_chaos.simulation.cluster.configuration import OPERATOR, PASSPHRASE
 from qkms_chaos.simulation.cluster.episodes.disasters import _lose
 from qkms_chaos.simulation.cluster.sites import Sites
-from qkms_client.errors import InvalidField, RecoveryConflict, Retryable
+from qkms_client.errors import InvalidField, RecoveryConflict, RecoveryFailed, Retryable
 from qkms_client.flows import roots as flows
 from qkms_client.root_path import describe_exposed_keys, describe_recovery_copy
 from qkms_client.types import Grade
@@ -294,6 +294,10 @@ async def test_a_node_that_is_cut_off_does_not_vouch_for_shares(sim):
             await sim.operator.init_recovery(3, 2, replace=old.set_id)
             assert await sim.operator.verify_recovery(old.texts, node=stale)
             assert (await sim.operator.get_recovery(stale)).set_id == old.set_id
+            for _ in range(12):  # a new client may begin at any node
+                async with sim.connect(OPERATOR) as operator:
+                    with pytest.raises(RecoveryFailed, match="current set"):
+                        await operator.verify_recovery(old.texts)
     assert [call.args[1] for call in warning.mock_calls if "been replaced" in call.args[0]] == [stale] * 2
 
 

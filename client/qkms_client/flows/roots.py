@@ -87,8 +87,7 @@ def unseal(rules: Rules, node: str, secret: bytes, timeout: float | None) -> Flo
 
 def get_recovery(rules: Rules, node: str | None, timeout: float | None) -> Flow[RecoveryInfo]:
     """GetRecovery, without the ciphertext."""
-    response = yield from _fetch_recovery(rules, node, timeout)
-    _warn_if_outdated(response)
+    response = yield from _fetch_current_recovery(rules, node, timeout)
     known = response.recovery
     epochs = tuple(root.epoch for root in response.roots)
     return RecoveryInfo(known.set_id, known.threshold, known.share_count, mapping.time(known.create_time), epochs)
@@ -231,8 +230,7 @@ def verify_recovery(
     rules: Rules, node: str | None, texts: Sequence[str], timeout: float | None
 ) -> Flow[tuple[int, ...]]:
     """Returns the epochs that the shares would recover. Passes nothing on."""
-    known = yield from _fetch_recovery(rules, node, timeout)
-    _warn_if_outdated(known)
+    known = yield from _fetch_current_recovery(rules, node, timeout)
     return tuple(_unwrap_roots(known, _join_current_shares(known, texts)))
 
 
@@ -240,17 +238,26 @@ def _fetch_recovery(rules: Rules, node: str | None, timeout: float | None) -> Fl
     return (yield from call(rules, pb.GetRecoveryRequest(), pb.GetRecoveryResponse, timeout=timeout, only=node))
 
 
-def _warn_if_outdated(known: pb.GetRecoveryResponse) -> None:
-    """Warns if the node has no quorum, so that it may not know of newer recovery shares.
+def _fetch_current_recovery(rules: Rules, node: str | None, timeout: float | None) -> Flow[pb.GetRecoveryResponse]:
+    """Prefers a node that has a quorum, because any other may not know of newer recovery shares.
 
-    This is no error, because shares are needed most when there is no quorum.
+    If there is none, it only warns: shares are needed most when there is no quorum.
     """
-    if is_cut_off(known.header):
-        log.warning(
-            "%s has no contact with a quorum, so it is unknown whether the recovery shares have been replaced; "
-            "if other members work, ask one of them",
-            known.header.node_id,
-        )
+    first = yield from _fetch_recovery(rules, node, timeout)
+    if not is_cut_off(first.header):
+        return first
+    others = [name for name in rules.router.endpoints if name != first.header.node_id] if node is None else []
+    for other in others:
+        with suppress(QkmsError):  # the warning below covers it
+            response = yield from _fetch_recovery(rules, other, rules.attempt_timeout)
+            if not is_cut_off(response.header):
+                return response
+    log.warning(
+        "%s has no contact with a quorum, so it is unknown whether the recovery shares have been replaced; "
+        "if other members work, ask one of them",
+        first.header.node_id,
+    )
+    return first
 
 
 def _join_current_shares(known: pb.GetRecoveryResponse, texts: Sequence[str]) -> RecoveryKey:
