@@ -50,6 +50,7 @@ CASES = [
     ("audit verify", "pinned", 4, "node-3 is left out"),
     ("audit verify", "unnamed", 4, "members may be left out"),
     ("audit verify", "rebuilt", 0, "the calls of node-3 are a new log"),
+    ("audit export", "listed node down", 4, "use a profile without the node that is down"),
     ("audit head", "pinned", 0, "node-3 is left out"),
     ("links alarms", "none", 0, "no active alarms"),
     ("links alarms", "down", 0, "those of other members are unknown"),
@@ -105,12 +106,13 @@ async def test_missing_evidence_is_reported(cluster, tmp_path, line, fault, code
     profile = replace(
         cluster.profile(), endpoints={node: cluster.endpoints[node] for node in ("node-1", "node-2")}
     )
-    if fault == "down":
-        await cluster.stop("node-3")
+    if fault.endswith("down"):
+        await cluster.stop("node-3" if fault == "down" else "node-2")
         profile = replace(profile, timeout_s=patient(1), attempt_timeout_s=patient(1))
     path = write_profile(profile, tmp_path / "profile.toml")
     path.write_text("pin_endpoints = true\n" * (fault == "pinned") + path.read_text())
-    done = await asyncio.to_thread(CliRunner().invoke, main, ["--profile", str(path), *line.split()])
+    arguments = line.split() + [str(tmp_path / "export")] * line.endswith("export")
+    done = await asyncio.to_thread(CliRunner().invoke, main, ["--profile", str(path), *arguments])
     assert (done.exit_code, text in done.output, bool(done.stderr)) == (code, True, fault != "none"), done.output
 
 

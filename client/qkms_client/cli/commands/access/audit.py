@@ -258,7 +258,11 @@ def export(settings: Settings, folder: Path, start: datetime | None) -> None:
     """
     with new_folder(folder) as made, settings.client() as client:
         # Heads first: later records are exported too, which does no harm.
-        heads = _fetch_heads(client)
+        try:
+            heads = _fetch_heads(client)
+        except Retryable:
+            warn("nothing is exported; to export the other members, use a profile without the node that is down")
+            raise
         anchors, keys = client.list_anchors()
         cluster_id = client.status().cluster_id
         length = max(each.mutations_length for each in heads.values())
@@ -332,7 +336,7 @@ def _fetch_nodes(client: CommandClient) -> tuple[list[str], bool]:
             if node not in client.endpoints:
                 client.audit_heads(node, timeout=client.profile.attempt_timeout_s)
         except Retryable as error:
-            omissions.append(f"{node} is left out; give its address in your profile: {error}")
+            omissions.append(f"{node} is left out; if it runs, give its address in your profile: {error}")
             is_partial |= member not in census.witnesses
         else:
             nodes.append(node)
