@@ -19,6 +19,7 @@ from qkms_node.ledger.roots import recovery as rules
 from qkms_node.service.cluster import backup
 from qkms_node.service.root_epochs import recovery, recovery_preparation
 from simulations.directed import list_followers, simulated, wait_for_root
+from simulations.outages import killed
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -299,6 +300,21 @@ async def test_a_node_that_is_cut_off_does_not_vouch_for_shares(sim):
                     with pytest.raises(RecoveryFailed, match="current set"):
                         await operator.verify_recovery(old.texts)
     assert [call.args[1] for call in warning.mock_calls if "been replaced" in call.args[0]] == [stale] * 2
+
+
+@simulated(policy="pqc_only")
+async def test_without_a_quorum_shares_are_checked_against_the_newest_ledger(sim):
+    old = await sim.operator.init_recovery(3, 2)
+    stale, other = list_followers(sim)
+    with sim.block(pair for peer in sim.hosts for pair in ((stale, peer), (peer, stale))):
+        await asyncio.sleep(20)
+        new = await sim.operator.init_recovery(3, 2, replace=old.set_id)
+        await asyncio.sleep(5)
+        with killed(sim, other):
+            await asyncio.sleep(20)
+            for _ in range(12):  # a new client may begin at any node
+                async with sim.connect(OPERATOR) as operator:
+                    assert await operator.verify_recovery(new.texts)
 
 
 @simulated(sites=Sites.parse("a:1,2 b:3", "a-b"))

@@ -241,23 +241,25 @@ def _fetch_recovery(rules: Rules, node: str | None, timeout: float | None) -> Fl
 def _fetch_current_recovery(rules: Rules, node: str | None, timeout: float | None) -> Flow[pb.GetRecoveryResponse]:
     """Prefers a node that has a quorum, because any other may not know of newer recovery shares.
 
-    If there is none, it only warns: shares are needed most when there is no quorum.
+    If there is none, it takes the newest ledger and warns: shares are needed most when there is no quorum.
     """
-    first = yield from _fetch_recovery(rules, node, timeout)
-    if not is_cut_off(first.header):
-        return first
-    others = [name for name in rules.router.endpoints if name != first.header.node_id] if node is None else []
+    newest = yield from _fetch_recovery(rules, node, timeout)
+    if not is_cut_off(newest.header):
+        return newest
+    others = [name for name in rules.router.endpoints if name != newest.header.node_id] if node is None else []
     for other in others:
         with suppress(QkmsError):  # the warning below covers it
             response = yield from _fetch_recovery(rules, other, rules.attempt_timeout)
             if not is_cut_off(response.header):
                 return response
+            if response.header.revision > newest.header.revision:
+                newest = response
     log.warning(
         "%s has no contact with a quorum, so it is unknown whether the recovery shares have been replaced; "
         "if other members work, ask one of them",
-        first.header.node_id,
+        newest.header.node_id,
     )
-    return first
+    return newest
 
 
 def _join_current_shares(known: pb.GetRecoveryResponse, texts: Sequence[str]) -> RecoveryKey:
