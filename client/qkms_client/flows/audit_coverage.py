@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Sequence
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from itertools import pairwise
 
 from qkms_client.consistency import Consistency
@@ -56,8 +56,11 @@ def find_gap(rules: Rules, nodes: tuple[str, ...], since: datetime, timeout: flo
                 return f"{node} {gap}"
         except HistoryCompacted:
             return f"{node} has archived or deleted calls of that period"
-        if (yield from find_new_log(rules, node, [key for key in keys if key.node_id == node], since, timeout)):
+        own = [key for key in keys if key.node_id == node]
+        if (yield from find_new_log(rules, node, own, since, timeout)):
             return f"{node} has begun a new log of calls"
+        if (yield from lacks_anchored_calls(rules, node, own, timeout)):
+            return f"{node} lacks calls that it has anchored"
     return ""
 
 
@@ -73,13 +76,9 @@ def find_new_log(
 
     A new log has a new key, but so has each start in seal mode `peers`. So a log reaches back to an earlier key
     only if it has the last record that this key anchored. A key that anchored nothing proves nothing, and the key
-    before it decides. A node that has not registered its present key, as while it is sealed, may have a new log
-    too. That log is dated by its oldest record.
+    before it decides.
     """
     registered = sorted((key.register_time, key.key_id) for key in keys if key.register_time)
-    present = (yield from audit_heads(rules, node, timeout)).calls.key_id
-    if registered and all(key.key_id != present for key in keys):
-        registered.append(((yield from _find_oldest_time(rules, node, timeout)), present))
     anchors = None
     begun = None
     for (_, earlier), (replaced, _) in reversed(list(pairwise(registered))):
@@ -89,17 +88,29 @@ def find_new_log(
         if anchors is None:
             anchors = yield from _fetch_last_anchors(rules, keys[0].node_id, consistency, timeout)
         if earlier in anchors:
-            if not (yield from _has_anchored_record(rules, node, anchors[earlier], timeout)):
+            if not (yield from _has_anchored_record(rules, node, anchors[earlier], timeout, if_archived=False)):
                 break
             begun = None
     return begun
 
 
-def _find_oldest_time(rules: Rules, node: str, timeout: float | None) -> Flow[datetime]:
-    """Returns the time of a node's oldest call, or the present time if its log shows none."""
-    anything = audit_filter("", "", "", "", "", None, None)
-    records, _, _ = yield from audit_page(rules, AuditChain.CALLS, anything, node, "", 1, timeout)
-    return next((each.time for each in records if each.time and not each.damage), datetime.now(UTC))
+def lacks_anchored_calls(
+    rules: Rules,
+    node: str,
+    keys: Sequence[AuditKey],
+    timeout: float | None,
+    consistency: Consistency | None = None,
+) -> Flow[bool]:
+    """Whether a node's log no longer reaches the last anchor of its newest key, as after a disk was rolled back.
+
+    A node shows that itself, by a failure or by a new key, but only once it is unsealed and has a quorum.
+    """
+    registered = [(key.register_time, key.key_id) for key in keys if key.register_time]
+    if not registered:
+        return False
+    anchors = yield from _fetch_last_anchors(rules, keys[0].node_id, consistency, timeout)
+    last = anchors.get(max(registered)[1])
+    return last is not None and not (yield from _has_anchored_record(rules, node, last, timeout, if_archived=True))
 
 
 def _fetch_last_anchors(
@@ -115,11 +126,13 @@ def _fetch_last_anchors(
             return last
 
 
-def _has_anchored_record(rules: Rules, node: str, anchor: AuditAnchor, timeout: float | None) -> Flow[bool]:
+def _has_anchored_record(
+    rules: Rules, node: str, anchor: AuditAnchor, timeout: float | None, *, if_archived: bool
+) -> Flow[bool]:
     try:
         record = yield from _read(rules, node, anchor.length, timeout)
     except HistoryCompacted:
-        return False
+        return if_archived
     return record is not None and record.line.endswith(anchor.head.hex().encode() + b'"}')
 
 

@@ -10,7 +10,7 @@ from qkms_client.consistency import STALE_OK
 from qkms_client.errors import QkmsError
 from qkms_client.flows.audit import anchor_page, audit_filter, audit_heads, audit_page
 from qkms_client.flows.audit_backwards import BackwardScan, position_of
-from qkms_client.flows.audit_coverage import count_unrecorded, find_new_log, query_all
+from qkms_client.flows.audit_coverage import count_unrecorded, find_new_log, lacks_anchored_calls, query_all
 from qkms_client.flows.census import Census
 from qkms_client.transport.call import Rules
 from qkms_client.transport.flow import Flow
@@ -53,6 +53,8 @@ def list_gaps(
                 yield from find_new_log(rules, name, own, beginnings.get(node, start), timeout, STALE_OK)
             ):
                 gaps.append(f"{node} began a new log at {_format(begun)}, and lacks its earlier calls")
+            elif (yield from lacks_anchored_calls(rules, name, own, timeout, STALE_OK)):
+                gaps.append(f"{node} lacks calls that it has anchored; see qkms audit verify")
         gaps += yield from _list_former_members(rules, nodes, keys, census, start, timeout)
     except QkmsError as error:
         gaps.append(f"it is unknown whether the logs cover the whole period: {error}")

@@ -193,7 +193,7 @@ def _check_calls(reader: "_ChainReader", node_id: str, anchors: Anchors, trusted
         others = _check_earlier(earlier, found, anchors.keys)
     except AuditBroken as broken:
         return reader.broken(name, len(mine), broken)
-    return AuditVerdict(name, True, reader.count, len(mine), 0, "", reader.first, others)
+    return AuditVerdict(name, True, reader.count, len(mine) - others, 0, "", reader.first, others)
 
 
 def _note_heads(lines: Iterator[bytes], numbers: Collection[int], found: dict[int, Head]) -> Iterator[bytes]:

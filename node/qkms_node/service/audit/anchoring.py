@@ -11,6 +11,7 @@ from operator import attrgetter
 import structlog
 
 from qkms.audit import Head, SignedHead, calls_genesis
+from qkms.fs import lookup
 from qkms_node.audit.archive import read_chain_start
 from qkms_node.audit.call_log import CallLog
 from qkms_node.audit.segments import lines_after
@@ -22,7 +23,7 @@ from qkms_node.ledger.access.records import AnchorRecord
 from qkms_node.ledger.commands import AnchorAudit, Outcome, RegisterAuditKey, Request
 from qkms_node.ledger.sites.topology import get_declaration
 from qkms_node.pki.csr import node_uri
-from qkms_node.service.audit.audit_key import AuditKey, load_audit_key
+from qkms_node.service.audit.audit_key import FILE_NAME, AuditKey, load_audit_key
 from qkms_node.service.audit.reader import CALLS
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger.proposer import Proposer, make_request
@@ -154,9 +155,10 @@ class Anchorer:
         with self._store.view() as state:
             anchors = [each for each in state.anchors.values() if each.node_id == self.node_id]
             keys = [each for each in state.audit_keys.values() if each.node_id == self.node_id]
-        # A node that cannot decrypt its key assumes the one that it registered last.
-        newest = max(keys, key=attrgetter("register_ms", "key_id")).key_id if keys else ""
-        current = newest if self.key is None else self.key.public.key_id
+        current = "" if self.key is None else self.key.public.key_id
+        # A node that has a key but cannot decrypt it assumes the one that it registered last.
+        if not current and keys and lookup.exists(self._folder / FILE_NAME):
+            current = max(keys, key=attrgetter("register_ms", "key_id")).key_id
         first = max(1, self.read_start().length)  # every chain matches an anchor of length 0
         own = [each for each in anchors if each.key_id == current]
         earlier = [each for each in anchors if each.key_id != current and each.length >= first]

@@ -65,23 +65,36 @@ async def test_files_of_mutations_that_are_ahead_of_the_ledger_are_reported(tmp_
         assert "end with record 500" in await eventually(read_failure)
 
 
-@pytest.mark.parametrize("is_wiped", [False, True])
-async def test_a_node_without_a_registered_audit_key_may_have_a_new_log(tmp_path, monkeypatch, is_wiped):
-    """A sealed node cannot open or create its audit key."""
-    async with local_node(tmp_path) as node, AsyncClient(node.profile()) as kms:
+@pytest.mark.parametrize(
+    ("fault", "gap", "verify_code"),
+    [("none", "", 0), ("archived", "archived", 0), ("wiped", "anchored", 0), ("reverted", "anchored", 6)],
+)
+async def test_lost_calls_are_seen_at_a_node_that_is_sealed(tmp_path, monkeypatch, fault, gap, verify_code):
+    """A sealed node cannot open or create its audit key, and so does not compare its log with its anchors."""
+    folder = tmp_path / "data" / "audit"
+    async with local_node(tmp_path, audit=SMALL_FILES) as node, AsyncClient(node.profile()) as kms:
         await kms.create_key("a", max_staleness=NOW)
         await kms.rotate_key("a")
-        await kms.retire_version("a", 1)
         await kms.anchor_audit("node-1")
+        shutil.copytree(folder, tmp_path / "image", ignore=shutil.ignore_patterns("summaries"))
+        await kms.retire_version("a", 1)
+        await fill_files(node)
         ledger = node.ledger()
-    for file in (tmp_path / "data" / "audit").glob("calls-*") if is_wiped else ():
-        file.unlink()
+    if fault in ("wiped", "reverted"):
+        shutil.rmtree(folder)
+    if fault == "reverted":
+        (tmp_path / "image").rename(folder)
     monkeypatch.setattr(Anchorer, "run", lambda _: asyncio.Event().wait())
-    async with local_node(tmp_path, ledger=ledger) as node, AsyncClient(node.profile()) as kms:
+    async with local_node(tmp_path, audit=SMALL_FILES, ledger=ledger) as node, AsyncClient(node.profile()) as kms:
+        for _ in range(40 * (fault == "archived")):
+            await kms.random_bytes(1)
+        if fault == "archived":
+            archive_audit.run(node.config, tmp_path / "archive", 0)
         gaps = (await kms.search_audit(AuditChain.CALLS, method="Decrypt")).gaps
-        assert ["began a new log" in gap for gap in gaps] == [True] * is_wiped
-        if is_wiped:
-            with pytest.raises(errors.AuditUnavailable, match="begun a new log"):
+        assert [gap in each for each in gaps] == [True] * bool(gap)
+        assert (await run(node, "audit", "verify")).exit_code == verify_code
+        if gap:
+            with pytest.raises(errors.AuditUnavailable, match=gap):
                 await kms.retire_version("a", 1, quiet=NOW)
         else:
             assert (await kms.retire_version("a", 1, quiet=NOW)).version.state is VersionState.DESTROY_SCHEDULED
