@@ -13,11 +13,12 @@ from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client.errors import InvalidField, LinkNotFound
 from qkms_client.types import Grade, LinkAlarmKind, LinkState
 from qkms_node.config.telemetry import TelemetrySection
-from qkms_node.service.qkd.monitoring import link_view
+from qkms_node.service.qkd.monitoring import history_file, link_view
 from qkms_node.service.qkd.root_reserve import RESERVED
 from qkms_qkd.errors import LinkError
 from simulations.directed import simulated, wait_for_root
 from simulations.directed_qkd import count_keys, drain, read_link, read_root, read_seeding
+from simulations.outages import killed
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -268,6 +269,22 @@ async def test_old_keys_keep_the_qber_that_one_end_measured_at_their_time(sim, b
         assert (await rotate(sim)).qber == pytest.approx(0.025)
         await renew_stock(sim)
         assert (await rotate(sim)).qber == pytest.approx(0.02), "the peak does not spread to later keys"
+
+
+@simulated(sites=PAIR)
+async def test_a_rise_that_only_the_other_end_has_seen_stays_with_its_keys(sim):
+    await lead(sim, "node-1")
+    await asyncio.sleep(NOTICE_S)
+    async with sim.qkd.disturb("a", "b", extra_misalignment=0.005):
+        await asyncio.sleep(NOTICE_S)
+        await renew_stock(sim)
+    await asyncio.sleep(NOTICE_S)
+    with killed(sim, "node-1"):
+        disk = sim.hosts["node-1"].disk
+        disk.go_back({name: data for name, data in disk.image().items() if history_file.FILE_NAME not in name})
+    await asyncio.sleep(NOTICE_S)
+    await lead(sim, "node-1")
+    assert (await rotate(sim)).qber == pytest.approx(0.025)
 
 
 @simulated(sites=PAIR)

@@ -40,13 +40,6 @@ class AdmittedKey(NamedTuple):
     distilled_s: Period | None = None
 
 
-class EndQber(NamedTuple):
-    """The QBER that one end of a link measures: the latest, and that of a key of unknown age. None: unknown."""
-
-    latest: float | None
-    highest: float | None
-
-
 @dataclass(frozen=True)
 class LinkTerms:
     """What the topology says about the link to one peer.
@@ -243,18 +236,6 @@ class LinkPolicy:
     def retire(self) -> None:
         """Stops recording: the link is no longer used."""
         self._retired = True
-
-
-def combine_qbers(own: float | None, status: LinkStatus, far: EndQber | None) -> float | None:
-    """The worse QBER of a key's two ends. Often only the receiver of the photons reports one.
-
-    If a running link is no longer measured at all, its earlier QBERs say nothing about its keys.
-    """
-    far = far or EndQber(None, None)
-    if status.failure is None and status.up is not False and status.measured_qber is None and far.latest is None:
-        return None
-    other = far.highest if own is None or far.latest is None else far.latest
-    return max((qber for qber in (own, other) if qber is not None and 0 < qber <= 1), default=None)
 
 
 def _refuse_grade(kme: str, what: str, grade: str) -> LinkError:

@@ -14,18 +14,20 @@ The methods that are not coroutines answer from the last poll.
 import asyncio
 import time
 from collections import deque
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
 import structlog
 
 from qkms_node.ledger.roots.records import LinkEnds
+from qkms_node.service.qkd.both_ends import EndHistory, EndQber, combine_qbers, was_unwatched
 from qkms_node.service.qkd.drawing import KEY_BITS, draw_admitted, draw_many
-from qkms_node.service.qkd.link_policy import AdmittedKey, EndQber, LinkPolicy, LinkTerms, combine_qbers
+from qkms_node.service.qkd.link_policy import AdmittedKey, LinkPolicy, LinkTerms
 from qkms_node.service.qkd.monitoring.figures import measure_drain
-from qkms_node.service.qkd.monitoring.link_view import LinkView, Period, blame_down_link, overlaps
+from qkms_node.service.qkd.monitoring.link_view import LinkView, Period, blame_down_link
 from qkms_node.service.qkd.monitoring.monitor import LinkMonitor
+from qkms_node.service.qkd.monitoring.peaks import Peak
 from qkms_qkd.admission import AdmissionRules
 from qkms_qkd.errors import LinkError
 from qkms_qkd.http.tls import TlsFilesError
@@ -78,7 +80,7 @@ class Links:
         is_root_due: Tells whether the cluster needs keys for a root now.
         get_far_qbers: Returns what a peer has reported as its `list_qbers`.
         get_far_gaps: Returns what a peer has reported as its `list_gaps`.
-        get_far_peaks: Returns what a peer has reported as its `list_old_peaks`.
+        get_far_peaks: Returns what a peer has reported as its `list_peaks`.
 
     The node's assembly sets these five, because the parts that supply them are built later.
     """
@@ -114,7 +116,7 @@ class Links:
         self.is_root_due: Callable[[], bool] = lambda: False
         self.get_far_qbers: Callable[[str], Mapping[str, EndQber]] = lambda _: {}
         self.get_far_gaps: Callable[[str], tuple[Period, ...]] = lambda _: ()
-        self.get_far_peaks: Callable[[str], tuple[tuple[float, float], ...]] = lambda _: ()
+        self.get_far_peaks: Callable[[str], Mapping[str, Sequence[Peak]]] = lambda _: {}
 
     @classmethod
     def none(cls) -> "Links":
@@ -245,9 +247,10 @@ class Links:
         """The periods in which this end did not measure the QBER at one of the link's KMEs."""
         return tuple(gap for kme in self.list_answers(peer) for gap in self._policies[peer].view(kme).gaps)
 
-    def list_old_peaks(self, peer: str) -> tuple[tuple[float, float], ...]:
-        """The end and the QBER of the peaks at the link's KMEs that are too old for `list_qbers`."""
-        return tuple(peak for kme in self.list_answers(peer) for peak in self._policies[peer].view(kme).old_peaks)
+    def list_peaks(self, peer: str) -> dict[str, tuple[Peak, ...]]:
+        """The peaks of the QBER at this end, by the id that each KME gives itself."""
+        answers = self.list_answers(peer)
+        return {status.source_kme: self._policies[peer].view(kme).peaks for kme, status in answers.items()}
 
     def is_relayed(self, peer: str) -> bool:
         """Whether the next key will probably pass a trusted relay.
@@ -350,12 +353,14 @@ class Links:
 
         def add_provenance(key: AdmittedKey) -> AdmittedKey:
             delivering = _find_delivering(status, key)
-            far = self._find_far_qber(peer, delivering.target_kme, key.distilled_s)
-            qber = combine_qbers(key.qber, delivering, far)
-            if self._was_unwatched(policy, key, far):
+            far = self._find_far_history(peer, delivering.target_kme)
+            view = policy.view(key.kme)
+            own = EndHistory(EndQber(delivering.measured_qber, view.highest_qber), view.gaps, view.peaks)
+            qber = combine_qbers(key.qber, delivering, far, key.distilled_s)
+            if key.distilled_s is not None and was_unwatched(key.distilled_s, (own, far)):
                 qber = None
-                if for_root and self._expects_measured_keys(delivering, far):
-                    policy.view(key.kme).discarded["KEY_SUSPECT"] += 1
+                if for_root and self._expects_measured_keys(delivering, far.qber):
+                    view.discarded["KEY_SUSPECT"] += 1
                     raise LinkError(key.kme, "KEY_SUSPECT", f"no node measured the QBER of key {key.key_id}")
             ends = LinkEnds(delivering.source_kme, delivering.target_kme, key.ends.declared_relays)
             return key._replace(ends=ends, qber=qber)
@@ -372,20 +377,10 @@ class Links:
             raise why
         return key
 
-    def _expects_measured_keys(self, status: LinkStatus, far: EndQber | None) -> bool:
+    def _expects_measured_keys(self, status: LinkStatus, far: EndQber) -> bool:
         """Whether to discard a key with an unknown QBER, because the link makes and measures new ones."""
-        is_measured = status.measured_qber is not None or (far is not None and far.latest is not None)
+        is_measured = status.measured_qber is not None or far.latest is not None
         return is_measured and status.up is not False and not self._rules.allow_lost_qber
-
-    def _was_unwatched(self, policy: LinkPolicy, key: AdmittedKey, far: EndQber | None) -> bool:
-        """Whether the link has a QBER, but each end that measures it had a gap while the key was distilled."""
-        own = policy.view(key.kme)
-        gaps_of_ends = [own.gaps] if own.highest_qber is not None else []
-        if far is not None and far.highest is not None:
-            gaps_of_ends.append(self.get_far_gaps(policy.peer))
-        if key.distilled_s is None or not gaps_of_ends:
-            return False
-        return all(overlaps(key.distilled_s, gaps) for gaps in gaps_of_ends)
 
     async def draw_spare(
         self, peer: str, number: int, used: Callable[[str], bool], peers: int
@@ -471,18 +466,16 @@ class Links:
         for policy in self._policies.values():
             policy.reserve.keep(None)
 
-    def _find_far_qber(self, peer: str, kme: str, distilled_s: Period | None) -> EndQber | None:
-        """Returns the QBER that the peer has reported for its KME `kme`.
+    def _find_far_history(self, peer: str, kme: str) -> EndHistory:
+        """Returns what the peer has reported for its KME `kme`.
 
-        If each end has only one KME, the name need not match. The highest value covers the last day, and reaches
-        further back for a key that was distilled earlier.
+        If each end has only one KME, the name need not match.
         """
-        ends = self.get_far_qbers(peer)
-        far = next(iter(ends.values())) if len(ends) == len(self.list_answers(peer)) == 1 else ends.get(kme)
-        if far is None or far.highest is None or distilled_s is None:
-            return far
-        since = [qber for end_s, qber in self.get_far_peaks(peer) if end_s >= distilled_s[0]]
-        return far._replace(highest=max([far.highest, *since]))
+        qbers = self.get_far_qbers(peer)
+        if len(qbers) == len(self.list_answers(peer)) == 1:
+            [kme] = qbers
+        peaks = self.get_far_peaks(peer).get(kme, ())
+        return EndHistory(qbers.get(kme, EndQber(None, None)), self.get_far_gaps(peer), peaks)
 
     def _get_prefetched_status(self, peer: str) -> LinkStatus | None:
         """Returns the last status, if it is recent and the local stock has keys.

@@ -10,7 +10,8 @@ import msgspec
 import structlog
 
 from qkms_node.consensus.model.replica import Replica
-from qkms_node.service.qkd.link_policy import EndQber
+from qkms_node.service.qkd.both_ends import EndQber
+from qkms_node.service.qkd.monitoring.peaks import Peak
 from qkms_qkd.unreadable import UNREADABLE
 
 log = structlog.get_logger(__name__)
@@ -30,7 +31,7 @@ class LinkCondition(msgspec.Struct, frozen=True):
         refuses: Whether an alarm or a setting forbids using its keys.
         qbers: The QBERs that this end measures, by KME.
         gaps: The start and end of the periods in which it did not measure them.
-        old_peaks: The end and the QBER of earlier peaks, for keys that are older than what `qbers` covers.
+        peaks: The history of the QBERs, by KME. Only the node at the link's other end gets it, because it is long.
     """
 
     responds: bool
@@ -41,7 +42,7 @@ class LinkCondition(msgspec.Struct, frozen=True):
     refuses: bool = False
     qbers: dict[str, EndQber] = {}
     gaps: tuple[tuple[float, float], ...] = ()
-    old_peaks: tuple[tuple[float, float], ...] = ()
+    peaks: dict[str, tuple[Peak, ...]] = {}
 
 
 class Report(msgspec.Struct, frozen=True, tag="report"):

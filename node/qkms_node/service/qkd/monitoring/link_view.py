@@ -25,7 +25,7 @@ from qkms_node.service.qkd.monitoring.baseline import FIRST_SAMPLES, Baseline
 from qkms_node.service.qkd.monitoring.figures import CONSUMPTION_S, Figures, figures
 from qkms_node.service.qkd.monitoring.findings import Finding, Thresholds, findings
 from qkms_node.service.qkd.monitoring.history_file import LinkHistory, Suspicion
-from qkms_node.service.qkd.monitoring.peaks import Peak, add_peak, list_steps
+from qkms_node.service.qkd.monitoring.peaks import Peak, add_peak, select_peaks
 from qkms_node.service.qkd.monitoring.sample import LinkSample
 from qkms_qkd.admission import AdmissionRules, admit_link
 from qkms_qkd.errors import LinkError
@@ -77,6 +77,8 @@ class LinkView:
         self._recent: deque[LinkSample] = deque(maxlen=RECENT_KEPT)
         self._used: deque[tuple[float, int]] = deque(maxlen=USES_KEPT)
         self._peaks = list(kept.peaks if kept is not None else ())
+        for sample in () if self._peaks else self._history:  # releases before 0.6.0 kept no peaks
+            self._add_peak(sample)
         self._gaps = kept.gaps if kept is not None else ()
         measured_s = max((each.time_s for each in self._history if each.qber is not None), default=None)
         self._watched_s = (kept.watched_s if kept is not None else None) or measured_s
@@ -124,11 +126,11 @@ class LinkView:
         """The QBER that a key of unknown age may have had."""
         return self.worst_qber(-inf, inf)
 
-    @property
-    def old_peaks(self) -> list[tuple[float, float]]:
-        """The QBERs above `highest_qber` from before the samples, each with the last time at which it may hold."""
-        steps = [] if self.highest_qber is None else list_steps(self._peaks, self.highest_qber)
-        return [(end_s + self._thresholds.poll_s, qber) for end_s, qber in steps]
+    @cached_property
+    def peaks(self) -> tuple[Peak, ...]:
+        """All peaks of the link. Each may have lasted until the next sample, so the last has no end."""
+        ended = (replace(peak, end_s=peak.end_s + self._thresholds.poll_s) for peak in self._peaks[:-1])
+        return (*ended, replace(self._peaks[-1], end_s=inf)) if self._peaks else ()
 
     @property
     def is_overloaded(self) -> bool:
@@ -150,9 +152,9 @@ class LinkView:
         self._recent.append(sample)
         if sample.qber is not None or sample.up is False:
             self._note_watched(sample.time_s)
-        if sample.qber is not None or sample.qber_lost:
-            add_peak(self._peaks, sample.time_s, _limit(sample.qber or 0.0), is_lost=sample.qber_lost)
+        self._add_peak(sample)
         vars(self).pop("highest_qber", None)
+        vars(self).pop("peaks", None)
         if not self._history or sample.time_s - self._history[-1].time_s >= HISTORY_STEP_S:
             self._history.append(replace(sample, detail="", draw_error=""))
         while self._used and self._used[0][0] < sample.time_s - CONSUMPTION_S:
@@ -170,6 +172,10 @@ class LinkView:
         if self.refusal is None and not sample.problem and not sample.qber_lost:
             self._last_normal_s = sample.time_s
         return steps
+
+    def _add_peak(self, sample: LinkSample) -> None:
+        if sample.qber is not None or sample.qber_lost:
+            add_peak(self._peaks, sample.time_s, _limit(sample.qber or 0.0), is_lost=sample.qber_lost)
 
     def _note_watched(self, time_s: float) -> None:
         """Records the gap that a sample at this time ends, if any. Beyond the limit, the two oldest gaps merge."""
@@ -263,8 +269,7 @@ class LinkView:
             return []
         if earliest_s == -inf and self._history:
             earliest_s = self._history[0].time_s
-        since_s = earliest_s - self._thresholds.poll_s
-        return [peak for peak in self._peaks if peak.start_s <= latest_s and since_s <= peak.end_s]
+        return select_peaks(self._peaks, earliest_s - self._thresholds.poll_s, latest_s)
 
     def samples(self) -> Iterator[LinkSample]:
         """Samples, oldest first: one per minute for the older history, then every recent one."""

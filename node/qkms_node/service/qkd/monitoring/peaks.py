@@ -1,13 +1,15 @@
 """Remembers the highest QBER of every period of a link's life, in bounded space. Pure.
 
 A key may wait in a KME's store for weeks, long after the samples from its time have been thinned out and dropped.
-Its QBER then comes from here. Each sample adds a period. When there are too many, two neighbours are joined and
-keep the higher QBER, so no key gets a lower one than was measured. It joins those for which that overstates the
-least. So 2.0%, 2.1%, 6.8%, 2.0% becomes 2.1%, 6.8%, 2.0%, and a tap does not spread to the keys around it.
+Its QBER then comes from here, and so does the QBER that the other end of the link has measured.
+
+Each sample adds a period. When there are too many, two neighbours are joined and keep the higher QBER, so no key
+gets a lower one than was measured. It joins those for which that overstates the least, and prefers old ones. So
+2.0%, 2.1%, 6.8%, 2.0% becomes 2.1%, 6.8%, 2.0%, and a tap does not spread to the keys around it.
 """
 
-from collections.abc import Sequence
-from itertools import pairwise, starmap
+from collections.abc import Iterable
+from itertools import pairwise
 
 import msgspec
 
@@ -20,12 +22,15 @@ class Peak(msgspec.Struct, frozen=True, array_like=True, gc=False):
     Attributes:
         qber: The QBER as a fraction; 0 if no sample had one.
         is_lost: Whether the configured source of the QBER failed in this period.
+        excess: By how much `qber` overstates the samples, multiplied by the seconds for which it does. Without
+            this sum, a tap would swallow all later samples, because each one alone is cheap to join.
     """
 
     start_s: float
     end_s: float
     qber: float
     is_lost: bool
+    excess: float = 0.0
 
 
 def add_peak(peaks: list[Peak], time_s: float, qber: float, *, is_lost: bool) -> None:
@@ -35,33 +40,21 @@ def add_peak(peaks: list[Peak], time_s: float, qber: float, *, is_lost: bool) ->
         new = _join(peaks.pop(), new)
     peaks.append(new)
     if len(peaks) > PEAKS_KEPT:
-        costs = list(starmap(_measure_cost, pairwise(peaks)))
+        costs = [_measure_excess(one, other) / (1 + abs(time_s - other.end_s)) for one, other in pairwise(peaks)]
         index = costs.index(min(costs))
         peaks[index : index + 2] = [_join(peaks[index], peaks[index + 1])]
 
 
-def list_steps(peaks: Sequence[Peak], above: float) -> list[tuple[float, float]]:
-    """Returns the end and the QBER of each peak that exceeds `above` and all later peaks, newest first.
-
-    These few tell the highest QBER since any time. Of 3.0%, 6.8%, 2.0%, 4.0% and 2.1%, with `above` at 2.1%, they
-    are 4.0% and 6.8%.
-    """
-    steps = []
-    for peak in reversed(peaks):
-        if peak.qber > above:
-            steps.append((peak.end_s, peak.qber))
-            above = peak.qber
-    return steps
+def select_peaks(peaks: Iterable[Peak], earliest_s: float, latest_s: float) -> list[Peak]:
+    """Returns the peaks that overlap or touch this period."""
+    return [peak for peak in peaks if peak.start_s <= latest_s and earliest_s <= peak.end_s]
 
 
-def _measure_cost(one: Peak, other: Peak) -> float:
-    """Returns by how much joining overstates the QBER, multiplied by the seconds for which it does.
-
-    A QBER that becomes unknown counts as 1.
-    """
+def _measure_excess(one: Peak, other: Peak) -> float:
+    """Returns the `excess` that the two would have if joined. A QBER that becomes unknown counts as 1."""
     better, worse = (one, other) if (one.is_lost, one.qber) < (other.is_lost, other.qber) else (other, one)
-    excess = worse.qber - better.qber if one.is_lost == other.is_lost else 1.0
-    return excess * (better.end_s - better.start_s)
+    rise = worse.qber - better.qber if one.is_lost == other.is_lost else 1.0
+    return one.excess + other.excess + rise * (better.end_s - better.start_s)
 
 
 def _join(one: Peak, other: Peak) -> Peak:
@@ -71,4 +64,5 @@ def _join(one: Peak, other: Peak) -> Peak:
         max(one.end_s, other.end_s),
         max(one.qber, other.qber),
         one.is_lost or other.is_lost,
+        _measure_excess(one, other),
     )

@@ -2,11 +2,13 @@
 
 import time
 from dataclasses import replace
+from math import inf
 
 import pytest
 
 from qkd_rigs.monitored_link import MonitoredSite
-from qkms_node.service.qkd.link_policy import EndQber
+from qkms_node.service.qkd.both_ends import EndQber
+from qkms_node.service.qkd.monitoring.peaks import Peak
 from qkms_node.service.qkd.monitoring.sample import LinkSample
 
 OWN = 0.033
@@ -48,6 +50,30 @@ def make_site(own, far):
 )
 async def test_a_root_skips_a_key_that_no_end_has_watched(own, far, left, qber):
     site = make_site(own, far)
+    key = await site.links.draw("peer")
+    assert (len(site.store.distilled), key.qber) == (left, qber)
+
+
+@pytest.mark.parametrize(
+    ("own", "far_peaks", "left", "qber"),
+    [
+        # Each peak of the other end has the age of its start, and its QBER; None if that was lost.
+        ("measured", [(700, FAR), (510, 0.05), (490, FAR)], 1, 0.05),
+        ("no QBER", [(700, FAR), (510, 0.05), (490, FAR)], 1, 0.05),
+        ("measured", [(700, FAR), (410, 0.05), (390, FAR)], 1, FAR),
+        ("no QBER", [(700, 0.05), (600, FAR)], 1, FAR),
+        ("measured", [(700, FAR), (510, None), (490, FAR)], 1, FAR),
+        ("no QBER", [(700, FAR), (510, None), (490, FAR)], 1, None),
+        ("gap", [(300, FAR)], 0, FAR),
+        ("no QBER", [(300, FAR)], 1, FAR),
+    ],
+)
+async def test_a_key_gets_the_qber_that_the_other_end_measured_at_its_time(own, far_peaks, left, qber):
+    site = make_site(own, "measured")
+    starts = [time.time() - age_s for age_s, _ in far_peaks]
+    periods = zip(starts, [*starts[1:], inf], far_peaks, strict=True)
+    peaks = [Peak(start_s, end_s, value or 0.0, value is None) for start_s, end_s, (_, value) in periods]
+    site.links.get_far_peaks = lambda _: {"kme-2": peaks}
     key = await site.links.draw("peer")
     assert (len(site.store.distilled), key.qber) == (left, qber)
 

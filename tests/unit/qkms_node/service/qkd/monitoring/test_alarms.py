@@ -19,7 +19,7 @@ from qkms_node.service.qkd.monitoring.baseline import Baseline
 from qkms_node.service.qkd.monitoring.findings import Thresholds
 from qkms_node.service.qkd.monitoring.history_file import FILE_NAME, History, HistoryFile, LinkHistory, Suspicion
 from qkms_node.service.qkd.monitoring.monitor import STEPS_KEPT, LinkMonitor
-from qkms_node.service.qkd.monitoring.peaks import PEAKS_KEPT, add_peak
+from qkms_node.service.qkd.monitoring.peaks import PEAKS_KEPT, Peak, add_peak
 from qkms_node.service.qkd.monitoring.sample import LinkSample
 
 BASELINE = 0.033
@@ -330,6 +330,16 @@ def test_a_slow_drift_does_not_spread_to_the_weeks_before_it():
         add_peak(peaks, hour * 3600, qber + noise.uniform(-0.001, 0.001), is_lost=False)
     assert max(peak.qber for peak in peaks if peak.start_s < 400 * 3600) <= BASELINE + 0.001
     assert max(peak.qber for peak in peaks) > BASELINE + 0.009
+
+
+def test_a_tap_does_not_swallow_the_samples_after_it_when_the_peaks_are_full():
+    noise = random.Random(1)
+    peaks = [Peak(day * 86_400, (day + 1) * 86_400, 0.02 + day % 2 / 100, False) for day in range(PEAKS_KEPT)]
+    tapped_s = peaks[-1].end_s + 2
+    add_peak(peaks, tapped_s, 0.068, is_lost=False)
+    for count in range(1, 300):
+        add_peak(peaks, tapped_s + 2 * count, 0.02 + noise.uniform(-0.001, 0.001), is_lost=False)
+    assert max(peak.end_s for peak in peaks if peak.qber == 0.068) < tapped_s + 60
 
 
 def test_a_short_loss_of_the_qber_is_remembered_after_a_restart(tmp_path):
