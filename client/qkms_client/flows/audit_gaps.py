@@ -6,13 +6,16 @@ It reads little more than the search did. `audit_coverage` has the stricter proo
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 
+from qkms.v1 import audit_pb2 as pb
+from qkms_client.codec import decode_access as decode
 from qkms_client.consistency import STALE_OK
 from qkms_client.errors import QkmsError
-from qkms_client.flows.audit import anchor_page, audit_filter, audit_heads, audit_page
+from qkms_client.flows.audit import audit_filter, audit_heads, audit_page
 from qkms_client.flows.audit_backwards import BackwardScan, position_of
 from qkms_client.flows.audit_coverage import count_unrecorded, find_new_log, lacks_anchored_calls, query_all
 from qkms_client.flows.census import Census
-from qkms_client.transport.call import Rules
+from qkms_client.flows.watch import is_cut_off
+from qkms_client.transport.call import Rules, call
 from qkms_client.transport.flow import Flow
 from qkms_client.types.access import AuditChain, AuditKey
 
@@ -45,7 +48,15 @@ def list_gaps(
                 gaps.append(f"{node} has archived or deleted its calls before {_format(beginning)}")
             lost = yield from _list_unrecorded_calls(rules, name, start, end, timeout, bisects=bisects)
             gaps += [f"{node} {gap}" for gap in lost]
-        _, keys, _ = yield from anchor_page(rules, "", "", STALE_OK, timeout)
+        listed = yield from call(
+            rules, pb.ListAnchorsRequest(), pb.ListAnchorsResponse, consistency=STALE_OK, timeout=timeout
+        )
+        keys = [decode.audit_key(each) for each in listed.keys]
+        if is_cut_off(listed.header):
+            gaps.append(
+                f"it is unknown whether anchored calls were lost, because {listed.header.node_id} has no quorum "
+                "and may lack the newest anchors"
+            )
         for node, name in nodes.items():
             own = [key for key in keys if key.node_id == node]
             # The time before a late beginning is reported already, and its anchors cannot be compared.
@@ -54,7 +65,7 @@ def list_gaps(
             ):
                 gaps.append(f"{node} began a new log at {_format(begun)}, and lacks its earlier calls")
             elif (yield from lacks_anchored_calls(rules, name, own, timeout, STALE_OK)):
-                gaps.append(f"{node} lacks calls that it has anchored; see qkms audit verify")
+                gaps.append(f"{node} lacks calls that it has anchored, as after a rebuild or a rolled-back disk")
         gaps += yield from _list_former_members(rules, nodes, keys, census, start, timeout)
     except QkmsError as error:
         gaps.append(f"it is unknown whether the logs cover the whole period: {error}")

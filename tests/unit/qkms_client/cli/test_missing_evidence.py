@@ -43,6 +43,7 @@ CASES = [
     ("audit query calls", "archived", 0, "node-3 has archived or deleted its calls before 2026-01-01"),
     ("audit query calls", "unrecorded", 0, "node-3 could not record 3 calls"),
     ("audit query calls", "rebuilt", 0, "node-3 began a new log"),
+    ("audit query calls", "no quorum", 0, "unknown whether anchored calls were lost"),
     ("audit query calls --json --limit 1", "truncated", 0, "stopped at --limit 1"),
     ("audit query mutations", "down", 0, "the log of node-3 could not be read"),
     ("audit verify", "none", 0, "node-3"),
@@ -76,6 +77,8 @@ def script(name, node, fault):
     )
     keys = [audit_pb2.AuditKey(node_id="node-3", register_time=TIME)] * (2 if fault == "rebuilt" else 1)
     verdict = {"chain": "CALLS", "intact": True, "other_anchors": int(fault == "rebuilt")}
+    current = header(node=name, leader="" if fault == "no quorum" else "node-1")
+    current.staleness.FromSeconds(1)
     for module, method, fields in (
         (audit_pb2, "AuditService/QueryAudit", {"records": [record]}),
         (audit_pb2, "AuditService/GetAuditHead", {"calls": {"length": number}}),
@@ -87,7 +90,7 @@ def script(name, node, fault):
         (key_pb2, "KeyService/UpdateKey", {"key": {"name": "keys/k", "deletion_protection": True}}),
     ):
         rpc = method.partition("/")[2]
-        response = getattr(module, f"{rpc}Response")(header=header(node=name), **fields)
+        response = getattr(module, f"{rpc}Response")(header=current, **fields)
         node.on(method, getattr(module, f"{rpc}Request"), lambda *_, made=response: made)
     node.on("ClusterService/GetStatus", cluster_pb2.GetStatusRequest, deny)
     node.on("ClusterService/ListMembers", cluster_pb2.ListMembersRequest, deny)
