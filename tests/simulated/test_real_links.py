@@ -271,6 +271,13 @@ async def test_old_keys_keep_the_qber_that_one_end_measured_at_their_time(sim, b
         assert (await rotate(sim)).qber == pytest.approx(0.02), "the peak does not spread to later keys"
 
 
+async def lose_history(sim, node):
+    with killed(sim, node):
+        disk = sim.hosts[node].disk
+        disk.go_back({name: data for name, data in disk.image().items() if history_file.FILE_NAME not in name})
+    await asyncio.sleep(NOTICE_S)
+
+
 @simulated(sites=PAIR)
 async def test_a_rise_that_only_the_other_end_has_seen_stays_with_its_keys(sim):
     await lead(sim, "node-1")
@@ -279,12 +286,14 @@ async def test_a_rise_that_only_the_other_end_has_seen_stays_with_its_keys(sim):
         await asyncio.sleep(NOTICE_S)
         await renew_stock(sim)
     await asyncio.sleep(NOTICE_S)
-    with killed(sim, "node-1"):
-        disk = sim.hosts["node-1"].disk
-        disk.go_back({name: data for name, data in disk.image().items() if history_file.FILE_NAME not in name})
-    await asyncio.sleep(NOTICE_S)
+    await lose_history(sim, "node-1")
     await lead(sim, "node-1")
     assert (await rotate(sim)).qber == pytest.approx(0.025)
+    stored = count_keys(sim.qkd, "node-1", "node-2")
+    await lose_history(sim, "node-2")
+    await lead(sim, "node-1")
+    assert (await rotate(sim)).qber == pytest.approx(0.02)
+    assert (await read_link(sim, "node-1", "node-2")).discarded_key_count >= stored // 2, "nobody knows them now"
 
 
 @simulated(sites=PAIR)

@@ -549,6 +549,9 @@ class Links:
                 log.warning("link.failed", peer=peer, code=error.code, error=str(error))
             self._store_status(peer, link, LastStatus(None, str(error), time.time()))
             self._report_to_monitor(peer, link, error)
+        for kme, status in self.list_answers(peer).items():
+            if peaks := self._find_far_history(peer, status.target_kme).peaks:
+                self._policies[peer].view(kme).note_longer_history(peaks[0].start_s)
 
     async def _fetch_status(self, peer: str, link: Link) -> LinkStatus:
         """Asks the KME for a link's status, and records it. Raises LinkError."""

@@ -82,6 +82,7 @@ class LinkView:
         self._gaps = kept.gaps if kept is not None else ()
         measured_s = max((each.time_s for each in self._history if each.qber is not None), default=None)
         self._watched_s = (kept.watched_s if kept is not None else None) or measured_s
+        self._has_restarted = kept is not None
         self._last_normal_s = self._watched_s
         self._down_since_s: float | None = None
         self.figures = Figures()
@@ -184,11 +185,25 @@ class LinkView:
             if len(self._gaps) > GAPS_KEPT:
                 self._gaps = ((self._gaps[0][0], self._gaps[1][1]), *self._gaps[2:])
         self._watched_s = time_s
+        self._has_restarted = False
 
     def _find_gap_start(self, time_s: float) -> float | None:
-        """Returns when the QBER was last measured, if that is too long before `time_s`."""
-        limit_s = 3 * self._thresholds.poll_s + GAP_SLACK_S
+        """Returns when the QBER was last measured, if that was before a restart, or too long before `time_s`."""
+        limit_s = 0.0 if self._has_restarted else self._gap_limit_s
         return self._watched_s if self._watched_s is not None and time_s - self._watched_s > limit_s else None
+
+    @property
+    def _gap_limit_s(self) -> float:
+        return 3 * self._thresholds.poll_s + GAP_SLACK_S
+
+    def note_longer_history(self, start_s: float) -> None:
+        """Records a gap up to this node's first sample, if the other end has measured since `start_s`.
+
+        This node was rebuilt, then. The gap still tells that once the other end has been rebuilt too.
+        """
+        is_known = bool(self._gaps) and self._gaps[0][0] <= start_s
+        if self._peaks and not is_known and self._peaks[0].start_s - start_s > self._gap_limit_s:
+            self._gaps = ((start_s, self._peaks[0].start_s), *self._gaps)
 
     def reset_baseline(self, cause: str, time_s: float) -> list[Alarm]:
         """Learns the baseline again, and clears the alarm of a rise; returns that change. Suspect keys stay so."""

@@ -322,6 +322,19 @@ def test_a_short_tap_is_remembered_as_long_as_its_keys_may_be_in_store(tmp_path,
     assert len(view.kept().peaks) <= PEAKS_KEPT
 
 
+def test_even_a_short_restart_is_a_gap(tmp_path):
+    link = with_baseline(folder=tmp_path)
+    stopped_s = link.now_s
+    link = restart(link, 4)
+    link.see_all([BASELINE] * 3)
+    view = link.monitor.view("peer")
+    assert [view.worst_qber(at_s, at_s) for at_s in (stopped_s - 1, stopped_s + 1, link.now_s - 1)] == [
+        BASELINE,
+        None,
+        BASELINE,
+    ]
+
+
 def test_a_slow_drift_does_not_spread_to_the_weeks_before_it():
     noise = random.Random(1)
     drift = [BASELINE + step / 20_000 for step in range(200)]
