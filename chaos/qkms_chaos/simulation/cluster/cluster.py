@@ -50,6 +50,8 @@ POLL_S = 0.1
 RECOVERY_TIMEOUT_S = 120.0
 """The virtual time within which a cluster without faults must get to wherever it is going."""
 _SMALL = partial(Limits, segment_bytes=128 * KIB, snapshot_chunk_bytes=16 * KIB, free_floor_bytes=16 * KIB)
+_EAGER_S = 75.0
+"""When eager snapshots end. They lift the product's guard, so a follower could chase newer ones forever."""
 
 T = TypeVar("T")
 
@@ -93,6 +95,7 @@ class Cluster:
         runtime.substitute(WriterThread, partial(AuditWriter, runtime))
         runtime.substitute(Limits, _SMALL)
         if self.plan.eager_snapshots:
+            runtime.agenda.after(_EAGER_S, partial(runtime.patch, snapshots, "SHARE", snapshots.SHARE))
             runtime.patch(snapshots, "SHARE", 0)
         runtime.substitute(as_file, partial(_copy_for_openssl, as_file))
         runtime.patch(logging, "lastResort", logging.NullHandler())  # the SDK's warnings
