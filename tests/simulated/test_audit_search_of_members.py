@@ -58,5 +58,6 @@ async def test_a_search_finds_the_calls_of_all_members_or_says_which_are_missing
         in_console = AuditSearch(logs, hides_routine=True, list_gaps=list_gaps)
         await in_console.extend(1_000)
         assert in_console.gaps == list(found.gaps)
+        assert not [each for _, each in in_console.found if "AuditService" in each.method], "searches stay hidden"
         [last] = (await kms.search_audit(CALLS, newest_first=True, limit=1)).records
         assert (await kms.search_audit(CALLS, method="GetKey", start_time=last.time)).gaps == ()

@@ -10,7 +10,8 @@ from qkms_client.errors import QkmsError
 from qkms_client.flows.audit_merge import AuditMerge
 from qkms_client.types.access import AuditChain, AuditRecord
 
-ROUTINE = frozenset({"anchor_audit", *(name for name, rpc in RPCS.items() if rpc.kind is Kind.ROUTINE_READ)})
+_ROUTINE_READS = [name for name, rpc in RPCS.items() if rpc.kind is Kind.ROUTINE_READ]
+ROUTINE = frozenset({"anchor_audit", "AuditService/ListAnchors", *_ROUTINE_READS})
 """Methods that monitoring, the console and the nodes call all the time."""
 
 ListGaps = Callable[[list[str], datetime | None], Awaitable[list[str]]]
