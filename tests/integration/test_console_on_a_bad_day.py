@@ -29,6 +29,9 @@ def visit_all(page, day, on_top, contents=FILLED):
         banner = page.get_by_role("region", name="verdict")
         for text in on_top:
             expect(banner.get_by_text(text).first).to_be_in_viewport()
+        if content == FILLED["/audit"]:  # the console's own calls may fill the first page
+            page.get_by_label("Principal").fill("*/service/payments")
+            page.get_by_role("button", name="Search").click()
         expect(page.get_by_text(content).first).to_be_visible()
         picture(page, f"{day}{path.replace('/', '-')}", "QKMS_SCREENSHOTS")
 
