@@ -51,7 +51,10 @@ RECOVERY_TIMEOUT_S = 120.0
 """The virtual time within which a cluster without faults must get to wherever it is going."""
 _SMALL = partial(Limits, segment_bytes=128 * KIB, snapshot_chunk_bytes=16 * KIB, free_floor_bytes=16 * KIB)
 _EAGER_S = 75.0
-"""When eager snapshots end. They lift the product's guard, so a follower could chase newer ones forever."""
+"""The virtual time at which eager snapshots end.
+
+They lift the product's limit on how often snapshots are taken, so a slow follower might never catch up.
+"""
 
 T = TypeVar("T")
 

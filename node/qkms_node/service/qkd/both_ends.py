@@ -50,7 +50,8 @@ def combine_qbers(
 def was_unwatched(distilled_s: Period, ends: Sequence[EndHistory]) -> bool:
     """Whether an end had a gap while a key was distilled, and no other end has measured that time.
 
-    A key from before the first sample of both ends is not unwatched, or a new cluster could use none of its stock.
+    The result is false for a key from before the first sample of both ends. Otherwise a new cluster could use none
+    of its stock.
     """
     measuring = [end for end in ends if end.qber.highest is not None or any(peak.qber for peak in end.peaks)]
     others = [end for end in measuring if not overlaps(distilled_s, end.gaps)]

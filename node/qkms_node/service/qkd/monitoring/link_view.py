@@ -199,7 +199,8 @@ class LinkView:
     def note_longer_history(self, start_s: float) -> None:
         """Records a gap up to this node's first sample, if the other end has measured since `start_s`.
 
-        This node was rebuilt, then. The gap still tells that once the other end has been rebuilt too.
+        An older history at the other end suggests that this node was rebuilt. The gap preserves that knowledge, in
+        case the other end is rebuilt too.
         """
         is_known = bool(self._gaps) and self._gaps[0][0] <= start_s
         if self._peaks and not is_known and self._peaks[0].start_s - start_s > self._gap_limit_s:
