@@ -104,7 +104,10 @@ def test_a_cluster_is_upgraded_under_load(make_world: MakeWorld) -> None:
 
 @pytest.mark.parametrize(
     "commit",
-    [released.LAST, *(pytest.param(each, marks=pytest.mark.soak) for each in ("163f2b6", "d45fc42", "58ca61e"))],
+    [
+        released.LAST,
+        *(pytest.param(each, marks=pytest.mark.soak) for each in ("7989696", "163f2b6", "d45fc42", "58ca61e")),
+    ],
 )
 def test_a_recent_release_is_upgraded_under_load(make_world, commit):
     release = Release(released.install(commit))

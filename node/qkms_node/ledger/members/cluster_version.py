@@ -30,6 +30,7 @@ A command declares its version in its `FACTS`, a field in its type (`ledger.sinc
 | | | fresh keys for encryptors |
 | 14 | 0.6.0 | marks that tell a cluster from its clone; `keep-history` as the cause of a history |
 | | | the start of a link alarm's suspect period |
+| 15 | 0.7.0 | no command or record; it shows that every member runs this release |
 """
 
 from qkms_node.ledger.commands import AnyCommand, FinishRestore, Outcome, RaiseVersion, UnknownCommand
@@ -39,7 +40,7 @@ from qkms_node.ledger.since import find_version_of_fields
 from qkms_node.ledger.state import State
 
 FIRST_RECORDED = 3
-SUPPORTED = 14
+SUPPORTED = 15
 SITES = 7
 RECOVERY = 8
 INTEGRATIONS = 9
