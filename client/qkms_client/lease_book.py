@@ -14,9 +14,9 @@ from dataclasses import dataclass
 
 from qkms.crypto.ciphertext import Cipher
 from qkms_client.errors import QkmsError
-from qkms_client.transport.forking import CALLS
-from qkms_client.transport.lease_refusals import BARRED_S as BARRED_S
-from qkms_client.transport.lease_refusals import Context, Refusals, Slot
+from qkms_client.transport.failures.lease_refusals import BARRED_S as BARRED_S
+from qkms_client.transport.failures.lease_refusals import Context, Refusals, Slot
+from qkms_client.transport.process.forking import CALLS
 from qkms_client.types.enums import Grade
 
 MAX_LEASES = 4_096

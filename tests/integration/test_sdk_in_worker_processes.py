@@ -17,7 +17,7 @@ import httpx
 import pytest
 
 from qkms_client import Client, load_profile
-from qkms_client.transport.renewal import renew
+from qkms_client.transport.identity.renewal import renew
 from qkms_dev.cluster.driver import Cluster
 from qkms_dev.cluster.layout import open_layout
 from qkms_dev.cluster.waits import NotYet, patient, wait_for

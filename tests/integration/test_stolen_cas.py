@@ -9,7 +9,7 @@ import pytest
 from qkms.pki.authority import Authority, Subject, read_certificates
 from qkms.pki.chains import is_issued_by
 from qkms_client import Client, errors, load_profile
-from qkms_client.transport.renewal import renew
+from qkms_client.transport.identity.renewal import renew
 from qkms_dev.cluster.waits import NotYet, wait_for
 from real_clusters import released, unhurried
 from runbooks.runbook_cluster import INIT, NODES, SERVICE, open_runbook_cluster

@@ -8,8 +8,8 @@ import pytest
 from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_chaos.simulation.cluster.rpc.transport import reset
 from qkms_client import VersionState
-from qkms_client.transport.latency import MIN_FAILOVER_S, MIN_MUTATION_FAILOVER_S
-from qkms_client.transport.routing import DEMOTED_S
+from qkms_client.transport.calls.latency import MIN_FAILOVER_S, MIN_MUTATION_FAILOVER_S
+from qkms_client.transport.members.routing import DEMOTED_S
 from simulations.directed import list_followers, simulated
 from simulations.outages import paused, wait_for_rest
 

@@ -14,7 +14,7 @@ from qkms_chaos.simulation.cluster.episodes.witnesses import trust_witness
 from qkms_chaos.simulation.cluster.forgery import Forger
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client import HistoryCause, errors
-from qkms_client.transport.call import call
+from qkms_client.transport.calls.call import call
 from qkms_client.verdict.credentials import Caller
 from qkms_client.verdict.judge import judge
 from qkms_node.cli.journal import accept_loss

@@ -105,8 +105,8 @@ ELSEWHERE = {
     "the CA file of a KME: test_ca_files": {"qkms_qkd.http.tls"},
     "CA files of a node: test_shared": {"qkms_node.config.shared"},
     "certificates of a profile: verdict/test_credentials": {"qkms_client.verdict.credentials"},
-    "the caller's own token: test_login_profiles": {"qkms_client.transport.tokens"},
-    "the response of a verified node to a login: test_logins": {"qkms_client.transport.login_call"},
+    "the caller's own token: test_login_profiles": {"qkms_client.transport.identity.tokens"},
+    "the response of a verified node to a login: test_logins": {"qkms_client.transport.identity.login_call"},
     "responses of issuers, and their saved keys: test_issuer_keys": {
         *("qkms_node.service.logins.fetching", "qkms_node.service.logins.issuer_keys"),
     },
@@ -139,7 +139,7 @@ ELSEWHERE = {
     "a header that it has encoded itself": {"qkms_client.codec.decode"},
     "decoded by gRPC, which handles invalid messages": {
         *("qkms_client.aio.batching", "qkms_client.aio.runner", "qkms_client.sync.runner"),
-        *("qkms_client.aio.stream", "qkms_client.transport.greenlets"),
+        *("qkms_client.aio.stream", "qkms_client.transport.process.greenlets"),
         *("qkms_node.assembly.signers", "qkms_dev.cluster.driver", "qkms_node.cli.health"),
     },
     "certificates in the configuration, read by `qkms_node.pki.tls_files` before": {

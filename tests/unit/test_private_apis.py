@@ -9,7 +9,7 @@ import sqlalchemy as sa
 from sqlalchemy.exc import InvalidRequestError
 
 from qkms_client.sqlalchemy import EncryptedString, assignments, guard, rendering, self_test
-from qkms_client.transport import greenlets
+from qkms_client.transport.process import greenlets
 from qkms_node.frontends.http2 import headers
 
 

@@ -171,9 +171,11 @@ PAST_FAULTS: dict[str, PastFault] = {
         "after two restores, a client keeps to its sealed node beside healthy ones",
         "725527eb",
         (
-            Edit(f"{CLIENT}/transport/rules.py", "self.directory.forget_history()", "pass"),
-            Edit(f"{CLIENT}/transport/following.py", "if self._history != rules.token.history:", "if False:"),
-            Edit(f"{CLIENT}/transport/following.py", "unused=is_lost", "unused=False"),
+            Edit(f"{CLIENT}/transport/calls/rules.py", "self.directory.forget_history()", "pass"),
+            Edit(
+                f"{CLIENT}/transport/members/following.py", "if self._history != rules.token.history:", "if False:"
+            ),
+            Edit(f"{CLIENT}/transport/members/following.py", "unused=is_lost", "unused=False"),
         ),
     ),
     "watch-ends-without-token": PastFault(

@@ -29,7 +29,7 @@ from qkms_client.cli.output import print_lines
 from qkms_client.errors import ProfileInvalid, QkmsError
 from qkms_client.profile import load_profile
 from qkms_client.sync.client import Client
-from qkms_client.transport.retry import lacks_token
+from qkms_client.transport.failures.retry import lacks_token
 
 MIN_PERIOD_S = 5.0
 MAX_PERIOD_S = 86_400.0

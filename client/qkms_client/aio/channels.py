@@ -4,8 +4,8 @@ from weakref import WeakSet
 
 import grpc.aio
 
-from qkms_client.transport.channel_options import options
-from qkms_client.transport.forking import CALLS
+from qkms_client.transport.channels.channel_options import options
+from qkms_client.transport.process.forking import CALLS
 
 
 class _Channels:

@@ -20,10 +20,7 @@ from qkms_client.aio.flights import AsyncFlights
 from qkms_client.aio.stream import AsyncStream
 from qkms_client.errors import ClientClosed
 from qkms_client.profile import Profile
-from qkms_client.transport.client_state import ClientState
-from qkms_client.transport.connections import Connections
-from qkms_client.transport.crypto_channels import PROBE_S, is_connection_error
-from qkms_client.transport.flow import (
+from qkms_client.transport.calls.flow import (
     HEAD_START_S,
     MIN_CONNECT_S,
     Callback,
@@ -38,9 +35,12 @@ from qkms_client.transport.flow import (
     Send,
     Step,
 )
-from qkms_client.transport.following import TICK_S
-from qkms_client.transport.frozen_time import unless_frozen
-from qkms_client.transport.status import NotSent, error_of_call
+from qkms_client.transport.channels.connections import Connections
+from qkms_client.transport.channels.crypto_channels import PROBE_S, is_connection_error
+from qkms_client.transport.client_state import ClientState
+from qkms_client.transport.failures.frozen_time import unless_frozen
+from qkms_client.transport.failures.status import NotSent, error_of_call
+from qkms_client.transport.members.following import TICK_S
 
 T = TypeVar("T")
 A = TypeVar("A")

@@ -8,8 +8,8 @@ from itertools import pairwise
 from qkms_client.consistency import Consistency
 from qkms_client.errors import HistoryCompacted
 from qkms_client.flows.audit import anchor_page, audit_filter, audit_heads, audit_page
-from qkms_client.transport.call import Rules
-from qkms_client.transport.flow import Flow
+from qkms_client.transport.calls.call import Rules
+from qkms_client.transport.calls.flow import Flow
 from qkms_client.types.access import AuditAnchor, AuditChain, AuditKey, AuditRecord
 
 _PAGE = 1000

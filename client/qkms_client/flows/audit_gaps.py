@@ -15,8 +15,8 @@ from qkms_client.flows.audit_backwards import BackwardScan, position_of
 from qkms_client.flows.audit_coverage import count_unrecorded, find_new_log, lacks_anchored_calls, query_all
 from qkms_client.flows.census import Census
 from qkms_client.flows.watch import is_cut_off
-from qkms_client.transport.call import Rules, call
-from qkms_client.transport.flow import Flow
+from qkms_client.transport.calls.call import Rules, call
+from qkms_client.transport.calls.flow import Flow
 from qkms_client.types.access import AuditChain, AuditKey
 
 

@@ -10,8 +10,8 @@ from qkms_client.codec.decode import header
 from qkms_client.codec.mapping import record
 from qkms_client.codec.validation import refuse_empty
 from qkms_client.consistency import Consistency
-from qkms_client.transport.call import Rules, call
-from qkms_client.transport.flow import Flow
+from qkms_client.transport.calls.call import Rules, call
+from qkms_client.transport.calls.flow import Flow
 from qkms_client.types.certificates import CertificateSelector, KnownCertificate, Revocation, RevocationResult
 
 

@@ -13,8 +13,8 @@ from qkms_client.flows.import_export import export_version
 from qkms_client.flows.keys import get_key
 from qkms_client.formats import cloud_imports
 from qkms_client.formats.cloud_imports import CloudExport
-from qkms_client.transport.call import Rules, call
-from qkms_client.transport.flow import Flow
+from qkms_client.transport.calls.call import Rules, call
+from qkms_client.transport.calls.flow import Flow
 
 
 def export_for_cloud(

@@ -2,9 +2,9 @@
 
 from qkms_client.errors import ProfileInvalid
 from qkms_client.profile import Profile
-from qkms_client.transport.call import Rules, ensure_login
-from qkms_client.transport.flow import Flow
-from qkms_client.transport.login_attempt import Identity
+from qkms_client.transport.calls.call import Rules, ensure_login
+from qkms_client.transport.calls.flow import Flow
+from qkms_client.transport.identity.login_attempt import Identity
 
 
 def require_login(rules: Rules, timeout: float | None) -> Flow[Identity]:

@@ -12,8 +12,8 @@ from qkms_client.errors import QkmsError, UpgradeRequired
 from qkms_client.flows.cluster import status
 from qkms_client.flows.repeats import call_or_replay
 from qkms_client.flows.sites import require_sites
-from qkms_client.transport.call import Rules, call
-from qkms_client.transport.flow import Flow
+from qkms_client.transport.calls.call import Rules, call
+from qkms_client.transport.calls.flow import Flow
 from qkms_client.types import Member, MemberChange, invitation
 
 

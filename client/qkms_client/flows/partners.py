@@ -5,10 +5,10 @@ from qkms_client.codec import decode
 from qkms_client.errors import InvalidField, LinkNotFound, QkmsError, TicketRejected, VersionNotFound
 from qkms_client.flows.cluster import list_nodes
 from qkms_client.flows.keys import change_version, list_versions
-from qkms_client.transport.call import Rules, call
-from qkms_client.transport.flow import Flow, Pause
-from qkms_client.transport.status import NotSent
-from qkms_client.transport.upgrades import MethodMissing
+from qkms_client.transport.calls.call import Rules, call
+from qkms_client.transport.calls.flow import Flow, Pause
+from qkms_client.transport.failures.status import NotSent
+from qkms_client.transport.failures.upgrades import MethodMissing
 from qkms_client.types import KeyVersion, PartnerStaging
 
 

@@ -4,8 +4,8 @@ from qkms.v1 import cluster_pb2 as pb
 from qkms_client.codec import decode
 from qkms_client.consistency import Consistency, linearizable
 from qkms_client.errors import UpgradeRequired
-from qkms_client.transport.call import Rules, call
-from qkms_client.transport.flow import Flow
+from qkms_client.transport.calls.call import Rules, call
+from qkms_client.transport.calls.flow import Flow
 from qkms_client.types import DeclaredTopology, NodeStatus, Topology
 
 SITES_VERSION = 7

@@ -4,7 +4,7 @@ import threading
 import time
 from collections.abc import Callable, Hashable
 
-from qkms_client.transport.interruptions import Latch
+from qkms_client.transport.process.interruptions import Latch
 
 
 class _Flight:

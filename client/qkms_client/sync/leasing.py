@@ -18,9 +18,9 @@ from qkms_client.flows import crypto as flows
 from qkms_client.lease_book import Lease, LeaseBook, Uses, context_of
 from qkms_client.sync.batch import BatchCalls
 from qkms_client.sync.crypto import CryptoCalls
-from qkms_client.transport.forking import CALLS
-from qkms_client.transport.lease_refusals import Context, Slot
-from qkms_client.transport.retry import Verdict, verdict
+from qkms_client.transport.failures.lease_refusals import Context, Slot
+from qkms_client.transport.failures.retry import Verdict, verdict
+from qkms_client.transport.process.forking import CALLS
 from qkms_client.types import Encrypted, Grade, Key
 from qkms_client.types.arguments import Octets, checked_calls
 from qkms_client.types.names import key_name

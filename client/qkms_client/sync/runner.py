@@ -18,11 +18,7 @@ from qkms_client.errors import ClientClosed
 from qkms_client.profile import Profile
 from qkms_client.sync.flights import Flights
 from qkms_client.sync.stream import Stream
-from qkms_client.transport.background import clean_up, start
-from qkms_client.transport.client_state import ClientState
-from qkms_client.transport.connections import Connections
-from qkms_client.transport.crypto_channels import PROBE_S, is_connection_error
-from qkms_client.transport.flow import (
+from qkms_client.transport.calls.flow import (
     HEAD_START_S,
     MIN_CONNECT_S,
     Callback,
@@ -37,12 +33,22 @@ from qkms_client.transport.flow import (
     Send,
     Step,
 )
-from qkms_client.transport.following import TICK_S
-from qkms_client.transport.forking import CALLS
-from qkms_client.transport.frozen_time import unless_frozen
-from qkms_client.transport.greenlets import call_unary, cooperate, is_in_hub, open_channel, spawn_in_main_hub
-from qkms_client.transport.interruptions import Latch, is_within_call
-from qkms_client.transport.status import NotSent, error_of_call
+from qkms_client.transport.channels.connections import Connections
+from qkms_client.transport.channels.crypto_channels import PROBE_S, is_connection_error
+from qkms_client.transport.client_state import ClientState
+from qkms_client.transport.failures.frozen_time import unless_frozen
+from qkms_client.transport.failures.status import NotSent, error_of_call
+from qkms_client.transport.members.following import TICK_S
+from qkms_client.transport.process.background import clean_up, start
+from qkms_client.transport.process.forking import CALLS
+from qkms_client.transport.process.greenlets import (
+    call_unary,
+    cooperate,
+    is_in_hub,
+    open_channel,
+    spawn_in_main_hub,
+)
+from qkms_client.transport.process.interruptions import Latch, is_within_call
 
 T = TypeVar("T")
 A = TypeVar("A")

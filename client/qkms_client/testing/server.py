@@ -24,7 +24,7 @@ from qkms.pki.development import DevelopmentPki, Identity, Material
 from qkms_client.aio.client import AsyncClient
 from qkms_client.profile import Profile
 from qkms_client.sync.client import Client
-from qkms_client.transport import frozen_time
+from qkms_client.transport.failures import frozen_time
 from qkms_client.types.access import Rule
 from qkms_client.types.arguments import checked
 from qkms_node.assembly.node import Node

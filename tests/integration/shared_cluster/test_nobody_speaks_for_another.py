@@ -24,7 +24,7 @@ from qkms.v1 import crypto_pb2 as crypto
 from qkms.v1 import key_pb2 as keys
 from qkms.v1 import session_pb2 as sessions
 from qkms_client.errors import GrantNotFound, MemberNotReady, PermissionDenied, QkmsError
-from qkms_client.transport.status import error_of_status
+from qkms_client.transport.failures.status import error_of_status
 from qkms_dev.cluster.waits import patient
 from qkms_dev.cluster.world import World
 from qkms_node.api.catalog import SERVICES

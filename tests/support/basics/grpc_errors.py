@@ -8,7 +8,7 @@ import pytest
 from google.rpc import error_details_pb2, status_pb2
 
 from qkms.v1 import crypto_pb2, crypto_pb2_grpc
-from qkms_client.transport.status import error_of
+from qkms_client.transport.failures.status import error_of
 
 
 async def refusal(call: Any) -> tuple[grpc.StatusCode, error_details_pb2.ErrorInfo, str]:

@@ -6,7 +6,7 @@ from typing import cast
 import grpc
 
 from qkms_client.errors import QkmsError, Retryable
-from qkms_client.transport.status import error_of
+from qkms_client.transport.failures.status import error_of
 from qkms_dev.cluster.waits import NotYet, wait_for
 
 

@@ -46,10 +46,11 @@ from qkms_client.flows.audit import audit_filter
 from qkms_client.formats import audit_export, audit_tail, backup_file, jwk, private_keys
 from qkms_client.profile import Profile, load_profile
 from qkms_client.sessions.authentication import Authenticator
-from qkms_client.transport import credentials, status
-from qkms_client.transport.directory import Directory
-from qkms_client.transport.member_file import MemberFile
-from qkms_client.transport.routing import Router
+from qkms_client.transport.failures import status
+from qkms_client.transport.identity import credentials
+from qkms_client.transport.members.directory import Directory
+from qkms_client.transport.members.member_file import MemberFile
+from qkms_client.transport.members.routing import Router
 from qkms_client.types import names
 from qkms_client.types.access import AuditAnchor, AuditHeads, AuditKey
 from sdk_rigs import session_relay
@@ -338,14 +339,14 @@ DECODERS = (
     ),
     Decoder(
         "refusal of a node",
-        ("qkms_client.transport.status",),
+        ("qkms_client.transport.failures.status",),
         _refused,
         _details().SerializeToString(),
         regressions=(_damaged_detail(),),
     ),
     Decoder(
         "refusal in a batch",
-        ("qkms_client.transport.status",),
+        ("qkms_client.transport.failures.status",),
         lambda raw: status.error_of_status(status_pb2.Status.FromString(raw)),
         _details().SerializeToString(),
         (DecodeError,),
@@ -353,7 +354,7 @@ DECODERS = (
     ),
     Decoder(
         "member file",
-        ("qkms_client.transport.member_file",),
+        ("qkms_client.transport.members.member_file",),
         file(PROFILES / "members", _load_member_file),
         MEMBERS_JSON,
         (),

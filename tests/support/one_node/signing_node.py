@@ -10,7 +10,7 @@ from qkms.pki.authority import Subject
 from qkms.pki.development import DevelopmentPki
 from qkms.pki.identifiers import read_identifiers, split_certificates
 from qkms_client import AsyncClient, errors
-from qkms_client.transport import renewal
+from qkms_client.transport.identity import renewal
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import CaSection
 from qkms_node.ledger.members.cluster_version import RECOVERY, cluster_version

@@ -6,7 +6,7 @@ from google.protobuf.message_factory import GetMessageClass
 
 from qkms_chaos.simulation.cluster.configuration import OPERATOR, get_member
 from qkms_chaos.simulation.cluster.pki import issue
-from qkms_client.transport.status import error_of
+from qkms_client.transport.failures.status import error_of
 from qkms_node.api.catalog import SERVICES
 
 METHODS = {f"{service.name}/{method.name}": method for service in SERVICES for method in service.methods}

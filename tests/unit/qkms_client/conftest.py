@@ -8,7 +8,7 @@ import grpc.aio
 import pytest
 
 from qkms.pki.development import DevelopmentPki, Identity
-from qkms_client.transport import latency
+from qkms_client.transport.calls import latency
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
 from sdk_rigs.either_client import Sdk

@@ -13,7 +13,7 @@ from qkms_client import Algorithm, batch
 from qkms_client import errors as e
 from qkms_client.codec.validation import MAX_REQUEST_BYTES
 from qkms_client.testing import MemoryServer
-from qkms_client.transport import call
+from qkms_client.transport.calls import call
 from qkms_dev.cluster.waits import patient
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]

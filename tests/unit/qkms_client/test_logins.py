@@ -28,8 +28,8 @@ from qkms.pki.development import DevelopmentPki, Identity
 from qkms_client import AsyncClient, Client, Login, Profile, batch
 from qkms_client.agent.kubernetes.wrapping_keys import WrappingKeys
 from qkms_client.errors import LoginRefused, PermissionDenied, ProfileInvalid, Unavailable, UpgradeRequired
-from qkms_client.transport import login as login_module
-from qkms_client.transport.endpoint import Endpoint
+from qkms_client.transport.identity import login as login_module
+from qkms_client.transport.members.endpoint import Endpoint
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
 

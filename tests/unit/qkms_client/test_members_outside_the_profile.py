@@ -14,7 +14,7 @@ from qkms.v1 import audit_pb2, key_pb2
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client import NodeStatus, errors
 from qkms_client.cli.main import main
-from qkms_client.transport import attempts, call
+from qkms_client.transport.calls import attempts, call
 from qkms_dev.cluster.waits import patient
 from sdk_rigs.either_client import Sdk
 from sdk_rigs.profile_files import write_profile

@@ -13,7 +13,7 @@ from qkms import tls
 from qkms.addresses import split_address
 from qkms_chaos.bench.measure.h2_client import headers
 from qkms_client.errors import QkmsError, Unavailable
-from qkms_client.transport.status import DETAILS_KEY, NotSent, error_of
+from qkms_client.transport.failures.status import DETAILS_KEY, NotSent, error_of
 from qkms_node.frontends.http2 import frames as h2
 from qkms_node.frontends.http2.sending import message
 

@@ -27,9 +27,9 @@ from qkms.v1 import crypto_pb2, enrol_pb2
 from qkms_chaos.bench.clients.pod_calls import Channel, call_grpc, call_vault, connect, encode_call, stay_connected
 from qkms_client import Profile
 from qkms_client.errors import QkmsError, Unavailable
-from qkms_client.transport.login import draw_delay, limit_attempt
-from qkms_client.transport.login_attempt import ends_attempt
-from qkms_client.transport.login_call import CONNECT_SHARE
+from qkms_client.transport.identity.login import draw_delay, limit_attempt
+from qkms_client.transport.identity.login_attempt import ends_attempt
+from qkms_client.transport.identity.login_call import CONNECT_SHARE
 from qkms_node.frontends.descriptors import raise_limit
 
 DIALS_PER_TURN = 8

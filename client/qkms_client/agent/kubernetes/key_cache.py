@@ -22,7 +22,7 @@ from qkms_client import errors as e
 from qkms_client.agent.events import EventSink
 from qkms_client.consistency import Consistency, linearizable
 from qkms_client.sync.client import Client
-from qkms_client.transport.retry import Verdict, verdict
+from qkms_client.transport.failures.retry import Verdict, verdict
 from qkms_client.types import Key, KeyVersion, VersionState
 
 CONTEXT = {"purpose": "kubernetes"}

@@ -30,7 +30,7 @@ from qkms_client.agent.kubernetes.key_cache import CONTEXT, KeyCache
 from qkms_client.consistency import STALE_OK, Consistency, linearizable
 from qkms_client.errors import CiphertextRejected, PermissionDenied, QkmsError
 from qkms_client.sync.client import Client
-from qkms_client.transport.retry import Verdict, verdict
+from qkms_client.transport.failures.retry import Verdict, verdict
 from qkms_client.types import Encrypted, Key, KeyVersion, VersionState
 
 ANNOTATION = "wrapping-key.qkms.dev"

@@ -13,7 +13,7 @@ from qkms.pki import authority
 from qkms.pki.development import DevelopmentPki, Identity, Material
 from qkms_client import Profile, load_profile
 from qkms_client.errors import ProfileInvalid
-from qkms_client.transport.credentials import Credentials
+from qkms_client.transport.identity.credentials import Credentials
 from qkms_node.pki.tls_files import TlsFilesInvalid, check_handshake, read
 
 TEXT = 'name = "Zürich"\n'

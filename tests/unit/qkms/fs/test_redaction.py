@@ -17,7 +17,7 @@ from qkms.v1.policy_pb2 import RevokeTokenRequest
 from qkms_client import Client, Profile, load_profile
 from qkms_client.errors import ProfileInvalid
 from qkms_client.testing import MemoryServer
-from qkms_client.transport.renewal import renew
+from qkms_client.transport.identity.renewal import renew
 from qkms_dev.cluster.waits import patient
 from qkms_node.api.call import resource_of
 from qkms_node.config import node

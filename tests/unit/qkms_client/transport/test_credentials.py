@@ -100,7 +100,7 @@ async def test_loaded_credentials_outlive_their_files_and_the_working_directory(
     cluster, kind, tmp_path, monkeypatch
 ):
     answer_all(cluster)
-    monkeypatch.setattr("qkms_client.transport.credentials.CHECK_INTERVAL_S", 0)
+    monkeypatch.setattr("qkms_client.transport.identity.credentials.CHECK_INTERVAL_S", 0)
     folder = copy_profile(cluster, tmp_path / "service").parent
     monkeypatch.chdir(folder)
     sdk = Sdk(load_profile("profile.toml"), kind)

@@ -11,7 +11,7 @@ import pytest
 from one_node.local_node import LocalNode, create_key, local_node
 from qkms.fs.atomic import replace_durably
 from qkms_client import batch
-from qkms_client.transport.crypto_channels import MIN_RESPONSES
+from qkms_client.transport.channels.crypto_channels import MIN_RESPONSES
 from qkms_dev.cluster.waits import patient
 from qkms_node.frontends.http2.calls import CryptoCalls
 from qkms_node.frontends.listener import Listener
@@ -99,7 +99,7 @@ async def test_a_port_that_cannot_be_reached_is_left_alone(
 
 
 async def test_client_that_only_calls_there_loads_a_renewed_certificate(node, kind, there, monkeypatch):
-    monkeypatch.setattr("qkms_client.transport.credentials.CHECK_INTERVAL_S", 0)
+    monkeypatch.setattr("qkms_client.transport.identity.credentials.CHECK_INTERVAL_S", 0)
     profile = node.profile()
     kms = Sdk(profile, kind)
     for _ in range(MIN_RESPONSES + 1):

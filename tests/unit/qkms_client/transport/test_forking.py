@@ -10,7 +10,7 @@ import pytest
 
 from qkms.v1 import key_pb2
 from qkms_client import AsyncClient
-from qkms_client.transport.forking import ForkGuard
+from qkms_client.transport.process.forking import ForkGuard
 from sdk_programs import forking_program
 from sdk_rigs.profile_files import write_profile
 from sdk_rigs.scripted_nodes import ScriptedCluster, header

@@ -11,9 +11,9 @@ import pytest
 from basics.eventually import eventually
 from one_node.local_node import local_node
 from qkms_client.errors import DeadlineExceeded
-from qkms_client.transport.connections import Connections
-from qkms_client.transport.crypto_channels import MIN_RESPONSES, CryptoChannels
-from qkms_client.transport.flow import Event
+from qkms_client.transport.calls.flow import Event
+from qkms_client.transport.channels.connections import Connections
+from qkms_client.transport.channels.crypto_channels import MIN_RESPONSES, CryptoChannels
 from qkms_dev.cluster.waits import patient
 from sdk_rigs.either_client import Sdk
 
@@ -84,7 +84,7 @@ async def test_one_timeout_replaces_both_connections(connect):
 @pytest.mark.slow
 async def test_idle_connections_carry_pings(connect, monkeypatch):
     monkeypatch.setattr("qkms_node.frontends.grpc.server.PING_MS", 200)
-    monkeypatch.setattr("qkms_client.transport.channel_options.CRYPTO_PING_MS", 200)
+    monkeypatch.setattr("qkms_client.transport.channels.channel_options.CRYPTO_PING_MS", 200)
     balancer, ports, _ = await connect()
     balancer.replies.clear()
     connections = len(balancer.open)

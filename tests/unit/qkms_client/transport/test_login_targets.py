@@ -3,11 +3,11 @@
 import random
 
 from qkms.v1 import cluster_pb2
-from qkms_client.transport.directory import Directory
-from qkms_client.transport.endpoint import Endpoint, read_endpoints
-from qkms_client.transport.login_targets import list_targets
-from qkms_client.transport.member_file import dump_members, load_members
-from qkms_client.transport.routing import Router
+from qkms_client.transport.identity.login_targets import list_targets
+from qkms_client.transport.members.directory import Directory
+from qkms_client.transport.members.endpoint import Endpoint, read_endpoints
+from qkms_client.transport.members.member_file import dump_members, load_members
+from qkms_client.transport.members.routing import Router
 
 ENDPOINTS = {"old": "old:9201"}
 

@@ -20,8 +20,8 @@ from qkms.v1 import cluster_pb2, cluster_pb2_grpc, crypto_pb2_grpc, key_pb2, key
 from qkms_client import AsyncClient, Client, Profile
 from qkms_client import errors as e
 from qkms_client.cli.main import main
-from qkms_client.transport.renewal import _locked, renew
-from qkms_client.transport.status import CertificateExpired
+from qkms_client.transport.failures.status import CertificateExpired
+from qkms_client.transport.identity.renewal import _locked, renew
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import CaSection, Rule
@@ -137,8 +137,8 @@ async def test_linked_files_are_replaced_where_they_are(node: LocalNode, tmp_pat
 async def test_files_that_cannot_be_replaced_cause_one_warning(
     node: LocalNode, tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("qkms_client.transport.expiry.RETRY_MAX", timedelta(0))
-    monkeypatch.setattr("qkms_client.transport.credentials.CHECK_INTERVAL_S", 0.0)
+    monkeypatch.setattr("qkms_client.transport.identity.expiry.RETRY_MAX", timedelta(0))
+    monkeypatch.setattr("qkms_client.transport.identity.credentials.CHECK_INTERVAL_S", 0.0)
     profile = ending(node, ALICE, timedelta(days=20))
     both = tmp_path / "both.pem"
     both.write_bytes(profile.certificate.read_bytes() + profile.private_key.read_bytes())

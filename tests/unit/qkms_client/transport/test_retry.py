@@ -3,8 +3,8 @@
 import pytest
 
 from qkms_client import errors as e
-from qkms_client.transport.retry import Verdict, build_outcome_unknown, settles, verdict
-from qkms_client.transport.status import NotSent
+from qkms_client.transport.failures.retry import Verdict, build_outcome_unknown, settles, verdict
+from qkms_client.transport.failures.status import NotSent
 
 REQUEST = "7f1c6d52-2b43-4d5f-8a86-0b1f5a5d9f01"
 

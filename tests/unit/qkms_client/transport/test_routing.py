@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from qkms_client.transport.routing import DEMOTED_S, FIRST_BACKOFF_S, MAX_BACKOFF_S, Router
+from qkms_client.transport.members.routing import DEMOTED_S, FIRST_BACKOFF_S, MAX_BACKOFF_S, Router
 
 NODES = ("node-1", "node-2", "node-3")
 

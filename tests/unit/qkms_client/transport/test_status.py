@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from qkms_client import errors
-from qkms_client.transport.status import DETAILS_KEY, NotSent, error_of
+from qkms_client.transport.failures.status import DETAILS_KEY, NotSent, error_of
 
 WIRE_REASONS = {
     "INVALID_FIELD": errors.InvalidField,

@@ -3,7 +3,7 @@
 import pytest
 
 from qkms_client import errors as e
-from qkms_client.transport.upgrades import unless_too_old
+from qkms_client.transport.failures.upgrades import unless_too_old
 
 
 @pytest.mark.parametrize(

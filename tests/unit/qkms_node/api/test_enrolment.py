@@ -25,7 +25,7 @@ from one_node.enrolling_node import cluster as cluster
 from qkms.pki.development import Identity
 from qkms.v1 import cluster_pb2, cluster_pb2_grpc, enrol_pb2, enrol_pb2_grpc
 from qkms_client import errors
-from qkms_client.transport import renewal
+from qkms_client.transport.identity import renewal
 from qkms_dev.cluster.waits import patient
 from qkms_node.assembly.signers import NodeSigners
 from qkms_node.config.node import load

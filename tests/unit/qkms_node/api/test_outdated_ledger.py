@@ -16,7 +16,7 @@ from one_node.root_waits import recoverable
 from qkms.crypto.wrapping import Method, WrappingPrivateKey
 from qkms.v1 import common_pb2, crypto_pb2, crypto_pb2_grpc, key_pb2, key_pb2_grpc, session_pb2, session_pb2_grpc
 from qkms_client import AsyncClient, at_least, errors
-from qkms_client.transport import renewal
+from qkms_client.transport.identity import renewal
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule
 from qkms_node.ledger import commands

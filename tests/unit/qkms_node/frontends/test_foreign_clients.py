@@ -28,7 +28,7 @@ from qkms.pki.identifiers import read_identifiers
 from qkms.pki.leaf import private_pem
 from qkms.v1 import enrol_pb2, enrol_pb2_grpc, key_pb2, key_pb2_grpc
 from qkms_client import AsyncClient, CertificateSelector, Profile, errors
-from qkms_client.transport.renewal import renew
+from qkms_client.transport.identity.renewal import renew
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import TrustDomain
 from qkms_node.pki.logins import MARK, read_login

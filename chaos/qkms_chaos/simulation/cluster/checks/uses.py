@@ -10,7 +10,7 @@ from typing import Literal
 from qkms_chaos.simulation.cluster.cluster import Cluster
 from qkms_chaos.simulation.cluster.truth import Facts
 from qkms_client import Consistency, QkmsError
-from qkms_client.transport.retry import Verdict, verdict
+from qkms_client.transport.failures.retry import Verdict, verdict
 from qkms_client.types import Header, Level
 from qkms_node.ledger.keys.records import VersionState
 

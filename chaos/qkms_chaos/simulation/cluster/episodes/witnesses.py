@@ -10,7 +10,7 @@ from qkms_chaos.simulation.cluster.episodes.context import EpisodeContext, RunCo
 from qkms_chaos.simulation.cluster.forgery import Forger
 from qkms_chaos.simulation.cluster.host import Host
 from qkms_client import QkmsError
-from qkms_client.transport.call import call
+from qkms_client.transport.calls.call import call
 
 PATIENCE_S = 5.0
 """How long an operator waits for a site before trusting the witness."""

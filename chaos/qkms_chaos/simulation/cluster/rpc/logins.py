@@ -13,10 +13,10 @@ from qkms.tls.node_identity import NoConnection, node_certificate
 from qkms.v1 import enrol_pb2 as pb
 from qkms_chaos.simulation.cluster.rpc.transport import Channel, Transport
 from qkms_client import QkmsError
-from qkms_client.transport.login import LoginCredentials
-from qkms_client.transport.login_attempt import Identity, Plan, ask_in_turn
-from qkms_client.transport.login_targets import Target
-from qkms_client.transport.status import error_of_call
+from qkms_client.transport.failures.status import error_of_call
+from qkms_client.transport.identity.login import LoginCredentials
+from qkms_client.transport.identity.login_attempt import Identity, Plan, ask_in_turn
+from qkms_client.transport.identity.login_targets import Target
 
 _NO_CHECK_TIME = 0x200000
 """X509_V_FLAG_NO_CHECK_TIME"""

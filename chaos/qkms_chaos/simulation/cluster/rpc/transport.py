@@ -29,7 +29,7 @@ from qkms_chaos.simulation.cluster.runtime.process import CURRENT, Process
 from qkms_chaos.simulation.cluster.runtime.runtime import Runtime, describe_exception
 from qkms_chaos.simulation.network import Network
 from qkms_client.aio.runner import AsyncRunner
-from qkms_client.transport.status import NotSent
+from qkms_client.transport.failures.status import NotSent
 from qkms_node.frontends.grpc.credentials import ReloadingCredentials
 from qkms_node.frontends.grpc.eviction import Eviction
 from qkms_node.service.cluster import old_quorum

@@ -18,7 +18,7 @@ from qkms_chaos.simulation.cluster.pki import issue
 from qkms_chaos.simulation.cluster.runtime.environment import EPOCH_S
 from qkms_client import AsyncClient, Login, Profile, QkmsError
 from qkms_client.errors import LoginRefused, ProfileInvalid
-from qkms_client.transport.status import UNAUTHENTICATED
+from qkms_client.transport.failures.status import UNAUTHENTICATED
 
 ISSUER = "platform"
 URL = "https://platform.invalid"

@@ -11,7 +11,7 @@ from qkms.pki.development import Identity
 from qkms_chaos.simulation.cluster.cluster import Cluster
 from qkms_client import AsyncClient, QkmsError
 from qkms_client.errors import SessionNotEstablished
-from qkms_client.transport.retry import Verdict, verdict
+from qkms_client.transport.failures.retry import Verdict, verdict
 from qkms_client.types.secret import EstablishedSession
 
 ALICE = Identity("service", "alice")

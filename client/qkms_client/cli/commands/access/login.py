@@ -19,9 +19,9 @@ from qkms_client.errors import LoginRefused, QkmsError
 from qkms_client.flows.logins import require_login
 from qkms_client.login import Login, LoginResult
 from qkms_client.sync.client import Client
-from qkms_client.transport.call import fetch_endpoints
-from qkms_client.transport.login_attempt import Identity
-from qkms_client.transport.tokens import read_claims, read_token
+from qkms_client.transport.calls.call import fetch_endpoints
+from qkms_client.transport.identity.login_attempt import Identity
+from qkms_client.transport.identity.tokens import read_claims, read_token
 
 CHECK_S = 1.0
 ASK_EVERY = 30

@@ -26,7 +26,7 @@ from qkms.v1 import enrol_pb2 as pb
 from qkms.v1 import enrol_pb2_grpc
 from qkms_client import AsyncClient, errors
 from qkms_client.cli.main import main
-from qkms_client.transport import renewal
+from qkms_client.transport.identity import renewal
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import EnrolSection, Rule

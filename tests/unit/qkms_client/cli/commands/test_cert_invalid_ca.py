@@ -17,7 +17,7 @@ from qkms.pki.development import DevelopmentPki
 from qkms.pki.leaf import private_pem
 from qkms_client import AsyncClient, errors
 from qkms_client.cli.main import main
-from qkms_client.transport import renewal
+from qkms_client.transport.identity import renewal
 from qkms_node.cli import recover_admin
 from qkms_node.cli.main import main as qkms_node
 from qkms_node.config.sections import CaSection

@@ -1,0 +1,362 @@
+"""The retries of one call: which node is next, how much time it gets, and when to give up.
+
+Every attempt sends the same request, with the same request id, so a mutation takes effect at most once. Suppose
+that node-1 applies a RotateKey, but its response is lost. If node-2 then responds, it returns the stored result.
+If it has no quorum until the deadline, the call raises OutcomeUnknown instead of NoQuorum, because NoQuorum would
+claim that nothing has changed.
+
+A node that hangs should cost little, and a request that is slow everywhere should still complete. With three nodes
+that usually respond within milliseconds, and the default time limits, a read that gets no response goes like this:
+
+1. The first attempt ends after 0.25 seconds, because it is far slower than usual (`latency`).
+2. The next three attempts get the full 3 seconds each.
+3. After as many full timeouts as there are nodes, the limit doubles. The call's 15 seconds end that attempt.
+
+While some nodes have not been asked, an attempt gets at most half of the remaining time. A wait for a node's
+back-off has the same limit. If a node no longer accepts the certificate of a login, the client logs in once more.
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Generic, NoReturn
+
+from google.protobuf.message import Message
+
+from qkms.v1 import cluster_pb2
+from qkms_client.consistency import Consistency
+from qkms_client.errors import (
+    AnswerNotUnderstood,
+    DeadlineExceeded,
+    QkmsError,
+    Retryable,
+    RevisionNotReached,
+)
+from qkms_client.transport.calls.flow import Event, Flow, Pause, Send
+from qkms_client.transport.calls.methods import Method, Request, Response, RevisionToken
+from qkms_client.transport.calls.node_checks import MIN_ATTEMPT_S, check_and_send
+from qkms_client.transport.calls.rules import BUSY, NO_RESPONSE, Rules, is_from_witness, read_header
+from qkms_client.transport.failures.outdated import explain_earlier_history, unless_emptied, unless_outdated
+from qkms_client.transport.failures.retry import Verdict, build_outcome_unknown, build_unanswered, settles, verdict
+from qkms_client.transport.failures.status import (
+    QUEUED,
+    UNAUTHENTICATED,
+    CertificateUnusable,
+    NotSent,
+    OutsideSite,
+    Rejected,
+)
+from qkms_client.transport.failures.upgrades import unless_too_old
+from qkms_client.transport.identity.login_attempt import Identity
+from qkms_client.transport.members.home import Home
+
+MIN_RETRY_S = 0.5
+"""A mutation without effect so far is retried only if this time is left, or a quarter of the call's time."""
+
+CONNECT_SHARE = 1 / 3
+"""Share of an attempt's time after which a node that accepts no connection is given up."""
+CONNECT_S = 0.5
+"""The shortest time that a node gets to accept a connection."""
+
+
+@dataclass(slots=True)
+class _Attempt:
+    """One attempt at one node. It `is_shortened` if it gets less than the usual time, because other nodes can be
+    asked.
+    """
+
+    send: Send
+    is_shortened: bool
+    begun: float
+    took: float = 0.0
+    ended_early: bool = False
+    """Whether it ran into the shortened time limit, which says little about the node."""
+
+
+@dataclass(slots=True)
+class Attempts(Generic[Request, Response]):
+    """The attempts of one call.
+
+    The first fields are the arguments of `call.call`. `allowed` is the call's time limit in seconds, and
+    `look_up_members` asks the cluster for its members within a given time.
+    """
+
+    rules: Rules
+    method: Method[Request, Response]
+    request: Request
+    consistency: Consistency | None
+    only: str | None
+    hurried: bool
+    once: float
+    allowed: float
+    deadline: float
+    now: float
+    look_up_members: Callable[[Rules, float], Flow[float]]
+
+    attempts: int = 0
+    timeouts: int = 0
+    slowest: float = 0.0
+    is_unknown: bool = False
+    """Whether an attempt at a mutation may have taken effect."""
+    last: QkmsError | None = None
+    reported: QkmsError | None = None
+    """The error to raise in place of `last`: a node's response explains more than another node's silence."""
+    refused: Identity | None = None
+    """The login that a node did not accept."""
+    nodes: int = field(init=False)
+    """How many nodes can be asked."""
+    fails_fast: bool = field(init=False)
+    """Whether an unusually slow attempt is cut short. That happens only once in a call."""
+    home: Home = field(init=False)
+    """The client's site during the present attempt. The profile may change while the call waits."""
+    seen: RevisionToken = field(init=False)
+    """The revision that the client saw before the call. Responses to concurrent calls may come in any order."""
+
+    def __post_init__(self) -> None:
+        self.nodes = len(self.rules.router.list_candidates()) if self.only is None else 1
+        self.fails_fast = self.nodes > 1
+        self.seen = RevisionToken(self.rules.token.revision)
+
+    def run(self, first: str = "") -> Flow[Response]:
+        """Tries nodes until one serves the call, beginning with `first` if it is given. Raises QkmsError."""
+        rules = self.rules
+        while not self.attempts or (yield from self._log_in_again()):
+            identity = rules.login.identity if rules.login is not None else None
+            among = yield from self._list_nodes()
+            if not among:
+                self.reported = OutsideSite(self.home.explain_refusal())
+                break
+            pinned = first if not self.attempts and first in among else None
+            choice = rules.router.choose(self.now, mutation=self.method.mutation, only=pinned, among=among)
+            if self.attempts and choice.wait > 0:
+                self.now = (yield Pause(max(0.0, min(choice.wait, (self.deadline - self.now) / 2)))).time
+            if not self._has_time():
+                break
+            attempt = self._plan(choice.endpoint, has_others=len(among) > 1)
+            event = yield from self._send(attempt)
+            if event is None:
+                continue
+            outcome = self._judge(attempt, event)
+            if not isinstance(outcome, QkmsError):
+                return outcome
+            self._record_failure(attempt, outcome)
+            if not self._may_retry(attempt, outcome, identity):
+                break
+        self._give_up()
+
+    def _log_in_again(self) -> Flow[bool]:
+        """Renews the login before a retry, if that is needed. Returns False if the renewal fails."""
+        try:
+            self.now = yield from log_in(self.rules, self.now, self.deadline, self.refused)
+        except QkmsError as error:
+            self.reported = error
+            error.request_id = self.last.request_id if self.last else None
+            if self.refused is not None:  # the certificate may be revoked, which is more than an outage
+                error.metadata = {**error.metadata, UNAUTHENTICATED: "true"}
+            return False
+        return True
+
+    def _list_nodes(self) -> Flow[Sequence[str]]:
+        """Returns the nodes that may get the next attempt. A secret may need the sites of the members first."""
+        rules = self.rules
+        method = self.method
+        only = self.only
+        home = self.home = rules.home
+        among = rules.list_candidates(method, self.now) if only is None else (only,)
+        if not method.secret:
+            return among
+        if only is None and home.start_lookup(among, self.now):
+            timeout = min(rules.attempt_timeout, (self.deadline - self.now) / 2)
+            self.now = yield from self.look_up_members(rules, timeout)
+            among = rules.list_candidates(method, self.now)
+        if not home.may_leave:
+            self.nodes = len(among)
+        elif home.site and only is None:
+            self.nodes = max(self.nodes, len(among))
+        return among
+
+    def _has_time(self) -> bool:
+        """Whether enough time is left for another attempt.
+
+        A mutation that has had no effect so far needs more than a read, because a timeout would turn its definite
+        failure into an unknown outcome.
+        """
+        needed = MIN_ATTEMPT_S
+        if self.attempts and self.method.mutation and not self.is_unknown:
+            needed = max(needed, min(MIN_RETRY_S, self.allowed / 4), 2 * self.slowest)
+        return self.deadline - self.now >= needed
+
+    def _plan(self, endpoint: str, *, has_others: bool) -> _Attempt:
+        """Sets the time limits of the next attempt."""
+        rules = self.rules
+        left = self.deadline - self.now
+        share = left / 2 if self.attempts + 1 < self.nodes else left
+        limit = min(share, rules.attempt_timeout * 2 ** (self.timeouts // self.nodes))
+        is_hasty = self.fails_fast and has_others
+        failover_timeout = rules.pace.failover_timeout(self.method) if rules.pace and is_hasty else limit
+        connect = max(CONNECT_S, limit * CONNECT_SHARE) if self.nodes > 1 or self.hurried else limit
+        send = Send(endpoint, self.method, self.request, self.once or min(limit, failover_timeout), connect)
+        return _Attempt(send, is_shortened=failover_timeout < limit, begun=self.now)
+
+    def _send(self, attempt: _Attempt) -> Flow[Event | None]:
+        """Makes an attempt, and returns its result.
+
+        Returns None, and counts no attempt, if the node turns out to be outside the site that a secret must stay
+        in.
+        """
+        rules = self.rules
+        send = attempt.send
+        is_named = self.only is not None
+        # Nodes of the old history may run on, and would apply a mutation.
+        current = rules.token.current if self.method.mutation and not is_named else None
+        history = current is not None and send.endpoint not in current
+        event = yield from check_and_send(rules, send, self.now, history=history, is_named=is_named)
+        if event is None:
+            self.now = (yield Pause(0)).time
+            return None
+        self.attempts += 1
+        self.now = event.time
+        attempt.took = event.time - attempt.begun
+        self.slowest = max(self.slowest, attempt.took)
+        attempt.ended_early = attempt.is_shortened and isinstance(event.error, DeadlineExceeded)
+        return event
+
+    def _judge(self, attempt: _Attempt, event: Event) -> Response | QkmsError:
+        """Returns the response if it is acceptable, or else the reason why the attempt has failed.
+
+        A response must not go back in time. If the client has disabled a key at revision 12, a node that still
+        encrypts at revision 11 has failed, and another node is asked.
+        """
+        rules = self.rules
+        method = self.method
+        seen = self.seen
+        endpoint = attempt.send.endpoint
+        if event.error is not None:
+            error = unless_outdated(
+                event.error, seen.revision if self.consistency is None else rules.token.history
+            )
+            return unless_emptied(error, seen.revision) if self.only is None else error
+        result = _require_response(event, method)
+        header = read_header(result)
+        if rules.is_witness(endpoint):
+            _attribute_to_witness(rules, endpoint, result)
+        if method.name == "RestoreBackup" and header.history > rules.token.history:
+            rules.enter_history(header.history)  # its caller begins the history, and needs no warning
+        if self.only is None and header.revision < rules.token.history and not rules.saw(endpoint, header):
+            self.is_unknown = self.is_unknown or method.mutation
+            return explain_earlier_history(endpoint, rules.token.history)
+        if seen.too_old(header.revision, self.consistency, method.fresh):
+            return RevisionNotReached(
+                f"{endpoint} responded from revision {header.revision}, "
+                f"older than {seen.revision}, which this client has seen"
+            )
+        slowness = rules.pace.record(method, attempt.took) if rules.pace else 1.0
+        rules.served(endpoint, header, attempt.begun, self.now, slowness)
+        if method.secret:
+            self.home.record_service(endpoint)
+        return result
+
+    def _record_failure(self, attempt: _Attempt, error: QkmsError) -> None:
+        """Tells the router about a failed attempt, and remembers the error to report."""
+        endpoint = attempt.send.endpoint
+        early = attempt.ended_early
+        self.last = error
+        self.rules.failed(endpoint, self.now, error, begun=attempt.begun, early=early)
+        if self.method.secret and not early:
+            _record_outcome(self.home, endpoint, error, attempt.begun, self.now)
+        error.request_id = getattr(self.request, "request_id", None) or None
+        self.timeouts += _is_timeout(attempt, error) and not early
+        self.fails_fast = self.fails_fast and not early
+        if (not isinstance(error, NO_RESPONSE) or isinstance(error, Rejected)) and not is_from_witness(error):
+            self.reported = error
+
+    def _may_retry(self, attempt: _Attempt, error: QkmsError, identity: Identity | None) -> bool:
+        """Whether another attempt can help. Raises the error if it is the call's final result.
+
+        `identity` is the login with which the attempt was made.
+        """
+        name = self.method.name
+        if isinstance(error, CertificateUnusable) or (self.nodes == 1 and is_from_witness(error)):
+            return False
+        # The first refused connection may be that of a channel from before the node's restart.
+        if self.hurried and isinstance(error, NotSent) and (_is_timeout(attempt, error) or self.attempts > 1):
+            return False
+        if identity is not None and self.refused is None and UNAUTHENTICATED in error.metadata:
+            self.refused = identity
+            self.reported = None
+            return True
+        if self.once and verdict(error) is Verdict.UNKNOWN:
+            raise build_unanswered(name, error) from error
+        if self.once and not isinstance(error, (NotSent, *BUSY)):
+            raise unless_too_old(error, name, self.request)
+        match verdict(error):
+            case Verdict.REFUSED:
+                if self.is_unknown and not settles(error):
+                    return False
+                raise unless_too_old(error, name, self.request)
+            case Verdict.UNKNOWN:
+                self.is_unknown = self.is_unknown or self.method.mutation
+            case Verdict.NOT_APPLIED:
+                pass
+        return True
+
+    def _give_up(self) -> NoReturn:
+        """Raises OutcomeUnknown if a mutation may have taken effect, and otherwise the most telling error."""
+        method = self.method
+        home = self.rules.home
+        final = self.reported or self.last or DeadlineExceeded("the time limit is too short for any attempt")
+        if self.is_unknown:
+            raise build_outcome_unknown(final.request_id or "", method.name, final) from final
+        if method.secret and not home.may_leave and home.site and self.only is None and self.attempts:
+            _explain_staying(final, home.site)
+        raise unless_too_old(final, method.name, self.request)
+
+
+def log_in(rules: Rules, now: float, deadline: float, refused: Identity | None = None) -> Flow[float]:
+    """Waits until the client has a valid certificate other than `refused`, and endpoints. Returns the time.
+
+    Every flow that chooses a node needs it first. Raises QkmsError.
+    """
+    while (login := rules.login) is not None:
+        now = yield from login.log_in(now, deadline, refused)
+        if login is rules.login:  # the profile has not changed meanwhile
+            login.update_directory()
+            break
+    return now
+
+
+def _is_timeout(attempt: _Attempt, error: QkmsError) -> bool:
+    """Whether the attempt used up its time, for a response or for a connection."""
+    waited = isinstance(error, NotSent) and attempt.took >= attempt.send.connect
+    return waited or isinstance(error, DeadlineExceeded)
+
+
+def _attribute_to_witness(rules: Rules, name: str, response: Message) -> None:
+    """Marks a response as that of a witness, even if the witness claims to be another kind of node."""
+    header = read_header(response)
+    if not rules.is_witness(header.node_id):
+        header.node_id = name
+    if isinstance(response, cluster_pb2.GetStatusResponse):
+        status = response.status
+        status.node_id = header.node_id
+        own = next((one for one in status.members if one.id == status.node_id), None)
+        (own or status.members.add(id=status.node_id)).witness = True
+
+
+def _record_outcome(home: Home, name: str, error: QkmsError, begun: float, now: float) -> None:
+    """Records whether a failure is a reason to leave the site. A node that refuses or is busy gives none."""
+    if verdict(error) is Verdict.REFUSED or isinstance(error, BUSY) or QUEUED in error.metadata:
+        home.record_service(name)
+    else:
+        home.record_failure(name, begun, now)
+
+
+def _explain_staying(error: QkmsError, site: str) -> None:
+    """Adds the advice that nodes in other sites were not asked."""
+    if isinstance(error, Retryable) and not isinstance(error, CertificateUnusable | OutsideSite):
+        error.advice = f"only the site {site} was asked, because the profile has leave_site = false; retry"
+
+
+def _require_response(event: Event, method: Method[Request, Response]) -> Response:
+    if not isinstance(event.response, method.response):
+        raise AnswerNotUnderstood(f"the response to {method.name} is a {type(event.response).__name__}")
+    return event.response

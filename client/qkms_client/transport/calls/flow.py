@@ -1,0 +1,116 @@
+"""Calls as generators without IO: one definition for both clients.
+
+A flow yields steps and receives an event for each: the time, and the result.
+The sync and the async client differ only in how they perform a step.
+"""
+
+from collections.abc import Callable, Collection, Generator, Sequence
+from dataclasses import dataclass, field
+from typing import Any, TypeAlias, TypeVar
+
+from google.protobuf.message import Message
+
+from qkms_client.errors import QkmsError, Unavailable
+from qkms_client.transport.calls.methods import Method
+from qkms_client.types.frozen import frozen
+
+MIN_CONNECT_S = 0.01
+"""Time for a new connection if the wait for another call's connection has used up its own."""
+
+HEAD_START_S = 0.1
+"""A connection within a site takes less than this, and one to a distant site more."""
+
+Metadata: TypeAlias = tuple[tuple[str, str], ...]
+
+
+class Forked(Unavailable):
+    """A fork of this process has ended the stream; the node is not at fault."""
+
+
+@frozen
+class Send:
+    """Call a method at a node. `timeout`: seconds for the whole step; `connect`: for a new connection, if less."""
+
+    endpoint: str
+    method: Method[Any, Any]
+    request: Message = field(repr=False)
+    timeout: float
+    connect: float = float("inf")
+    metadata: Metadata = ()
+
+
+@frozen
+class Pause:
+    """Wait; 0 seconds asks for the time only."""
+
+    seconds: float
+
+
+@frozen
+class OpenStream:
+    """Open a stream at a node; an already open one is closed first."""
+
+    endpoint: str
+    method: Method[Any, Any]
+    request: Message = field(repr=False)
+    metadata: Metadata = ()
+
+
+@frozen
+class Receive:
+    """Receive the next message of the open stream, for at most `timeout` seconds; None: unlimited."""
+
+    timeout: float | None = None
+
+
+@frozen
+class Race:
+    """Connect to the first of these nodes that accepts, within `timeout` seconds; the event names it.
+
+    Each in turn has HEAD_START_S alone. Once one takes longer than that, all the rest are tried together.
+    """
+
+    endpoints: Sequence[str]
+    timeout: float
+
+
+@frozen
+class Disconnect:
+    """Close the connections to all nodes but `keep`, except those with an open stream."""
+
+    keep: Collection[str]
+
+
+@frozen
+class Callback:
+    """Call a function of the caller. It may take long, and use the client itself."""
+
+    function: Callable[[], object]
+
+
+@dataclass(slots=True)
+class Offer:
+    """The first step of a call in a batch: offers to share the first attempt of a like call (`flows.batch`).
+
+    The event has the time at which the batch began. If it has a response, that is the call's accepted result. If
+    it names an endpoint, the request has been sent there, and the call must make its first attempt at that node.
+    """
+
+    request: Message = field(repr=False)
+    response: type[Message]
+
+
+@dataclass(slots=True)
+class Event:
+    """The result of a step. `time` is monotonic, in seconds."""
+
+    time: float
+    response: Message | None = field(default=None, repr=False)
+    error: QkmsError | None = None
+    endpoint: str = ""
+
+
+Step: TypeAlias = Send | Pause | OpenStream | Receive | Race | Disconnect | Callback | Offer
+
+T = TypeVar("T")
+Flow = Generator[Step, Event, T]

@@ -1,0 +1,123 @@
+"""Checks that a node is the right one before it gets a request.
+
+TLS proves only that a node has a certificate of the cluster's CA. In three cases, the client first sends
+ListEndpoints, which has no secret and no effect:
+
+- The profile does not list the node. Another cluster may have the same CA and the same private address.
+- The request carries a secret that must stay in the client's site, and the node has not yet named its site.
+- The request is a mutation, and the node has not responded since a restore. An old node would still apply it.
+"""
+
+from dataclasses import replace
+
+from qkms.v1 import cluster_pb2
+from qkms_client.errors import (
+    Overloaded,
+    PermissionDenied,
+    ProfileInvalid,
+    RateLimited,
+    RootNotReady,
+)
+from qkms_client.transport.calls.flow import Event, Flow, OpenStream, Pause, Send
+from qkms_client.transport.calls.methods import method_of
+from qkms_client.transport.calls.rules import Rules, read_header
+from qkms_client.transport.failures.outdated import explain_earlier_history
+from qkms_client.transport.failures.status import (
+    NotSent,
+    OutsideSite,
+    Rejected,
+)
+from qkms_client.transport.failures.upgrades import is_unimplemented
+
+MIN_ATTEMPT_S = 0.02
+"""The shortest time for which an attempt is worth making."""
+
+
+def check_and_send(rules: Rules, send: Send, now: float, *, history: bool, is_named: bool) -> Flow[Event | None]:
+    """Checks the node if that is needed, sends the request, and returns the result.
+
+    Returns None, and sends nothing, if the node turns out to be outside the site that a secret must stay in.
+
+    Args:
+        history: The node must first show that it is in the current history.
+        is_named: The caller has chosen the node, so no other can be asked.
+    """
+    if history or _must_check(rules, send):
+        event = yield from _check_node(rules, send, send.timeout, send.connect, history=history)
+        if event.error is not None:
+            return event
+        if not is_named and send.method.secret and send.endpoint not in rules.list_candidates(send.method, now):
+            return None
+        send = replace(send, timeout=max(MIN_ATTEMPT_S, send.timeout - (event.time - now)))
+        now = event.time
+    if send.method.secret and (home := rules.home).restricts:
+        if not home.may_leave and (home.must_ask(send.endpoint) or not home.contains(send.endpoint)):
+            if is_named and not home.must_ask(send.endpoint):
+                return Event(now, error=ProfileInvalid(home.explain_refusal(send.endpoint)))
+            return None
+        if metadata := home.start_call(send.endpoint, now):
+            send = replace(send, metadata=metadata)
+    return (yield send)
+
+
+def open_stream(rules: Rules, step: OpenStream) -> Flow[Event]:
+    """Opens a stream at a node, after the same checks of cluster and site as for a single request."""
+    if _must_check(rules, step):
+        event = yield from _check_node(rules, step, rules.attempt_timeout, rules.attempt_timeout)
+        if event.error is not None:
+            return event
+    if step.method.secret and rules.home.restricts:
+        now = (yield Pause(0)).time
+        if not rules.home.may_leave and not rules.home.contains(step.endpoint):
+            return Event(now, error=OutsideSite(rules.home.explain_refusal(step.endpoint)))
+        step = replace(step, metadata=rules.home.start_call(step.endpoint, now))
+    return (yield step)
+
+
+def _must_check(rules: Rules, step: Send | OpenStream) -> bool:
+    """Whether the node must name its cluster, or its site, before it gets this request."""
+    if step.method.secret and rules.home.must_ask(step.endpoint):
+        return True
+    return rules.directory is not None and not rules.directory.is_confirmed(step.endpoint)
+
+
+def _check_node(
+    rules: Rules, step: Send | OpenStream, timeout: float, connect: float, *, history: bool = False
+) -> Flow[Event]:
+    """Asks a node for the members, and records its id, its cluster and the sites.
+
+    The returned event has an error if the node must not get the request: it does not respond, belongs to another
+    cluster or, if `history` is set, is in an earlier history.
+    """
+    name = step.endpoint
+    home = rules.home
+    request = cluster_pb2.ListEndpointsRequest()
+    event = yield Send(name, method_of(request, cluster_pb2.ListEndpointsResponse), request, timeout, connect)
+    error = event.error
+    response = event.response
+    if isinstance(error, NotSent | Overloaded | RateLimited):
+        return event
+    if error is not None and step.method.secret and not home.may_leave:
+        if isinstance(error, PermissionDenied):
+            return event
+        return Event(
+            event.time, error=NotSent(home.explain_refusal() if is_unimplemented(error) else error.message)
+        )
+    # A witness names no members. Its certificate has proved its id.
+    is_witness = rules.is_witness(name) and isinstance(error, RootNotReady)
+    if error is not None and not (
+        is_witness or isinstance(error, PermissionDenied) or (is_unimplemented(error) and not history)
+    ):
+        return Event(event.time, error=NotSent(error.message))
+    cluster_id = response.cluster_id if isinstance(response, cluster_pb2.ListEndpointsResponse) else ""
+    if rules.directory is not None and not rules.directory.confirm(name, cluster_id):
+        problem = f"a node of the cluster {cluster_id} has the address of {name}; correct it in the profile"
+        return Event(event.time, error=Rejected(problem))
+    if history and response is not None and not rules.saw(name, read_header(response)):
+        return Event(event.time, error=explain_earlier_history(name, rules.token.history))
+    if isinstance(response, cluster_pb2.ListEndpointsResponse):
+        home.record_responder(name, response.header.node_id)
+        rules.record_endpoints(response)
+    if response is not None or home.may_leave:
+        home.record_asked(name)
+    return Event(event.time)

@@ -1,0 +1,1 @@
+"""The gRPC channels of a client. Begin with `connections`."""

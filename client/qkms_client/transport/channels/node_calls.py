@@ -1,0 +1,29 @@
+"""Calls the EnrolService of one node, on a connection of its own: such calls are weeks apart."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import grpc
+
+from qkms.tls.node_identity import node_certificate
+from qkms.v1 import enrol_pb2_grpc
+from qkms_client.profile import Profile
+from qkms_client.transport.failures.status import error_of_call
+from qkms_client.transport.failures.upgrades import unless_too_old
+from qkms_client.transport.process.forking import CALLS
+from qkms_client.transport.process.greenlets import open_channel
+
+
+@contextmanager
+def open_enrol_service(profile: Profile, address: str) -> Iterator[enrol_pb2_grpc.EnrolServiceStub]:
+    """Yields the stub. Raises NotANode, and a QkmsError for a failed call."""
+    ca, certificate, private_key = profile.read_tls()
+    seen = node_certificate(
+        address, ca, profile.certificate, profile.private_key, profile.attempt_timeout_s, profile.proxy
+    )
+    credentials = grpc.ssl_channel_credentials(seen.encode(), private_key, certificate)
+    with open_channel(address, credentials, profile.proxy) as channel, CALLS:
+        try:
+            yield enrol_pb2_grpc.EnrolServiceStub(channel)
+        except grpc.RpcError as error:
+            raise unless_too_old(error_of_call(error), "this method of EnrolService") from None

@@ -1,0 +1,1 @@
+"""Which nodes the cluster has, and which of them gets the next call. Begin with `directory`."""

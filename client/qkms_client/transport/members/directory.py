@@ -1,0 +1,293 @@
+"""What a client knows about the nodes: their addresses, which of them are members, and how near they are.
+
+Pure. A name is a key of the profile's `endpoints`, or the id of another member. The profile's address for a name
+always wins, and its names need not be node ids: one may stand for a load balancer. A member that the profile lacks
+gets calls only after that very node, of the same cluster, has responded at its advertised address.
+"""
+
+import random
+from collections.abc import Mapping
+from dataclasses import replace
+
+from qkms.endpoints import hash_endpoints
+from qkms.v1 import common_pb2
+from qkms_client.profile_values import is_address
+from qkms_client.transport.members.endpoint import Endpoint
+from qkms_client.transport.members.home import Home
+from qkms_client.transport.members.routing import Router
+
+NEAR_S = 0.005
+"""A node is as near as the nearest if its round trip is longer by at most this time, or by NEAR_FACTOR."""
+NEAR_FACTOR = 1.5
+"""A node is also as near as the nearest if its round trip is longer by at most this factor."""
+MAX_MEMBERS = 256
+
+
+def read_host(address: str) -> str:
+    """The host of an address, with the brackets of IPv6."""
+    return address.rpartition(":")[0]
+
+
+class Directory:
+    """Keeps the nodes of `router` in order of preference. `configured`: the endpoints of the profile."""
+
+    def __init__(
+        self, configured: Mapping[str, str], router: Router, spread: random.Random, home: Home | None = None
+    ) -> None:
+        self._router = router
+        self.home = home or Home(configured)
+        self.reserves: list[str] = []
+        """Members in the client's site that the router lacks, because they have not been measured."""
+        self._spread = spread
+        self.configured = dict(configured)
+        self.addresses = self.configured
+        """The address of every name; replaced, never changed."""
+        self.members: dict[str, Endpoint] = {}
+        self.cluster_id = ""
+        self.names_are_ids = False
+        """Whether the profile calls nodes by their ids, so that a name that is no member has been removed."""
+        self.was_remembered = False
+        """Whether an earlier client has learned members, which this one may need before any node responds."""
+        self.is_needed = False
+        """Whether every node has failed, but one responds and could name others. An error announces no members."""
+        self.hash = hash_endpoints(configured)
+        self.announced = 0
+        """The hash in the newest response; 0 until a node of 0.2.0 or later has responded."""
+        self._revision = self._announced_at = 0
+        self._responders: dict[str, str] = {}
+        self._round_trips: dict[str, float] = {}
+        self._lots: dict[str, float] = {}
+        self._outdated: set[str] = set()
+        self._confirmed: set[str] = set()
+        self._foreign: set[str] = set()
+        self._hosts = set(map(read_host, configured.values()))
+        self._first = ""
+        self._has_raced = False
+        self.arrange()
+
+    @property
+    def is_stale(self) -> bool:
+        """Whether a node has announced other members than those known."""
+        return self.announced not in (0, self.hash) and self._announced_at >= self._revision
+
+    def list_names(self) -> list[str]:
+        """The names of the profile, then the members that none of them leads to."""
+        covered = {*self.configured, *map(self._identify, self.configured)}
+        return [*self.configured, *(node for node in self.members if node not in covered)]
+
+    def list_nodes(self, *, witnesses: bool = True) -> list[str]:
+        """Like `list_names`, without removed nodes, and without others that have not joined."""
+
+        def counts(name: str) -> bool:
+            member = self.members.get(self._identify(name))
+            if member is None:
+                return not self.names_are_ids
+            return (member.joined or name in self.configured) and (witnesses or not member.witness)
+
+        return list(filter(counts, self.list_names())) or list(self.configured)
+
+    def list_probed(self) -> list[str]:
+        """The names whose round trip matters."""
+        return [name for name in self.addresses if name in self.configured or self._serves(name)]
+
+    def list_by_health(self) -> dict[str, Endpoint]:
+        """The members by id: the healthy ones first, in order of preference; witnesses and newcomers last."""
+        order = {name: place for place, name in enumerate(self._router.endpoints)}
+
+        def rank(node: str) -> tuple[bool, int, int]:
+            name = self.find(node) or node
+            member = self.members[node]
+            is_spare = member.witness or not member.joined
+            return is_spare, self._router.count_failures(name), order.get(name, len(order))
+
+        nodes = (node for node in self.members if node not in self._foreign)
+        return {node: self.members[node] for node in sorted(nodes, key=rank)}
+
+    def list_former_hosts(self) -> set[str]:
+        """The hosts that had a node, and have none any more."""
+        present = [*map(self.addresses.get, self.list_nodes()), *(one.address for one in self.members.values())]
+        return self._hosts - {read_host(address) for address in present if address}
+
+    def find(self, node: str) -> str | None:
+        """The name under which to call a node; None if it is unknown."""
+        if node in self.configured or node in self._round_trips:
+            return node
+        aliases = (name for name in self.configured if self._identify(name) == node)
+        return next(aliases, node if node in self.members else None)
+
+    def is_witness(self, name: str) -> bool:
+        """Whether the members have a witness under a name."""
+        member = self.members.get(self._identify(name))
+        return member is not None and member.witness
+
+    def is_confirmed(self, name: str) -> bool:
+        """Whether the node under a name may get calls: it is the profile's, or has named the right cluster."""
+        return name in self.configured or name in self._confirmed
+
+    def confirm(self, name: str, cluster_id: str) -> bool:
+        """Records the cluster that a node names; empty if it does not say. Returns False for another cluster.
+
+        Two clusters may share a CA, node ids and private addresses.
+        """
+        if name in self.configured or not cluster_id or self.cluster_id in ("", cluster_id):
+            self._confirmed.add(name)
+            self._foreign.discard(name)
+            return True
+        self.forget(name)
+        self._foreign.add(name)
+        self.arrange()
+        return False
+
+    def start_race(self) -> list[str]:
+        """The names to try for the first connection, the likeliest first. Only the first caller gets any."""
+        if self._has_raced:
+            return []
+        self._has_raced = True
+        names = [name for name in self.list_probed() if self._serves(name)]
+        names.sort(key=lambda name: self.home.restricts and not self.home.contains(name))
+        return sorted(names, key=lambda name: self.names_are_ids and name not in self.members)
+
+    def record_winner(self, name: str) -> None:
+        """Records the node that accepted the first connection. It is preferred until round trips are known."""
+        self._first = name
+        self.arrange()
+
+    def record_header(self, name: str, header: common_pb2.ResponseHeader) -> None:
+        """Records who responded under a name in the current history, and which members it announces."""
+        if header.endpoints_hash and header.revision >= self._announced_at:
+            self.announced = header.endpoints_hash
+            self._announced_at = header.revision
+        if self._responders.get(name, "") != header.node_id or name in self._outdated:
+            self._responders[name] = header.node_id
+            self._outdated.discard(name)
+            self.arrange()
+
+    def record_members(self, members: Mapping[str, Endpoint], revision: int, cluster_id: str) -> None:
+        """Takes these as the members, unless a later list is known.
+
+        A list names only its sender's enrolment listener, so the listeners from all lists are kept, even from old
+        ones.
+        """
+        if not 0 < len(members) <= MAX_MEMBERS:
+            return
+        self.home.record_members(members, revision)
+        known = {node: _add_enrolment(one, members.get(node)) for node, one in self.members.items()}
+        if revision < self._revision:
+            self.members = known
+            self.arrange()
+            return
+        usable = {n: _add_enrolment(one, known.get(n)) for n, one in members.items() if is_address(one.address)}
+        self.members = usable
+        self._revision = revision
+        self.cluster_id = cluster_id or self.cluster_id
+        self.hash = hash_endpoints({node: member.address for node, member in members.items()})
+        self.names_are_ids |= not members.keys().isdisjoint(self.configured)
+        self._update_addresses()
+
+    def configure(self, configured: Mapping[str, str], revision: int) -> None:
+        """Takes the endpoints from a login, for a profile that has none, unless later ones are known."""
+        if self.configured == configured or (self.configured and revision < self._revision):
+            return
+        self.configured = dict(configured)
+        self._update_addresses()
+
+    def _update_addresses(self) -> None:
+        taken = set(self.configured.values())
+        addresses = self.configured | {
+            node: member.address
+            for node, member in self.members.items()
+            if node not in self.configured and member.address not in taken
+        }
+        for name in (name for name, address in self.addresses.items() if addresses.get(name) != address):
+            self.forget(name)
+            self._lots.pop(name, None)
+            self._outdated.discard(name)
+            self._foreign.discard(name)
+        self._hosts.update(map(read_host, addresses.values()))
+        if addresses != self.addresses:
+            self.addresses = addresses
+        self.arrange()
+
+    def record_round_trip(self, name: str, seconds: float) -> None:
+        """Records that the right node responds under a name, and how soon. Takes effect with `arrange`."""
+        if name in self.addresses:
+            self._round_trips[name] = seconds
+
+    def record_outdated(self, name: str) -> None:
+        """Records that the node under a name is in an earlier history."""
+        self._outdated.add(name)
+        self.arrange()
+
+    def forget_history(self) -> None:
+        """Gives every node a new chance when a new history begins.
+
+        Nodes that were outside the previous history, or in another cluster, may belong to the new one.
+        """
+        self._outdated = set()
+        self._foreign = set()
+        self.arrange()
+
+    def forget(self, name: str) -> None:
+        """Forgets which node responds under a name, and how soon. Takes effect with `arrange`."""
+        self._round_trips.pop(name, None)
+        self._responders.pop(name, None)
+        self._confirmed.discard(name)
+        self._first = "" if self._first == name else self._first
+
+    def draw_again(self) -> None:
+        """Draws a new order of the equally near nodes."""
+        self._lots.clear()
+        self.arrange()
+
+    def arrange(self) -> None:
+        """Puts the nearest nodes first, in an order that each client draws, so that clients spread over them.
+
+        A node outside the client's site is never among the nearest.
+        """
+        names = [name for name in self.addresses if self._is_usable(name)] or list(self.configured)
+        times = {n: self._round_trips[n] for n in names if n in self._round_trips and self._is_ready(n)}
+        inside = [name for name in self.addresses if self.home.site and self.home.contains(name)]
+        rivals = {name: time for name, time in times.items() if name in inside} or times
+        least = min(rivals.values(), default=0.0)
+        near = [name for name, time in rivals.items() if time <= max(least + NEAR_S, least * NEAR_FACTOR)]
+        barred = {*names, *self.configured, *self._outdated, *self._foreign}
+        self.reserves = [name for name in inside if name not in barred and self._serves(name)]
+
+        def rank(name: str) -> tuple[bool, bool, float, bool]:
+            if name in near:
+                return False, False, self._lots.setdefault(name, self._spread.random()), False
+            is_spare = not self._is_ready(name) and name != self._first
+            return is_spare, True, times.get(name, float("inf")), name != self._first
+
+        self._router.arrange(sorted(names, key=rank), len(near))
+        known = {name: self.members.get(self._identify(name)) for name in names}
+        self._router.record_members({name: member.witness for name, member in known.items() if member})
+
+    def _identify(self, name: str) -> str:
+        """The id of the node behind a name, as far as it is known."""
+        if name in self.members:
+            return name
+        same = (node for node, member in self.members.items() if member.address == self.configured.get(name))
+        return self._responders.get(name) or next(same, name)
+
+    def _is_usable(self, name: str) -> bool:
+        if name in self._outdated:
+            return False
+        if name not in self.configured:
+            return self._serves(name) and (name in self._round_trips or name == self._first)
+        return not self.members or name in self.members or self._responders.get(name) != name
+
+    def _serves(self, name: str) -> bool:
+        """Whether nothing is known against asking this node for keys."""
+        member = self.members.get(self._identify(name))
+        return member is None or (member.serves and not member.witness)
+
+    def _is_ready(self, name: str) -> bool:
+        return not self.members or (self._identify(name) in self.members and self._serves(name))
+
+
+def _add_enrolment(member: Endpoint, other: Endpoint | None) -> Endpoint:
+    """Returns `member` with the enrolment address of `other`, if that is the same node and has reported one."""
+    if other is None or other.address != member.address or other.enrol_address is None:
+        return member
+    return replace(member, enrol_address=other.enrol_address)

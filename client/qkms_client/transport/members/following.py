@@ -1,0 +1,176 @@
+"""Follows the cluster in the background: learns the members, and measures the round trip to each.
+
+No call waits for any of it. The client asks for the members soon after a response announces a change, and
+otherwise every half minute, so that an idle client learns new members while an old one still runs. Times are
+random, so that many clients do not ask together.
+
+A node that gets no calls, because it did not respond or was outside the current history, is measured ever more
+rarely. In a new history, and while calls fail at all other nodes, the client looks at it again at once.
+"""
+
+import logging
+from dataclasses import dataclass
+
+from qkms.v1 import cluster_pb2 as pb
+from qkms_client.errors import PermissionDenied, QkmsError
+from qkms_client.transport.calls.call import Rules, fetch_endpoints
+from qkms_client.transport.calls.flow import Disconnect, Flow, Pause, Send
+from qkms_client.transport.calls.methods import method_of
+from qkms_client.transport.failures.status import UNAUTHENTICATED, CertificateUnusable, Rejected
+from qkms_client.transport.failures.upgrades import is_unimplemented
+from qkms_client.transport.members.directory import Directory
+
+log = logging.getLogger(__name__)
+
+TICK_S = 1.0
+"""Time between two rounds, and before the first: a program that ends sooner measures nothing."""
+POLL_S = 30.0
+SOON_S = 2.0
+DENIED_S = 3_600.0
+LOST_POLLS = 3
+"""After so many failed polls in a row, a client that logs in asks for the members that way."""
+
+SAMPLES = 3
+"""Calls per measurement; the fastest counts."""
+MEASURE_AGAIN_S = (60.0, 3_600.0)
+"""The first and the longest interval between measurements of a node that responds."""
+RETRY_S = (2.0, 300.0)
+"""The first and the longest interval between measurements of a node that does not respond."""
+
+UNUSED_S = 60.0
+"""A connection without calls for this time is closed."""
+
+
+@dataclass
+class _Measurement:
+    address: str
+    ended_at: float = float("-inf")
+    due_at: float = float("-inf")
+    repeats: int = 0
+    round_trip: float | None = None
+
+
+class Follower:
+    """Decides what is due. Run `follow` every TICK_S."""
+
+    def __init__(self, rules: Rules, directory: Directory) -> None:
+        self._rules = rules
+        self._directory = directory
+        self._poll_at = self._denied_until = float("-inf")
+        self._state = (0, False)
+        self._hurried = 0
+        self._measurements: dict[str, _Measurement] = {}
+        self._history = self._failed_polls = 0
+
+    def forget_denial(self) -> None:
+        """Lets the client ask again, because it has other credentials, or the cluster has other rules."""
+        self._denied_until = float("-inf")
+
+    def follow(self) -> Flow[None]:
+        """Does what is due; usually nothing."""
+        rules = self._rules
+        now = (yield Pause(0)).time
+        if self._history != rules.token.history:
+            self._history = rules.token.history
+            self._measurements = {}
+            self._poll_at = min(self._poll_at, now + rules.spread.uniform(0, SOON_S))
+            self.forget_denial()
+        if now < self._denied_until:
+            return
+        try:
+            is_lost = rules.router.is_lost  # a sealed node responds to the poll, and then seems healthy
+            failed = yield from self._poll(now)
+            if failed and self._failed_polls >= LOST_POLLS and rules.login is not None:
+                rules.login.look_for_members()
+            if rules.login is None or rules.login.is_valid(now):  # otherwise every node would fail
+                yield from self._measure_all(now, everything=failed, unused=is_lost)
+        except PermissionDenied as error:
+            log.info("this client cannot follow the cluster's members, and keeps its nodes: %s", error.message)
+            may_pass = rules.login and (UNAUTHENTICATED in error.metadata or not rules.login.is_valid(now))
+            self._denied_until = now + (POLL_S if may_pass else DENIED_S)
+        yield Disconnect(self._rules.router.list_used(now - max(UNUSED_S, self._rules.timeout)))
+
+    def _poll(self, now: float) -> Flow[bool]:
+        """Asks for the members if it is time. Returns whether no node in use named them."""
+        directory = self._directory
+        draw = self._rules.spread.uniform
+        is_joining = not all(one.serves or one.witness for one in directory.members.values())
+        state = directory.announced, self._rules.router.is_lost
+        if state != self._state:
+            self._state = state
+            self._hurried = 0
+        wait = SOON_S * 2 ** min(self._hurried, 8)
+        if (directory.is_stale or is_joining or self._rules.router.is_lost) and self._poll_at > now + wait:
+            self._poll_at = now + draw(0, wait)
+            self._hurried = self._hurried + 1
+        if now < self._poll_at:
+            return False
+        self._poll_at = now + draw(0.75 * POLL_S, POLL_S)
+        try:
+            yield from fetch_endpoints(self._rules, self._rules.attempt_timeout)
+        except PermissionDenied:
+            raise
+        except QkmsError:
+            self._failed_polls += 1
+            return True
+        self._failed_polls = 0
+        return False
+
+    def _measure_all(self, now: float, *, everything: bool, unused: bool) -> Flow[None]:
+        """Measures the nodes that are due; with `unused`, also those that get no calls."""
+        known = self._measurements
+        addresses = self._directory.addresses
+        self._measurements = {
+            name: known[name]
+            if name in known and known[name].address == addresses[name]
+            else _Measurement(addresses[name])
+            for name in self._directory.list_probed()
+        }
+        due = [
+            name
+            for name, last in self._measurements.items()
+            if everything
+            or now >= last.due_at
+            or (unused and name not in self._rules.router.endpoints and now >= last.ended_at + SOON_S)
+        ]
+        for name in due:
+            last = self._measurements[name]
+            seconds = yield from self._measure(name)
+            last.repeats = last.repeats + 1 if (seconds is None) == (last.round_trip is None) else 0
+            first, longest = RETRY_S if seconds is None else MEASURE_AGAIN_S
+            last.due_at = now + min(longest, first * 4 ** min(last.repeats, 8)) * self._rules.spread.uniform(
+                0.5, 1
+            )
+            if seconds is not None:
+                # A single measurement may have met a busy moment.
+                self._directory.record_round_trip(name, min(seconds, last.round_trip or seconds))
+            last.ended_at = (yield Pause(0)).time
+            last.round_trip = seconds
+        if due:
+            self._directory.arrange()
+
+    def _measure(self, name: str) -> Flow[float | None]:
+        """Returns the round trip; None unless the right node responds, in the current history."""
+        rules = self._rules
+        directory = self._directory
+        request = pb.ListEndpointsRequest()
+        method = method_of(request, pb.ListEndpointsResponse)
+        times = []
+        for _ in range(SAMPLES):
+            begun = (yield Pause(0)).time
+            event = yield Send(name, method, request, rules.attempt_timeout)
+            times.append(event.time - begun)
+            response = event.response
+            if isinstance(event.error, PermissionDenied):
+                raise event.error
+            if is_unimplemented(event.error) and not rules.token.history:
+                continue  # An older release: its refusal shows the round trip too.
+            if not isinstance(response, pb.ListEndpointsResponse):
+                if isinstance(event.error, Rejected) and not isinstance(event.error, CertificateUnusable):
+                    directory.forget(name)
+                return None
+            if not directory.confirm(name, response.cluster_id) or not rules.saw(name, response.header):
+                return None
+            if directory is rules.directory:  # the profile has not changed meanwhile
+                rules.record_endpoints(response)
+        return min(times)

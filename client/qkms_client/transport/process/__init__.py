@@ -1,0 +1,1 @@
+"""Keeps clients working through forks and signal handlers, and under gevent."""
