@@ -11,12 +11,11 @@ import pytest
 from xdist.scheduler import LoadFileScheduling
 
 from basics.skipped_pauses import SkippedPauses
+from ci.deadline import DEFERRED, SHARED
 from other_servers.other_programs import OPTIONAL
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import VARIABLE
 from qkms_node.assembly.node import Node
-
-SHARED = "tests/integration/shared_cluster"
 
 NO_SKIPS = "QKMS_NO_SKIPS"
 NO_DEPRECATIONS = "QKMS_NO_DEPRECATIONS"
@@ -88,11 +87,12 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
 def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Tests are skipped when a tool is missing. With QKMS_NO_SKIPS=1, as in CI, such a test fails instead.
 
-    Programs that `make test-tools` cannot install everywhere may be missing even there.
-    An expected failure is not skipped.
+    Programs that `make test-tools` cannot install everywhere may be missing even there, and a deadline may defer
+    tests. An expected failure is not skipped.
     """
     report = yield
     is_skipped = report.skipped and not hasattr(report, "wasxfail")
-    if is_skipped and os.environ.get(NO_SKIPS) == "1" and OPTIONAL not in str(report.longrepr):
+    is_unexcused = is_skipped and not any(reason in str(report.longrepr) for reason in (OPTIONAL, DEFERRED))
+    if is_unexcused and os.environ.get(NO_SKIPS) == "1":
         report.outcome, report.longrepr = "failed", f"{NO_SKIPS}=1, but this test was skipped: {report.longrepr}"
     return report

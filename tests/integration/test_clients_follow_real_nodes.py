@@ -3,10 +3,10 @@
 import json
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
+from deployments.installed_programs import find_command
 from qkms_client import Client
 from qkms_dev.cluster.driver import Cluster
 from qkms_dev.cluster.layout import open_layout
@@ -31,7 +31,7 @@ os._exit(0)
 
 
 def qkms(profile, *words):
-    command = [Path(sys.executable).with_name("qkms"), *words, "--profile", profile, "--json"]
+    command = [find_command("qkms"), *words, "--profile", profile, "--json"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=patient(60))
     assert (done.returncode, done.stderr) == (0, "")
     return json.loads(done.stdout)

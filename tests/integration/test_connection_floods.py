@@ -25,7 +25,12 @@ from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from qkms_node.frontends.descriptors import raise_limit
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.filterwarnings("ignore::DeprecationWarning")]
+pytestmark = [
+    pytest.mark.unforked,
+    pytest.mark.cluster,
+    pytest.mark.slow,
+    pytest.mark.filterwarnings("ignore::DeprecationWarning"),
+]
 
 OWN = ("crypto", "vault", "xks", "kmip", "northbound", "northbound_skip", "metrics", "metrics_tls")
 

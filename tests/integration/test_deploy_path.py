@@ -25,7 +25,7 @@ from real_clusters import unhurried
 from runbooks.documented_commands import ROOT
 from runbooks.walkthrough import Shell, read_blocks, require_shown, split_commands
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.unforked]
 
 BIN = Path(sys.executable).parent
 PAGE = "operate/deploy.md"

@@ -32,7 +32,7 @@ from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
 from runbooks.documented_commands import Block, problem_of
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.unforked]
 
 ROOT = Path(__file__).parents[2]
 BIN = Path(sys.executable).parent

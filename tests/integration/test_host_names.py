@@ -13,7 +13,12 @@ from qkms_dev.cluster.waits import NotYet, patient
 from runbooks.typed_site import TypedSite
 
 MISSING = unit_limits.missing() or namespaces.missing()
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.skipif(bool(MISSING), reason=MISSING)]
+pytestmark = [
+    pytest.mark.unforked,
+    pytest.mark.cluster,
+    pytest.mark.slow,
+    pytest.mark.skipif(bool(MISSING), reason=MISSING),
+]
 
 
 def test_cluster_forms_with_new_and_earlier_configurations(tmp_path):

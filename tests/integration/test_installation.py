@@ -12,7 +12,7 @@ from deployments.installed_wheel import ROOT, UNCOMPILED, uv
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.unforked]
 
 SOURCE = f"git+file://{ROOT}" if (ROOT / ".git").exists() else ROOT.as_uri()
 USE = """

@@ -31,7 +31,7 @@ from qkms_dev.cluster.waits import patient
 from qkms_node.frontends.kmip.names import Operation, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type, encode, structure
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+pytestmark = [pytest.mark.unforked, pytest.mark.cluster, pytest.mark.slow]
 
 NODE = "node-1"
 SERVICE = Identity("service", "payments")

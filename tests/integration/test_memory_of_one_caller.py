@@ -21,7 +21,7 @@ from qkms_dev.cluster.waits import patient
 from qkms_node.frontends.http2 import frames as f
 from qkms_node.frontends.http2.sending import message
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+pytestmark = [pytest.mark.unforked, pytest.mark.cluster, pytest.mark.slow]
 
 NODE = "node-1"
 FLOODER, OTHER = Identity("service", "payments"), Identity("operator", "admin")

@@ -22,7 +22,7 @@ from qkms_dev.cluster.waits import patient
 from real_clusters.init_ports import first_port
 from runbooks.typed_site import TypedSite
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+pytestmark = [pytest.mark.unforked, pytest.mark.cluster, pytest.mark.slow]
 
 # It sleeps in short steps, because Python runs a signal's handler only between instructions or when the signal
 # interrupts a system call. One long sleep would miss a signal that arrives just before the call.

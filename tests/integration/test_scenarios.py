@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from ci.verdicts import require_no_breaches
 from qkms_chaos.scenarios import measured
 from qkms_chaos.scenarios.command import run_named
 from qkms_chaos.scenarios.report import REPORT
@@ -37,7 +38,7 @@ OF_HISTORIES = {
 
 def run(folder: Path, name: str, seconds: float) -> Verdict:
     _, verdict = run_named(folder, name, SEED, seconds, "toxiproxy", lambda _: None)
-    assert verdict.breaches == []
+    require_no_breaches(verdict.breaches)
     page = (folder / REPORT).read_text()
     assert f"<title>{name}</title>" in page
     assert "<circle" in page, "operations must be on the timeline"

@@ -13,7 +13,7 @@ from qkms.pki.development import Identity
 from qkms.v1 import audit_pb2, audit_pb2_grpc, crypto_pb2, crypto_pb2_grpc, key_pb2, key_pb2_grpc
 from qkms_dev.cluster.waits import patient
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+pytestmark = [pytest.mark.unforked, pytest.mark.cluster, pytest.mark.slow]
 
 NODE = "node-1"
 KEYS = {"aes": "AES_256_GCM", "rsa": "RSA_4096_PSS_SHA256", "slh": "SLH_DSA_SHA2_192F"}

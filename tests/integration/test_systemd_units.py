@@ -11,6 +11,7 @@ UNITS = sorted((Path(__file__).parents[2] / "examples" / "systemd").glob("*.serv
 MAX_EXPOSURE = "20"  # 2.0 on a scale to 10; systemd calls everything above 5 at least medium
 
 pytestmark = [
+    pytest.mark.unforked,
     pytest.mark.slow,
     pytest.mark.skipif(
         shutil.which("systemd-analyze") is None, reason="systemd is not installed: run `make test-tools` as root"

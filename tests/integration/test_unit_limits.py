@@ -19,6 +19,7 @@ from real_clusters.init_ports import first_port
 from runbooks.typed_site import TypedSite
 
 pytestmark = [
+    pytest.mark.unforked,
     pytest.mark.cluster,
     pytest.mark.slow,
     pytest.mark.skipif(bool(unit_limits.missing()), reason=unit_limits.missing()),

@@ -10,6 +10,7 @@ from typing import Any
 import httpx
 import pytest
 
+from ci.verdicts import require_no_breaches
 from qkms_chaos.checking.history import Recorder
 from qkms_chaos.faults.nemesis import Nemesis
 from qkms_chaos.workload.encryptors import NorthboundProtocol, allow, encryptor_of, identity, northbound_urls
@@ -201,7 +202,7 @@ async def test_each_key_is_delivered_once_to_each_party_while_nodes_and_kmes_are
     with Recorder(tmp_path / "history.jsonl") as recorder:
         run = await northbound_once(cluster, nemesis, recorder, turns, 2.0, KEYS, lambda _: None, seed=1)
     assert [op.call for op in recorder.ops] == [one.kind for one in run.attempts]
-    assert run.breaches() == []
+    require_no_breaches(run.breaches())
     assert [one.problem for one in run.happened if one.problem] == []
     assert {"KME" in name for name in killed_members(run.happened)} == {True, False}
     assert run.epochs

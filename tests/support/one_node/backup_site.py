@@ -3,16 +3,15 @@
 import asyncio
 import shutil
 import subprocess
-import sys
 import time
 from contextlib import asynccontextmanager, suppress
-from pathlib import Path
 
 import tomli_w
 from msgspec.structs import replace
 
 from basics.clocks import ShiftedClock
 from basics.eventually import eventually
+from deployments.installed_programs import find_command
 from ledgers.ledger_world import request
 from one_node import local_node as support
 from qkms.fs.segment_files import read_segment
@@ -147,7 +146,7 @@ class BackupSite:
         profile = self.home / "profile.toml"
         fields = {name: str(getattr(known, name)) for name in ("ca", "certificate", "private_key")}
         profile.write_text(tomli_w.dumps(fields | {"endpoints": dict(known.endpoints)}))
-        command = [Path(sys.executable).with_name("qkms"), "--profile", profile, "backup", *map(str, words)]
+        command = [find_command("qkms"), "--profile", profile, "backup", *map(str, words)]
         typed = "\n".join(self.shares.texts[:2])
         return await asyncio.to_thread(subprocess.run, command, input=typed, capture_output=True, text=True)
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from deployments.installed_programs import BIN
+from deployments.installed_programs import BIN, find_command
 from qkms_client import Client
 from qkms_client.errors import QkmsError
 from qkms_dev.cluster.ports import free_ports
@@ -37,7 +37,7 @@ class TypedSite:
         """Types a command line, and `text` at its prompt; returns what it prints."""
         words = shlex.split(line)
         done = subprocess.run(
-            [BIN / words[0], *words[1:]],
+            [find_command(words[0]), *words[1:]],
             input=text,
             capture_output=True,
             text=True,

@@ -2,11 +2,12 @@
 
 import os
 import re
-import shutil
+import shlex
 import subprocess
 import textwrap
 from pathlib import Path
 
+from deployments.installed_programs import BIN, ENV, find_command
 from qkms_client.cli.failure import UNAVAILABLE, UNKNOWN
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.process import Process
@@ -72,6 +73,9 @@ class Shell:
         # The pages use fixed ports, so each test needs addresses of its own. A reserved port is a unique number.
         self._network = "127.{}.{}.".format(*divmod(free_ports(1)[0], 256))
         path = f"{programs}:{os.environ['PATH']}"
+        if programs == BIN:
+            path = f"{find_command('qkms').parent}:{path}"
+        self._programs = programs
         self._environment = {"PATH": path, "HOME": str(folder), "PYTHONPATH": "", "QKMS_PROFILE": ""}
 
     def localize(self, text: str) -> str:
@@ -128,7 +132,8 @@ class Shell:
     def _serve(self, line: str, at: str) -> None:
         assert at not in self.servers
         folder = self.folder / at
-        command = [shutil.which("bash"), "-c", f'cd "$0" && exec {line}', str(folder)]
+        program, *arguments = shlex.split(line, comments=True)
+        command = [ENV, "-C", str(folder), str(self._programs / program), *arguments]
         self.servers[at] = Process(at, command, folder / "server.log", self._environment)
         self.servers[at].start()
 

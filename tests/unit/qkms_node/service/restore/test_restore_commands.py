@@ -7,17 +7,16 @@ import json
 import re
 import shutil
 import subprocess
-import sys
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from pathlib import Path
 
 import pytest
 import tomli_w
 
 from basics.eventually import eventually
+from deployments.installed_programs import find_command
 from ledgers.ledger_world import request
 from one_node.local_node import ALICE, BOB, local_node
 from qkms.pki.backup_signature import locate_signature
@@ -62,7 +61,7 @@ async def save(kms):
 
 async def run(folder, *words):
     """In a process of its own, because the node logs to this one's stdout."""
-    command = [Path(sys.executable).with_name("qkms"), "--profile", folder / "profile.toml", *map(str, words)]
+    command = [find_command("qkms"), "--profile", folder / "profile.toml", *map(str, words)]
     return await asyncio.to_thread(subprocess.run, command, input=SECRET.decode(), capture_output=True, text=True)
 
 

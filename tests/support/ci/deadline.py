@@ -1,0 +1,72 @@
+"""Starts no test after `--deadline`, and names the files that did not get their turn."""
+
+import subprocess
+from collections import Counter
+from hashlib import sha256
+from time import time
+
+import pytest
+
+DEFERRED = "deferred, because the deadline has passed"
+GRACE_S = 480
+"""How long a test may run past the deadline."""
+RECENT_S = 6 * 3600
+SHARED = "tests/integration/shared_cluster"
+FIRST = (SHARED, "tests/integration/test_rolling_upgrade.py")
+
+
+def pytest_addoption(parser):
+    parser.addoption("--deadline", type=float, help="the Unix time after which no test starts")
+
+
+def _ask_git(config, *arguments):
+    return subprocess.check_output(["git", *arguments], cwd=config.rootpath, text=True).split()
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(config, items):
+    """Puts the most telling files first.
+
+    The order of the others differs by commit, and so does what is left out.
+    """
+    commit, date = _ask_git(config, "log", "-1", "--format=%H %ct")
+    changed = set(_ask_git(config, "log", f"--since=@{int(date) - RECENT_S}", "--format=", "--name-only"))
+
+    def rank(item):
+        file = item.nodeid.partition("::")[0]
+        if file.startswith(FIRST):
+            return 0, b""
+        return 1 if file in changed else 2, sha256(f"{commit}{file}".encode()).digest()
+
+    items.sort(key=rank)
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_protocol(item):
+    """Shortens the timeout of a test that starts shortly before the deadline."""
+    own = item.get_closest_marker("timeout")
+    usual_s = float(own.args[0] if own else item.config.getini("timeout"))
+    left_s = max(0, item.config.option.deadline - time()) + GRACE_S
+    item.add_marker(pytest.mark.timeout(min(usual_s, left_s)), append=False)
+    return (yield)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item):
+    if time() > item.config.option.deadline:
+        pytest.skip(DEFERRED)
+
+
+def pytest_sessionfinish(session):
+    """Fails a run that has left out too much. Otherwise a slow installation would give an empty, green run."""
+    if hasattr(session.config, "workerinput"):
+        return
+    reporter = session.config.pluginmanager.get_plugin("terminalreporter")
+    files = Counter(each.fspath for each in reporter.stats.get("skipped", []) if DEFERRED in str(each.longrepr))
+    if files:
+        reporter.section(f"{files.total()} of {session.testscollected} tests were deferred")
+    for file, count in sorted(files.items()):
+        reporter.write_line(f"DEFERRED {file} ({count})")
+    if files.total() > session.testscollected / 4:
+        reporter.write_line("The run fails, because that is over a quarter. Use a faster machine.")
+        session.exitstatus = pytest.ExitCode.INTERRUPTED
