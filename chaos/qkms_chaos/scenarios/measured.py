@@ -1,6 +1,5 @@
 """Scenarios with loads of their own, for measurements that the general load cannot provide; see `workload`."""
 
-import asyncio
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -24,6 +23,7 @@ from qkms_chaos.scenarios.verdict import (
     outcomes,
 )
 from qkms_chaos.workload.backlog import backlog_trials
+from qkms_chaos.workload.event_loop import run_and_drain
 from qkms_chaos.workload.faulted import FaultedRun
 from qkms_chaos.workload.kill_schedule import killed_members, plan_kills
 from qkms_chaos.workload.northbound import northbound_once
@@ -88,7 +88,9 @@ def run_measured(
 
 
 def _rotation(on: RunContext) -> tuple[FaultedRun, Verdict]:
-    run = asyncio.run(rotation_under_load(on.world, on.nemesis, on.recorder, on.seconds, on.on_progress, on.seed))
+    run = run_and_drain(
+        rotation_under_load(on.world, on.nemesis, on.recorder, on.seconds, on.on_progress, on.seed)
+    )
     on.on_progress(f"checking {len(run.ops):,} operations")
     figures: dict[str, object] = {
         "clients": CLIENTS,
@@ -106,7 +108,7 @@ def _rotation(on: RunContext) -> tuple[FaultedRun, Verdict]:
 
 
 def _revocation(on: RunContext) -> tuple[FaultedRun, Verdict]:
-    run = asyncio.run(
+    run = run_and_drain(
         revocation_under_partition(on.world, on.nemesis, on.recorder, MAX_STALENESS_S, on.on_progress, on.seed)
     )
     figures: dict[str, object] = {
@@ -125,7 +127,7 @@ def _revocation(on: RunContext) -> tuple[FaultedRun, Verdict]:
 def _northbound(on: RunContext) -> tuple[FaultedRun, Verdict]:
     turns = plan_kills(on.seed, on.world.nodes, on.seconds)
     min_keys = round(on.seconds * KEYS_PER_S)
-    run = asyncio.run(
+    run = run_and_drain(
         northbound_once(on.world, on.nemesis, on.recorder, turns, on.seconds, min_keys, on.on_progress, on.seed)
     )
     figures: dict[str, object] = {

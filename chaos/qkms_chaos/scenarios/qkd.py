@@ -10,24 +10,38 @@ from qkms_chaos.faults.schedule import Step
 from qkms_chaos.scenarios.scenario import NODES, FaultPlan, Finding, Scenario
 from qkms_chaos.workload.faulted import FaultedRun
 from qkms_chaos.workload.records import ABORTED, ACTIVATED, FELL_BACK, REJECTED, REPLACED, RESUMED, RootStep
+from qkms_node.config.qkd import RootSection
+from qkms_node.service.root_epochs.seed_keys import MAX_DOUBLINGS
 
 WRONG_S, OTHER_S = 4.0, 4.0
 """Duration of the wrong keys, and the minimum duration of each other fault."""
 AGAIN_S = 1.5
 """Delay before the second request for a root, after which the first one is in use."""
 WRITABLE_S = 2.0
-EPOCH_WITHIN_S = 10.0
-"""Maximum time from a request for a root to an epoch: several attempts with QKD, then the fall-back."""
 ROUTES_LOST = 10
 """Tolerated number of lost connections between nodes: a busy machine may break some without a network fault.
 """
+KME_TIMEOUT_MS = 500
+RETRY_MS = 200
+FALLBACK_MS = 600
 FAST_ROOT_CHANGES = {
     "node": {
         "raft": {"link_rekey_ms": 1_000},
-        "qkd": {"poll_ms": 300, "timeout_ms": 500},
-        "root": {"policy": "prefer_qkd", "retry_ms": 200, "fallback_after_ms": 600, "resume_after_ms": 300},
+        "qkd": {"poll_ms": 300, "timeout_ms": KME_TIMEOUT_MS},
+        "root": {
+            "policy": "prefer_qkd",
+            "retry_ms": RETRY_MS,
+            "fallback_after_ms": FALLBACK_MS,
+            "resume_after_ms": 300,
+        },
     }
 }
+_ATTEMPT_MS = KME_TIMEOUT_MS + RootSection().confirm_timeout_ms + RETRY_MS * 2**MAX_DOUBLINGS
+EPOCH_WITHIN_S = (2 * _ATTEMPT_MS + FALLBACK_MS) / 1000
+"""The longest time from a request for a root to its epoch.
+
+One attempt with QKD may use up all its timeouts. It is followed by the fall-back, which has the same ones.
+"""
 
 
 def _cut(rng: random.Random, seconds: float) -> FaultPlan:

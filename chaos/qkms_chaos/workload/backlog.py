@@ -17,6 +17,7 @@ from qkms_chaos.checking.history import Outcome, Recorder
 from qkms_chaos.faults.kinds import HealNetwork, Isolate
 from qkms_chaos.faults.nemesis import Nemesis
 from qkms_chaos.workload.caller import Answer, Caller
+from qkms_chaos.workload.event_loop import run_and_drain
 from qkms_client import AsyncClient, Profile, load_profile
 from qkms_dev.cluster.waits import OnProgress, WaitExpired
 from qkms_dev.cluster.world import World
@@ -111,7 +112,7 @@ def _trial(
 ) -> Trial:
     nemesis.inject(Isolate(cut_off))
     cut = nemesis.happened[-1].end
-    written = asyncio.run(_write(profile, keys, recorder))
+    written = run_and_drain(_write(profile, keys, recorder))
     seen = {node: status.revision for node, status in world.observer.statuses().items()}
     nemesis.inject(HealNetwork())
     healed = nemesis.happened[-1].end

@@ -4,7 +4,6 @@ Clients and faults run in parallel. Keys are created before the first fault, and
 reads. These are ordinary operations of the history, so the final state is checked as well.
 """
 
-import asyncio
 import threading
 import time
 from collections.abc import Iterable, Mapping, Sequence
@@ -16,6 +15,7 @@ from qkms_chaos.faults.awaiting import NOTICED_S, POLL_S, RootSample
 from qkms_chaos.faults.nemesis import Happened, Nemesis
 from qkms_chaos.faults.schedule import Step
 from qkms_chaos.workload.clients import create_keys, read_final_state, run_clients, watchers_of
+from qkms_chaos.workload.event_loop import run_and_drain
 from qkms_chaos.workload.load import Load
 from qkms_chaos.workload.records import RootStep, find_unsettled_epochs, read_records, root_steps
 from qkms_chaos.workload.watching import Watcher, begin_all, finish_all
@@ -71,7 +71,7 @@ def run_faulted(
     """
     run = FaultedRun()
     profile = replace(load_profile(world.cluster.layout.service_profile("payments")), pin_endpoints=True)
-    asyncio.run(create_keys(profile, load, recorder))
+    run_and_drain(create_keys(profile, load, recorder))
     watchers = watchers_of(profile, load, recorder)
     lost_before = _routes_lost(world) if follow_root else 0
     run.begun = time.monotonic()
@@ -87,7 +87,7 @@ def run_faulted(
     faults = threading.Thread(target=disturb, name="nemesis", daemon=True)
     faults.start()
     try:
-        asyncio.run(run_clients(profile, load, watchers, recorder, seconds, faults.is_alive))
+        run_and_drain(run_clients(profile, load, watchers, recorder, seconds, faults.is_alive))
     finally:
         nemesis.stop()
         faults.join()
@@ -103,7 +103,7 @@ def run_faulted(
             _follow_the_root(now, run)
             run.routes_lost = _routes_lost(world) - lost_before
         at = {node: world.cluster.network.rpc(node) for node in now.observer.serving_nodes}
-        asyncio.run(read_final_state(replace(profile, pin_endpoints=True, endpoints=at), load, recorder))
+        run_and_drain(read_final_state(replace(profile, pin_endpoints=True, endpoints=at), load, recorder))
         if not run.disagreement:
             _read_the_records(now, at, watchers, recorder)
         run.statuses = now.observer.statuses()
@@ -154,9 +154,9 @@ def _read_the_records(
     world: World, at: Mapping[str, str], watchers: Sequence[Watcher], recorder: Recorder
 ) -> None:
     """Reads the last events of the watches, each node's audit, and each node's list of members."""
-    asyncio.run(begin_all(watchers, at))
+    run_and_drain(begin_all(watchers, at))
     world.payments.create_key(LAST_KEY)
-    asyncio.run(finish_all(watchers, LAST_KEY))
+    run_and_drain(finish_all(watchers, LAST_KEY))
     world.observer.wait_agreement()
     read_records(world.operator, world.observer.nodes, recorder)
 
