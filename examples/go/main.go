@@ -38,8 +38,6 @@ var (
 	nodeURI           = regexp.MustCompile(`^spiffe://[^/]+/node/[^/]+$`)
 	// After these errors, and after a connection fails during a call (""), a mutation may have taken effect.
 	uncertain = []string{"", "OUTCOME_UNKNOWN", "DEADLINE_EXCEEDED", "SHUTTING_DOWN", "INTERNAL"}
-	// These refusals come before the node looks up the request id, so they say nothing about earlier attempts.
-	inconclusive = []string{"PERMISSION_DENIED", "LEDGER_FULL", "AUDIT_KEY_UNKNOWN", "INTERNAL"}
 )
 
 // requireNode runs after the checks of chain and host name. The CA also certifies services and KMEs.
@@ -99,7 +97,7 @@ rounds:
 			last = fmt.Errorf("%s: %s: %w", address, reason, err)
 			unknown = unknown || server.Addr != nil && slices.Contains(uncertain, reason)
 			if reason != "" && retry == nil && code != codes.Unavailable && code != codes.DeadlineExceeded {
-				unknown = unknown && slices.Contains(inconclusive, reason)
+				// A refusal does not settle an earlier attempt, which may commit once the obstacle is gone.
 				break rounds
 			}
 			log.Printf("retrying after %v", last)

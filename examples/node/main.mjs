@@ -15,8 +15,6 @@ const ATTEMPT_MS = 5000;
 const RETRY_MS = 250;
 // After these errors, and after a connection fails during a call (""), a mutation may have taken effect.
 const UNCERTAIN = ["", "OUTCOME_UNKNOWN", "DEADLINE_EXCEEDED", "SHUTTING_DOWN", "INTERNAL"];
-// These refusals come before the node looks up the request id, so they say nothing about earlier attempts.
-const INCONCLUSIVE = ["PERMISSION_DENIED", "LEDGER_FULL", "AUDIT_KEY_UNKNOWN", "INTERNAL"];
 
 const protos = protoLoader.loadSync(["qkms/v1/crypto.proto", "qkms/v1/key.proto", "google/rpc/error_details.proto"], {
   includeDirs: [fileURLToPath(new URL("../../build/protos", import.meta.url))],
@@ -84,7 +82,7 @@ class Cluster {
           unknown ||= sent && UNCERTAIN.includes(reason);
           const transient = [grpc.status.UNAVAILABLE, grpc.status.DEADLINE_EXCEEDED].includes(error.code);
           if (reason && retryMs === undefined && !transient) {
-            unknown &&= INCONCLUSIVE.includes(reason);
+            // A refusal does not settle an earlier attempt, which may commit once the obstacle is gone.
             break rounds;
           }
           console.error(`retrying after ${last.message}`);

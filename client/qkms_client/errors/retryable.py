@@ -21,7 +21,8 @@ class OutcomeUnknown(Retryable):
     """A mutation may or may not have taken effect.
 
     Retry it with this error's `request_id` and the same arguments to find out:
-    it takes effect once, however often it is retried.
+    it takes effect once, however often it is retried. If a retry is refused, the mutation has had no
+    effect so far, but a delayed attempt could still commit once the obstacle is gone.
     """
 
     default_reason = "OUTCOME_UNKNOWN"

@@ -199,7 +199,7 @@ class SyncObjReplica:
             None,
             OutcomeUnknown("this node's consensus engine did not answer in time"),
         )
-        self._thread.submit(Proposal(command, deadline, future, change))
+        self._thread.submit(Proposal(command, deadline, future, change, is_abandoned=future.done))
         try:
             return await future
         finally:

@@ -155,11 +155,11 @@ def test_a_lost_response_is_retried_with_the_same_request_id(example, stand_in, 
         ("OUTCOME_UNKNOWN", "PERMISSION_DENIED", 5),
         (None, "PERMISSION_DENIED", 5),
         ("OUTCOME_UNKNOWN", "NO_QUORUM", 5),
-        ("OUTCOME_UNKNOWN", "KEY_EXISTS", 1),
+        ("OUTCOME_UNKNOWN", "KEY_EXISTS", 5),
         ("NO_QUORUM", "PERMISSION_DENIED", 1),
     ],
 )
-def test_an_outcome_is_unknown_until_a_refusal_settles_it(first, second, status, example, stand_in):
+def test_a_refusal_does_not_settle_an_unknown_outcome(first, second, status, example, stand_in):
     delays = {"NO_QUORUM": PAST_THE_DEADLINE_S}
     servers = [stand_in(code and QkmsError(code, "failed", delays.get(code))) for code in (first, second)]
     done = example.run(nodes=[one.address for one in servers], status=status)

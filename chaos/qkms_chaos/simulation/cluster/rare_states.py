@@ -40,6 +40,7 @@ RARE_STATES = (
     "a watch continues into a new history",
     "a seal overlaps an unseal",
     "an outcome is unknown",
+    "an attempt commits after its retry was refused",
     "a retried request is replayed",
     "a stale node serves",
     "a lease outlives its revision",

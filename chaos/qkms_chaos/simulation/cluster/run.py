@@ -34,6 +34,7 @@ from qkms_chaos.simulation.cluster.episodes.schedule import (
     add_disasters,
     add_encryptors,
     add_failover,
+    add_late_change,
     add_lead_times,
     add_lost_minority,
     add_recovery_keys,
@@ -121,7 +122,8 @@ def draw(runtime: Runtime) -> tuple[Plan, list[Episode]]:
     episodes = add_witness_faults(runtime.make_rng("witnesses"), plan, episodes)
     episodes = add_lost_minority(runtime.make_rng("minority"), episodes)
     episodes = add_encryptors(runtime.make_rng("encryptors"), plan, episodes)
-    return plan, add_copy(runtime.make_rng("copies"), plan, episodes)
+    episodes = add_copy(runtime.make_rng("copies"), plan, episodes)
+    return plan, add_late_change(runtime.make_rng("late changes"), episodes)
 
 
 def run(task: Task, *, trace: bool = False) -> Outcome:

@@ -38,10 +38,6 @@ _NOT_APPLIED: tuple[type[e.QkmsError], ...] = (
     e.AuditUnavailable,
 )
 
-# Refusals from outside the leader's ledger. Only the ledger checks first whether it has already applied the
-# request_id, so these say nothing about an earlier attempt of the same call.
-_BLIND: tuple[type[e.QkmsError], ...] = (e.PermissionDenied, e.InternalError, e.AuditKeyUnknown, e.LedgerFull)
-
 
 def verdict(error: e.QkmsError) -> Verdict:
     """Classifies the error of one attempt."""
@@ -67,10 +63,15 @@ def lacks_token(error: e.QkmsError) -> bool:
 def settles(error: e.QkmsError) -> bool:
     """Whether a refusal also settles an earlier attempt whose outcome was unknown.
 
-    The ledger replays the response to a retried request before it checks any
-    precondition. So a refusal proves that the earlier attempt had no effect.
+    A refusal proves only that the earlier attempt has had no effect yet. That attempt may still be on its way, and
+    commit once the obstacle is gone. So the obstacle must be one that stays: another request has taken the id, or
+    the primary version or root epoch has passed the expected one.
     """
-    return not isinstance(error, _BLIND) and type(error) is not e.QkmsError
+    if isinstance(error, e.VersionConflict | e.EpochConflict):
+        expected = error.metadata.get("expected", "")
+        actual = error.metadata.get("actual", "")
+        return expected.isdecimal() and actual.isdecimal() and int(actual) > int(expected)
+    return isinstance(error, e.RequestIdReused)
 
 
 def build_outcome_unknown(request_id: str, method: str, last: e.QkmsError) -> e.OutcomeUnknown:

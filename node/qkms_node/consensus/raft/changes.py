@@ -149,6 +149,9 @@ class Changes:
     def propose(self, proposal: Proposal, change: Change) -> None:
         """Takes a change from a caller of this node; the answer is the new configuration, encoded."""
         core = self._core
+        self._proposals.end_if_abandoned(proposal)
+        if proposal.result is not None:
+            return
         self._proposals.watch(proposal)
         if core.role is Role.LEADER:
             try:

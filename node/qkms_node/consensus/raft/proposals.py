@@ -9,13 +9,16 @@ For example, a follower forwards a command, and the leader of term 3 answers tha
 commits with term 3, the caller gets its result. If it commits with term 4, the command can never commit there, and
 is queued again. If the connection breaks before the leader's answer, the caller gets OutcomeUnknown.
 
+A command whose caller has cancelled or timed out never leaves the queue. That caller may have retried at another
+node, and been refused there.
+
 The leader makes one entry of all waiting proposals, and a follower forwards all of its own in one message. Both
 hold back while enough is in transit, so that under load each disk write carries many commands.
 """
 
 import heapq
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from itertools import count
 
@@ -41,6 +44,7 @@ class Proposal:
 
     Attributes:
         ticket: The caller's own object, such as a future. The engine only hands it back.
+        is_abandoned: Tells whether the caller has stopped waiting. The engine's thread calls it.
         left_queue: Whether the proposal may be in a log, so that a timeout leaves its outcome unknown.
         result: The answer or the error, once the proposal has ended.
     """
@@ -49,6 +53,7 @@ class Proposal:
     deadline: float
     ticket: object
     change: Change | None = None
+    is_abandoned: Callable[[], bool] = lambda: False
     left_queue: bool = False
     result: bytes | ConsensusError | None = None
 
@@ -316,6 +321,7 @@ class Proposals:
                 return
             proposal = pending.queue.popleft()
             pending.queued_bytes -= size
+            self.end_if_abandoned(proposal)
             if proposal.result is None:
                 has_taken_any = proposal.left_queue = True
                 bytes_left -= size
@@ -356,6 +362,11 @@ class Proposals:
     def _end_all(self, own: list[Proposal], result: ConsensusError) -> None:
         for proposal in own:
             self.end(proposal, result)
+
+    def end_if_abandoned(self, proposal: Proposal) -> None:
+        """Ends a proposal that is in no log, if its caller has cancelled or timed out."""
+        if proposal.is_abandoned():
+            self.end(proposal, NotCommitted("its caller gave up before it entered the log"))
 
     def end(self, proposal: Proposal, result: bytes | ConsensusError) -> None:
         """Sets the result, unless the proposal already has one."""

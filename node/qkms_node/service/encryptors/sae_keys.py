@@ -15,7 +15,7 @@ import uuid
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from itertools import product, zip_longest
+from itertools import count, product, zip_longest
 from urllib.parse import quote
 
 from msgspec import UNSET
@@ -279,22 +279,23 @@ class SaeKeys:
     async def _propose(self, command: DrawSaeKeys | CollectSaeKeys, decide: Callable[[], None]) -> None:
         """Proposes until the outcome is known or time runs out; policy decides again before each attempt.
 
-        After an attempt with OUTCOME_UNKNOWN, only an outcome of the same request settles it: a later attempt that
-        was not committed says nothing about the first. Raises QkmsError.
+        An attempt with OUTCOME_UNKNOWN may still commit after a later one was refused. So only a success settles
+        it, or EPOCH_CONFLICT, because an epoch never becomes active again. Raises QkmsError.
         """
         until = time.monotonic() + RETRY_WINDOW_S
         unknown: QkmsError | None = None
-        while True:
+        for attempt in count():
             try:
+                if attempt:
+                    decide()
                 await self._proposer.execute(command)
             except QkmsError as error:
+                if error.code == "EPOCH_CONFLICT":
+                    raise
                 unknown = detach(error) if error.code == "OUTCOME_UNKNOWN" else unknown
                 retries = error.code in UNDECIDED or (error.code == "NO_QUORUM" and unknown is not None)
-                if not retries:
-                    raise
-                if time.monotonic() > until:
+                if not retries or time.monotonic() > until:
                     raise unknown or error from None
                 await asyncio.sleep(error.retry_after_s or 0.0)
-                decide()
             else:
                 return

@@ -243,10 +243,11 @@ def test_a_refusal_from_outside_the_ledger_leaves_a_lost_response_unknown() -> N
     assert len(stage.attempts) == 2
 
 
-def test_a_refusal_of_the_ledger_after_a_lost_response_is_definite() -> None:
+def test_a_lasting_conflict_after_a_lost_response_is_definite() -> None:
+    passed = e.VersionConflict("no", metadata={"expected": "1", "actual": "2"})
     stage = Stage()
     with pytest.raises(e.VersionConflict):
-        stage.rotate(lambda _, n: e.Unavailable("lost") if n == 0 else e.VersionConflict("no"))
+        stage.rotate(lambda _, n: e.Unavailable("lost") if n == 0 else passed)
 
 
 def test_a_read_without_a_response_has_no_unknown_outcome() -> None:

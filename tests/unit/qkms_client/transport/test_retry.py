@@ -49,8 +49,20 @@ def test_a_refusal_from_outside_the_ledger_does_not_settle_an_earlier_attempt(bl
     assert not settles(blind)
 
 
-def test_a_refusal_of_the_ledger_settles_an_earlier_attempt() -> None:
-    assert settles(e.VersionConflict("expected 1, actual 2"))
+@pytest.mark.parametrize("kind", [e.RotationPending, e.VersionIsPrimary, e.KeyExists, e.MemberNotFound])
+def test_an_obstacle_that_can_vanish_settles_nothing(kind) -> None:
+    assert not settles(kind("no"))
+
+
+@pytest.mark.parametrize("kind", [e.VersionConflict, e.EpochConflict])
+def test_a_conflict_settles_only_if_the_expected_number_has_passed(kind) -> None:
+    assert settles(kind("no", metadata={"expected": "9", "actual": "10"}))
+    assert not settles(kind("no", metadata={"expected": "10", "actual": "9"}))
+    assert not settles(kind("no"))
+
+
+def test_an_id_that_another_request_has_taken_settles_an_earlier_attempt() -> None:
+    assert settles(e.RequestIdReused("no"))
 
 
 def test_an_unknown_outcome_names_the_request_to_retry() -> None:

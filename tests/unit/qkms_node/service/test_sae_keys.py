@@ -185,6 +185,14 @@ async def test_a_right_revoked_between_attempts_stops_the_next_one(node: Node, a
     assert proposals == 1
 
 
+@pytest.mark.parametrize("fault", ["lost before", "lost after"])
+async def test_a_refusal_does_not_settle_a_collection_that_may_commit(node: Node, fault: str) -> None:
+    [drawn] = await node.draw()
+    node.replica.faults = [fault]
+    node.replica.before = lambda: node.deny(sae_keys.COLLECT)
+    await refused(node.collect(drawn.key_id), "OUTCOME_UNKNOWN")
+
+
 async def test_a_right_revoked_during_the_wait_for_a_kme_stops_the_draw(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:

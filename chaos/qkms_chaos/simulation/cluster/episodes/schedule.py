@@ -11,6 +11,7 @@ from qkms_chaos.simulation.cluster.episodes import (
     disasters,
     encryptors,
     keys,
+    late_changes,
     machines,
     members,
     minority,
@@ -88,6 +89,7 @@ KINDS["lose-minority"] = 0, minority.lose_minority
 KINDS["withhold-tokens"] = 0, clients.withhold_tokens
 KINDS["cut-then-lose-site"] = 0, witnesses.cut_then_lose_site
 KINDS["run-copy"] = 0, copies.run_copy
+KINDS["outlive-refusal"] = 0, late_changes.outlive_refusal
 KINDS["rekey"] = 0, encryptors.rekey
 KINDS["rekey-beside-hung-node"] = 0, encryptors.rekey_beside_hung_node
 KINDS["share-key"] = 0, partners.share_key
@@ -244,6 +246,15 @@ def add_copy(rng: random.Random, plan: Plan, episodes: list[Episode]) -> list[Ep
         return episodes
     phase = max(each.phase for each in episodes) + 1
     return [*episodes, Episode(len(episodes), 0.0, "run-copy", 0.0, rng.randrange(len(plan.machines)), phase)]
+
+
+def add_late_change(rng: random.Random, episodes: list[Episode]) -> list[Episode]:
+    """Ends some runs with a change whose first attempt outlives the refusal of its retry, in a phase of its
+    own."""
+    if rng.random() >= 0.3:
+        return episodes
+    phase = max(each.phase for each in episodes) + 1
+    return [*episodes, Episode(len(episodes), 0.0, "outlive-refusal", 0.0, LEADER, phase)]
 
 
 def add_revocations(rng: random.Random, episodes: list[Episode]) -> list[Episode]:

@@ -2,7 +2,8 @@
 
 import asyncio
 import random
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import lru_cache, partial
 from types import SimpleNamespace
@@ -83,6 +84,8 @@ class Transport:
         self.unobserved: set[str] = set()
         """The machines that are no part of the cluster, such as that of a copy."""
         self.disturbers: list[Callable[[str, ClientCall], None]] = []
+        self.held: dict[tuple[str, str], list[Callable[[], None]]] = {}
+        """By client and node, the arrivals that `hold_requests` delays."""
         self._network = network
         self._created: dict[str, list[Server]] = {}  # also those that no longer listen
 
@@ -105,6 +108,16 @@ class Transport:
         site = self.sites.get(process.name, "") if process else ""
         agenda = self.runtime.agenda
         return Pipe(agenda, _Path(self._network, site, node)), Pipe(agenda, _Path(self._network, node, site))
+
+    @contextmanager
+    def hold_requests(self, client: str, node: str) -> Iterator[None]:
+        """Delays a client's calls to a node until the block ends, like a proxy that passes on no cancellation."""
+        self.held[client, node] = []
+        try:
+            yield
+        finally:
+            for arrive in self.held.pop((client, node)):
+                self.runtime.agenda.after(LOCAL_S, arrive)
 
     def vanish(self, node: str, *, silently: bool) -> None:
         """Breaks all calls to a node. `silently`: its machine is gone, so the clients are not told."""
@@ -245,6 +258,9 @@ class Channel:
         return call
 
     def _arrive(self, call: ClientCall, back: Pipe, timeout_s: float | None) -> None:
+        if (held := self._transport.held.get((call.served.client, self._node))) is not None:
+            held.append(partial(self._arrive, call, back, timeout_s))
+            return
         server = self._transport.servers.get(self._server)
         if server is None:
             back.send(partial(call.end, REFUSED))

@@ -1,0 +1,55 @@
+"""A change that was reported as refused never takes effect, wherever its first attempt was held up."""
+
+import asyncio
+from uuid import uuid4
+
+import pytest
+
+from qkms_chaos.simulation.cluster.configuration import OPERATOR
+from qkms_chaos.simulation.cluster.episodes.late_changes import delay_change
+from qkms_client import errors
+from simulations.directed import list_followers, simulated
+
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
+
+@pytest.mark.parametrize(
+    ("place", "change", "refusal", "commits"),
+    [
+        ("log", "rotate", "ROTATION_PENDING", False),
+        ("log", "destroy", "VERSION_IS_PRIMARY", False),
+        ("forward", "destroy", "VERSION_IS_PRIMARY", True),
+        ("request", "rotate", "ROTATION_PENDING", True),
+        ("request", "destroy", "VERSION_IS_PRIMARY", True),
+    ],
+)
+@simulated(policy="pqc_only")
+async def test_a_refusal_after_a_timeout_is_an_unknown_outcome(sim, place, commits, change, refusal):
+    error = await delay_change(sim, place, change)
+    assert isinstance(error, errors.OutcomeUnknown)
+    assert error.__cause__.reason == refusal
+    assert (error.request_id in sim.truth.effects) == commits
+
+
+@simulated(policy="pqc_only")
+async def test_a_follower_does_not_forward_the_change_of_a_caller_that_has_gone(sim):
+    follower, _ = list_followers(sim)
+    async with sim.connect(OPERATOR, [follower]) as kms:
+        with sim.isolate(follower):
+            await asyncio.sleep(1.5)
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(kms.create_key("abandoned"), 0.2)
+        await kms.create_key("wanted")
+    assert "abandoned" not in sim.truth.latest.keys
+
+
+@simulated(policy="pqc_only")
+async def test_a_first_refusal_is_final_and_leaves_its_id_usable(sim):
+    kms = sim.operator
+    request = uuid4()
+    await kms.create_key("k")
+    staged = await kms.stage_version("k")
+    with pytest.raises(errors.RotationPending):
+        await kms.rotate_key("k", request_id=request)
+    await kms.abort_version(staged)
+    assert not (await kms.rotate_key("k", request_id=request)).replayed
