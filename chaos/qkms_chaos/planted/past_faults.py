@@ -36,6 +36,18 @@ PAST_FAULTS: dict[str, PastFault] = {
             ),
         ),
     ),
+    "refused-change-commits": PastFault(
+        "a change takes effect after the SDK has reported the refusal of its retry",
+        "bb693e69",
+        (
+            Edit(f"{NODE}/consensus/raft/proposals.py", "if proposal.is_abandoned():", "if False:"),
+            Edit(
+                f"{CLIENT}/transport/failures/retry.py",
+                "return isinstance(error, e.RequestIdReused)",
+                "return not isinstance(error, e.PermissionDenied)",
+            ),
+        ),
+    ),
     # Root epochs and sealing.
     "lost-root-spent-key": PastFault(
         "a node that lost its root asks its KME for the spent QKD key for ever",

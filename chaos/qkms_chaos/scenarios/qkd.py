@@ -11,7 +11,7 @@ from qkms_chaos.scenarios.scenario import NODES, FaultPlan, Finding, Scenario
 from qkms_chaos.workload.faulted import FaultedRun
 from qkms_chaos.workload.records import ABORTED, ACTIVATED, FELL_BACK, REJECTED, REPLACED, RESUMED, RootStep
 from qkms_node.config.qkd import RootSection
-from qkms_node.service.root_epochs.seed_keys import MAX_DOUBLINGS
+from qkms_node.service.root_epochs.redistribution import MAX_DOUBLINGS
 
 WRONG_S, OTHER_S = 4.0, 4.0
 """Duration of the wrong keys, and the minimum duration of each other fault."""
