@@ -8,7 +8,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Hash
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar, assert_never
 from weakref import WeakSet, ref
 
 import grpc
@@ -219,6 +219,8 @@ class AsyncRunner(ClientState):
             case Receive(timeout):
                 assert stream is not None
                 return self._record(stream.endpoint, await stream.receive(timeout))
+            case _:
+                assert_never(step)
 
     async def _attempt(self, step: Send) -> Event:
         begun = time.monotonic()

@@ -41,6 +41,9 @@ def run(flows: Sequence[Flow[Any]]) -> Flow[list[Any]]:
     yield from _start(everyone)
     calls = everyone
     while True:
+        for call in calls:
+            while isinstance(call.step, Race):  # the profile has got other endpoints
+                call.advance((yield call.step))
         calls = [call for call in calls if call.step is not None]
         sending = [call for call in calls if isinstance(call.step, Send)]
         pausing = [call for call in calls if isinstance(call.step, Pause)]
@@ -62,6 +65,8 @@ def run(flows: Sequence[Flow[Any]]) -> Flow[list[Any]]:
                 call.advance(event)
                 if isinstance(call.step, Race):  # before the other calls choose their node
                     call.advance((yield call.step))
+        elif calls:
+            raise TypeError(f"a batch cannot perform the step {type(calls[0].step).__name__}")
         else:
             return [call.result for call in everyone]
 

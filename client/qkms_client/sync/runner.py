@@ -9,7 +9,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from queue import Empty, Queue
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar, assert_never
 from weakref import WeakSet, finalize, ref
 
 import grpc
@@ -274,6 +274,8 @@ class Runner(ClientState):
             case Receive(timeout):
                 assert stream is not None
                 return self._record(stream.endpoint, stream.receive(timeout))
+            case _:
+                assert_never(step)
 
     def _send(self, step: Send) -> Event:
         begun = time.monotonic()
