@@ -63,16 +63,12 @@ def export_chain(
 def _write(
     client: Client, path: Path, chain: AuditChain, nodes: Sequence[str], length: int, start: datetime | None
 ) -> Exported:
-    after = 0
+    after = 0 if start is None else _count_earlier(client, chain, nodes, length, start)
     count = 0
     damage: list[str] = []
     skipped = []
     missing_first = 0
     progress = Progress()
-    for node in nodes if start is not None else ():
-        # Verification needs a first record that is no later than the signed head.
-        earlier = client.query_audit(chain, node=node, end_time=start, newest_first=True, before=length + 1)
-        after = max(after, next((record.number - 1 for record in earlier if not record.damage), 0))
     if len(nodes) == 1:
         records = client.query_audit(chain, node=nodes[0], after=after, page_size=PAGE)
     else:
@@ -94,6 +90,23 @@ def _write(
                     f"{path.name}: exported {count:,} records, {max(0, length - record.number):,} remain"
                 )
     return Exported(count, damage, skipped, missing_first)
+
+
+def _count_earlier(client: Client, chain: AuditChain, nodes: Sequence[str], length: int, start: datetime) -> int:
+    """Returns how many records an export from `start` on leaves out.
+
+    Records are not in the order of their times: a batch is written when it ends, after calls that began later. So
+    the export begins just before the first record from `start` on, although earlier times may follow.
+    """
+    first = length + 1  # verification needs a record that is no later than the signed head
+    for node in nodes:
+        later = client.query_audit(chain, node=node, start_time=start, page_size=1)
+        first = min(first, next((record.number for record in later if not record.damage), first))
+    count = 0
+    for node in nodes:
+        earlier = client.query_audit(chain, node=node, newest_first=True, before=first)
+        count = max(count, next((record.number - 1 for record in earlier if not record.damage), 0))
+    return count
 
 
 def _join_copies(client: Client, nodes: Sequence[str], after: int, length: int) -> Iterator[AuditRecord]:

@@ -274,6 +274,13 @@ class AuditCalls(Runner):
                 ):
                     afters[index] = 0 if last.damage else last.number
                     break
+                # Records are not in the order of their times, so earlier ones may follow the first later one.
+                for first in self.query_audit(
+                    chain, node=where, start_time=start_time, page_size=1, timeout=timeout
+                ):
+                    if not first.damage:
+                        afters[index] = min(afters[index], first.number - 1)
+                        break
         request = flows.verify_request(*afters)
         while True:
             page = self._run(flows.verify_page(self._rules, where, request, timeout))

@@ -4,7 +4,7 @@ import asyncio
 import json
 import shutil
 from dataclasses import replace
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 import pytest
 from click.testing import CliRunner
@@ -18,6 +18,7 @@ from qkms_client.cli.audit_following import Follower
 from qkms_client.cli.main import main
 from qkms_client.formats import audit_export
 from qkms_dev.cluster.waits import patient
+from qkms_node.api.call import Call
 from qkms_node.audit.archive import RECORD, compress
 from qkms_node.audit.segments import first_of, name_compressed, segments
 from qkms_node.cli import archive_audit
@@ -205,3 +206,27 @@ async def test_an_unreadable_file_is_neither_intact_nor_altered(tmp_path, name):
     assert (verified.exit_code, "altered" in verified.output) == (4, False), verified.output
     assert f"cannot be read: {path}" in verified.stderr
     assert "unknown" in verified.stdout
+
+
+async def test_a_start_time_leaves_out_no_later_call_that_precedes_earlier_ones(tmp_path, monkeypatch):
+    """The calls of a batch are written when it ends, after single calls that began later."""
+    start = datetime.now(UTC).replace(microsecond=0) - timedelta(seconds=10)
+    build_record = Call.build_record
+    offset_ms = -1
+
+    def backdate(call, _, code):
+        return build_record(call, int(start.timestamp()) * 1000 + offset_ms, code)
+
+    monkeypatch.setattr(Call, "build_record", backdate)
+    async with local_node(tmp_path, audit=SMALL_FILES) as node, AsyncClient(node.profile()) as kms:
+        for offset_ms in [-1] * 20 + [1] * 20 + [-1] * 20 + [1]:  # noqa: B007
+            await kms.random_bytes(1)
+        await kms.anchor_audit("node-1")
+        later = [each async for each in kms.query_audit(AuditChain.CALLS, start_time=start)]
+        assert (await run(node, "audit", "export", tmp_path / "all", "--start", start.isoformat())).exit_code == 0
+        assert (await run(node, "audit", "verify", tmp_path / "all")).exit_code == 0
+        _, calls = await kms.verify_audit(start_time=start)
+    lines = (tmp_path / "all" / audit_export.calls_file("node-1")).read_bytes().splitlines()
+    assert {each.line for each in later} <= set(lines)
+    assert lines[1] == later[0].line
+    assert 0 < calls.first_record <= later[0].number

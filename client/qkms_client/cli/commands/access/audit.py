@@ -248,7 +248,7 @@ def verify(settings: Settings, folder: Path | None, trust: tuple[str, ...], star
 
 @audit.command()
 @click.argument("folder", type=DiskPath())
-@click.option("--start", type=TimeType(), help="Begin each chain with its last record before this time.")
+@click.option("--start", type=TimeType(), help="Begin each chain just before its first record from this time on.")
 @options.common
 def export(settings: Settings, folder: Path, start: datetime | None) -> None:
     """Export the audit logs to a new FOLDER.
