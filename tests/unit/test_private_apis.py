@@ -70,6 +70,7 @@ def test_an_attribute_that_stays_empty_stops_encrypted_columns(select, monkeypat
     ],
 )
 def test_other_changes_stop_encrypted_columns(select, monkeypatch, owner, name, changed):
+    monkeypatch.setattr(guard, "TABLE_NAMES", {"guarded"})  # without the tables of earlier tests
     monkeypatch.setattr(owner, name, changed)
     with pytest.raises(InvalidRequestError, match="not safe with SQLAlchemy"):
         select()

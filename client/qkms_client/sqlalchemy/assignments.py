@@ -12,8 +12,9 @@ from qkms_client.sqlalchemy.columns import EncryptedString, EncryptedType, Store
 
 def check_assignments(statement: Any, dialect: sa.Dialect) -> None:
     """Refuses SQL expressions that would store plaintext, or a ciphertext where it cannot be read."""
+    _check_upsert_targets(statement, dialect)
     for target, value in _list_assignments(statement):
-        column = statement.table.c.get(target) if isinstance(target, str) else target
+        column = _find_column(statement.table, target)
         kind = _find_type(column, dialect)
         if hasattr(value, "__clause_element__"):
             value = value.__clause_element__()
@@ -29,6 +30,38 @@ def check_assignments(statement: Any, dialect: sa.Dialect) -> None:
             )
 
 
+def _check_upsert_targets(statement: Any, dialect: sa.Dialect) -> None:
+    """Refuses a value that an upsert would send as it is, because SQLAlchemy does not recognize its column."""
+    table = statement.table
+    for target, value in _list_upserted(statement):
+        if target in {*table.c.keys(), *table.c}:
+            continue
+        column = _find_column(table, target)
+        kind = _find_type(column, dialect)
+        is_sql = isinstance(value, sa.ClauseElement) or hasattr(value, "__clause_element__")
+        is_untyped = isinstance(value, sa.BindParameter) and isinstance(value.type, sa.types.NullType)
+        if kind and (is_untyped or not is_sql):
+            raise InvalidRequestError(
+                f"{kind.name} is encrypted: in set_, name it by its key {column.key!r} or by the column itself, "
+                "or else its value would not be encrypted"
+            )
+
+
+def _find_column(table: Any, target: Any) -> Any:
+    """Returns the column that a target means: by its key, its name in the database, or its mapped attribute."""
+    if getattr(target, "table", None) is not None:
+        return target
+    if isinstance(target, str) and target in table.c:
+        return table.c[target]
+    name = target if isinstance(target, str) else getattr(target, "name", None) or getattr(target, "text", "")
+    name = str(name).strip('"')
+    mapper = table._annotations.get("parentmapper")
+    found = [each for each in table.c if name in (each.name, each.key)]
+    found += [each for each in table.c if each.name.lower() == name.lower()]  # SQLite ignores the case
+    found += [mapper.columns[name]] if mapper and name in mapper.columns else []
+    return next(iter(found), None if isinstance(target, str) else target)
+
+
 def _list_assignments(statement: Any) -> Iterator[tuple[Any, Any]]:
     yield from (statement._values or {}).items()
     yield from getattr(statement, "_ordered_values", None) or ()  # before SQLAlchemy 2.1
@@ -40,6 +73,10 @@ def _list_assignments(statement: Any) -> Iterator[tuple[Any, Any]]:
     for target, value in pairs:
         # Here a parameter does not take the type of its column, so it counts as an expression.
         yield target, value.label(None) if isinstance(value, sa.BindParameter) else value
+    yield from _list_upserted(statement)
+
+
+def _list_upserted(statement: Any) -> Iterator[tuple[Any, Any]]:
     upsert = statement._post_values_clause
     for clause in getattr(upsert, "clauses", (upsert,)):
         yield from dict(getattr(clause, "update_values_to_set", ())).items()

@@ -8,7 +8,7 @@ The index is part of the cell, so no statement can write one without the other.
 """
 
 import zlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from hashlib import sha256
@@ -95,7 +95,7 @@ class Cells:
         Asks the quorum, because another process may already have written with a version that a follower lacks.
         """
         assert self.index_key
-        results = self._connect().batch(
+        results = self._call_all(
             batch.mac_all_versions(self.index_key, self._hash(value), consistency=linearizable())
             for value in values
         )
@@ -117,7 +117,7 @@ class Cells:
     def decrypt_all(self, cells: Sequence[bytes]) -> list[Decrypted | e.QkmsError]:
         """Returns the value of each cell, or why it cannot be decrypted. Sends only what may be a ciphertext."""
         results = iter(
-            self._connect().batch(
+            self._call_all(
                 batch.decrypt(self.key, ciphertext, context=self._context, aad=index)
                 for index, ciphertext in map(_split, filter(is_cell, cells))
             )
@@ -135,18 +135,31 @@ class Cells:
         indexes = []
         for start in range(0, len(values), INDEXES_AT_ONCE):
             part = values[start : start + INDEXES_AT_ONCE]
-            macs = self._connect().batch(batch.mac(self.index_key, self._hash(value)) for value in part)
+            macs = self._call_all(batch.mac(self.index_key, self._hash(value)) for value in part)
             indexes += [self._build_index(_require(mac)) for mac in macs]
         return indexes
 
     def encrypt_all(self, values: Sequence[bytes]) -> list[bytes]:
         """Returns the cell for each value. Uses no lease, which may lag behind a rotation."""
         indexes = self.index_all(values)
-        encrypted = self._connect().batch(
+        encrypted = self._call_all(
             batch.encrypt(self.key, value, context=self._context, aad=index)
             for value, index in zip(values, indexes, strict=True)
         )
         return [index + _require(each).ciphertext for index, each in zip(indexes, encrypted, strict=True)]
+
+    def _call_all(self, calls: Iterable[batch.Item[T]]) -> list[T | e.QkmsError]:
+        """Sends a batch. Calls that a rate limit has held back are retried singly, with new time limits."""
+        kms = self._connect()
+        items = list(calls)
+        results = kms.batch(items)
+        for position, item in enumerate(items):
+            if isinstance(results[position], e.RateLimited):
+                [result] = kms.batch([item])
+                if isinstance(result, e.Retryable):  # every further call would wait as long
+                    raise result
+                results[position] = result
+        return results
 
     def _find_index(self, value: bytes) -> bytes:
         """Returns the index of a value. The first value of a statement fetches those of all its rows."""

@@ -1,11 +1,11 @@
 """Moves the values of a column to its name and the primary versions of its keys, while the service runs."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
 import sqlalchemy as sa
-from sqlalchemy.exc import IntegrityError
+from sqlalchemy.exc import DBAPIError, IntegrityError
 from sqlalchemy.sql import ColumnExpressionArgument
 
 from qkms.crypto.limits import MAX_DATA_BYTES
@@ -82,7 +82,8 @@ def reencrypt(
 
     Each row is a transaction of its own, which changes nothing if the value has changed since it was read. So it
     neither overwrites nor deadlocks with other writers, and you can interrupt it and run it again. Raises
-    ValueError for a column that is not encrypted, or whose table has no primary key.
+    ValueError for a column that is not encrypted, or whose table has no primary key that tells its rows apart.
+    If PostgreSQL's row-level security could hide rows, it raises the database's error.
     """
     target, kind = _find_column(column, engine.dialect)
     if from_name is not None and not (isinstance(from_name, str) and from_name):
@@ -96,6 +97,7 @@ def reencrypt(
     rewritten = 0
     failed = dict[RowKey, str]()
     with engine.connect() as connection:
+        _leave_autocommit(connection)
         for page, values in _scan(connection, target, cells):
             if former != cells:
                 values |= _read_former(former, page, values)
@@ -150,10 +152,15 @@ def _scan(connection: sa.Connection, column: sa.Column[Any], cells: Cells) -> It
 def _list_pages(connection: sa.Connection, column: sa.Column[Any]) -> Iterator[Page]:
     """Omits NULL, and holds no transaction between the pages."""
     keys = list(column.table.primary_key)
-    query = first = sa.select(sa.type_coerce(column, _Unconverted()), *keys).order_by(*keys).limit(PAGE_ROWS)
+    # One more row shows whether the next page would skip a row with the same key.
+    query = first = sa.select(sa.type_coerce(column, _Unconverted()), *keys).order_by(*keys).limit(PAGE_ROWS + 1)
+    if _fetch_rows(connection, first.where(sa.or_(*(key.is_(None) for key in keys)))):
+        raise _refuse_primary_key(column)
     while True:
-        with connection.begin():
-            rows = connection.execute(query).all()
+        rows = _fetch_rows(connection, query)
+        if len({row[1:] for row in rows}) < len(rows):
+            raise _refuse_primary_key(column)
+        rows = rows[:PAGE_ROWS]
         page = {
             tuple(key): bytes(old) if isinstance(old, BINARY) else old for old, *key in rows if old is not None
         }
@@ -166,6 +173,34 @@ def _list_pages(connection: sa.Connection, column: sa.Column[Any]) -> Iterator[P
         if len(rows) < PAGE_ROWS:
             return
         query = first.where(sa.tuple_(*keys) > tuple(rows[-1][1:]))
+
+
+def _refuse_primary_key(column: sa.Column[Any]) -> ValueError:
+    return ValueError(
+        f"{column.table.fullname} has rows whose primary key is NULL or not unique, so values would be missed; "
+        "correct those rows, or declare a primary key that tells all rows apart"
+    )
+
+
+def _leave_autocommit(connection: sa.Connection) -> None:
+    """Gives a connection to PostgreSQL real transactions, without which SET LOCAL has no effect."""
+    driver = connection.connection.dbapi_connection
+    if connection.dialect.name == "postgresql" and getattr(driver, "autocommit", False):
+        connection.execution_options(isolation_level="READ COMMITTED")
+        connection.detach()  # the pool would not restore a mode that was set in the driver
+
+
+def _fetch_rows(connection: sa.Connection, query: sa.Executable) -> Sequence[Any]:
+    """Runs a query, and makes PostgreSQL raise an error instead of hiding rows."""
+    try:
+        with connection.begin():
+            if connection.dialect.name == "postgresql":
+                connection.exec_driver_sql("SET LOCAL row_security = off")
+            return connection.execute(query).all()
+    except DBAPIError as error:
+        if "row-level security" in str(error.orig):
+            error.add_note("reencrypt must see every row; connect as a role that has BYPASSRLS")
+        raise
 
 
 def _decrypt(cells: Cells, page: Page) -> Values:

@@ -1,15 +1,19 @@
 """Moving a column's values from a former key or name, or from plaintext, and Alembic's batch mode."""
 
 import logging
+import traceback
 from types import SimpleNamespace
 
 import pytest
 import sqlalchemy as sa
 from alembic.migration import MigrationContext
 from alembic.operations import Operations
-from sqlalchemy.exc import IntegrityError
+from sqlalchemy import orm
+from sqlalchemy.dialects import postgresql, sqlite
+from sqlalchemy.exc import DBAPIError, IntegrityError, InvalidRequestError
 
 from basics.unique_keys import create_key
+from qkms_client import RateLimit, Rule
 from qkms_client import errors as e
 from qkms_client.sqlalchemy import (
     EncryptedBytes,
@@ -267,3 +271,82 @@ def test_migration_that_creates_the_index_again_still_runs(db, engine):
         operations.create_index("ix_users_email", "users", [sa.text("substr(email, 1, 32)")], unique=True)
     with pytest.raises(IntegrityError):
         db.run(table.insert().values(email=ADA))
+
+
+@pytest.mark.parametrize("create_engine", ["postgresql"], indirect=True)
+@pytest.mark.parametrize("isolation", ["READ COMMITTED", "AUTOCOMMIT"])
+def test_rows_that_a_policy_hides_are_not_taken_for_done(db, kms, engine, isolation):
+    table = db.fill(db.define())
+    role = engine.url.database
+    db.run(f"CREATE ROLE {role} LOGIN")
+    db.run(f"GRANT ALL ON users TO {role}")
+    db.run("ALTER TABLE users ENABLE ROW LEVEL SECURITY")
+    db.run("CREATE POLICY own ON users USING (id = 1)")
+    kms.rotate_key(db.key)
+    limited = sa.create_engine(engine.url.set(username=role), isolation_level=isolation)
+    try:
+        with pytest.raises(DBAPIError, match=r"(?s)row-level security.*BYPASSRLS"):
+            reencrypt(limited, table.c.email)
+        with limited.connect() as connection:
+            assert connection.scalars(sa.select(table.c.id)).all() == [1], "the service's own queries go on"
+        db.run(f"ALTER ROLE {role} BYPASSRLS")
+        assert reencrypt(limited, table.c.email) == Reencryption(4, 0, {})
+    finally:
+        limited.dispose()
+
+
+@pytest.mark.parametrize("ids", [(1, 1, 2), (1, 2, 2), (1, 2, 3, 4, None), (None, None, 1)])
+def test_rows_that_the_primary_key_does_not_tell_apart_are_not_taken_for_done(db, engine, ids):
+    db.run("CREATE TABLE users (id integer, tenant integer, email bytea)")
+    table = db.define()
+    db.run(table.insert(), [{"id": each or 0, "email": ADA} for each in ids])
+    db.run("UPDATE users SET id = NULL WHERE id = 0")
+    with pytest.raises(ValueError, match="NULL or not unique"):
+        reencrypt(engine, table.c.email)
+
+
+@pytest.mark.filterwarnings("ignore:Additional column names")
+def test_an_upsert_never_sends_a_plaintext_whatever_it_calls_the_column(db, kms, engine, caplog):
+    class Base(orm.DeclarativeBase):
+        pass
+
+    class User(Base):
+        __tablename__ = "users"
+        id = sa.Column(sa.Integer, primary_key=True)
+        contact = sa.Column("address", EncryptedString(kms, db.key), key="email")
+
+    table = db.fill(User.__table__, ["old"])
+    caplog.set_level(logging.INFO, "sqlalchemy.engine")
+    insert = (sqlite if engine.name == "sqlite" else postgresql).insert(User).values(id=1, contact="inserted")
+
+    def upsert(target, value):
+        db.run(insert.on_conflict_do_update(index_elements=["id"], set_={target: value}))
+        return db.read(table)
+
+    for target in ("address", "ADDRESS", "contact", sa.column("address"), sa.literal_column('"address"')):
+        for value in (ADA, sa.literal(ADA), sa.bindparam("new", ADA), sa.func.lower(ADA)):
+            with pytest.raises(InvalidRequestError, match="is encrypted") as caught:
+                upsert(target, value)
+            assert ADA not in "".join(traceback.format_exception(caught.value)) + caplog.text
+    for target in ("email", table.c.email, User.contact):
+        assert upsert("address", insert.excluded.email) == ["inserted"]
+        assert upsert(target, ADA) == [ADA]
+    assert upsert("address", sa.null()) == [None]
+
+
+@only_sqlite
+def test_a_rate_limit_only_slows_down_statements_with_many_values(engine, monkeypatch, skipped_pauses):
+    rules = [Rule(("keys.*",)), Rule(("crypto.*",), rate_limit=RateLimit(60, 5))]
+    values = [f"user-{number}" for number in range(30)]
+    with MemoryServer(rules) as server, server.client("shop") as kms, skipped_pauses():
+        monkeypatch.setattr(server._node.base.guard, "_now_s", lambda: skipped_pauses._ahead_s[kms])
+        key = create_key(kms)
+        kind = EncryptedString(kms, key, index_key=create_key(kms, "HMAC_SHA256", allow_older_versions=True))
+        email = sa.Column("email", kind)
+        table = sa.Table("users", sa.MetaData(), sa.Column("id", sa.Integer, primary_key=True), email)
+        table.create(engine)
+        with engine.begin() as connection:
+            connection.execute(table.insert(), [{"email": value} for value in values])
+            assert len(connection.scalars(sa.select(table.c.id).where(email.in_(values))).all()) == len(values)
+        kms.rotate_key(key)
+        assert reencrypt(engine, email) == Reencryption(len(values), 0, {})
