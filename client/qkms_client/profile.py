@@ -48,7 +48,14 @@ from qkms.fs.text import to_utf8
 from qkms_client.errors import ProfileInvalid
 from qkms_client.login import Login, parse_login
 from qkms_client.profile_values import ADDRESS, is_address, is_site, parse_file, parse_path, quote
-from qkms_client.profile_variables import LOGIN, SITE_VARIABLES, list_set_variables, name_variable, read_variables
+from qkms_client.profile_variables import (
+    LOGIN,
+    SITE_VARIABLES,
+    WIDER_DEFAULTS,
+    list_set_variables,
+    name_variable,
+    read_variables,
+)
 from qkms_client.types.frozen import frozen
 from qkms_client.types.tracebacks import hides_locals
 
@@ -221,6 +228,24 @@ def load_profile(path: str | Path | None = None) -> Profile:
 
     Raises ProfileInvalid, which names file and field, or the variable.
     """
+    profile = _load_chosen(path)
+    if path is None and not os.environ.get(VARIABLE):
+        _warn_of_empty_variables(profile)
+    return profile
+
+
+def _warn_of_empty_variables(profile: Profile) -> None:
+    """Names each default that an empty variable has selected, because a script may have failed to set it."""
+    logs_in = bool(os.environ.get(LOGIN))
+    addresses = profile.login.addresses if profile.login else profile.endpoints.values()
+    source = f"${LOGIN}" if logs_in else DEFAULT_PATH
+    cluster = f"the cluster at {', '.join(addresses)} is used, which {source} names"
+    for name, effect in ({VARIABLE: cluster, LOGIN: cluster} | (WIDER_DEFAULTS if logs_in else {})).items():
+        if os.environ.get(name) == "":
+            _warn_once(f"${name} is empty, so {effect}; give the variable a value, or unset it")
+
+
+def _load_chosen(path: str | Path | None) -> Profile:
     if path is None and (names := list_set_variables()):
         if os.environ.get(VARIABLE):
             _warn_once(f"${VARIABLE} is set, so these variables are ignored: {', '.join(names)}")

@@ -21,6 +21,11 @@ _VARIABLES = {
 }
 SITE_VARIABLES = (_VARIABLES["site"], _VARIABLES["leave_site"])
 """Never ignored in silence, because whoever sets them relies on secrets staying in the site."""
+WIDER_DEFAULTS = {
+    "QKMS_SITE": "secrets are kept in a site only if $QKMS_ENDPOINTS names the nodes of one",
+    "QKMS_LEAVE_SITE": "secrets may leave the site while no node there can serve",
+}
+"""What happens without each variable of a login whose default trusts more than a value would."""
 _TOKENS = ("QKMS_TOKEN_FILE", "QKMS_TOKEN", "QKMS_GITHUB_AUDIENCE")
 
 

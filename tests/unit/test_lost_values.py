@@ -85,6 +85,8 @@ def test_a_value_that_would_be_lost_is_refused(line, refusal):
         "qkms keys --timeout 1 list --timeout 2 --timeout 3 --profile a --profile b",
         "qkms issuer update ci --jwks '' --jwks-url '' --ca '' --description ''",
         "qkms encrypt key --aad ''",
+        "qkms keys list --prefix '' --algorithm ''",
+        "qkms audit query calls --principal '' --resource ''",
         "qkms-agent file key -- reload '' --tunnel a --tunnel b",
     ],
 )

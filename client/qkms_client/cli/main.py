@@ -41,8 +41,8 @@ def main() -> None:
 
     A DURATION is like 90s, 1h30m, 7d, 1y or P30D; a bare number means seconds. The file - is stdin or stdout.
 
-    An empty value is refused where it could select more. So are two values for an option that names one thing to
-    act on. Of a repeated setting, such as --timeout, the last value counts.
+    An empty value is refused where it could select more, except in the filters of a listing. So are two values for
+    an option that names one thing to act on. Of a repeated setting, such as --timeout, the last value counts.
 
     \b
     Examples:

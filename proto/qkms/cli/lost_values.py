@@ -34,8 +34,11 @@ _MAY_BE_EMPTY = {
     *("cluster replace --host", "cluster replace --raft-address", "cluster replace --rpc-address"),
     *("cluster replace --site", "cluster replace --server", "cluster add --site", "cluster add --server"),
     *("links reset-baseline --kme", "file command"),
+    *("keys list --prefix", "keys list --algorithm", "cert inventory --principal"),
+    *("audit query --principal", "audit query --method", "audit query --resource", "audit query --code"),
+    *("audit query --of-request", "audit query --metadata"),
 }
-"""An empty value of these is data, removes a setting, or asks for a default that selects nothing more."""
+"""An empty value of these is data, removes a setting, asks for a default, or is no filter in a listing."""
 
 
 def check_values(ctx: click.Context, args: list[str], earlier: dict[str, object]) -> list[str]:

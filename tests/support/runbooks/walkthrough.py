@@ -76,7 +76,7 @@ class Shell:
         if programs == BIN:
             path = f"{find_command('qkms').parent}:{path}"
         self._programs = programs
-        self._environment = {"PATH": path, "HOME": str(folder), "PYTHONPATH": "", "QKMS_PROFILE": ""}
+        self._environment = {"PATH": path, "HOME": str(folder), "PYTHONPATH": ""}
 
     def localize(self, text: str) -> str:
         """Replaces the example addresses."""

@@ -193,6 +193,15 @@ def test_the_command_line_manages_issuers(server, tmp_path, name):
     assert qkms("issuer", "delete", name).stdout == f"issuers/{name} deleted\n"
 
 
+@pytest.mark.parametrize(("option", "effect"), [("--ca", "system's CAs"), ("--jwks", "discover at --url")])
+def test_an_empty_option_that_trusts_more_gets_a_warning(server, tmp_path, name, option, effect):
+    qkms = Line(server, tmp_path)
+    common = "--url", "https://127.0.0.1:1", "--audience", "qkms", "--claim", "sub=a"
+    made = qkms("issuer", "create", name, *common, "--principal", f"{SERVICES}{name}/{{sub}}", option, "")
+    assert effect in made.stderr
+    assert qkms("issuer", "delete", name).exit_code == 0
+
+
 def test_deleting_an_issuer_names_the_grants_and_tokens_of_its_principals(server, tmp_path, name):
     qkms = Line(server, tmp_path)
     held = f"{SERVICES}{name}/job"

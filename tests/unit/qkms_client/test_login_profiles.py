@@ -87,7 +87,7 @@ def test_precedence_and_warnings(variables, monkeypatch, tmp_path, caplog):
     monkeypatch.setenv("QKMS_PROFILE", str(default))
     assert load_profile().login is load_profile().login is None
     monkeypatch.delenv("QKMS_PROFILE")
-    variables(LOGIN="")
+    monkeypatch.delenv("QKMS_LOGIN")
     assert load_profile().login is None
     assert caplog.messages == [
         "$QKMS_PROFILE is set, so these variables are ignored: QKMS_LOGIN, QKMS_CA, QKMS_TOKEN_FILE",
@@ -198,3 +198,28 @@ def test_github_is_asked_for_each_token(monkeypatch):
                 read_token(login)
         server.shutdown()
     assert asked == [("/t?api-version=2&audience=https%3A%2F%2Fkms", "Bearer bearer")] * 4
+
+
+@pytest.mark.parametrize("name", ["QKMS_PROFILE", "QKMS_LOGIN"])
+def test_an_empty_variable_that_selects_the_default_profile_names_its_cluster(
+    variables, tmp_path, monkeypatch, caplog, name
+):
+    path = tmp_path / ".config" / "qkms" / "profile.toml"
+    path.parent.mkdir(parents=True)
+    path.write_text(WITH_CERTIFICATE)
+    load_profile()
+    monkeypatch.setenv(name, "")
+    load_profile(path)
+    assert caplog.messages == []
+    load_profile()
+    [warning] = caplog.messages
+    assert f"${name} is empty, so the cluster at 127.0.0.1:1 is used" in warning
+
+
+@pytest.mark.parametrize(("name", "effect"), [("PROFILE", ADDRESS), ("SITE", "kept"), ("LEAVE_SITE", "may leave")])
+def test_an_empty_variable_beside_a_login_names_its_effect(variables, caplog, name, effect):
+    variables(**{name: ""}, PROXY="")
+    load_profile()
+    [warning] = caplog.messages
+    assert f"$QKMS_{name} is empty" in warning
+    assert effect in warning

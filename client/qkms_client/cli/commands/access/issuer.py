@@ -23,7 +23,7 @@ from qkms_client.cli.commands.access.issuer_warnings import (
 )
 from qkms_client.cli.data import read_data
 from qkms_client.cli.options import Command, FileName, Settings
-from qkms_client.cli.output import deleted, print_json, print_record, table
+from qkms_client.cli.output import deleted, print_json, print_record, table, warn
 from qkms_client.cli.widening.issuers import COMPARED, compare_issuer
 from qkms_client.cli.widening.review import report_replay, review, yes_option
 from qkms_client.errors import IssuerNotFound, PermissionDenied
@@ -133,6 +133,11 @@ def _settings(*, required: bool) -> Callable[[Command], Command]:
 @options.common
 def create_issuer(settings: Settings, issuer_id: str, **given: Any) -> None:
     """Accept the tokens of an issuer."""
+    if not given["jwks"]:
+        if given["ca"] == "":
+            warn("--ca is empty, so nodes trust all of the system's CAs for the issuer's server")
+        if not given["jwks_url"] and "" in (given["jwks"], given["jwks_url"]):
+            warn("--jwks or --jwks-url is empty, so nodes trust the keys that they discover at --url")
     with settings.client() as client:
         _show(settings, created := client.create_issuer(issuer_id, **_read_files(given)))
         warn_about_issuer(client, created)
