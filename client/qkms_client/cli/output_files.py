@@ -1,7 +1,7 @@
 """Writes results to stdout, or to new files that appear complete or not at all.
 
 Files are created under temporary names before anything is sent, with mode 0600 because they may hold a
-secret, and with space reserved for a small result. Existing files are never overwritten.
+secret, and with space reserved for a small result. An existing file is replaced only on request.
 """
 
 import base64
@@ -45,13 +45,14 @@ class Output:
 class FileOutput(Output):
     """Writes one result to a file under a temporary name; `target` is its final name."""
 
-    def __init__(self, target: Path, *, encoded: bool) -> None:
+    def __init__(self, target: Path, *, encoded: bool, replace: bool = False) -> None:
         super().__init__(encoded=encoded)
+        self._replace = replace
         self.target = target
         self._size = 0
         try:
             self._temporary = target.with_name(f".qkms-{os.urandom(8).hex()}")
-            if lookup.exists(target, follow_symlinks=False):
+            if not replace and lookup.exists(target, follow_symlinks=False):
                 raise click.UsageError(f"{target} already exists; choose another file")
             # Created with its final mode: with a later chmod, others could read the file until then.
             self._descriptor = os.open(self._temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
@@ -83,6 +84,13 @@ class FileOutput(Output):
 
     def publish(self) -> None:
         """Gives the file its final name. Raises OSError, FileExistsError if the name is taken."""
+        if self._replace:
+            self._temporary.replace(self.target)
+        else:
+            self._link()
+        _sync(self.target.parent)
+
+    def _link(self) -> None:
         try:
             os.link(self._temporary, self.target)
         except FileExistsError:
@@ -90,7 +98,6 @@ class FileOutput(Output):
         except OSError:  # file systems without hard links, such as FAT
             os.close(os.open(self.target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
             self._temporary.replace(self.target)
-        _sync(self.target.parent)
 
     def discard(self) -> None:
         """Closes the file and removes its temporary name."""
@@ -119,11 +126,11 @@ class Outputs:
             raise click.UsageError("raw bytes would garble the terminal; name a file instead of -, or use a pipe")
         return {name: self.open(target) for name, target in targets.items() if target is not None}
 
-    def file(self, target: Path, *, encoded: bool = False) -> FileOutput:
-        """Creates a new file. Raises click.UsageError if it exists or cannot be created."""
+    def file(self, target: Path, *, encoded: bool = False, replace: bool = False) -> FileOutput:
+        """Creates a new file. Raises click.UsageError if it cannot be created, or exists without `replace`."""
         if target in [other.target for other in self._files]:
             raise click.UsageError(f"{target} is given for two results; choose a different file for one of them")
-        made = FileOutput(target, encoded=encoded)
+        made = FileOutput(resolve_target(target) if replace else target, encoded=encoded, replace=replace)
         self._files.append(made)
         return made
 

@@ -495,7 +495,7 @@ DECODERS = (
         ("qkms_client.cli.commands.files.rewrap_file",),
         file(
             INPUT / "sealed",
-            lambda: list(rewrap_file.ciphertexts(io.BytesIO((INPUT / "sealed").read_bytes()), "sealed", 0)),
+            lambda: list(rewrap_file.ciphertexts(io.BytesIO((INPUT / "sealed").read_bytes()), "sealed")),
         ),
         b"AAAA\nAAAA\n",
         (click.UsageError,),

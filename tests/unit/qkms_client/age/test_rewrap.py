@@ -328,6 +328,7 @@ def test_resuming_with_a_shorter_input_fails(key, qkms, tmp_path, source):
     (tmp_path / "new").write_bytes(2 * line)
     done = qkms(f"rewrap-file {key} {source} --out new --resume", data=line, code=failure.USAGE)
     assert "has 1 lines, but the output already has 2" in done.stderr
+    assert (tmp_path / "new").read_bytes() == 2 * line
 
 
 def test_a_file_that_is_renamed_during_the_search_is_not_passed_over(key, old, qkms, monkeypatch):

@@ -2,10 +2,8 @@
 
 import base64
 import binascii
-import os
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from io import RawIOBase
+from collections.abc import Iterator
+from contextlib import suppress
 from itertools import chain
 from pathlib import Path
 from typing import BinaryIO
@@ -21,7 +19,7 @@ from qkms_client.cli.commands.files.rewrap_sealed import SealedRewrap, require_k
 from qkms_client.cli.data import open_input, pairs
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json
-from qkms_client.cli.output_files import Output
+from qkms_client.cli.output_files import Outputs
 from qkms_client.cli.progress import Progress
 from qkms_client.cli.sealed_files import SUFFIX, peek_start
 
@@ -33,10 +31,10 @@ from qkms_client.cli.sealed_files import SUFFIX, peek_start
     "--out",
     "target",
     type=options.FileName(),
-    help="New file, in the same format; with --resume, the unfinished one. Default for encrypted files: in place.",
+    help="New file, in the same format. Default for encrypted files: in place.",
 )
 @click.option("--to", metavar="KEY", help="Encrypted files: move them to this other key.")
-@click.option("--resume", is_flag=True, help="Lines: continue after the last complete line of the output.")
+@click.option("--resume", is_flag=True, help="Lines: start again, and replace the output of an earlier run.")
 @click.option(
     "--in-flight",
     type=click.IntRange(1, 64),
@@ -65,7 +63,7 @@ def rewrap_file(
     code is 7 if some of several files failed, and 3 if KEY does not exist or all encrypted files have other keys.
 
     Or SOURCE has one ciphertext per line, in base64, and needs --out. The output keeps the order; ciphertexts of
-    the primary version are copied. If the command is interrupted, run it again with --resume.
+    the primary version are copied. The output file appears only when it is complete.
 
     Progress goes to stderr.
 
@@ -76,7 +74,7 @@ def rewrap_file(
     """
     context_pairs = pairs(context, "--context")
     if resume and target == STREAM:
-        raise click.UsageError("--resume needs the unfinished file as --out, not stdout (-)")
+        raise click.UsageError("--resume needs the earlier run's file as --out, not stdout (-)")
     if target is None and STREAM in sources:
         raise click.UsageError("stdin (-) cannot be rewrapped in place; give it alone, with --out")
     source = sources[0]
@@ -125,21 +123,23 @@ def _rewrap_lines(
     total = None if source == STREAM else _count_lines(file)
     if STREAM not in (source, target) and lookup.exists(Path(target)) and Path(target).samefile(source):
         raise click.UsageError(f"{target} is the input itself; choose a new file")
-    done = _count_finished_lines(Path(target)) if resume else 0
+    done = 0
     changed = 0
-    skipped = done
     progress = Progress()
-    with _open_output(target, resume) as write, settings.client() as client:
+    with Outputs() as outputs, settings.client() as client:
+        output = outputs.file(Path(target), replace=True) if resume else outputs.open(target)
         rewrapped = client.rewrap_all(
-            key, ciphertexts(file, source, done), context=context, aad=aad.encode(), in_flight=in_flight
+            key, ciphertexts(file, source), context=context, aad=aad.encode(), in_flight=in_flight
         )
         for result in rewrapped:
-            write(base64.b64encode(result.ciphertext) + b"\n")
+            output.write(base64.b64encode(result.ciphertext) + b"\n")
             done += 1
             changed += result.source_version != result.version
             progress.report(f"{done} done" if total is None else f"{done} of {total}")
-        if done == skipped:
+        if not done:
             require_key(client, key, client.rewrap)
+        if resume:
+            _refuse_shortening(source, target, done)
     total = done if total is None else total
     if settings.json:
         print_json({"total": total, "done": done, "changed": changed}, err=target == STREAM)
@@ -147,23 +147,25 @@ def _rewrap_lines(
         click.echo(f"{done} of {total} ciphertexts, {changed} re-encrypted with the primary version", err=True)
 
 
-def ciphertexts(file: BinaryIO, source: str, skipped: int) -> Iterator[bytes]:
-    """Yields the ciphertexts of the file `source`, without the first `skipped`. Raises click.UsageError."""
-    number = 0
+def ciphertexts(file: BinaryIO, source: str) -> Iterator[bytes]:
+    """Yields the ciphertexts of the file `source`. Raises click.UsageError."""
     for number, line in enumerate(chain.from_iterable(read_lines(file)), start=1):
-        if number <= skipped:
-            continue
         if line is None:
             raise click.UsageError(f"{describe_input(source)}: line {number} is too long for a ciphertext")
         try:
             yield base64.b64decode(line.strip(), validate=True)
         except (binascii.Error, ValueError):
             raise click.UsageError(f"{describe_input(source)}: line {number} is not base64") from None
-    if number < skipped:
-        raise click.UsageError(
-            f"{describe_input(source)} has {number} lines, but the output already has {skipped}; "
-            "--resume needs the same input as the interrupted run"
-        )
+
+
+def _refuse_shortening(source: str, target: str, lines: int) -> None:
+    """Keeps an earlier output that has more lines than the input, because it may be their only copy."""
+    with suppress(FileNotFoundError), Path(target).open("rb") as file:
+        if (earlier := _count_lines(file) or 0) > lines:
+            raise click.UsageError(
+                f"{describe_input(source)} has {lines} lines, but the output already has {earlier}; "
+                "--resume needs the same input as the earlier run"
+            )
 
 
 def _count_lines(file: BinaryIO) -> int | None:
@@ -173,50 +175,3 @@ def _count_lines(file: BinaryIO) -> int | None:
     count = sum(map(len, read_lines(file)))
     file.seek(0)
     return count
-
-
-@contextmanager
-def _open_output(target: str, resume: bool) -> Iterator[Callable[[bytes], None]]:
-    """Yields a function that writes a line."""
-    if target == STREAM:
-        yield Output(encoded=False).write
-        return
-    with _open_file(Path(target), resume) as file:
-        yield lambda line: _append(file, line, Path(target))
-
-
-def _append(file: RawIOBase, line: bytes, target: Path) -> None:
-    try:
-        while line:
-            line = line[file.write(line) or 0 :]
-    except OSError as error:
-        click.echo(
-            "qkms: the lines written so far are complete; free some space and run it again with --resume", err=True
-        )
-        raise OSError(error.errno, error.strerror, str(target)) from None
-
-
-def _count_finished_lines(target: Path) -> int:
-    """Counts the complete lines of an unfinished output, and cuts off a partial line at its end."""
-    if not lookup.exists(target):
-        return 0
-    lines = whole = size = 0
-    with target.open("rb") as file:
-        while chunk := file.read(1024 * 1024):
-            if end := chunk.rfind(b"\n") + 1:
-                lines = lines + chunk.count(b"\n")
-                whole = size + end
-            size += len(chunk)
-    if whole < size:
-        os.truncate(target, whole)
-    return lines
-
-
-def _open_file(target: Path, resume: bool) -> RawIOBase:
-    flags = os.O_WRONLY | os.O_CREAT | (os.O_APPEND if resume else os.O_EXCL)
-    try:
-        return os.fdopen(os.open(target, flags, 0o600), "wb", buffering=0)
-    except FileExistsError as error:
-        raise click.UsageError(f"{target} already exists; choose another file, or --resume") from error
-    except OSError as error:
-        raise click.UsageError(f"cannot write {target}: {error.strerror}") from error

@@ -238,7 +238,7 @@ def test_the_example_of_import_parameters_works(qkms: Run, key: str, tmp_path: P
     assert public == (tmp_path / "pub.pem").read_bytes()
 
 
-def test_a_file_of_ciphertexts_is_rewrapped_in_order_and_resumed(qkms: Run, key: str, tmp_path: Path) -> None:
+def test_a_file_of_ciphertexts_is_rewrapped_in_order_and_as_a_whole(qkms: Run, key: str, tmp_path: Path) -> None:
     qkms("create", key)
     source = tmp_path / "sealed"
     target = tmp_path / "new"
@@ -250,22 +250,27 @@ def test_a_file_of_ciphertexts_is_rewrapped_in_order_and_resumed(qkms: Run, key:
     broken = qkms("rewrap-file", key, str(source), "--out", str(target), "--in-flight", "2", group=())
     assert broken.exit_code == failure.USAGE
     assert "line 8" in broken.output
-    assert target.read_bytes().count(b"\n") == 6, "one call was in flight"
+    assert not target.exists()
 
-    target.write_bytes(target.read_bytes() + b"half a li")
     source.write_bytes(b"".join(sealed))
-    assert qkms("rewrap-file", key, str(source), "--out", str(target), group=()).exit_code == failure.USAGE
-    resumed = shown(qkms("rewrap-file", key, str(source), "--out", str(target), "--resume", "--json", group=()))
-    assert resumed == {"total": 12, "done": 12, "changed": 0}, "the earlier ones were already done"
+    command = "rewrap-file", key, str(source), "--out", str(target), "--json"
+    assert shown(qkms(*command, "--resume", group=())) == {"total": 12, "done": 12, "changed": 6}
+    assert target.read_bytes().splitlines(keepends=True)[6:] == sealed[6:], "copied unchanged"
+    qkms("rotate", key)
+    assert qkms(*command, group=()).exit_code == failure.USAGE
+    assert shown(qkms(*command, "--resume", group=())) == {"total": 12, "done": 12, "changed": 12}
     lines = target.read_bytes().splitlines()
-    assert [base64.b64decode(line)[4] for line in lines] == [2] * 12, "each has the version that encrypted it"
-    assert lines[6:] == [line.strip() for line in sealed[6:]], "copied unchanged"
+    assert [base64.b64decode(line)[4] for line in lines] == [3] * 12, "each has the version that encrypted it"
     opened = [qkms("decrypt", key, "--base64", data=line, group=()).stdout_bytes for line in lines]
     assert opened == texts
 
 
+def test_an_empty_prefix_lists_all_keys(qkms: Run, key: str) -> None:
+    qkms("create", key)
+    assert key in qkms("list", "--prefix", "").stdout
+
+
 def test_a_file_is_not_rewrapped_into_itself(qkms: Run, key: str, tmp_path: Path) -> None:
-    """--resume would take its lines for finished ones, and cut off the last one if it does not end."""
     source = tmp_path / "sealed"
     source.write_bytes(b"AAAA\nAAAA")
     (tmp_path / "link").symlink_to(source)
