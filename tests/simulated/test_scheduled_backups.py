@@ -58,19 +58,45 @@ def test_nodes_that_share_a_folder_make_one_backup_and_stand_in_for_each_other(t
 def test_retention_waits_after_a_start_and_then_needs_no_further_backup(tmp_path, monkeypatch):
     monkeypatch.setattr("qkms_node.service.backups.schedule.CLONE_WAIT_S", 30)
     monkeypatch.setattr("qkms_node.service.backups.schedule.POLL_S", 5)
-    section = BackupSection(dir=tmp_path, keep=1)
+    section = BackupSection(dir=tmp_path, keep=1, interval_hours=60 / 3600)
 
     @simulated(configure=lambda config: replace(config, backup=section), policy="pqc_only", nodes=1)
     async def run(sim):
-        shares = await sim.operator.init_recovery(3, 2)
+        await sim.operator.init_recovery(3, 2)
         await asyncio.sleep(5)
         sim.leader.lose_power()
-        await asyncio.sleep(15)
-        await sim.operator.init_recovery(3, 2, replace=shares.set_id)
-        await asyncio.sleep(20)
+        await asyncio.sleep(75)
         _, new = read_backups(tmp_path)
         await asyncio.sleep(20)
         assert read_backups(tmp_path) == [new]
+
+    run()
+
+
+@pytest.mark.parametrize(
+    "plan", [{"policy": "pqc_only", "nodes": 1}, {"sites": Sites.parse("a:1 b:2 w:3!", "a-b")}]
+)
+def test_replaced_shares_are_shown_and_keep_their_backup_for_the_whole_period(tmp_path, plan):
+    @simulated(configure=schedule(lambda _: tmp_path), **plan)
+    async def run(sim):
+        async def list_hints():
+            status = await sim.operator.status("node-1")
+            return [each.message for each in status.findings if each.code == "shares-replaced"]
+
+        owners = await sim.operator.init_recovery(3, 2)
+        await asyncio.sleep(5)
+        assert await list_hints() == []
+        shares = owners
+        for _ in range(4):
+            shares = await sim.operator.init_recovery(3, 2, replace=shares.set_id)
+            await asyncio.sleep(3)
+        await asyncio.sleep(2 * INTERVAL_S)
+        assert read_backups(tmp_path)[0].recovery_set_id == owners.set_id
+        [hint] = await list_hints()
+        assert hint.startswith(f"{OPERATOR.uri} replaced the recovery shares at 20")
+        await asyncio.sleep(INTERVAL_S)
+        assert await list_hints() == []
+        assert owners.set_id not in {each.recovery_set_id for each in read_backups(tmp_path)}
 
     run()
 

@@ -12,7 +12,7 @@ from qkms_node.assembly.foundation import Foundation
 from qkms_node.config.expiring_files import list_expiring_files
 from qkms_node.config.trust_domains import find_bundle_errors, find_bundle_warnings
 from qkms_node.service.audit.archiving import Archiver
-from qkms_node.service.cluster.status import Diagnostics, StatusReporter, list_rewinds
+from qkms_node.service.cluster.status import Diagnostics, StatusReporter, list_replaced_shares, list_rewinds
 from qkms_node.service.logins.unsafe_issuers import UnsafeIssuers
 from qkms_node.service.qkd.link_findings import list_link_findings
 from qkms_node.telemetry.findings import FindingState
@@ -69,9 +69,10 @@ def build_status(
         yield from issuers.list_findings()
         yield from background.fresh_keys.list_findings()
         yield from conditions.list_findings()
+        now_ms = int(now.timestamp() * 1000)
         with base.store.view() as state:
-            rewinds = list_rewinds(state, int(now.timestamp() * 1000))
-        yield from rewinds
+            events = list_rewinds(state, now_ms) + list_replaced_shares(state, config.backup, now_ms)
+        yield from events
 
     def describe_audit_failure() -> str:
         failures = background.anchorer.failure, archiving.failure, archiving.retention.failure

@@ -30,7 +30,7 @@ A command declares its version in its `FACTS`, a field in its type (`ledger.sinc
 | | | fresh keys for encryptors |
 | 14 | 0.6.0 | marks that tell a cluster from its clone; `keep-history` as the cause of a history |
 | | | the start of a link alarm's suspect period |
-| 15 | 0.7.0 | no command or record; it shows that every member runs this release |
+| 15 | 0.7.0 | who has replaced the recovery key |
 """
 
 from qkms_node.ledger.commands import AnyCommand, FinishRestore, Outcome, RaiseVersion, UnknownCommand
@@ -49,6 +49,7 @@ RELEASE_0_3 = 11
 RELEASE_0_4 = 12
 RELEASE_0_5 = 13
 RELEASE_0_6 = 14
+RELEASE_0_7 = 15
 RESTORES = FinishRestore.FACTS.since
 """The lowest cluster version that can restore a backup.
 

@@ -128,7 +128,9 @@ class SecretRecord(Record, frozen=True):
 class RecoveryRecord(Record, frozen=True):
     """The public half of the recovery key; `threshold` of its shares reconstruct the private half.
 
-    `secret`: from cluster version 12.
+    Attributes:
+        secret: The recovery secret, from cluster version 12.
+        replacer: The principal who put this key in the place of an earlier one, from cluster version 15.
     """
 
     set_id: str
@@ -138,6 +140,7 @@ class RecoveryRecord(Record, frozen=True):
     x25519_public: bytes
     create_ms: int
     secret: SecretRecord | UnsetType = UNSET
+    replacer: str | UnsetType = UNSET
 
 
 class ExposureRecord(Record, frozen=True):

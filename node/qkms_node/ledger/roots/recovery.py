@@ -19,6 +19,7 @@ from qkms_node.ledger.commands import (
     WrappedSecret,
     WrapToRecovery,
 )
+from qkms_node.ledger.members.cluster_version import RELEASE_0_7, cluster_version
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.roots import exposure
 from qkms_node.ledger.roots.records import EpochState, RecoveryRecord, SecretRecord
@@ -119,6 +120,7 @@ def set_recovery(state: State, command: SetRecovery) -> Outcome:
             expected=secret.epoch,
             actual=state.active_epoch,
         )
+    replaces = bool(present or exposure.get_exposure(state).removed_set)
     drop_recovery(state)
     exposure.mark_removed(state, "")
     state.recovery[command.set_id] = RecoveryRecord(
@@ -129,6 +131,7 @@ def set_recovery(state: State, command: SetRecovery) -> Outcome:
         x25519_public=command.x25519_public,
         create_ms=state.time_ms,
         secret=SecretRecord(secret.epoch, secret.wrapped, secret.epoch) if secret else UNSET,
+        replacer=command.request.principal if replaces and cluster_version(state) >= RELEASE_0_7 else UNSET,
     )
     return Outcome(state.revision + 1, changed=True)
 

@@ -2,8 +2,9 @@
 
 Each node decides by what it sees in its folder. So nodes that share a folder make one backup between them, nodes
 with their own folders make one each, and a restart changes nothing. If two race, there is one backup more.
-An extra backup is due when segments cannot continue the last one: after a gap, or under a new root. One is also
-due when a later history or a clone's branch appears in the folder: it shows a restore that this cluster went on.
+An extra backup is due when segments cannot continue the last one: after a gap, or under a new root or recovery
+key. One is also due when a later history or a clone's branch appears in the folder: it shows a restore that this
+cluster went on.
 """
 
 import asyncio
@@ -241,6 +242,7 @@ class BackupSchedule:
         """Returns the seconds until a regular backup is due, and until an extra one is."""
         now_ms = self._now_ms()
         branch = self.branching.own
+        all_series = await run_detached(self._list_own_series)
 
         def is_own(each: Stored) -> bool:
             return each.lineage.series == series and branch.has(each.place)
@@ -249,7 +251,7 @@ class BackupSchedule:
             return is_own(each) and branch.forks[-1] in each.place.marks
 
         def is_recent(each: Stored) -> bool:
-            is_regular = is_own(each) and not each.is_extra
+            is_regular = each.lineage.series in all_series and branch.has(each.place) and not each.is_extra
             return is_regular and -CLOCK_SKEW_MS < now_ms - each.create_ms < self.interval_ms
 
         def is_after_rival(each: Stored) -> bool:  # the id of a history is its start, in microseconds
@@ -259,6 +261,8 @@ class BackupSchedule:
         if newest is None:
             return 0, 0
         regular_s = (newest.create_ms + self.interval_ms - now_ms) / 1000
+        if not is_own(newest) and await run_detached(next, self._folder.list_intact(is_own), None) is None:
+            return regular_s, 0
         has_rival = self._rival > max(series.history, self._outlived)
         if has_rival and await run_detached(next, self._folder.list_intact(is_after_rival), None) is None:
             return regular_s, 0
@@ -269,6 +273,19 @@ class BackupSchedule:
         with self._store.view() as state:
             lineage, made_s = self._last_extra
             return regular_s, made_s + GAP_PAUSE_S - self._clock_s() if lineage == read_lineage(state) else 0
+
+    def _list_own_series(self) -> set[Series]:
+        """Returns the series that this cluster has written in its current history. Blocks.
+
+        The ledger remembers only the latest recovery keys. A backup to an earlier one is known by its marks.
+        """
+        with self._store.view() as state:
+            remembered = list_own_series(state)
+            history = state.history_id
+        branch = self.branching.own
+        marked = (each for each in self._folder.list_backups() if set(each.place.marks) & set(branch.marks))
+        found = {each.lineage.series for each in marked if branch.has(each.place)}
+        return remembered | {series for series in found if series.history == history and series.recovery_set}
 
     async def _make(self, *, is_extra: bool) -> Stored:
         signer = await asyncio.to_thread(self._backup.load_signer)
@@ -298,8 +315,7 @@ class BackupSchedule:
         If `marks` are given, a file is deleted only if it has one of these marks, or if it is overdue
         (`list_overdue`).
         """
-        with self._store.view() as state:
-            own = list_own_series(state)
+        own = self._list_own_series()
         branch = self.branching.own
         others = self.branching.list_others()
 

@@ -8,6 +8,7 @@ from importlib.metadata import version
 
 from qkms.findings import Report, report_all
 from qkms_node.access.guard import Guard
+from qkms_node.config.backup import BackupSection
 from qkms_node.config.node import Config
 from qkms_node.consensus.model.replica import Replica, ReplicaStatus
 from qkms_node.consensus.raft.clocks import AGREE_MS
@@ -221,6 +222,20 @@ def list_rewinds(state: State, now_ms: int) -> list[Report]:
         )
         for each in state.rewinds.values()
         if 0 <= now_ms - each.to_ms + AGREE_MS < REWIND_NOTICE_MS
+    ]
+
+
+def list_replaced_shares(state: State, backup: BackupSection | None, now_ms: int) -> list[Report]:
+    """Reports the last replacement of the shares, for as long as retention keeps backups from before it."""
+    return [
+        Report(
+            "shares-replaced",
+            f"{each.replacer} replaced the recovery shares at "
+            f"{datetime.fromtimestamp(each.create_ms // 1000, UTC):%Y-%m-%d %H:%M} UTC; "
+            f"only set {each.set_id} opens the backups since then",
+        )
+        for each in state.recovery.values()
+        if each.replacer and backup and now_ms - each.create_ms < backup.keep * backup.interval_ms
     ]
 
 

@@ -79,7 +79,25 @@ async def test_a_restart_makes_no_backup_and_a_new_recovery_key_does(site):
         second = await site.wait_for_backup(lambda: kms.init_recovery(3, 2, replace=site.shares.set_id))
         assert read(second).recovery_set_id != site.shares.set_id
         third = await site.wait_for_backup(site.pass_interval)
-        assert site.list() == [second, third]
+        assert set(site.list()) == {first, second, third}
+
+
+@pytest.mark.parametrize("remembered_sets", [64, 2])
+async def test_replacing_the_shares_again_and_again_pushes_out_no_earlier_backup(
+    site, monkeypatch, remembered_sets
+):
+    monkeypatch.setattr("qkms_node.ledger.backups.rules.MAX_RECORDS", remembered_sets)
+
+    async def replace_shares():
+        await kms.init_recovery(3, 2, replace=(await kms.get_recovery()).set_id)
+
+    async with site.run() as kms:
+        owners = {await site.start(), await site.wait_for_backup(site.pass_interval)}
+        owners.add(await site.wait_for_backup(kms.rotate_root))
+        flood = [await site.wait_for_backup(replace_shares) for _ in range(6)]
+        assert set(site.list()) == {*owners, flood[0], *flood[-2:]}
+        regular = [await site.wait_for_backup(site.pass_interval) for _ in range(2)]
+        assert site.list() == regular
 
 
 async def test_neither_a_restored_nor_another_cluster_deletes_the_backups(site):

@@ -196,12 +196,11 @@ async def test_root_rotations_push_no_regular_backup_out_and_old_segments_leave(
     monkeypatch.setattr(retention, "MAX_EXTRA", 1)
     async with site.run() as kms:
         regular = [await site.start(), await site.wait_for_backup(site.pass_interval)]
-        for _ in range(3):
-            extra = await site.wait_for_backup(kms.rotate_root)
-        assert set(site.list()) == {*regular, extra}
-        epoch = read_epoch(extra)
-        assert epoch == read_epoch(regular[0]) + 3
-        assert len({read_segment(path).header.active_epoch for path in site.list_segments()}) == 4
+        first, second, _, newest = [await site.wait_for_backup(kms.rotate_root) for _ in range(4)]
+        assert set(site.list()) == {*regular, first, second, newest}
+        epoch = read_epoch(newest)
+        assert epoch == read_epoch(regular[0]) + 4
+        assert len({read_segment(path).header.active_epoch for path in site.list_segments()}) == 5
         regular = [await site.wait_for_backup(site.pass_interval) for _ in range(2)]
         assert site.list() == regular
         assert {read_segment(path).header.active_epoch for path in site.list_segments()} == {epoch}
