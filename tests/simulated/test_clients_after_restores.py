@@ -6,6 +6,7 @@ import io
 import pytest
 
 from qkms_chaos.simulation.cluster.configuration import OPERATOR, PASSPHRASE
+from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client import errors
 from simulations.directed import simulated, wait_for_root
 
@@ -82,8 +83,9 @@ async def test_a_client_returns_to_nodes_that_it_has_given_up_when_its_own_is_se
     await sim.start_client_process("service").spawn(serve())
 
 
-@simulated(policy="pqc_only")
-async def test_versions_of_a_second_restore_are_lost_after_a_third_from_the_first_backup(sim):
+@pytest.mark.parametrize("plan", [{"policy": "pqc_only"}, {"sites": Sites.parse("a:1 b:2 w:3!", "a-b")}])
+@simulated()
+async def test_versions_of_a_second_restore_are_lost_after_a_third_from_the_first_backup(sim, plan):
     first = await back_up(sim)
     await lose_and_restore(sim, first, 5)
     second = io.BytesIO()

@@ -2,7 +2,9 @@
 
 import asyncio
 import random
+import re
 from contextlib import ExitStack
+from datetime import UTC, datetime
 from functools import partial
 
 import pytest
@@ -16,12 +18,20 @@ from qkms_chaos.simulation.cluster.episodes.copies import WAYS, fail_over, run_c
 from qkms_chaos.simulation.cluster.episodes.operators import keep_unsealed
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client.formats.inventory import take_inventory
+from qkms_client.verdict.credentials import Caller
+from qkms_client.verdict.judge import judge
+from qkms_node.api.pipeline import Pipeline
 from qkms_node.config.backup import BackupSection
+from qkms_node.ledger.store.snapshot import read_members, read_witnesses, snapshot
 from qkms_node.service.backups.schedule import TIDY_S
 from qkms_node.service.cluster import failover
+from qkms_node.service.cluster.old_quorum import find_address_owner
 from simulations.directed import simulated
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
+
+WITNESS = Sites.parse("a:1 b:2 w:3!", "a-b")
+PLANS = [pytest.param({"policy": "pqc_only"}, id="plain"), pytest.param({"sites": WITNESS}, id="witness")]
 
 
 def begin_episode(sim, host):
@@ -32,13 +42,20 @@ def list_stopped(sim):
     return {name for name, host in sim.hosts.items() if host.node and host.node.base.supersession.claim}
 
 
+async def summarize(sim, *names):
+    """Returns the verdict of an operator who reaches only these nodes."""
+    responses = {name: await sim.operator.status(name) for name in names}
+    return judge(responses, datetime.now(UTC), Caller()).summary
+
+
 async def is_warned(sim, name):
     return any(each.code == "backup-forked" for each in (await sim.operator.status(name)).findings)
 
 
 @pytest.mark.parametrize("way", WAYS)
-@simulated(policy="pqc_only")
-async def test_a_copy_of_the_leader_does_no_harm(sim, way):
+@pytest.mark.parametrize("plan", PLANS)
+@simulated()
+async def test_a_copy_of_the_leader_does_no_harm(sim, way, plan):
     host = sim.leader
     await run_copy(begin_episode(sim, host), way)
     assert sim.runtime.reached["a copy runs beside the cluster"]
@@ -46,7 +63,7 @@ async def test_a_copy_of_the_leader_does_no_harm(sim, way):
     assert await is_warned(sim, host.name) == (way == "clone")
 
 
-@simulated(sites=Sites.parse("a:1 b:2 w:3!", "a-b"), seal="typed passphrase")
+@simulated(sites=WITNESS, seal="typed passphrase")
 async def test_a_rehearsal_serves_without_a_kme_once_it_is_unsealed(sim):
     episode = begin_episode(sim, sim.leader)
     unsealing = asyncio.create_task(keep_unsealed(episode.run))
@@ -86,6 +103,49 @@ async def test_a_takeover_replaces_a_working_cluster(sim, was_refused_at_start):
         await type_command(sim, host, failover.confirm_failover)
     assert await sim.wait_until(lambda: list_stopped(sim) == {"node-1", "node-2"}, 10)
     await sim.operator.create_key("afterwards")
+
+
+@pytest.mark.parametrize("is_older_witness", [False, True])
+@simulated(sites=WITNESS)
+async def test_a_site_that_is_cut_off_hears_from_the_witness_that_the_other_writes(
+    sim, monkeypatch, is_older_witness
+):
+    if is_older_witness:
+        monkeypatch.setattr(Pipeline, "_is_served_at_witness", lambda _, call: call.operation.at_witness)
+    evidence = "the witness node-3 still runs" if is_older_witness else "a quorum, according to node-3"
+    leader = sim.leader
+    [host] = set(sim.holders) - {leader}
+    with host.node.base.store.view() as state:
+        rows = list(snapshot(state))
+        own = state.members[host.name]
+
+    async def restore_at_its_address(config):
+        assert evidence in await find_address_owner(config, read_members(rows), [own], read_witnesses(rows))
+
+    with sim.block([(leader.name, host.name), (host.name, leader.name)]):
+        await asyncio.sleep(8)
+        assert re.search("site [ab] still writes", await summarize(sim, host.name, "node-3"))
+        with host.keep_down():
+            await host.stop()
+            with pytest.raises(failover.QuorumAlive, match=evidence):
+                await type_command(sim, host, fail_over)
+            await type_command(sim, host, restore_at_its_address)
+        await sim.connect(OPERATOR, [leader.name]).create_key("afterwards")
+
+
+@simulated(sites=WITNESS)
+async def test_a_witness_without_a_quorum_does_not_prevent_a_failover(sim):
+    leader = sim.leader
+    [host] = set(sim.holders) - {leader}
+    with leader.keep_down(), host.keep_down():
+        with sim.block([("node-3", host.name), (host.name, "node-3")]):
+            leader.lose_power()
+            for _ in range(7):
+                await asyncio.sleep(1)
+                assert "still writes" not in await summarize(sim, host.name, "node-3")
+            host.lose_power()
+        await type_command(sim, host, fail_over)
+        await type_command(sim, host, failover.confirm_failover)
 
 
 @simulated(policy="pqc_only", nodes=5)

@@ -68,7 +68,14 @@ async def list_findings(sim, node, code):
     return [each.message for each in status.findings if each.code == code]
 
 
-@pytest.mark.parametrize("plan", [{"policy": "pqc_only"}, {"sites": Sites.parse("west:1,2 east:3", "west-east")}])
+@pytest.mark.parametrize(
+    "plan",
+    [
+        {"policy": "pqc_only"},
+        {"sites": Sites.parse("west:1,2 east:3", "west-east")},
+        {"sites": Sites.parse("west:1 cloud:2! east:3", "west-east")},
+    ],
+)
 @simulated()
 async def test_the_old_side_stops_for_good_and_the_survivor_names_it(sim, plan):
     with ExitStack() as down:

@@ -26,6 +26,7 @@ from qkms_client.verdict.members import (
     awaits_restore,
     compute_time_left,
     count_used_epochs,
+    find_leader_behind_witness,
     get_staleness_bound,
     has_quorum,
     holds_root,
@@ -195,6 +196,10 @@ def _assess_service(found: Survey) -> Verdict:
         summary = "no node serves keys, although the cluster has a quorum"
     elif not serving and _list_superseded(found):
         summary = "these nodes have stopped, because their cluster was given up"
+    elif behind := find_leader_behind_witness(found):
+        _, leader = behind
+        place = f"site {leader.site}" if leader.site else leader.id
+        summary = f"these nodes are cut off, but {place} still writes; here, {_describe_keys_left(serving, left)}"
     else:
         summary = f"writes have stopped: there is no quorum; {_describe_keys_left(serving, left)}"
     findings = tuple(_list_outages(found, voters, voting))
@@ -225,6 +230,11 @@ def _list_outages(found: Survey, voters: set[str], voting: set[str]) -> Iterator
         message = f"{', '.join(stopped)}: superseded by a later history, so without a vote"
         advice = "Use a profile with the nodes of that history, or see docs/operate/recovery.md"
         yield build_finding("no-quorum", message, advice, tuple(stopped))
+    elif behind := find_leader_behind_witness(found):
+        witness, leader = behind
+        message = f"the witness {witness} reports a quorum under {leader.id}, which these nodes do not reach"
+        advice = "Restore the network between the sites. Do not continue alone: that would lose writes"
+        yield build_finding("no-quorum", message, advice, (leader.id,))
     elif not has_quorum(found.reference):
         needed = len(voters) // 2 + 1
         if len(voting) < needed:

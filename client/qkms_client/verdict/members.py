@@ -19,6 +19,7 @@ MAY_NOT_VOTE = "it votes once it has caught up"
 """Part of the warning of a voter whose disk may lack entries."""
 AWAITS_RESTORE = "serves no keys until a backup is restored"
 """Part of the warning of a node with `cluster.await_restore`."""
+_SAME_CONTACT = timedelta(seconds=1)
 _STALENESS_BOUND = "limits.default_max_staleness_ms"
 _DEFAULT_BOUND_MS = 30_000
 
@@ -107,6 +108,22 @@ def has_quorum(status: NodeStatus) -> bool:
     """Whether a node has a leader, and a quorum has confirmed its state just now."""
     header = status.header
     return bool(header and header.leader_known and header.staleness is not None and header.staleness <= MAX_LAG)
+
+
+def find_leader_behind_witness(found: Survey) -> tuple[str, MemberState] | None:
+    """Returns a witness that still has a quorum although the other responding nodes have none, and its leader.
+
+    A witness also names a leader that has just died. So its contact with the quorum must be clearly newer.
+    """
+    header = found.reference.header
+    lag = header.staleness if header and header.staleness is not None else timedelta.max
+    silent = {member.id: member for member in found.members if member.id not in found.statuses}
+    for node, status in () if has_quorum(found.reference) else sorted(found.statuses.items()):
+        staleness = status.header.staleness if status.header else None
+        is_newer = staleness is not None and staleness + _SAME_CONTACT < lag
+        if is_newer and has_quorum(status) and (leader := silent.get(_get_leader(status))):
+            return node, leader
+    return None
 
 
 def awaits_restore(status: NodeStatus) -> bool:

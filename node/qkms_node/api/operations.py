@@ -55,6 +55,8 @@ class Operation(Generic[Request, Response]):
     """Whether the operation involves neither keys nor roots."""
     at_witness: bool = False
     """Whether a witness serves it: it concerns only the status, seal or audit log of the responding node."""
+    at_witness_for_nodes: bool = False
+    """Whether a witness serves it to other nodes, although clients must not rely on a witness for it."""
     for_witnesses: bool = False
     """Whether a witness may call it at another node (`access.witnesses`)."""
     when_superseded: bool = False
@@ -68,6 +70,7 @@ class _Options(TypedDict, total=False):
     urgent: bool
     audited: Audited
     administers: bool
+    at_witness_for_nodes: bool
     for_witnesses: bool
     when_superseded: bool
 

@@ -37,6 +37,7 @@ from qkms_node.api.turns import Account, choose_account
 from qkms_node.audit.call_log import CallLog
 from qkms_node.audit.trail import NotedDecision, trail
 from qkms_node.errors import QkmsError, Unidentified, detach, discard_outcome, fault
+from qkms_node.pki.csr import node_uri
 from qkms_node.service.cluster.supersession import Supersession
 from qkms_node.service.ledger.refusals import RefusalCheck, is_revisable
 from qkms_node.service.restore.gate import RestoreGate
@@ -75,6 +76,7 @@ class Pipeline:
         self._supersession = supersession
         self.limiter = limiter
         self._witness_id = ""
+        self._node_prefix = ""
         self._is_witness = is_witness
         self._refusals = refusals
         self._audit = audit
@@ -87,8 +89,9 @@ class Pipeline:
         self._delivery = Delivery(limiter, audit, reporter, hint, lambda: refusals.revision)
         self._turns = limiter.turns
 
-    def serve_as_witness(self, node_id: str) -> None:
-        """From now on, refuses every operation that is not `at_witness`."""
+    def serve_as_witness(self, node_id: str, trust_domain: str) -> None:
+        """From now on, refuses every operation that is not meant to be served at a witness."""
+        self._node_prefix = node_uri(trust_domain, "")
         self._witness_id = node_id
 
     # The entries for frontends.
@@ -251,7 +254,7 @@ class Pipeline:
         self._require_unrevoked(call)
         if not self._witness_id:
             self._confine_witness(call)
-        elif not call.operation.at_witness:
+        elif not self._is_served_at_witness(call):
             raise _refuse_as_witness(self._witness_id)
         if self._supersession.claim is not None and not _outlasts_supersession(call.operation):
             self._supersession.require_current()
@@ -261,6 +264,10 @@ class Pipeline:
             self._audit.require(call.operation.administers)
         if call.bytes:  # a batch has already reserved the bytes of its items
             self._limit(call)
+
+    def _is_served_at_witness(self, call: AnyCall) -> bool:
+        is_node = call.caller.principal.startswith(self._node_prefix)
+        return call.operation.at_witness or (is_node and call.operation.at_witness_for_nodes)
 
     def _confine_witness(self, call: AnyCall) -> None:
         """Refuses a caller that is a witness, unless the operation is meant for witnesses.

@@ -100,7 +100,7 @@ class Node:
     def _follow_role(self) -> None:
         with self.base.store.view() as state:
             if self.base.members.is_witness(state):
-                self._listeners.api.pipeline.serve_as_witness(self._config.node.id)
+                self._listeners.api.pipeline.serve_as_witness(self._config.node.id, self._config.tls.trust_domain)
 
     def _read_topology(self) -> Topology:
         with self.base.store.view() as state:

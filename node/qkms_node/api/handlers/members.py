@@ -58,7 +58,13 @@ class MemberHandlers(Handlers):
             records_replacements=former is not None,
         )
 
-    @read("cluster.endpoints", audited=Audited.REFUSALS, for_witnesses=True, when_superseded=True)
+    @read(
+        "cluster.endpoints",
+        audited=Audited.REFUSALS,
+        at_witness_for_nodes=True,
+        for_witnesses=True,
+        when_superseded=True,
+    )
     def ListEndpoints(self, caller: Caller, request: pb.ListEndpointsRequest) -> pb.ListEndpointsResponse:
         # The header first: a list that is older than its revision could displace a newer one.
         response = pb.ListEndpointsResponse(header=self._headers.make(STALE_OK), cluster_id=self._cluster_id)

@@ -224,13 +224,22 @@ def split(chunk: bytes, limit: int) -> Iterator[bytes]:
 
 def read_members(chunks: Iterable[bytes]) -> list[MemberRecord]:
     """Returns the members in some chunks, without decoding the other tables. Damage is left for `restore`."""
-    members: list[MemberRecord] = []
-    start = encode(("members", []))[:-1]
+    return _read_records(chunks, "members")
+
+
+def read_witnesses(chunks: Iterable[bytes]) -> set[str]:
+    """Returns the ids of the witnesses in some chunks, like `read_members`."""
+    return {node for declaration in _read_records(chunks, "declarations") for node in declaration.witnesses}
+
+
+def _read_records(chunks: Iterable[bytes], table: str) -> list[Any]:
+    records: list[Any] = []
+    start = encode((table, []))[:-1]
     for chunk in chunks:
         if chunk.startswith(start):
             with suppress(*UNREADABLE):
-                members += (record for _, record in _rows["members"].decode(chunk[len(start) :]))
-    return members
+                records += (record for _, record in _rows[table].decode(chunk[len(start) :]))
+    return records
 
 
 def restore(chunks: Iterable[bytes], keep: Keep = in_memory) -> State:

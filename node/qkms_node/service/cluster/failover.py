@@ -15,6 +15,7 @@ from qkms_node.consensus.survivor import Survivor
 from qkms_node.service.cluster import losses
 from qkms_node.service.cluster.member_file import load_members
 from qkms_node.service.cluster.old_quorum import find_live_quorum
+from qkms_node.service.cluster.site_file import list_known_witnesses, load_sites
 from qkms_node.service.cluster.supersession_files import locate_rehearsal_mark
 
 _TAKE_OVER = """\
@@ -79,7 +80,8 @@ async def confirm_failover(config: Config) -> None:
 async def _ask(config: Config, voters: Collection[str]) -> str:
     known = {member.id: member for member in (*config.cluster.members, *load_members(config))}
     del known[config.node.id]
-    return await find_live_quorum(config, list(known.values()), voters)
+    witnesses = list_known_witnesses(config, load_sites(config))
+    return await find_live_quorum(config, list(known.values()), voters, witnesses)
 
 
 def _is_alone(config: Config, survivor: Survivor) -> bool:

@@ -13,7 +13,7 @@ from qkms_node.ledger.sites.records import DeclarationRecord, LinkRecord
 from qkms_node.ledger.sites.rules import find_problems
 from qkms_node.ledger.sites.topology import Topology, derive_topology, get_declaration
 from qkms_node.ledger.state import State
-from qkms_node.service.cluster.site_file import KnownSites
+from qkms_node.service.cluster.site_file import KnownSites, list_known_witnesses
 
 
 class Members:
@@ -37,8 +37,7 @@ class Members:
         self.initial = () if config.cluster.joining else tuple(map(_record, config.cluster.members))
         self._seeds = {member.id: _record(member) for member in (*config.cluster.members, *remembered)}
         self._declared = _declaration(config.cluster)
-        configured = (member.id for member in config.cluster.members if member.witness)
-        self.remembered_witnesses = frozenset((*configured, *(sites.witnesses if sites else ())))
+        self.remembered_witnesses = list_known_witnesses(config, sites)
         """The witnesses that this node knows of without a ledger."""
         self._joining = config.cluster.joining
         self._topology: tuple[object, Topology] | None = None

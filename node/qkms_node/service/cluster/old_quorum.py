@@ -3,6 +3,9 @@
 Clients follow the latest history, and old nodes stop for it. So a new history beside a working cluster takes that
 cluster's place, whatever its operator meant. No file can show whether it is a copy, but the members can show that
 they have a quorum. The question is `ListEndpoints`, which nodes since 0.2.0 answer for any valid certificate.
+
+When two sites are cut apart, only their witness can tell one that the other still works. A witness answers nodes
+since 0.7.0. One that runs but does not answer may be part of a quorum, and so counts as evidence too.
 """
 
 import asyncio
@@ -35,6 +38,8 @@ ELECTION_S = 5.0
 _POLL_S = 0.25
 _SILENCE = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED)
 """The codes that gRPC itself gives when no server responds."""
+_DETAILS_KEY = "grpc-status-details-bin"
+"""A node that refuses with one of those codes also sends this."""
 
 
 class _Answer(Enum):
@@ -45,7 +50,9 @@ class _Answer(Enum):
     NONE = auto()
 
 
-async def find_live_quorum(config: Config, members: Sequence[Member], voters: Collection[str]) -> str:
+async def find_live_quorum(
+    config: Config, members: Sequence[Member], voters: Collection[str], witnesses: Collection[str]
+) -> str:
     """Returns the evidence, in words, that these members work without this node; empty if there is none.
 
     Raises:
@@ -54,15 +61,20 @@ async def find_live_quorum(config: Config, members: Sequence[Member], voters: Co
     dial = config.raft.dial
     questions = (_question(config, m.id, m.rpc_address, dial.get(m.id, m.raft_address)) for m in members)
     answers = await asyncio.gather(*questions)
-    return _describe_evidence({member.id: each for member, each in zip(members, answers, strict=True)}, voters)
+    return _describe_evidence(
+        {member.id: each for member, each in zip(members, answers, strict=True)}, voters, witnesses
+    )
 
 
-async def find_address_owner(config: Config, old: Sequence[MemberRecord], own: Collection[MemberRecord]) -> str:
+async def find_address_owner(
+    config: Config, old: Sequence[MemberRecord], own: Collection[MemberRecord], witnesses: Collection[str]
+) -> str:
     """Returns the evidence, in words, that a backup's cluster still uses an address of ours; empty if none.
 
     Args:
         old: The members of the backup's cluster.
         own: The members of this cluster.
+        witnesses: The ids of the witnesses among `old`.
     """
     addresses = {member.rpc_address for member in own}
     raft_addresses = {member.raft_address for member in own}
@@ -78,10 +90,12 @@ async def find_address_owner(config: Config, old: Sequence[MemberRecord], own: C
     others = [member for member in old if member.rpc_address not in addresses]
     answers = await asyncio.gather(*map(question, others))
     voters = [member.node_id for member in old if member.role is MemberRole.VOTER]
-    return _describe_evidence({member.node_id: each for member, each in zip(others, answers, strict=True)}, voters)
+    return _describe_evidence(
+        {member.node_id: each for member, each in zip(others, answers, strict=True)}, voters, witnesses
+    )
 
 
-def _describe_evidence(answers: Mapping[str, _Answer], voters: Collection[str]) -> str:
+def _describe_evidence(answers: Mapping[str, _Answer], voters: Collection[str], witnesses: Collection[str]) -> str:
     if working := sorted(node for node, answer in answers.items() if answer is _Answer.HAS_QUORUM):
         return f"the cluster still has a quorum, according to {', '.join(working)}"
     running = sorted(node for node in voters if answers.get(node) is _Answer.ONLY_RUNS)
@@ -89,6 +103,11 @@ def _describe_evidence(answers: Mapping[str, _Answer], voters: Collection[str]) 
         return (
             f"a majority of the voters ({', '.join(running)}) still accepts Raft connections or refuses calls, "
             "and cannot be asked at its client ports whether it has a quorum"
+        )
+    if unheard := [node for node in running if node in witnesses]:
+        return (
+            f"the witness {unheard[0]} still runs, and cannot be asked at its client port whether it has a quorum "
+            "with another site. If that site is lost, stop the witness"
         )
     return ""
 
@@ -140,7 +159,8 @@ async def _ask(config: Config, address: str, is_meant: Callable[[set[str]], bool
     except NotANode as error:
         return _Answer.ONLY_RUNS if isinstance(error, CallerRefused) else _Answer.NONE
     except grpc.aio.AioRpcError as error:
-        return _Answer.NONE if error.code() in _SILENCE else _Answer.ONLY_RUNS
+        is_from_node = any(key == _DETAILS_KEY for key, _ in error.trailing_metadata() or ())
+        return _Answer.NONE if error.code() in _SILENCE and not is_from_node else _Answer.ONLY_RUNS
 
 
 def identify_raft_peer(config: Config, ca: bytes, address: str) -> str:

@@ -54,6 +54,12 @@ def load_sites(config: Config) -> KnownSites | None:
     return None
 
 
+def list_known_witnesses(config: Config, sites: KnownSites | None) -> frozenset[str]:
+    """Returns the witnesses that a node knows of without its ledger."""
+    configured = (member.id for member in config.cluster.members if member.witness)
+    return frozenset((*configured, *(sites.witnesses if sites else ())))
+
+
 def save_sites(config: Config, sites: KnownSites | None) -> None:
     """Replaces the remembered sites. Raises OSError."""
     if sites is not None:

@@ -21,7 +21,7 @@ from qkms_node.ledger.keys.internal import count_keys
 from qkms_node.ledger.members.cluster_version import RECOVERY, cluster_version
 from qkms_node.ledger.roots.restore import assemble_backup, require_empty
 from qkms_node.ledger.store.references import missing_record
-from qkms_node.ledger.store.snapshot import SnapshotRejected, read_members, split
+from qkms_node.ledger.store.snapshot import SnapshotRejected, read_members, read_witnesses, split
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.cluster.old_quorum import find_address_owner
 from qkms_node.service.ledger.proposer import Proposer
@@ -155,7 +155,9 @@ class Restore:
         if not shared:
             return
         # Asking lost machines may take longer than the caller's attempt, whose retry must not begin anew.
-        progress.asking = progress.asking or asyncio.create_task(find_address_owner(self._config, old, own))
+        if progress.asking is None:
+            witnesses = read_witnesses(progress.upload.rows)
+            progress.asking = asyncio.create_task(find_address_owner(self._config, old, own, witnesses))
         if evidence := await wait_shared(progress.asking):
             self._progress = None
             raise rejected(

@@ -48,5 +48,7 @@ async def test_only_a_running_majority_prevents_the_restore(tmp_path, monkeypatc
     monkeypatch.setattr(old_quorum, "identify_raft_peer", lambda *given: given[-1][0] if accepts_raft else "")
     monkeypatch.setattr(grpc.aio, "secure_channel", open_channel)
     monkeypatch.setattr(old_quorum.cluster_pb2_grpc, "ClusterServiceStub", lambda channel: channel)
-    evidence = await old_quorum.find_address_owner(load(tmp_path / "new/a/node.toml"), OLD, OLD[:1])
+    evidence = await old_quorum.find_address_owner(load(tmp_path / "new/a/node.toml"), OLD, OLD[:1], ())
     assert ("a majority of the voters (b, c)" in evidence, bool(evidence)) == (is_refused, is_refused)
+    evidence = await old_quorum.find_address_owner(load(tmp_path / "new/a/node.toml"), OLD, OLD[:1], ["b"])
+    assert bool(evidence) == (is_refused or b is DENIED), "a witness that does not answer may have a quorum"
