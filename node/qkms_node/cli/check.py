@@ -188,7 +188,13 @@ def _certificate_errors(config: Config) -> Iterator[str]:
         yield f"tls: {error}"
         return
     except (TlsError, TlsFilesError) as error:
-        yield f"tls.certificate: other nodes would refuse {tls.certificate} under {tls.ca}: {error}"
+        problem = f"tls.certificate: other nodes would refuse {tls.certificate} under {tls.ca}: {error}"
+        if tls_files.validity(tls)[1] <= datetime.now(UTC):
+            problem += (
+                f". Where the CA is, run `qkms cert renew {tls.certificate.name} --ca FOLDER`, and put the file "
+                "back; with --secrets, into that folder or Secret (docs/operate/certificates.md)"
+            )
+        yield problem
         return
     try:
         found = node_id(list_uris(x509.load_pem_x509_certificate(pem.certificate)), tls.trust_domain)

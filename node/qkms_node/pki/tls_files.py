@@ -10,7 +10,7 @@ from datetime import datetime
 
 from qkms import tls
 from qkms.crypto.unreadable import UNREADABLE
-from qkms.fs import atomic
+from qkms.fs import atomic, lookup
 from qkms.fs.pem import PemText, read_pem
 from qkms.pki import pem_pair, renewal
 from qkms.tls import pair_files
@@ -85,7 +85,16 @@ def replace_pair(paths: TlsPaths, certificate: bytes, private_key: bytes) -> Non
 
 
 def keeps_key(paths: TlsPaths) -> bool:
-    """Whether only the certificate can be replaced, because the key is on a read-only mount."""
+    """Whether only the certificate can be replaced, because the key is on a read-only mount or is supplied.
+
+    `serve --secrets` links to a supplied key, but copies its certificate. A new key would leave the supplied
+    folder with a pair that does not match, from which the node could not be rebuilt.
+    """
+    if lookup.is_symlink(paths.private_key) and not lookup.is_symlink(paths.certificate):
+        home = paths.private_key.parent
+        supplied = (home / paths.private_key.readlink()).parent / os.path.relpath(paths.certificate, home)
+        if lookup.is_file(supplied) and not supplied.samefile(paths.certificate):
+            return True
     certificate, key = (
         os.access(path.resolve().parent, os.W_OK) for path in (paths.certificate, paths.private_key)
     )

@@ -5,9 +5,12 @@ import shutil
 import time
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
+from click.testing import CliRunner
 from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding
 
 from deployments.pods import project
 from qkms.fs.atomic import write_durably
@@ -16,6 +19,7 @@ from qkms.pki.authority import Authority, AuthorityUnusable, Subject
 from qkms.pki.chains import to_pem
 from qkms.pki.intermediates import CaFiles, write_intermediate
 from qkms.pki.leaf import list_names
+from qkms_client.cli.commands.access.cert import cert
 from qkms_node.cli.check import errors
 from qkms_node.config.fields import ConfigError
 from qkms_node.config.node import load
@@ -25,6 +29,7 @@ from qkms_node.pki import tls_files
 from qkms_node.pki.node_ca import NodeCa
 from qkms_node.service.audit.audit_key import load_audit_key
 from qkms_node.service.cluster.bootstrap_mark import explain_missing_data, may_bootstrap, save_mark
+from qkms_node.service.cluster.certificates import Certificates
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.root_store.seals.factory import SealFactory
 from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
@@ -275,3 +280,32 @@ def test_the_secrets_of_another_node_or_ca_change_nothing(node, tmp_path, name, 
     with pytest.raises(ConfigError, match=problem):
         node.start()
     assert {path: path.read_bytes() for path in node.home.rglob("*") if path.is_file()} == before
+
+
+def test_a_new_volume_after_the_first_certificate_has_expired_is_told_how_to_renew(tmp_path):
+    node = Node(tmp_path, "node-3")
+    node.add_seal_key()
+    node.reissue(node.given, 100)
+    SecretsFolder(node.given, node.home / "node.toml").prepare()
+    [problem] = errors(load(node.home / "node.toml"))
+    assert "`qkms cert renew node.pem --ca FOLDER`" in problem
+    renewed = CliRunner().invoke(cert, ["renew", str(node.given / "node.pem"), "--ca", str(node.ca)])
+    assert renewed.exit_code == 0, renewed.output
+    node.start()
+
+
+async def test_a_renewal_leaves_a_writable_folder_fit_for_a_new_volume(node):
+    async def sign(request):
+        now = datetime.now(UTC)
+        key = x509.load_der_x509_csr(request).public_key()
+        made = Authority.open(node.ca).sign_for_period(key, old.subject, list_names(old), now, now + timedelta(90))
+        return SimpleNamespace(certificate=made.public_bytes(Encoding.DER), chain=())
+
+    node.add_seal_key()
+    old = x509.load_pem_x509_certificate(node.reissue(node.given, 70))
+    SecretsFolder(node.given, node.home / "node.toml").prepare()
+    config = load(node.home / "node.toml")
+    await Certificates(config, sign).step()
+    assert x509.load_pem_x509_certificate(tls_files.read(config.tls).certificate) != old
+    shutil.rmtree(node.home)
+    node.start()
