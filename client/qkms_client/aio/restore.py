@@ -70,7 +70,7 @@ class AsyncRestoreCalls(AsyncRunner):
             passphrase: The backup's passphrase, if it was made with one.
             shares: Recovery shares, if the backup is encrypted to the recovery key.
             segments: The folder of that name beside a scheduled backup, which has the changes since the backup.
-            branch: Says whose segments to take, if a clone has written to the folder. `qkms backup check` shows
+            branch: Says whose segments to take, if the folder's backups have forked. `qkms backup check` shows
                 the ids.
             audit: Files or folders with the audit log after the backup and its segments. What the log has
                 withdrawn stays withdrawn.
@@ -130,7 +130,7 @@ class AsyncRestoreCalls(AsyncRunner):
             passphrase: The backup's passphrase, if it was made with one.
             shares: Recovery shares, if the backup is encrypted to the recovery key.
             segments: The folder of that name beside a scheduled backup, which has the changes since the backup.
-            branch: Says whose segments to take, if a clone has written to the folder. `qkms backup check` shows
+            branch: Says whose segments to take, if the folder's backups have forked. `qkms backup check` shows
                 the ids.
             audit: Files or folders with the audit log after the backup and its segments. What the log has
                 withdrawn stays withdrawn.
@@ -189,7 +189,7 @@ class AsyncRestoreCalls(AsyncRunner):
             passphrase: The backup's passphrase, if it was made with one.
             shares: Recovery shares, if the backup is encrypted to the recovery key.
             segments: The folder of that name beside a scheduled backup, which has the changes since the backup.
-            branch: Says whose segments to take, if a clone has written to the folder. `qkms backup check` shows
+            branch: Says whose segments to take, if the folder's backups have forked. `qkms backup check` shows
                 the ids.
             audit: Files or folders with the audit log after the backup, from which compromises are taken.
             folders: Backup folders, from whose histories compromises are taken too. By default, these are the
@@ -263,7 +263,8 @@ class AsyncRestoreCalls(AsyncRunner):
         elif segments is not None and restoring.position is not None:
             chain = await self._compute(SegmentChain, segments, backup.info, restoring.position, until, branch)
             if backup.info.recovery_set_id:
-                merged = await self._run(restoring.merge(chain, join_share_texts(sources.shares)))
+                key = join_share_texts(sources.shares, backup.info.recovery_set_id)
+                merged = await self._run(restoring.merge(chain, key))
             merged_time = chain.end_time if merged else None
             revision = chain.revision
             warnings += chain.list_warnings()
@@ -311,7 +312,7 @@ class AsyncRestoreCalls(AsyncRunner):
             folder = end.path.parent / FOLDER
             chain = await self._compute(SegmentChain, folder, info, restoring.position, None, end.history.branch)
             if info.recovery_set_id:
-                await self._run(restoring.merge(chain, join_share_texts(shares)))
+                await self._run(restoring.merge(chain, join_share_texts(shares, info.recovery_set_id)))
             await self._run(restoring.compare(options, end.is_clone, end.history.branch_id))
         except BackupNotAccepted as error:
             return f"{end.path}: {error.message.removesuffix('; nothing has changed')}"

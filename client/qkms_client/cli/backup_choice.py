@@ -22,7 +22,7 @@ branch_option = click.option(
     "--branch",
     default="",
     metavar="ID",
-    help="If a clone has written to the folder, take this branch. `qkms backup check` lists them.",
+    help="If the backups in the folder have forked, take this branch. `qkms backup check` lists them.",
 )
 
 
@@ -79,7 +79,7 @@ def describe_rivals(folder: Path, histories: list[StoredHistory]) -> str:
     """Names histories of which the folder cannot tell the right one."""
     if all(history.branch for history in histories):
         each = "; ".join(f"branch {history.branch_id}: {_describe(history)}" for history in histories)
-        return f"a cluster and its clone have both written to {folder} ({each})"
+        return f"{folder} has forked: either a copy of the cluster has run, or the cluster went back ({each})"
     each = "; ".join(f"history {history.id}: {_describe(history)}" for history in histories)
     return f"{len(histories)} histories wrote to {folder} at the same time, as after a rehearsal ({each})"
 

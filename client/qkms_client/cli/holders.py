@@ -6,7 +6,7 @@ from qkms_client.cli.command_client import CommandClient
 from qkms_client.cli.output import warn
 from qkms_client.errors import DeadlineExceeded, QkmsError, Unavailable
 from qkms_client.sync.client import Client
-from qkms_client.types import Grade, Member
+from qkms_client.types import Grade, Member, NodeStatus
 
 
 def list_holders(client: CommandClient, timeout: float | None) -> list[str]:
@@ -53,8 +53,13 @@ def drop_unreachable(client: Client, nodes: list[str], timeout: float | None, ef
         return nodes
     found = client.status_of_all(timeout=timeout)
     reached = [node for node in nodes if not is_out_of_reach(client, node, found.get(node))] or nodes
+    statuses = (each for each in found.values() if isinstance(each, NodeStatus))
+    witnesses = {member.id for status in statuses for member in status.members if member.witness}
     for node in (node for node in nodes if node not in reached):
-        warn_out_of_reach(node, effect, found[node])
+        if node in witnesses:  # no profile may name one
+            warn(f"the witness {node} {effect}: it does not respond ({found[node]})")
+        else:
+            warn_out_of_reach(node, effect, found[node])
     return reached
 
 

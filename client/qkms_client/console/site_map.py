@@ -254,7 +254,7 @@ def _draw_node(x: float, y: float, name: str, view: View, root: RootEpoch | None
     elif status is None:
         colour = OFF
         state = "not in your profile"
-        title = f"add {name} to [endpoints] of your profile"
+        title = f"{name} is a witness" if witness else f"add {name} to [endpoints] of your profile"
     elif isinstance(status, QkmsError):
         denied = status.category is Category.DENIED
         colour = OFF if denied else BAD

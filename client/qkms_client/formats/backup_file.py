@@ -196,12 +196,7 @@ def _backup_key(
         raise RecoveryFailed(
             f"this backup needs shares of recovery set {header.recovery_set_id}; none were given; give them"
         )
-    key = join_share_texts(shares)
-    if key.set_id != header.recovery_set_id:
-        raise RecoveryFailed(
-            f"the shares belong to set {key.set_id}, but this backup needs set {header.recovery_set_id}; "
-            "give shares of that set, even if it has been replaced"
-        )
+    key = join_share_texts(shares, header.recovery_set_id)
     return key.private, key.secret
 
 
@@ -230,15 +225,25 @@ def _info(header: pb.BackupHeader) -> BackupInfo:
     )
 
 
-def join_share_texts(texts: Sequence[str]) -> RecoveryKey:
-    """Joins the texts of recovery shares to the recovery key. Raises RecoveryFailed, which names a bad share."""
+def join_share_texts(texts: Sequence[str], wanted_set: str = "") -> RecoveryKey:
+    """Joins the texts of recovery shares to the recovery key. Raises RecoveryFailed, which names a bad share.
+
+    With a backup's `wanted_set`, the shares of other sets are left out, because they may be for other backups.
+    """
     shares = []
     for number, text in enumerate(texts, start=1):
         try:
             shares.append(read_share(text))
         except SharesRejected as error:
             raise RecoveryFailed(f"share number {number} of the given ones: {error}") from None
+    wanted = [share for share in shares if wanted_set in ("", share.set_id)]
+    if shares and not wanted:
+        given = " and ".join(sorted({f"set {share.set_id}" for share in shares}))
+        raise RecoveryFailed(
+            f"the shares belong to {given}, but this backup needs set {wanted_set}; "
+            "give shares of that set, even if it has been replaced"
+        )
     try:
-        return join_shares(shares)
+        return join_shares(wanted)
     except SharesRejected as error:
         raise RecoveryFailed(str(error)) from None

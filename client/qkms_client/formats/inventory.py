@@ -186,7 +186,7 @@ def choose_branch(segments: Path, backup: OpenedBackup, branch_id: str = "") -> 
         return chosen[0]
     choices = "; ".join(f"{each.id}, up to {format_time(forked[each].last_time)}" for each in fitting)
     raise BackupInvalid(
-        f"a clone has written to {segments.parent}; name a branch that continues this backup with --branch "
+        f"{segments.parent} has forked; name a branch that continues this backup with --branch "
         f"({choices}). `qkms backup check` describes them"
     )
 

@@ -242,7 +242,7 @@ class Background:
         )
 
     def list_backup_warnings(self) -> list[Report]:
-        """Warns if a clone has written to this node's backup folder."""
+        """Warns if this node's backup folder has another branch."""
         return [] if self._schedule is None else list(self._schedule.branching.list_warnings())
 
     def describe_waiting(self) -> str:

@@ -125,7 +125,8 @@ def verify_signer(signature: Signature, trusted: Sequence[x509.Certificate], nod
             return uris[0]
         reached.extend([ca for ca in issuers if ca not in reached and _is_issued_by(certificate, ca, at)])
     raise BackupRejected(
-        "its signer's certificate is not from this CA: it is forged, or was made under another CA"
+        "its signer's certificate is not from this CA: it is forged, or was made under another CA. If you have "
+        "replaced the CA, run `qkms backup check --ca` with the new CA's bundle.pem, which has both"
     )
 
 

@@ -336,8 +336,11 @@ def _fetch_nodes(client: CommandClient) -> tuple[list[str], bool]:
             if node not in client.endpoints:
                 client.audit_heads(node, timeout=client.profile.attempt_timeout_s)
         except Retryable as error:
-            omissions.append(f"{node} is left out; if it runs, give its address in your profile: {error}")
-            is_partial |= member not in census.witnesses
+            if member in census.witnesses:  # no profile may name one
+                omissions.append(f"the witness {node} is left out, because it does not respond: {error}")
+            else:
+                omissions.append(f"{node} is left out; if it runs, give its address in your profile: {error}")
+                is_partial = True
         else:
             nodes.append(node)
     for omission in omissions:

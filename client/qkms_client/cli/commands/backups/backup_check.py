@@ -143,8 +143,9 @@ def _check_folder(folder: Path, results: list[Checked], *, is_quiet: bool) -> tu
     """Adds the histories of a folder to `results`. Returns what fails, and the time that a restore reaches."""
     try:
         reject_broken_link(folder / "audit")
+        audit = lookup.list_folder(folder / "audit")
         inventory = take_inventory(folder)
-        judged = [(each, judge_history(inventory, each)) for each in inventory.histories]
+        judged = [(each, judge_history(inventory, each, audit)) for each in inventory.histories]
     except BackupInvalid as error:
         return [error.message], None
     except OSError as error:
@@ -172,7 +173,8 @@ def _check_folder(folder: Path, results: list[Checked], *, is_quiet: bool) -> tu
     for cluster_id in ends:
         if len(current := inventory.list_current(cluster_id)) > 1:
             warn(
-                f"{describe_rivals(folder, current)}; a restore will ask which, until you delete the other's files"
+                f"{describe_rivals(folder, current)}; a restore will ask which. Each may hold the only copy of a "
+                "key; see docs/operate/recovery.md"
             )
     return failures, min(ends.values(), default=None)
 

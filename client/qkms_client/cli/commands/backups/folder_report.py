@@ -1,12 +1,12 @@
 """Judges the inventory of a backup folder for `qkms backup check`, and formats it."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
+from pathlib import Path
 
-from qkms.fs import lookup
 from qkms.fs.places import place_audit_copy
 from qkms.fs.segment_files import FOLDER, list_paths
 from qkms_client.formats.inventory import Inventory, Reach, StoredHistory
@@ -49,8 +49,12 @@ class CheckedHistory:
     own_files: tuple[str, ...] = ()
 
 
-def judge_history(inventory: Inventory, history: StoredHistory) -> CheckedHistory:
-    """Sums up one history of an inventory. Raises OSError."""
+def judge_history(inventory: Inventory, history: StoredHistory, audit: Sequence[Path]) -> CheckedHistory:
+    """Sums up one history of an inventory. Raises OSError.
+
+    The `audit` files must have been listed before the inventory was taken. Otherwise, what running nodes have
+    written meanwhile would seem to be missing from the segments.
+    """
     current = inventory.list_current(history.cluster_id)
     parent = inventory.find_parent(history)
     is_newest = history.has_keys and all(each.last_time < history.first_time for each in current)
@@ -61,19 +65,19 @@ def judge_history(inventory: Inventory, history: StoredHistory) -> CheckedHistor
     if not history.reaches:
         return build(*facts, "it has no intact backup, so it cannot be restored")
     best = history.reaches[0]
-    problem = _check_segments(history, best)
+    problem = _check_segments(history, best, audit)
     if not history.is_complete:
         problem = "later changes are damaged, or need a file that the folder lacks"
     return build(*facts, problem, str(best.backup.path), best.revision, best.time, best.key_count)
 
 
-def _check_segments(history: StoredHistory, best: Reach) -> str:
+def _check_segments(history: StoredHistory, best: Reach, audit: Sequence[Path]) -> str:
     """Missing segments at the end leave no gap. Only the audit copy shows that there were later changes."""
     backup = best.backup
     folder = backup.path.parent
     series = f"{history.cluster_id}@{history.id}@{backup.info.recovery_set_id or '*'}"
     later = []
-    for path in lookup.list_folder(folder / "audit", f"{series}@*.jsonl"):
+    for path in (each for each in audit if each.match(f"{series}@*.jsonl")):
         with suppress(FileNotFoundError):  # a running node has joined it with others
             place = place_audit_copy(path)
             if place.revision > best.revision and (history.branch is None or history.branch.has(place)):

@@ -212,7 +212,9 @@ class _Replacement:
         if self.make_signing_node is None or SIGNING in new.duties:
             return step
         if new.witness:
-            raise click.UsageError(f"--ca: {new.id} is a witness, which does not sign")
+            self.progress.warn(f"{new.id} gets no intermediate CA, because a witness does not sign")
+            self.make_signing_node = None
+            return step
         if (
             not (new.joined and new.connected)
             or step.action is Action.ADD

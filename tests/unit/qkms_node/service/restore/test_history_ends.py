@@ -19,6 +19,7 @@ from one_node.local_node import local_node
 from qkms.pki.backup_signature import locate_signature
 from qkms_client import AsyncClient, errors
 from qkms_client.cli.backup_choice import choose_backup
+from qkms_client.cli.commands.backups import backup_check, folder_report
 from qkms_client.cli.failure import UNTRUSTED
 from qkms_client.formats.inventory import take_inventory
 from qkms_node.config.sections import LimitsSection
@@ -261,3 +262,43 @@ async def test_a_read_error_or_a_broken_link_stops_a_restore_but_old_damage_does
                 assert done.returncode
                 assert f"{link} is a link to unmounted" in done.stderr
             link.unlink()
+
+
+async def test_each_backup_takes_the_shares_of_its_own_set(site):
+    async with site.run(copy_audit=False) as kms:
+        withdrawals = await begin(site)
+        ledger = site.node.ledger()
+        await execute(site, withdrawals["keys/disabled"][0])
+    async with site.run(ledger=continue_alone(ledger), copy_audit=False) as kms:
+        await site.wait_for_passes()
+        new = await kms.init_recovery(3, 2, replace=site.shares.set_id)
+        await site.wait_for_passes()
+        await site.wait_until_written()
+        backup = choose_backup(site.folder, None)
+        report = await send(site, kms.plan_restore, backup, shares=new.texts, audit=())
+        assert f"needs shares of recovery set {site.shares.set_id}" in str(report.warnings)
+        report = await send(site, kms.plan_restore, backup, shares=[*site.shares.texts, *new.texts], audit=())
+        assert "needs shares" not in str(report.warnings)
+        assert "keys/disabled" in str(report)
+
+
+async def test_a_slow_check_does_not_miss_what_nodes_write_meanwhile(site, monkeypatch):
+    async with site.run() as kms:
+        await begin(site)
+        await site.wait_until_copied(b"policies/ban")
+        live = site.copy_folder()
+        for name in ("first", "second"):
+            await pass_time()
+            await kms.create_key(name)
+            await site.wait_until_copied(f"keys/{name}".encode())
+
+    def read_slowly(folder):
+        inventory = take_inventory(folder)
+        shutil.copytree(site.folder / "audit", folder / "audit", dirs_exist_ok=True)
+        return inventory
+
+    monkeypatch.setattr(folder_report, "_WRITING_MS", 0)
+    monkeypatch.setattr(backup_check, "take_inventory", read_slowly)
+    assert backup_check._check_folder(live, [], is_quiet=True)[0] == []
+    [failure], _ = backup_check._check_folder(live, [], is_quiet=True)
+    assert "`audit` shows later changes" in failure, "by now, their segments are really missing"

@@ -1,0 +1,82 @@
+"""Types the drill and the failover on the example `witness`, with a key that requires QKD."""
+
+import re
+import sys
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from real_clusters import unhurried
+from runbooks.runbook_cluster import RunbookCluster
+from runbooks.typed_joins import replace_while_joining
+from runbooks.walkthrough import Shell, by_hand, read_blocks, split_commands
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+
+NAMES = {
+    "node-1": "west-1",
+    "node-2": "cloud-1",
+    "node-3": "east-1",
+    "standby-1": "east-1",
+    "10.0.0.4": "10.0.0.1",
+}
+CONFIG = "../east-1/node.toml"
+QKD_ROOT = r"^\d+ +ACTIVE +QKD\+PQC "
+
+
+def read_steps(page, heading):
+    blocks = (by_hand(block, CONFIG) for block in read_blocks(page, heading))
+    return [re.sub("|".join(NAMES), lambda found: NAMES[found[0]], block) for block in blocks]
+
+
+def deploy(cluster):
+    shell = cluster.shell
+    topology = shell.run("qkms-kme example witness").replace("127.0.0.1", "10.0.0.1")
+    (cluster.folder / "sites.toml").write_text(shell.localize(topology))
+    shell.run("mkdir backups shares\nqkms-node init --topology sites.toml --dir example --backup-dir $PWD/backups")
+    unhurried.slow_elections(cluster.folder / "example")
+    shell.run("qkms-kme serve --network sites.toml --dir example/kmes")
+    for node in ("west-1", "east-1", "cloud-1"):
+        cluster.start(node)
+    shell.run(f"export QKMS_PROFILE={cluster.folder}/example/operator/profile.toml")
+    shell.run("qkms keys create payments --required-grade qkd+pqc")
+    shell.run("qkms recovery init --shares 2 --threshold 2 --out-dir shares")
+    shell.wait_until("qkms cluster members", r" yes +\S+ +0 +yes ", 2)
+
+
+def test_the_drill_and_the_failover_work_with_qkd_and_a_witness(tmp_path):
+    with closing(Shell(tmp_path, Path(sys.executable).parent)) as shell:
+        cluster = RunbookCluster(shell, None)
+        deploy(cluster)
+        encrypt, rehearse, write_profile, use = read_steps("operate/standby.md", "Run a drill")
+        shell.run(f"mkdir example/drill\n{encrypt}")
+        shell.run(rehearse, "example/drill")
+        shell.run(write_profile)
+        shell.wait_until("qkms --profile example/operator/drill.toml root show", r"^\d+ +ACTIVE +PQC ")
+        output = shell.run(use)
+        assert output.startswith("from production")
+        assert "keys are served and writes work" in output
+        shell.stop("example/drill")
+
+        inspect, continue_alone, grow = read_steps("operate/troubleshooting.md", "Losing a majority of the nodes")
+        shell.stop("example/east-1")
+        shell.run("qkms keys rotate payments\necho -n late | qkms encrypt payments > late.bin")
+        assert "according to cloud-1, west-1" in shell.run(inspect, "example/east-1", status=1)
+        shell.stop("example/west-1")
+        shell.run(continue_alone, "example/east-1")
+        cluster.kill("cloud-1")
+        shell.wait_until("qkms status", "^history: ")
+        sign, west, cloud = split_commands(grow)
+        shell.run(sign)
+        replace_while_joining(cluster, west, "new-west", "west-1")
+        assert "a witness does not sign" in replace_while_joining(cluster, cloud, "new-cloud", "cloud-1")
+        shell.wait_until("qkms root show", QKD_ROOT)
+        shell.run("cat shares/* | qkms backup recover backups payments\nqkms keys enable payments 2")
+        assert shell.run("qkms decrypt payments < late.bin") == "late"
+
+        shell.stop("new-cloud")
+        for command in ("qkms audit verify", "qkms links"):
+            output = shell.run(command)
+            assert "the witness cloud-1 is left out" in output
+            assert "your profile" not in output
