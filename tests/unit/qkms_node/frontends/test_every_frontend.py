@@ -106,7 +106,7 @@ async def tenant_quota(node, subject):
 
 
 async def witness(node, subject):
-    node.api.pipeline.serve_as_witness("node-1", node.node.base.config.tls.trust_domain)
+    node.api.pipeline.serve_as_witness("node-1", "test")
     own = ("AuditService/", "QkdService/", "metrics/")
     own += tuple(f"ClusterService/{method}" for method in ("GetStatus", "Seal", "Unseal"))
     served = ("GetStatus", "GetAuditHead", "ListLinks", "scrape")
