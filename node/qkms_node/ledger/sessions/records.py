@@ -7,6 +7,8 @@ from msgspec import UNSET, UnsetType
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger.records import Record
 
+PROOF_UNIT_BYTES = 4096
+
 
 class SessionState(IntEnum):
     """Life cycle of a session between two services."""
@@ -51,6 +53,14 @@ class SessionRecord(Record, frozen=True):
     answer: AnswerRecord | None = None
     initiator_tag: bytes = b""
     responder_tag: bytes = b""
+
+
+def weigh_proof(tag: bytes) -> int:
+    """For how many further sessions a tag with its proof counts against `limits.max_sessions`.
+
+    That is none for a classical certificate, and three for an ML-DSA-65 certificate with its intermediate.
+    """
+    return len(tag) // PROOF_UNIT_BYTES
 
 
 class ShareRecord(Record, frozen=True):

@@ -17,7 +17,7 @@ from qkms.key_ids import is_key_id, is_mount, is_object_id, split_key_id, tenant
 from qkms_node.ledger.access.records import TokenRecord
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.kmip.index import ObjectIndex
-from qkms_node.ledger.sessions.records import SaeKeyRecord, SessionRecord, SessionState
+from qkms_node.ledger.sessions.records import SaeKeyRecord, SessionRecord, SessionState, weigh_proof
 from qkms_node.ledger.store.tables import BLOCK, Table
 
 K = TypeVar("K")
@@ -242,8 +242,9 @@ def mark_tally() -> NameTable[VersionRecord]:
 
 
 def session_tally() -> CountedTable[str, SessionRecord]:
-    """Counts sessions that have not ended, by initiator and by epoch."""
+    """Counts sessions that have not ended, by initiator and by epoch, and all by the weight of their proofs."""
     return CountedTable(
+        weight=lambda _, s: weigh_proof(s.initiator_tag) + weigh_proof(s.responder_tag) or None,
         initiator=lambda _, s: None if s.state in ENDED else s.initiator,
         epoch=lambda _, s: None if s.state in ENDED else s.epoch,
     )

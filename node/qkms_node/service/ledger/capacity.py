@@ -19,6 +19,7 @@ from qkms_node.ledger import commands as c
 from qkms_node.ledger.facts import Room
 from qkms_node.ledger.kmip.labels import DEACTIVATED
 from qkms_node.ledger.members.cluster_version import cluster_version
+from qkms_node.ledger.sessions.records import weigh_proof
 from qkms_node.ledger.state import State
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.telemetry.state import Use
@@ -65,7 +66,7 @@ class Capacity:
             withdraws = _withdraws(state, command)
             for name in ("max_requests",) if withdraws else _GROWING:
                 counted, advice = _GROWING[name]
-                problem = command.FACTS.room in counted and self._problem(state, name, request.principal)
+                problem = _find_room(command) in counted and self._problem(state, name, request.principal)
                 if not problem or request.request_id in state.requests:
                     continue
                 if withdraws and cluster_version(state) >= 6:
@@ -114,6 +115,11 @@ class Capacity:
         return warnings
 
 
+def _find_room(command: c.ClientCommand) -> Room:
+    has_large_proof = isinstance(command, c.ConfirmSession) and weigh_proof(command.tag)
+    return Room.SESSION if has_large_proof else command.FACTS.room
+
+
 def _count_used(state: State, name: str) -> int:
     match name:
         case "max_requests":
@@ -121,7 +127,8 @@ def _count_used(state: State, name: str) -> int:
         case "max_keys":
             return len(state.keys) + len(state.tombstones) + len(state.compromises)
         case "max_sessions":
-            return len(state.sessions)
+            proofs: int = sum(weight * count for weight, count in state.sessions.counts["weight"].items())
+            return len(state.sessions) + proofs
         case _:
             return len(state.due)
 

@@ -153,3 +153,20 @@ def test_usage_counts_end_with_the_hour_of_their_entries() -> None:
         usage.expire(now_ms)
         counts.append((usage.of("alice"), usage.of("bob")))
     assert counts == [(3, 1), (1, 0), (0, 0)]
+
+
+async def test_large_proofs_count_as_further_sessions() -> None:
+    world = World(max_sessions=9)
+    await world.keys(0)
+    names = [f"{number:032x}" for number in range(4)]
+    for name in names:
+        for command in fill.session(name):
+            await world.proposer.execute(command)
+
+    def confirm(name: str, size: int) -> c.ConfirmSession:
+        return c.ConfirmSession(fill.request("prove", name, "alice"), name, bytes(size))
+
+    refusal = await world.flood(lambda number: confirm(names[number], 14_500))
+    assert (world.used("max_sessions"), "limits.max_sessions" in refusal.message) == (4 + 2 * 3, True)
+    await world.proposer.execute(confirm(names[3], 4_000))
+    assert world.used("max_sessions") == 10
