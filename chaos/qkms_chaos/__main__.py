@@ -11,6 +11,7 @@ from qkms.cli.parameters import DiskPath
 from qkms.cli.program import Program
 from qkms_chaos.bench.api.command import bench_api_command
 from qkms_chaos.bench.api.learners import bench_learners_command
+from qkms_chaos.bench.clients.handshakes import bench_handshakes_command
 from qkms_chaos.bench.clients.logins import bench_logins_command
 from qkms_chaos.bench.clients.services import bench_services_command
 from qkms_chaos.bench.raft.command import bench_consensus_command, bench_snapshots_command
@@ -58,6 +59,7 @@ main.add_command(bench_capacity_command)
 main.add_command(bench_snapshots_command)
 main.add_command(bench_services_command)
 main.add_command(bench_logins_command)
+main.add_command(bench_handshakes_command)
 main.add_command(bench_policies_command)
 main.add_command(bench_learners_command)
 

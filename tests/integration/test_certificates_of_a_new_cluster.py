@@ -3,9 +3,8 @@
 import os
 import shutil
 import subprocess
-import threading
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from datetime import timedelta
 from pathlib import Path
 
@@ -13,12 +12,11 @@ import pytest
 
 from deployments.installed_programs import BIN, run
 from qkms.pki.authority import Authority
-from qkms_client import Client, load_profile
-from qkms_client import errors as e
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from real_clusters import unhurried
 from real_clusters.init_ports import first_port
+from sdk_programs.traffic import traffic
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -92,32 +90,6 @@ def founded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Founded
         yield cluster
 
 
-@contextmanager
-def traffic(key: str) -> Iterator[list[str]]:
-    """Encrypts and decrypts during the block, each time also with a new connection; yields the failures."""
-    failed: list[str] = []
-    stopped = threading.Event()
-    profile = load_profile(OPERATOR.absolute())
-
-    def work() -> None:
-        with Client(profile) as lasting:
-            while not stopped.wait(0.2):
-                try:
-                    sealed = lasting.encrypt(key, b"attack at dawn").ciphertext
-                    with Client(profile) as fresh:
-                        assert fresh.decrypt(key, sealed).plaintext == b"attack at dawn"
-                except e.QkmsError as error:
-                    failed.append(str(error))
-
-    thread = threading.Thread(target=work)
-    thread.start()
-    try:
-        yield failed
-    finally:
-        stopped.set()
-        thread.join()
-
-
 def replace(source: str, *targets: str) -> None:
     """Copies a file over others, each in one step, as the runbook says."""
     for target in targets:
@@ -130,7 +102,7 @@ def test_the_ca_is_replaced_while_clients_work(founded: Founded) -> None:
     founded.typed("qkms", "keys", "create", "payments")
     founded.typed("qkms", "cert", "ca", "example/ca-2", "--replaces", "example/ca/ca.pem")
     everywhere = [f"example/{owner}/ca.pem" for owner in ("node-1", "node-2", "node-3", "operator")]
-    with traffic("payments") as failed:
+    with traffic(OPERATOR, "payments") as failed:
         replace("example/ca-2/bundle.pem", *everywhere)
         founded.invite("node-4")
         assert Path("example/node-4/ca.pem").read_bytes() == Path("example/ca-2/bundle.pem").read_bytes()

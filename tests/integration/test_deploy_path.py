@@ -182,7 +182,7 @@ def test_the_path_ends_at_ok(site):
     *commands, check = (line.replace("/media/safe", "safe") for step in later for line in step)
     shell.run("\n".join(commands))
     shell.wait_until(check, r"\AOK: keys are served and writes work; the cluster can take 1 node failure")
-    assert "[" not in shell.run(check)
+    assert re.findall(r"\[(.*?)\]", shell.run(check)) == ["still-classical"]
     shell.require_shown(PAGE, STEPS[0], *STEPS[2:])
     shell.require_shown("../SECURITY.md", "Check your cluster")
 

@@ -5,6 +5,7 @@ Only the address in the file changes, to one of the loopback network that no oth
 
 import json
 import re
+import sys
 from contextlib import closing
 from functools import partial
 
@@ -14,6 +15,7 @@ from etsi_qkd_014_client import QKD014Client
 
 from deployments.installed_wheel import programs as programs
 from qkd_rigs.topologies import RELAYS_ALLOWED, edit_example
+from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, wait_for
 from qkms_qkd.topology import parse_topology
 from qkms_qkd.topology.examples import NAMES
@@ -41,7 +43,7 @@ def follow_init(shell, text, options="", before_commands=lambda: None):
     before_commands()
     for line in steps.splitlines():
         if line.endswith(" &"):
-            start(shell, line.removesuffix(" &"))
+            start(shell, line.partition(" 2> ")[0])
         elif line.startswith(" " * 5):
             shell.run(line)
     assert " QKD+PQC " in shell.run("qkms keys versions first")
@@ -128,14 +130,40 @@ sites = [
 ]
 links = [{ sites = ["KMS_A", "KMS_B"], length_km = 20, pulse_rate_hz = 1e8 }]
 """
+OLD_KME = """
+import runpy
+from qkms import tls
+tls._OPTIONS |= tls.SSL.OP_NO_TLSv1_3
+runpy.run_module("qkms_qkd.kme", run_name="__main__")
+"""
 
 
-def test_kmes_with_a_vendors_ca_and_sae_ids_carry_the_root(shell):
+def certify_vendors_kmes(shell):
     request(shell, "vendor", "-x509 -addext keyUsage=keyCertSign -out vendor.pem")
     for kme in ("KMS_A", "KMS_B"):
         names = shell.localize(f"IP:10.0.0.1,URI:spiffe://vendor.example/kme/{kme}")
         request(shell, kme, f"-addext subjectAltName={names} -out request")
         sign(shell, "vendor", "request", f"{kme}.pem")
+
+
+def test_an_ml_dsa_cluster_gets_its_root_from_kmes_without_any_post_quantum_tls(shell):
+    certify_vendors_kmes(shell)
+    network = VENDOR_NETWORK.replace('"SAE_0", "SAE_1"', '"west-1"').replace("SAE_2", "east-1")
+    (shell.folder / "network.toml").write_text(shell.localize(network))
+
+    def start_kmes():
+        shell.run("cat witness/classical-ca/ca.pem >> vendor.pem")
+        command = [sys.executable, "-c", OLD_KME, "serve", f"--network={shell.folder}/network.toml"]
+        shell.servers["kmes"] = Process("kmes", command, shell.folder / "kmes.log")
+        shell.servers["kmes"].start()
+
+    text = edit_example("witness", {f"kmes.{i}.ca": "vendor.pem" for i in range(2)}).decode()
+    follow_init(shell, text, "--ca-algorithm ml-dsa-65", start_kmes)
+    shell.wait_until("qkms status", r"the key exchange with KME kme-\w+ \(x25519\)", 2)
+
+
+def test_kmes_with_a_vendors_ca_and_sae_ids_carry_the_root(shell):
+    certify_vendors_kmes(shell)
     edits = {}
     for i, node in enumerate(("west-1", "west-2", "east-1")):
         request(shell, f"SAE_{i}", "-out request")

@@ -36,10 +36,12 @@ def test_status_from_health_to_two_histories(site):
         return CliRunner().invoke(main, ["--profile", str(profile), "status", *arguments])
 
     def expect(code, first_line, *findings, **where):
+        expected = [*findings, "still-classical"]
+
         def check():
             done = status("--check", **where)
             found = re.findall(r"^\w+ \[(\S+)\]", done.stdout, re.MULTILINE)
-            if (done.exit_code, found) != (code, list(findings)) or not done.stdout.startswith(first_line):
+            if (done.exit_code, found) != (code, expected) or not done.stdout.startswith(first_line):
                 raise NotYet(done.output)
             return done.stdout
 

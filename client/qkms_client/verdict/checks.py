@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from datetime import datetime, timedelta
 
-from qkms.findings import CATALOGUE
+from qkms.findings import CATALOGUE, STILL_CLASSICAL
 from qkms.pki.renewal import NOTICE, is_expiring, needs_notice
 from qkms_client.errors import QkmsError
 from qkms_client.types import NodeFinding, NodeStatus
@@ -115,6 +115,9 @@ def _join_messages(reports: list[tuple[str, NodeFinding]]) -> str:
     if all(each.message == first.message for _, each in reports):
         return first.message
     prefix = f"{first.subject}: "
+    if first.subject == STILL_CLASSICAL:
+        parts = (part for _, each in reports for part in each.message.removeprefix(prefix).split("; "))
+        return prefix + "; ".join(dict.fromkeys(parts))
     return prefix + "; ".join(f"at {node}, {each.message.removeprefix(prefix)}" for node, each in reports)
 
 

@@ -9,6 +9,7 @@ from heapq import nsmallest
 from qkms.findings import Report, report_all
 from qkms.pki.development import is_development_ca
 from qkms_node.access.rule_warnings import MAX_WARNINGS, RuleWarnings
+from qkms_node.assembly.classical_parts import check_classical_parts
 from qkms_node.assembly.unusable_files import list_unusable_files
 from qkms_node.config.disk_secrets import check_secret_files
 from qkms_node.config.node import Config
@@ -17,18 +18,25 @@ from qkms_node.ledger.sites.topology import get_declaration
 from qkms_node.ledger.state import State, voters
 from qkms_node.service.cluster.certificates import Certificates
 from qkms_node.service.ledger.store import LedgerStore
+from qkms_node.service.qkd.links import Links
 
 
 class Conditions:
     """Checks them anew for each status, because files and rules change while the node runs."""
 
     def __init__(
-        self, config: Config, store: LedgerStore, rules: RuleWarnings, certificates: Certificates
+        self,
+        config: Config,
+        store: LedgerStore,
+        rules: RuleWarnings,
+        certificates: Certificates,
+        links: Sequence[Links],
     ) -> None:
         self._config = config
         self._store = store
         self._rules = rules
         self._certificates = certificates
+        self._links = links
         self._is_development = is_development_ca(config.tls.ca)
 
     def list_findings(self) -> Iterator[Report]:
@@ -43,7 +51,15 @@ class Conditions:
         yield from check_holders(self._rules.reserved_holders, foreign)
         with self._store.view() as state:
             witnesses = check_witnesses(state)
+            issuers = list(state.issuers)
         yield from witnesses
+        yield from check_classical_parts(self._config, issuers, set(self._list_groups()))
+
+    def _list_groups(self) -> Iterator[tuple[str, str]]:
+        for links in self._links:
+            for peer in links.peers:
+                answers = links.list_answers(peer)
+                yield from ((kme, status.tls_group) for kme, status in answers.items() if status.tls_group)
 
 
 def check_holders(holders: Mapping[str, Sequence[str]], foreign: tuple[str, ...]) -> Iterator[Report]:

@@ -28,7 +28,7 @@ def build_status(
     """Builds the reporter of this node's status, and registers the metrics of its findings."""
     config = base.config
     issuers = UnsafeIssuers(base.store)
-    conditions = Conditions(config, base.store, background.rule_warnings, background.certificates)
+    conditions = Conditions(config, base.store, background.rule_warnings, background.certificates, base.all_links)
 
     def list_warnings() -> Iterator[Report]:
         yield from base.supersession.list_warnings()

@@ -4,7 +4,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from shlex import quote
 
-from qkms_node.setup.bootstrap import METRICS_OFFSET, OPERATOR, PROMETHEUS, ClusterSpec
+from qkms.pki import classical
+from qkms.pki.algorithms import CAPABLE_TLS, PAGE
+from qkms_node.setup.bootstrap import METRICS_OFFSET, OPERATOR, PROMETHEUS, ClusterSpec, find_classical_ca
+from qkms_node.setup.classical_peers import ENCRYPTORS
 from qkms_qkd.topology.addresses import format_host, is_local
 
 Step = tuple[str, list[str]]
@@ -22,6 +25,24 @@ def number_steps(steps: Iterable[Step]) -> Iterator[str]:
     for number, (instruction, commands) in enumerate(steps, 1):
         yield f"{number}. {instruction}"
         yield from (f"     {command}" for command in commands)
+
+
+def explain_algorithm(folder: Path, spec: ClusterSpec, ca: Path | None) -> Iterator[str]:
+    """Tells the operator of an ML-DSA cluster which programs need the classical CA."""
+    if ca is None or not spec.has_classical_ca:
+        return
+    other = find_classical_ca(folder, ca)
+    yield f"The certificates are ML-DSA-65. Clients need {CAPABLE_TLS}, or later."
+    yield f"Other programs get certificates from {other} ({PAGE})."
+    if any("northbound" in sections for sections in spec.settings.values()):
+        yield f"That includes the encryptors, whose principals are external:{ENCRYPTORS}/SAE_ID."
+    if spec.vendor_kmes:
+        yield (
+            f"To {', '.join(spec.vendor_kmes)}, a node presents its {classical.CERTIFICATE} unless the topology "
+            f"names a certificate. The KME must then trust {other}/ca.pem."
+        )
+    if spec.kmes or set(spec.certified_kmes).difference(spec.vendor_kmes):
+        yield "A KME needs that CA too, unless it supports ML-DSA, as the simulated one does."
 
 
 def start_nodes(folder: Path, spec: ClusterSpec) -> Iterator[Step]:
@@ -74,6 +95,8 @@ def finish(
         )
     if is_new:
         folders = [*([ca] if ca else []), *(folder / node.id for node in spec.nodes)]
+        if ca and spec.has_classical_ca and (other := find_classical_ca(folder, ca)):
+            folders.append(other)
         move = f"mv {' '.join(quote(str(each)) for each in folders)} {SAFE}"
         yield "Take these folders offline, because each gives access to every key:", [move]
         yield "Check that every guarantee holds. This says OK, or what is missing:", ["qkms status --check"]

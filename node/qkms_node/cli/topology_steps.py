@@ -5,7 +5,7 @@ from pathlib import Path
 from shlex import quote
 
 from qkms.sites import format_analysis
-from qkms_node.cli.init_steps import Step, finish, number_steps, start_nodes
+from qkms_node.cli.init_steps import Step, explain_algorithm, finish, number_steps, start_nodes
 from qkms_node.setup.bootstrap import OPERATOR, ClusterSpec
 from qkms_qkd.topology import TopologyFile
 from qkms_qkd.topology.addresses import format_host, is_local, parse_kme_url
@@ -27,6 +27,7 @@ def list_steps(
     """
     analysis = analyse_topology(topology)
     yield f"{folder} has a folder for each of the {len(spec.nodes)} nodes."
+    yield from explain_algorithm(folder, spec, ca)
     yield format_analysis(analysis)
     yield from (f"Note: {note}." for note in _list_notes(path, topology))
     yield ""

@@ -76,7 +76,7 @@ class SourceFields(Section, frozen=True):
     old_ciphers: bool = False
     """Also allows obsolete TLS ciphers."""
     require_hybrid: bool = False
-    """Refuses a KME whose TLS lacks the post-quantum key exchange X25519MLKEM768."""
+    """Refuses a KME whose TLS lacks a post-quantum key exchange, such as X25519MLKEM768."""
     take_turns: bool | None = None
     """Prevents the nodes at both ends from requesting keys at the same time. Must be equal at both ends; default:
     true if `ca` is set."""

@@ -103,7 +103,7 @@ class RaftSection(Section, frozen=True):
     link_rekey_mib: Annotated[int, msgspec.Meta(ge=1, le=65_536)] = 1_024
     """Amount of traffic, in MiB, after which such a key is replaced."""
     require_hybrid: bool = False
-    """Refuses members whose TLS lacks the post-quantum key exchange X25519MLKEM768."""
+    """Refuses members whose TLS lacks a post-quantum key exchange, such as X25519MLKEM768."""
 
 
 class RpcSection(Section, frozen=True):
@@ -116,7 +116,7 @@ class RpcSection(Section, frozen=True):
     drain_ms: Milliseconds = 5_000
     """Time that calls in progress have to finish at shutdown."""
     crypto_require_hybrid: bool = False
-    """Whether clients of `crypto_listen` must negotiate X25519MLKEM768. grpcio cannot enforce this at `listen`."""
+    """Whether clients of `crypto_listen` must negotiate ML-KEM. grpcio cannot enforce this at `listen`."""
 
 
 class TrustDomain(Section, frozen=True):

@@ -26,7 +26,7 @@ class ListenerTls(Section, frozen=True, kw_only=True):
     legacy_ciphers: bool = False
     """Whether TLS 1.2 also has RSA key exchange, CBC with SHA-1, and RSA keys of 1,024 bits."""
     require_hybrid: bool = False
-    """Whether clients must negotiate X25519MLKEM768."""
+    """Whether clients must negotiate a post-quantum key exchange, such as X25519MLKEM768."""
 
 
 class ListenerSection(ListenerTls, frozen=True):

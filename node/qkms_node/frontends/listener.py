@@ -16,6 +16,8 @@ from math import inf
 import structlog
 
 from qkms.net.sockets import open_listeners
+from qkms.pki.algorithms import CAPABLE_TLS, PAGE
+from qkms.pki.refusals import presents_ml_dsa
 from qkms.tls import Chain, Context, Session
 from qkms.tls.reload import Reloader
 from qkms_node.access.identity import certificate_principal, psk_principal
@@ -42,6 +44,7 @@ DRAIN_S = 30.0
 """How long the requests in progress on an idle or expired connection may take to finish."""
 MAX_LOGGED = 10
 LOG_WINDOW_S = 10.0
+_NO_COMMON_SIGNATURE = ("no shared signature algorithms", "no suitable signature algorithm", "no shared cipher")
 _OUT_OF_RESOURCES = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 
 
@@ -220,7 +223,15 @@ class Listener:
     def handshake_failed(self, connection: Connection, reason: str) -> None:
         """Counts and logs a failed handshake."""
         self._metrics.handshake_failed(self._name)
+        if reason in _NO_COMMON_SIGNATURE and self._has_ml_dsa_key():
+            reason += (
+                f"; this listener's certificate is ML-DSA, so the client needs TLS 1.3 of {CAPABLE_TLS}, "
+                f"or the listener a classical certificate ({PAGE})"
+            )
         self._warn("listener.handshake_failed", peer=_format_peer(connection), reason=reason)
+
+    def _has_ml_dsa_key(self) -> bool:
+        return self.settings.tls is not None and presents_ml_dsa(self.settings.tls.certificate)
 
     def authenticate(self, connection: Connection, principal: str) -> bool:
         """Counts the connection for `principal`; returns False if that has its share already."""

@@ -8,11 +8,15 @@ import os
 from dataclasses import dataclass
 from datetime import datetime
 
+from cryptography import x509
+
 from qkms import tls
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs import atomic, lookup
 from qkms.fs.pem import PemText, read_pem
 from qkms.pki import pem_pair, renewal
+from qkms.pki.authority import is_node_intermediate
+from qkms.pki.chains import to_pem
 from qkms.tls import pair_files
 from qkms.tls.pair_files import TlsPaths as TlsPaths
 from qkms.tls.pair_files import check_handshake as check_handshake
@@ -55,6 +59,20 @@ def read(paths: TlsPaths) -> Pem:
     except pem_pair.PairInvalid as error:
         raise TlsFilesInvalid(f"{getattr(paths, error.field)} {error.problem}") from None
     return pem
+
+
+def add_cas(certificate: bytes, ca: bytes) -> bytes:
+    """Returns the chain of the enrolment listener: the node's, then the CA file without others' intermediates.
+
+    The file gains every intermediate, and clients accept a chain of only 100 KiB, or 17 ML-DSA certificates.
+    """
+    try:
+        own = x509.load_pem_x509_certificates(certificate)
+        cas = x509.load_pem_x509_certificates(ca)
+        needed = [each for each in cas if each.subject == own[0].issuer or not is_node_intermediate(each)]
+    except UNREADABLE:
+        return certificate + ca
+    return to_pem(dict.fromkeys([*own, *needed]))
 
 
 def validity(paths: TlsPaths) -> tuple[datetime, datetime]:

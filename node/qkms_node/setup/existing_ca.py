@@ -10,6 +10,7 @@ from cryptography import x509
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.pem import read_pem
 from qkms.pki.authority import Authority, AuthorityUnusable, has_expired, is_issued_by
+from qkms.pki.classical import is_classical_ca
 from qkms.pki.leaf import common_name_of, list_uris
 
 _CA_NAME = re.compile(r"([a-z0-9._-]+) CA( \d+)?")
@@ -28,6 +29,8 @@ class ExistingCa:
 def open_existing_ca(folder: Path, passphrase: Path | None) -> ExistingCa:
     """Raises AuthorityUnusable."""
     authority = Authority.open(folder, passphrase)
+    if is_classical_ca(authority):
+        raise AuthorityUnusable(f"{folder} is the CA of classical programs; give that of the cluster")
     named = _CA_NAME.fullmatch(common_name_of(authority.certificate))
     if has_expired(authority.certificate):
         raise AuthorityUnusable(f"the CA in {folder} has expired; leave the option out to create a new one")

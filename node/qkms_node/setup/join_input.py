@@ -15,7 +15,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 
 from qkms.base64_text import decode_url_safe
 from qkms.crypto.unreadable import UNREADABLE
-from qkms.pki.chains import leads_to, to_pem
+from qkms.pki.algorithms import CLASSICAL_KEY, is_weakened
+from qkms.pki.chains import find_issuers, leads_to, to_pem
 from qkms.pki.leaf import list_uris
 from qkms_node.config.sections import ClusterSection, Member
 
@@ -120,6 +121,8 @@ def parse_shared_config(server: str, shared: str, node_id: str) -> SharedConfig:
 def _trust_domain(server: str, presented: Sequence[x509.Certificate], ca: x509.Certificate) -> str:
     """Returns the host part of the server's SPIFFE id. Raises JoinFailed if it is not a node under the CA."""
     try:
+        if is_weakened([presented[0], *find_issuers(presented[0], [ca, *presented[1:]])]):
+            raise JoinFailed(f"the certificate of {server} {CLASSICAL_KEY}; nothing was sent to it")
         [uri] = list_uris(presented[0]) if leads_to(presented, [ca]) else [""]
     except UNREADABLE:
         uri = ""

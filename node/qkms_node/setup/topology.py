@@ -77,7 +77,10 @@ def _build_spec(topology: TopologyFile, base: Path) -> ClusterSpec:
     settings = {node.id: _build_settings(topology, node, copies[node.id]) for node in topology.nodes}
     files = {node_id: each.files for node_id, each in copies.items()}
     certified = {kme.id: kme.url for kme in topology.kmes if kme.ca is None}
-    return ClusterSpec(topology.cluster.id, nodes, topology.trust_domain, {}, settings, files, certified)
+    vendors = [kme.id for kme in topology.kmes if topology.explain_not_simulated(kme)]
+    return ClusterSpec(
+        topology.cluster.id, nodes, topology.trust_domain, {}, settings, files, certified, vendor_kmes=vendors
+    )
 
 
 def _build_settings(topology: TopologyFile, node: NodeSection, copies: _Copies) -> dict[str, dict[str, Any]]:

@@ -67,7 +67,7 @@ SUITE = 1
 NONCE_BYTES = 32
 NONCE_SEED_BYTES = 24
 TAG_BYTES = 32
-MAX_TAG_BYTES = 16_384
+MAX_TAG_BYTES = 32_768
 """The maximum size of a tag followed by its proof: a signature and a certificate chain."""
 PSK_BYTES = 32
 FINGERPRINT_BYTES = 16

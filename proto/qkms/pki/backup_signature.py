@@ -25,6 +25,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, load_pem_priv
 from qkms.crypto import labels
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.errors import BackupRejected
+from qkms.pki.algorithms import CLASSICAL_KEY, is_weakened_der
 from qkms.pki.leaf import list_uris
 
 FORMAT = 1
@@ -119,11 +120,16 @@ def verify_signer(signature: Signature, trusted: Sequence[x509.Certificate], nod
         raise BackupRejected(f"it was signed by {', '.join(uris)[:200]!r}, not by the node {node_id[:80]!r}")
     if not leaf.not_valid_before_utc <= at <= leaf.not_valid_after_utc:
         raise BackupRejected(f"the certificate of {node_id} was not valid on {at:%Y-%m-%d %H:%M} UTC")
-    reached = [leaf]
-    for certificate in reached:
-        if any(_is_issued_by(certificate, ca, at) for ca in trusted):
+    reached = {leaf}
+    paths = [[leaf]]
+    for path in paths:
+        if anchor := next((ca for ca in trusted if _is_issued_by(path[-1], ca, at)), None):
+            if is_weakened_der([each.public_bytes(Encoding.DER) for each in (*path, anchor)]):
+                raise BackupRejected(f"its signer's certificate {CLASSICAL_KEY}: it may be forged")
             return uris[0]
-        reached.extend([ca for ca in issuers if ca not in reached and _is_issued_by(certificate, ca, at)])
+        above = [ca for ca in issuers if ca not in reached and _is_issued_by(path[-1], ca, at)]
+        reached.update(above)
+        paths.extend([*path, ca] for ca in above)
     raise BackupRejected(
         "its signer's certificate is not from this CA: it is forged, or was made under another CA. If you have "
         "replaced the CA, run `qkms backup check --ca` with the new CA's bundle.pem, which has both"

@@ -1,6 +1,6 @@
 """The certificate files of a local cluster, issued by its development CA.
 
-One EC P-256 root signs all certificates: for nodes, KMEs, services, operators and SAEs. Each names its owner in a
+One root signs all certificates: for nodes, KMEs, services, operators and SAEs. Each names its owner in a
 SPIFFE URI (the principal). The common name of a node is its SAE id, which identifies it to KMEs; nobody else can
 have the same. Certificates are valid for clients and servers. Existing files are reused while they are valid and
 signed by this CA; expired certificates are issued again.
@@ -23,6 +23,7 @@ from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs import lookup
 from qkms.fs.atomic import replace_durably
 from qkms.fs.pem import read_pem
+from qkms.pki.algorithms import P256, generate_key
 from qkms.pki.authority import (
     CERTIFICATE,
     CLOCK_SLACK,
@@ -32,7 +33,7 @@ from qkms.pki.authority import (
     AuthorityUnusable,
     is_issued_by,
 )
-from qkms.pki.leaf import build_name, common_name_of, generate_key, list_uris, private_pem
+from qkms.pki.leaf import build_name, common_name_of, list_uris, private_pem
 
 TRUST_DOMAIN = "qkms.dev"
 CA_NAME = "qkms development CA"
@@ -93,14 +94,14 @@ def is_development_ca(path: Path) -> bool:
 class DevelopmentPki:
     """A folder with the files of `authority`, and a certificate and a key file for each owner."""
 
-    def __init__(self, folder: Path, name: str = CA_NAME) -> None:
+    def __init__(self, folder: Path, name: str = CA_NAME, algorithm: str = P256) -> None:
         """Opens the CA in `folder`, or creates one. Raises ValueError if its two files do not match."""
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         self._folder = folder
         self.certificate_path = folder / CERTIFICATE
         self.key_path = folder / KEY
         if not (lookup.exists(self.certificate_path) and lookup.exists(self.key_path)):
-            created = Authority.generate(name)
+            created = Authority.generate(name, algorithm=algorithm)
             created.save_key(self.key_path, None)
             replace_durably(self.certificate_path, created.certificate_pem, 0o644)
         try:
@@ -130,7 +131,7 @@ class DevelopmentPki:
         names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(identity.uri)]
         if identity.kind in SERVERS:
             names += [x509.DNSName("localhost"), *(x509.IPAddress(IPv4Address(a)) for a in addresses)]
-        key = generate_key()
+        key = generate_key(self.authority.algorithm)
         certificate = self.authority.sign_for_period(
             key.public_key(), build_name(identity.common_name), names, begin, not_after or begin + LEAF_LIFETIME
         )

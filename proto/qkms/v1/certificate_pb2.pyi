@@ -462,7 +462,7 @@ class RegisterCertificateRequest(_message.Message):
 
     CERTIFICATE_FIELD_NUMBER: _builtins.int
     certificate: _builtins.bytes
-    """PEM: the certificate, then any intermediates. At most 16 KiB."""
+    """PEM: the certificate, then any intermediates. At most 64 KiB."""
     def __init__(
         self,
         *,

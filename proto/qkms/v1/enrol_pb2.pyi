@@ -36,8 +36,9 @@ class EnrolRequest(_message.Message):
     token: _builtins.bytes
     """The 32 bytes that the operator received."""
     csr: _builtins.bytes
-    """PKCS #10 in DER, at most 4 KiB: an EC P-256 key, the node id as common name, its SPIFFE id as the only
-    URI name, and no hosts except those of the member record. The certificate contains all of these hosts.
+    """PKCS #10 in DER, at most 8 KiB: an EC P-256 or ML-DSA-65 key, the node id as common name, its SPIFFE id as
+    the only URI name, and no hosts except those of the member record.
+    The certificate contains all of these hosts.
     """
     accepts_chain: _builtins.bool
     """As in RenewCertificateRequest."""
@@ -119,7 +120,9 @@ class LoginRequest(_message.Message):
     token: _builtins.str
     """A signed JSON Web Token in its compact form, at most 16 KiB. White space around it is ignored."""
     csr: _builtins.bytes
-    """PKCS #10 in DER or PEM, at most 4 KiB. Only its key counts: EC P-256 or P-384, or RSA of 2048 to 8192 bits."""
+    """PKCS #10 in DER or PEM, at most 8 KiB. Only its key counts: EC P-256 or P-384, RSA of 2048 to 8192 bits, or
+    ML-DSA. A cluster with ML-DSA certificates signs only ML-DSA keys.
+    """
     issuer_id: _builtins.str
     """Optional, unless several issuers accept the token."""
     def __init__(

@@ -125,6 +125,7 @@ def read_status(kme: str, peer_sae: str, response: HttpResponse) -> LinkStatus:
         up={"up": True, "down": False}.get(state) if isinstance(state, str) else None,
         certificate=response.certificate,
         validity=response.validity,
+        tls_group=response.tls_group,
         grade=_grade(extension),
         document=response.body,
     )

@@ -16,6 +16,7 @@ import httpx
 
 from qkms.fs.redaction import redact
 from qkms.tls import describe_certificate
+from qkms.tls.adapter import AdaptedSession
 from qkms.tls.handshakes import guard_handshake
 from qkms_qkd.errors import LinkError, NoResponseError
 from qkms_qkd.grades import SKIP_HEADER
@@ -132,6 +133,7 @@ async def read_bounded(kme_id: str, response: httpx.Response) -> HttpResponse:
         certificate,
         response.headers.get(SKIP_HEADER, ""),
         valid,
+        session.tls.group if isinstance(session, AdaptedSession) else "",
     )
 
 

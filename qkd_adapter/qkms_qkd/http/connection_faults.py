@@ -21,6 +21,8 @@ from ipaddress import ip_address
 import httpx
 
 from qkms import tls
+from qkms.pki.algorithms import PAGE
+from qkms.pki.refusals import presents_ml_dsa
 from qkms.tls.adapter import AdaptedContext
 from qkms_qkd.errors import LinkErrorCode
 from qkms_qkd.http.tls import TlsFiles, TlsFilesError, client_context
@@ -46,7 +48,7 @@ async def diagnose(error: Exception, url: str, context: AdaptedContext, files: T
     tls_error = _tls_error(error)
     refusal = "" if tls_error is None else await _tls_refusal(tls_error, url, context, files)
     if tls_error is None and isinstance(error, httpx.ReadError | httpx.WriteError | httpx.RemoteProtocolError):
-        refusal = _add_certificate_hint(await _refused_after_handshake(url, context))
+        refusal = _add_certificate_hint(await _refused_after_handshake(url, context), files)
     if refusal:
         return ConnectionFault("KME_UNAUTHORIZED", f"TLS: {refusal}")
     if isinstance(error, httpx.RemoteProtocolError | httpx.DecodingError):
@@ -84,7 +86,7 @@ async def _tls_refusal(error: ssl.SSLError, url: str, context: AdaptedContext, f
     if re.search("too (weak|small)", reason):
         return f"{reason}; give the KME a key of 2048 bits or more, or set old_ciphers"
     mismatch = "" if verify_code else await _find_mismatch(url, context.get_context(), files)
-    return mismatch or _add_certificate_hint(reason)
+    return mismatch or _add_certificate_hint(reason, None if verify_code else files)
 
 
 async def _other_names(url: str, files: TlsFiles) -> str:
@@ -96,7 +98,13 @@ async def _other_names(url: str, files: TlsFiles) -> str:
     return await _refused_after_handshake(url, context)
 
 
-def _add_certificate_hint(reason: str) -> str:
+def _add_certificate_hint(reason: str, refused: TlsFiles | None) -> str:
+    """`refused`: our files, unless it is this end that has refused the other."""
+    if reason and refused is not None and presents_ml_dsa(refused.certificate):
+        return (
+            f"{reason}; our certificate is ML-DSA, which few KMEs support: set certificate and private_key of "
+            f"this KME to a classical pair ({PAGE}). If it does support ML-DSA, check that it trusts our CA"
+        )
     return reason and f"{reason}; check the CA and certificates of both ends and their validity"
 
 
@@ -125,7 +133,7 @@ async def _find_mismatch(url: str, context: tls.Context, files: TlsFiles) -> str
         return ""
     chosen: tls.Session = writer.get_extra_info("ssl_object").tls
     writer.close()
-    if context.require_hybrid and chosen.group != tls.HYBRID_GROUP:
+    if context.require_hybrid and chosen.group not in tls.HYBRID_GROUPS:
         return (
             f"the KME does not support {tls.HYBRID_GROUP}; ask its vendor for an update, or unset require_hybrid"
         )

@@ -36,6 +36,7 @@ class HttpResponse:
         certificate: The SHA-256 of the server's certificate in hexadecimal, or empty if it is unknown.
         grade: The value of the header `grades.SKIP_HEADER`.
         validity: The Unix times at which that certificate begins and ends.
+        tls_group: The key exchange of the connection, or empty if it is unknown.
     """
 
     status: int
@@ -44,6 +45,7 @@ class HttpResponse:
     certificate: str = ""
     grade: str = ""
     validity: tuple[int, int] | None = None
+    tls_group: str = ""
 
     def __repr__(self) -> str:
         return f"HttpResponse(status={self.status}, body=<{len(self.body)} bytes redacted>)"

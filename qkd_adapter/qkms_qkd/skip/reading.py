@@ -61,6 +61,7 @@ def read_status(kme: str, peer: str, size_bits: int, response: HttpResponse) -> 
         source_kme=kme,
         certificate=response.certificate,
         validity=response.validity,
+        tls_group=response.tls_group,
         system_id=reported.localSystemID[:_MAX_ID] if isinstance(reported.localSystemID, str) else "",
         target_kme="",
         key_size=size_bits,

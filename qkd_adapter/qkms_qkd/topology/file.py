@@ -85,7 +85,7 @@ class KmeSection(_Section, frozen=True, kw_only=True, omit_defaults=True):
     old_ciphers: bool = False
     """Also allows obsolete TLS ciphers."""
     require_hybrid: bool = False
-    """Refuses a KME whose TLS lacks the post-quantum key exchange X25519MLKEM768."""
+    """Refuses a KME whose TLS lacks a post-quantum key exchange, such as X25519MLKEM768."""
     take_turns: bool | None = None
     """As `qkd.take_turns` of a node."""
     timeout_ms: Annotated[int, msgspec.Meta(ge=1, le=3_600_000)] | None = None

@@ -13,10 +13,12 @@ from decoders.proto import HEAD, LINE, START
 from decoders.table import NO_TOML, Decoder, file, folder, text
 from qkms import audit
 from qkms.crypto.unreadable import UNREADABLE
-from qkms.pki import authority, chains, development, renewal
+from qkms.pki import algorithms, authority, chains, development, renewal
+from qkms.pki.authority import Authority
 from qkms.tls import node_identity, pair_files
 from qkms_client.cli.commands.access import cert
 from qkms_node.api.handlers.audit import record
+from qkms_node.assembly import classical_parts
 from qkms_node.audit import archive, chain_files
 from qkms_node.audit.summaries import Summaries, Summary
 from qkms_node.config import node
@@ -226,13 +228,29 @@ DECODERS = (
         LEAF.certificate.read_bytes(),
     ),
     Decoder(
+        "certificate file that may be classical",
+        ("qkms_node.assembly.classical_parts",),
+        file(STARTS / "classical.pem", lambda: classical_parts._inspect(STARTS / "classical.pem")),
+        CA_PEM,
+    ),
+    Decoder(
+        "CA that allows only ML-DSA",
+        ("qkms.pki.algorithms",),
+        lambda raw: (
+            algorithms.is_weakened_der([LEAF_DER, raw]),
+            algorithms.algorithm_under_file(pem := ssl.DER_cert_to_PEM_cert(raw).encode()),
+            algorithms.algorithm_of_renewal(pem, pem),
+        ),
+        ssl.PEM_cert_to_DER_cert(Authority.generate("CA", algorithm=algorithms.ML_DSA).certificate_pem.decode()),
+    ),
+    Decoder(
         "certificate whose renewal may be due",
         ("qkms.pki.renewal",),
         lambda raw: (
             renewal.needs_new_ca(raw, CA_PEM),
             renewal.issuer(raw, CA_PEM),
             renewal.validity(raw),
-            renewal.create_renewal_request(raw),
+            renewal.create_renewal_request(raw, raw),
         ),
         LEAF.certificate.read_bytes(),
         UNREADABLE,

@@ -77,6 +77,12 @@ class CertificateExpired(CertificateUnusable):
     advice = "renew the certificate"
 
 
+class AlgorithmUnsupported(CertificateUnusable):
+    """The installed libraries cannot use the cluster's certificates."""
+
+    advice = "upgrade these libraries"
+
+
 def error_of(code: grpc.StatusCode, details: str | None, metadata: Iterable[tuple[str, str | bytes]]) -> QkmsError:
     """The error of a finished call, from its status code, message and trailing metadata."""
     text = details or code.name

@@ -23,6 +23,7 @@ from qkms.pki.pem_pair import PairInvalid, check_pair
 from qkms.tls.node_identity import (
     CallerRefused,
     CallerUnfit,
+    LibrariesOutdated,
     NoConnection,
     NotANode,
     node_certificate,
@@ -30,7 +31,13 @@ from qkms.tls.node_identity import (
 )
 from qkms_client.errors import ProfileInvalid
 from qkms_client.profile import Profile
-from qkms_client.transport.failures.status import CertificateExpired, CertificateUnusable, NotSent, Rejected
+from qkms_client.transport.failures.status import (
+    AlgorithmUnsupported,
+    CertificateExpired,
+    CertificateUnusable,
+    NotSent,
+    Rejected,
+)
 from qkms_client.transport.identity.expiry import Expiry
 from qkms_client.transport.identity.renewal import complete
 
@@ -107,6 +114,8 @@ class BaseCredentials(ABC):
                 require_node_id(address, seen, node)
         except NoConnection as error:
             raise NotSent(str(error)) from None
+        except LibrariesOutdated as error:
+            raise AlgorithmUnsupported(str(error)) from None
         except CallerUnfit as error:
             raise CertificateUnusable(str(error)) from None
         except NotANode as error:

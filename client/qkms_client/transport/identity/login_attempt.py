@@ -13,8 +13,10 @@ from qkms import tls
 from qkms.addresses import split_address
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.pem import PemText
+from qkms.pki.algorithms import ML_DSA, algorithm_under_file
 from qkms.pki.chains import der_to_pem
 from qkms.pki.leaf import create_request
+from qkms.pki.libraries import explain_outdated
 from qkms.pki.pem_pair import PairInvalid, check_pair
 from qkms.pki.renewal import validity
 from qkms.v1 import enrol_pb2 as pb
@@ -97,8 +99,11 @@ def ask_in_turn(
     assert profile.login is not None
     end = time.monotonic() + MAX_ATTEMPT_S
     token = read_token(profile.login)
+    algorithm = algorithm_under_file(plan.ca)
+    if algorithm == ML_DSA and (outdated := explain_outdated()):
+        raise e.ProfileInvalid(f"ca: cannot log in to this cluster, because {outdated}")
     # The node takes only the key from it.
-    private_key, csr = create_request(x509.Name([]), [x509.DNSName("login.invalid")])
+    private_key, csr = create_request(x509.Name([]), [x509.DNSName("login.invalid")], algorithm)
     request = pb.LoginRequest(token=token, csr=csr.public_bytes(Encoding.DER), issuer_id=profile.login.issuer)
     problems: dict[str, e.QkmsError] = {}
     for target, host in hosts:

@@ -20,7 +20,9 @@ from typing import NamedTuple
 
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.pem import PemSource
+from qkms.pki.algorithms import ML_DSA, algorithm_of_renewal
 from qkms.pki.chains import der_to_pem
+from qkms.pki.libraries import explain_outdated
 from qkms.pki.renewal import FOREIGN_ADVICE, create_renewal_request, is_due, is_foreign, needs_new_ca, validity
 from qkms.tls.node_identity import NotANode
 from qkms.tls.pair_files import NotReplaced, recover_replacement, replace_pair
@@ -76,7 +78,9 @@ def renew(profile: Profile, *, only_if_needed: bool = False) -> bool:
             ca, certificate, _ = profile.read_tls()
             if problem := expired(profile, validity(certificate)[1]):
                 raise ProfileInvalid(problem)
-            new_key, request = create_renewal_request(certificate)
+            if algorithm_of_renewal(certificate, ca) == ML_DSA and (outdated := explain_outdated()):
+                raise ProfileInvalid(f"certificate: {profile.certificate} cannot be renewed, because {outdated}")
+            new_key, request = create_renewal_request(certificate, ca)
             renewed = _request_certificate(profile, request)
             if (
                 only_if_needed
@@ -142,6 +146,7 @@ def _request_certificate(profile: Profile, csr: bytes) -> bytes:
     """Returns the new certificate and its chain (PEM) from the first node that can sign."""
     request = pb.RenewCertificateRequest(csr=csr, accepts_chain=True)
     problems = []
+    refusal = None
     for node, address in list_remembered(profile).items():
         try:
             with open_enrol_service(profile, address) as stub:
@@ -152,7 +157,9 @@ def _request_certificate(profile: Profile, csr: bytes) -> bytes:
         except (PermissionDenied, ProfileInvalid):
             raise  # all nodes would agree
         except QkmsError as error:
+            if error.reason == "CSR_REFUSED":  # another node may still sign under another CA
+                refusal = error
             is_preview = error.reason == "NOT_A_MEMBER"
             problem = "its release renews only certificates of nodes" if is_preview else error.message
             problems.append(f"{node}: {problem}")
-    raise Unavailable(f"no node renewed the certificate: {'; '.join(problems)}")
+    raise refusal or Unavailable(f"no node renewed the certificate: {'; '.join(problems)}")

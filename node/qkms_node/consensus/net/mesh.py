@@ -18,7 +18,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from qkms.tls import HYBRID_GROUP
+from qkms.tls import HYBRID_GROUPS
 from qkms_node.consensus.model.fence import Visit
 from qkms_node.consensus.model.messages import (
     SINCE,
@@ -458,7 +458,7 @@ class Mesh:
             return
         route.up = True
         route.backoff.reset(time.monotonic())
-        group = route.accepted.tls.group if route.dialed.tls.group == HYBRID_GROUP else route.dialed.tls.group
+        group = route.accepted.tls.group if route.dialed.tls.group in HYBRID_GROUPS else route.dialed.tls.group
         self.groups = {**self.groups, peer: group}
         self._report("consensus.connected", peer=peer, tls_group=group)
         if self._events is not None:

@@ -22,7 +22,7 @@ from qkms.crypto.unreadable import UNREADABLE
 from qkms.pki.renewal import validity
 from qkms.tls.reload import Reloader
 from qkms_node.access.identity import principal
-from qkms_node.access.trust_domains import UNTRUSTED, DomainContext, ForeignChain
+from qkms_node.access.trust_domains import DomainContext, ForeignChain, explain_distrust
 from qkms_node.api.caller import ANONYMOUS, Caller, add_address
 from qkms_node.api.screen import Screen
 from qkms_node.errors import Unidentified
@@ -30,6 +30,8 @@ from qkms_node.frontends.grpc.eviction import Eviction, split_peer
 
 CHECK_FILES_S = 1.0
 MAX_CACHED = 16_384
+MAX_CACHED_BYTES = 128 * 1024**2
+"""Bounds the cache where chains are large: that of an ML-DSA caller takes ten times the usual room."""
 
 Context = grpc.aio.ServicerContext[Any, Any]
 
@@ -64,6 +66,7 @@ class CertificateCallers(Callers):
         self._trust = trust
         self._context = trust.get_current()
         self._known: dict[bytes, Caller] = {}
+        self._known_bytes = 0
         self._streams: dict[asyncio.Timeout, Caller] = {}
 
     def identify(self, context: Context) -> Caller:
@@ -119,8 +122,13 @@ class CertificateCallers(Callers):
         if (context := self._trust.get_current()) is self._context:
             return
         self._context = context
-        self._known.clear()
+        self._forget_callers()
         self._end_untrusted_streams()
+
+    def _forget_callers(self) -> None:
+        self._known.clear()
+        self._known_bytes = 0
+        _locate.cache_clear()
 
     def _end_untrusted_streams(self) -> None:
         for deadline, caller in self._streams.items():
@@ -130,13 +138,14 @@ class CertificateCallers(Callers):
     def _look_up(self, pem: bytes, read_name: Callable[[], str]) -> Caller:
         caller = self._known.get(pem)
         if caller is None:
-            if len(self._known) >= MAX_CACHED:
-                self._known.clear()
+            if len(self._known) >= MAX_CACHED or self._known_bytes >= MAX_CACHED_BYTES:
+                self._forget_callers()
             try:
                 caller = self._verify(read_name, pem)
             except Unidentified as error:
                 caller = Caller("rpc", problem=error.message)
             self._known[pem] = caller
+            self._known_bytes += len(pem)
         return caller
 
     def _verify(self, read_name: Callable[[], str], pem: bytes) -> Caller:
@@ -156,7 +165,7 @@ class CertificateCallers(Callers):
             expiry = Caller("rpc", expires_s=expires_s).describe_expiry
             raise Unidentified(expiry() if has_expired else context.explain_refusal(presented))
         if not has_expired:
-            raise Unidentified(UNTRUSTED)
+            raise Unidentified(explain_distrust(presented))
         return Caller("rpc", read_name(), expires_s=expires_s)
 
 

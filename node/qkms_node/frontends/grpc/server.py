@@ -37,7 +37,7 @@ PING_MS = 30_000
 MIN_STREAMS = 4_096
 MAX_PENDING = 8_192
 
-ENROL_MESSAGE_BYTES = 24 * 1024
+ENROL_MESSAGE_BYTES = 28 * 1024
 ENROL_STREAMS = 2
 """Calls per connection. So a peer that stalls its calls needs many connections, which are evicted."""
 ENROL_GRACE_S = 3.0

@@ -15,9 +15,9 @@ from typing import Protocol
 
 import structlog
 from cryptography import x509
-from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePublicKey
 
 from qkms.fs.pem import read_pem
+from qkms.pki.algorithms import OwnPublicKey
 from qkms.pki.authority import Authority, AuthorityUnusable
 from qkms.pki.chains import find_issuers, is_root
 from qkms.pki.identifiers import generate_renewal_serial, generate_serial
@@ -221,7 +221,7 @@ class Enrolment:
         """Returns the CA certificate that verifies the cluster's listeners."""
         return read_pem(self._config.tls.ca)
 
-    def _check_csr(self, csr: bytes, node_id: str, hosts: set[str]) -> EllipticCurvePublicKey:
+    def _check_csr(self, csr: bytes, node_id: str, hosts: set[str]) -> OwnPublicKey:
         try:
             return check_csr(csr, self._domain, node_id, hosts)
         except CsrRefused as refusal:

@@ -202,8 +202,8 @@ def test_client_and_node_read_the_same_principal(names: list[str], uris: list[st
 def test_a_chain_too_long_for_the_nodes_is_reported_to_its_owner(tmp_path: Path) -> None:
     root = Issued(["root"], "RSA", ca=True)
     leaf = Issued(["payments"], "P-256", root, uri())
-    many = b"".join(Issued([f"ca {number}"], "RSA", root, ca=True).pem for number in range(24))
-    with pytest.raises(SessionNotAuthenticated, match="the limit is 16352"):
+    many = b"".join(Issued([f"ca {number}"], "RSA", root, ca=True).pem for number in range(48))
+    with pytest.raises(SessionNotAuthenticated, match="the limit is 32736"):
         authenticator(tmp_path, root.pem, leaf.pem + many, leaf.private()).prove(STATEMENT)
 
 

@@ -332,13 +332,13 @@ async def test_a_reserved_session_id_is_refused_to_others(node: LocalNode) -> No
         assert opened.session.initiator == ALICE.uri
 
 
-@pytest.mark.parametrize("size", [0, 31, 16_385])
+@pytest.mark.parametrize("size", [0, 31, 32_769])
 async def test_tags_have_a_minimum_and_a_maximum_size(node: LocalNode, size: int) -> None:
     request = session_pb2.ConfirmSessionRequest(
         request_id=str(uuid.uuid4()), name=f"sessions/{uuid.uuid4()}", tag=bytes(size)
     )
     async with node.channel(ALICE) as channel:
-        with pytest.raises(grpc.aio.AioRpcError, match=f"tag: has {size} bytes; it must have 32 to 16384"):
+        with pytest.raises(grpc.aio.AioRpcError, match=f"tag: has {size} bytes; it must have 32 to 32768"):
             await session_pb2_grpc.SessionServiceStub(channel).ConfirmSession(request)
 
 

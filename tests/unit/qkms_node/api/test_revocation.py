@@ -17,9 +17,9 @@ from one_node.local_node import ALICE, BOB
 from one_node.outdated_ledger import isolate, lag
 from one_node.signing_node import identify, is_served, issue, renew
 from one_node.signing_node import node as node
+from qkms.pki.algorithms import generate_key
 from qkms.pki.authority import Authority, Subject
 from qkms.pki.development import DevelopmentPki, Identity
-from qkms.pki.leaf import generate_key
 from qkms.v1 import certificate_pb2, certificate_pb2_grpc
 from qkms_client import AsyncClient, AuditChain, CertificateSelector, CertificateSource, Rule, errors, linearizable
 from qkms_dev.cluster.waits import patient

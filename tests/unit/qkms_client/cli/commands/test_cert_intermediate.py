@@ -17,10 +17,10 @@ from cryptography import x509
 from structlog.testing import capture_logs
 
 from one_node.local_node import ALICE, local_node
+from qkms.pki.algorithms import generate_key
 from qkms.pki.authority import Authority, Subject, create_passphrase, read_certificates
 from qkms.pki.chains import to_pem
 from qkms.pki.development import DevelopmentPki, Identity
-from qkms.pki.leaf import generate_key
 from qkms.pki.renewal import create_renewal_request
 from qkms.v1 import enrol_pb2 as pb
 from qkms.v1 import enrol_pb2_grpc
@@ -74,7 +74,7 @@ async def read_status(node):
 
 
 async def renew(node, **fields):
-    csr = create_renewal_request(node.profile().certificate.read_bytes())[1]
+    csr = create_renewal_request(node.profile().certificate.read_bytes(), node.profile().ca.read_bytes())[1]
     async with node.channel() as channel:
         stub = enrol_pb2_grpc.EnrolServiceStub(channel)
         return await stub.RenewCertificate(pb.RenewCertificateRequest(csr=csr, **fields))
