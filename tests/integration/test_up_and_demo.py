@@ -144,6 +144,7 @@ def test_every_step_of_the_demo_succeeds_and_nothing_is_left_behind(tmp_path: Pa
     ticked = re.findall(r"^✓ +\d+/\d+ (.*?)(?: \([\d.]+ s\))?$", done.stdout, re.MULTILINE)
     assert ticked[1:-1] == [title for title, _ in STEPS]
     assert "Every step succeeded." in done.stdout
+    assert "every certificate is post-quantum: ML-DSA-65" in done.stdout
     assert "replayed=True" in done.stdout
     require_shown("../README.md", "qkms", re.sub(r" \([\d.]+ s\)", "", done.stdout))
     assert page.read_text().count("cut, then healed") == 2

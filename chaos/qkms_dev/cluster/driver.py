@@ -17,6 +17,7 @@ import httpx
 from grpc_health.v1 import health, health_pb2
 
 from qkms.fs import lookup
+from qkms.pki.algorithms import P256
 from qkms.pki.development import DevelopmentPki, Material
 from qkms_client import Client, Invitation, load_profile
 from qkms_client.errors import QkmsError
@@ -49,6 +50,7 @@ class Cluster:
     """The processes of a layout. As a context manager, it stops them on exit.
 
     `environment`: variables for some members' processes, by id, added to those of this process.
+    `algorithm`: that of the certificates, if the cluster is new.
     """
 
     def __init__(
@@ -57,13 +59,15 @@ class Cluster:
         network: Network | None = None,
         overrides: Overrides | None = None,
         environment: Mapping[str, Mapping[str, str]] | None = None,
+        algorithm: str = P256,
     ) -> None:
         self.layout = layout
         self._environment = environment or {}
         self.network = network or Loopback(layout)
         self._overrides = overrides or {}
         self._held = ExitStack()
-        self.authority = DevelopmentPki(layout.pki)
+        self.authority = DevelopmentPki(layout.pki, algorithm=algorithm)
+        self.algorithm = self.authority.authority.algorithm
         self.operator: Material = self.authority.issue(OPERATOR_IDENTITY)
         self.kmes = {kme: self._process(kme, "qkms_qkd.kme") for kme in layout.kme_ports}
         joined = [node for node in layout.spare_nodes if lookup.exists(layout.config(node))]
@@ -202,7 +206,6 @@ class Cluster:
             self.stop()
         finally:
             self.kill()
-            self.kme_admin.close()
             self._held.close()
 
     def _operating(self) -> Client:

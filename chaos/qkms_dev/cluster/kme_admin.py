@@ -1,11 +1,11 @@
 """Sets faults on the simulated KMEs through their admin API."""
 
-import ssl
 from typing import Any
 
 import httpx
 
 from qkms.pki.development import Material
+from qkms_dev.cluster.https import request
 from qkms_dev.cluster.layout import Layout
 from qkms_dev.cluster.network import Network
 from qkms_dev.cluster.waits import patient
@@ -20,13 +20,11 @@ class KmeAdmin:
         self._layout = layout
         self._network = network
         self._is_cut: dict[frozenset[str], bool] = {}
-        tls = ssl.create_default_context(cafile=str(operator.ca))
-        tls.load_cert_chain(operator.certificate, operator.private_key)
-        self._http = httpx.Client(verify=tls, timeout=patient(TIMEOUT_S), trust_env=False)
+        self._operator = operator
 
     def links(self, kme: str) -> Any:
         """The KME's report on its links."""
-        return self._http.get(self._url(kme, "links")).raise_for_status().json()
+        return self._send("GET", kme, "links").json()
 
     def cut(self, kme: str, peer: str) -> None:
         """Cuts the quantum channel between two KMEs."""
@@ -38,7 +36,7 @@ class KmeAdmin:
 
     def set_faults(self, kme: str, peer: str, **faults: bool | float) -> None:
         """Sets exactly these faults on a link and removes all others."""
-        self._http.put(self._url(kme, f"links/{peer}/faults"), json=faults).raise_for_status()
+        self._send("PUT", kme, f"links/{peer}/faults", faults)
         self._is_cut[frozenset((kme, peer))] = bool(faults.get("cut"))
 
     def has_cut(self, kme: str, peer: str) -> bool:
@@ -47,11 +45,8 @@ class KmeAdmin:
 
     def set_kme_faults(self, kme: str, **faults: bool | float) -> None:
         """Sets exactly these faults on the KME as a whole and removes all others."""
-        self._http.put(self._url(kme, "faults"), json=faults).raise_for_status()
+        self._send("PUT", kme, "faults", faults)
 
-    def close(self) -> None:
-        """Closes the connections."""
-        self._http.close()
-
-    def _url(self, kme: str, path: str) -> str:
-        return f"https://{self._network.host(kme)}:{self._layout.kme_ports[kme].etsi014}/admin/v1/{path}"
+    def _send(self, method: str, kme: str, path: str, json: object = None) -> httpx.Response:
+        url = f"https://{self._network.host(kme)}:{self._layout.kme_ports[kme].etsi014}/admin/v1/{path}"
+        return request(self._operator, method, url, patient(TIMEOUT_S), json).raise_for_status()

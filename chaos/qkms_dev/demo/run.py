@@ -7,6 +7,7 @@ from pathlib import Path
 
 from rich.console import Console
 
+from qkms.pki.algorithms import ML_DSA
 from qkms_dev.cluster.driver import Cluster
 from qkms_dev.cluster.layout import open_layout
 from qkms_dev.cluster.world import world_of
@@ -28,7 +29,7 @@ def demo(console: Console, result: Path) -> None:
     folder = Path(tempfile.mkdtemp(prefix="qkms-demo-"))
     console.print(f"A fresh cluster in {folder}\n", highlight=False)
     try:
-        with Cluster(open_layout(folder), overrides=SETTINGS) as cluster:
+        with Cluster(open_layout(folder), overrides=SETTINGS, algorithm=ML_DSA) as cluster:
             _tour(console, cluster, record)
     except BaseException:
         console.print(
@@ -54,7 +55,10 @@ def _tour(console: Console, cluster: Cluster, record: Record) -> None:
     narrator = Narrator(console, len(STEPS) + 2, noted)
     with narrator.step(START) as result:
         cluster.start(narrator.on_progress)
-        result(f"{', '.join((*cluster.kmes, *cluster.nodes))}, with mutual TLS between all of them")
+        result(
+            f"{', '.join((*cluster.kmes, *cluster.nodes))}, with mutual TLS between all of them\n"
+            f"every certificate is post-quantum: {cluster.algorithm.upper()}"
+        )
     with world_of(cluster, narrator.on_progress) as world, watched(world, record):
         tour = Tour(world, narrator.on_progress)
         for title, action in STEPS:

@@ -4,19 +4,17 @@ Services call through the SDK, and encryptors over HTTPS. Faults go through the 
 API.
 """
 
-import ssl
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 from uuid import uuid4
 
-import httpx
-
 from qkms.pki.development import Identity
 from qkms_client.errors import CiphertextRejected
 from qkms_client.types import Encrypted, Grade, NodeStatus, Role, VersionState
 from qkms_dev.cluster.config import ENCRYPTORS, EVERY_NODE
+from qkms_dev.cluster.https import request
 from qkms_dev.cluster.observe import LEADER_TIMEOUT_S, describe_root
 from qkms_dev.cluster.waits import NotYet, OnProgress, wait_for
 from qkms_dev.cluster.world import World
@@ -152,10 +150,8 @@ class Tour:
         """Returns the key in a response of ETSI GS QKD 014. Raises NotYet."""
         cluster = self._cluster
         issued = self._cluster.authority.issue(sae)
-        context = ssl.create_default_context(cafile=issued.ca)
-        context.load_cert_chain(issued.certificate, issued.private_key)
         address = f"{cluster.network.host(node)}:{cluster.layout.node_ports[node].northbound}"
-        response = httpx.get(f"https://{address}/api/v1/keys/{path}", verify=context, trust_env=False, timeout=30)
+        response = request(issued, "GET", f"https://{address}/api/v1/keys/{path}", 30)
         if response.is_error:
             raise NotYet(response.text)
         return response.json()["keys"][0]

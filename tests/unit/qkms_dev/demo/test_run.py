@@ -21,7 +21,8 @@ class StandIn:
     nodes = ("node-1",)
     codes = {"node-1": 0, "kme-1": 0}
 
-    def __init__(self, layout: object, overrides: object) -> None:
+    def __init__(self, layout: object, overrides: object, algorithm: str) -> None:
+        self.algorithm = algorithm
         type(self).closed = False
 
     def __enter__(self) -> "StandIn":
