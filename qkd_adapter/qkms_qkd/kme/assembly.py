@@ -59,7 +59,7 @@ class Kme:
         direct = DirectKeys(pool, worker, sharing, settings.keys.size_bits)
         uncollected = UncollectedKeys(database, pool, shares)
         self.delivery = Delivery(settings, worker, self.links, direct, relaying, uncollected)
-        self.supply = FaultySupply(self.delivery, self.switches)
+        self.supply = FaultySupply(self.delivery, self.switches, settings.keys.extensions)
         self.admin_api = AdminApi(settings, direct, self.links, self.switches)
         self.link_api = LinkApi(settings, self.delivery, direct, forwarder, self.links)
 

@@ -18,6 +18,7 @@ from qkms.tls import server_context
 from qkms.tls.adapter import AdaptedContext
 from qkms.tls.reload import Reloader
 from qkms_qkd.http.tls import build_client_context, require_identity
+from qkms_qkd.kme.api.gauge import GAUGE
 from qkms_qkd.kme.assembly import Kme
 from qkms_qkd.kme.config.settings import Settings
 from qkms_qkd.kme.delivery.faulty_supply import delay_responses
@@ -71,6 +72,7 @@ async def serve(settings: Settings, stop: asyncio.Event, reload: asyncio.Event) 
         slow = delay_responses(kme.switches)
         sae_app = _build_application(MAX_REQUEST_BYTES, slow)
         add_routes(sae_app.router, ETSI014, kme.supply, kme.delivery.caller)
+        add_routes(sae_app.router, GAUGE, kme.delivery, kme.delivery.caller)
         kme.admin_api.add_routes(sae_app.router)
         link_app = _build_application(MAX_MESSAGE_BYTES)
         kme.link_api.add_routes(link_app.router)

@@ -83,6 +83,9 @@ class KeysSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     """Blocks with a higher QBER are discarded. A fraction, at most 0.11."""
     max_uncollected_s: float = 86_400.0
     """Seconds after which a drawn key is deleted if its slave SAE has not collected it."""
+    extensions: Literal["all", "status", "none"] = "all"
+    """What responses add to ETSI GS QKD 014. `all` adds the link's figures and each key's age, `status` only the
+    figures, and `none` neither. A relayed key always names its relays."""
 
 
 class SkipSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

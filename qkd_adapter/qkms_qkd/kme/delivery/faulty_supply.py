@@ -62,9 +62,10 @@ class FaultSwitches:
 
 
 class FaultySupply:
-    """The `Supply` of one KME with its faults applied; methods are those of `Supply`."""
+    """The `Supply` of one KME with its faults applied, and only the `extensions` that its settings allow."""
 
-    def __init__(self, supply: Supply, switches: FaultSwitches) -> None:
+    def __init__(self, supply: Supply, switches: FaultSwitches, extensions: str = "all") -> None:
+        self._extensions = extensions
         self._supply = supply
         self._switches = switches
         self._drawn: dict[tuple[str, tuple[str, ...], int, int], DeliveredKeys] = {}
@@ -86,6 +87,8 @@ class FaultySupply:
     async def status(self, caller: Caller, slave: str) -> PairStatus:
         """The state of the pair, with an empty store if exhausted."""
         status = await self._supply.status(caller, slave)
+        if self._extensions == "none":
+            status = replace(status, extension=None)
         return replace(status, stored=0) if self._switches.faults.exhausted else status
 
     async def draw(self, caller: Caller, demand: Demand) -> DeliveredKeys:
@@ -101,7 +104,7 @@ class FaultySupply:
         request_key = caller.sae, demand.slaves, demand.number, demand.size_bits
         if request_key in self._drawn:
             return self._drawn[request_key]
-        delivered = await self._supply.draw(caller, demand)
+        delivered = self._omit_ages(await self._supply.draw(caller, demand))
         if faults.redeliver:
             self._drawn[request_key] = delivered
         return delivered
@@ -112,14 +115,23 @@ class FaultySupply:
         """Collects keys: altered ones if they are to be wrong, the same ones again if redelivering."""
         faults = self._faults()
         request_key = caller.sae, master, tuple(key_ids)
-        delivered = self._collected.get(request_key) or await self._supply.collect(
-            caller, master, key_ids, size_bits
+        delivered = self._collected.get(request_key) or self._omit_ages(
+            await self._supply.collect(caller, master, key_ids, size_bits)
         )
         if faults.redeliver:
             self._collected[request_key] = delivered
         if not faults.wrong_key:
             return delivered
         return replace(delivered, keys=[replace(each, key=_flip_bit(each.key)) for each in delivered.keys])
+
+    def _omit_ages(self, delivered: DeliveredKeys) -> DeliveredKeys:
+        if self._extensions == "all":
+            return delivered
+        keys = []
+        for key in delivered.keys:
+            rest = {name: value for name, value in (key.extension or {}).items() if name != "age_s"}
+            keys.append(replace(key, extension=rest or None))
+        return replace(delivered, keys=keys)
 
     def _faults(self) -> KmeFaults:
         """The current faults. Forgets the kept keys once redelivery is off."""
