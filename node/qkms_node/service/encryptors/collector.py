@@ -4,6 +4,9 @@ Waiting until the slave asks would be simpler. But the slave asks only one node.
 stay at the KME, where whoever later steals a node's folder could fetch them, and open the shares in its journal.
 So every named node collects its key at once, holds it only in memory, and wipes it when the key is delivered or
 expires.
+
+A restarted node cannot know which keys it has collected before. Some devices raise an alarm at a request for a
+spent key, so it asks for each earlier key only once, and not at all with `qkd.check_erasure = false`.
 """
 
 import asyncio
@@ -32,6 +35,7 @@ FIRST_RETRIES_S = (0.05, 0.1, 0.2, 0.4, 0.8, 1.0, 1.0, 1.0, 2.0, 4.0, 8.0, 16.0)
 """The pauses stay short during the five seconds for which an encryptor's request waits for a late key."""
 LAST_RETRY_S = 30.0
 AT_ONCE = 32
+_RESTARTED = "it has restarted since the draw, and holds such keys only in memory"
 
 
 @dataclass
@@ -170,17 +174,23 @@ class Collector:
 
     async def _attempt(self, holding: _Holding, drawer: str, qkd_key_id: str) -> bool:
         """Returns whether to try again."""
+        may_be_spent = holding.record.create_ms < self._start_ms
+        if may_be_spent and not self.erasure.is_enabled:
+            holding.problem = _RESTARTED
+            return False
         if self._roots.sealed and holding.record.sealed:
             holding.problem = "it is sealed"
             return True
         try:
             async with self._slots:
+                if may_be_spent and not self._links.responds(drawer):
+                    return True
                 collected = await self._links.collect(drawer, qkd_key_id)
         except LinkError as error:
             is_first = holding.problem != str(error)
             holding.problem = str(error)
-            if holding.record.create_ms < self._start_ms and error.code in NOT_ARRIVED:
-                holding.problem = "it has restarted since the draw, and holds such keys only in memory"
+            if may_be_spent and error.code != "KME_UNREACHABLE":  # devices refuse a spent key with any status
+                holding.problem = _RESTARTED
                 return False
             if is_first and error.code not in NOT_ARRIVED:
                 log.warning("northbound.share_not_collected", key_id=holding.record.key_id, reason=str(error))

@@ -41,7 +41,7 @@ class ErasureCheck:
     def __init__(self, links: Links, data_dir: Path, kmes: Collection[str]) -> None:
         self._links = links
         self._path = data_dir / FILE_NAME
-        self._is_enabled = bool(kmes)
+        self.is_enabled = bool(kmes)
         self._due_s: dict[str, float] = {}
         self._keeping: set[str] = set()
         self._untested: dict[str, str] = {}
@@ -58,7 +58,7 @@ class ErasureCheck:
     async def check_if_due(self, peer: str, kme: str, qkd_key_id: str) -> None:
         """Call it with every key that `kme` has just delivered from `peer`."""
         now_s = time.monotonic()
-        if not self._is_enabled or now_s < self._due_s.get(kme, now_s):
+        if not self.is_enabled or now_s < self._due_s.get(kme, now_s):
             return
         self._due_s[kme] = now_s + RETRY_S
         await asyncio.sleep(DELAY_S)
