@@ -5,7 +5,8 @@
 
 The sender writes its ticket to KEY.offer. The receiver writes its own to KEY.receipt once it can decrypt, and only
 then does the sender activate the version. Each run takes the steps that are possible now. It reads them from the
-cluster and the two files, so a run may be repeated or interrupted at any point.
+cluster and the two files, so a run may be repeated or interrupted at any point. Each side also names itself in
+KEY.send or KEY.receive, so that it cannot take the other role by mistake.
 """
 
 import argparse
@@ -63,6 +64,17 @@ def receive(kms: Client, key: str, partner: str, folder: Path) -> None:
     publish(receipt, staging.ticket)
 
 
+def claim_role(kms: Client, role: str, key: str, partner: str, folder: Path) -> None:
+    """Fails for a mistyped key or partner, and for the role of the other side."""
+    if others := {each.partner.partner_id for each in kms.list_versions(key) if each.partner} - {partner}:
+        sys.exit(f"{key} is shared with {others.pop()}, not with {partner}")
+    side = f"{kms.profile.ca_fingerprint()} {partner}"
+    other_role = "receive" if role == "send" else "send"
+    if read(claim := folder / f"{key}.{other_role}") == side:
+        sys.exit(f"this side runs {other_role} for {key}, so {partner} must run {role}; if not, delete {claim}")
+    publish(folder / f"{key}.{role}", side)
+
+
 def activate(kms: Client, version: KeyVersion, partners_ticket: str) -> bool:
     """Returns False if the key's max-staleness has not passed yet; a later run then tries again."""
     kms.validate_version(version, ticket=partners_ticket)
@@ -105,6 +117,7 @@ def main() -> None:
     try:
         given.folder.stat()  # a missing folder must not pass for one without an offer
         with Client.from_profile() as kms:
+            claim_role(kms, given.role, given.key, given.partner, given.folder)
             if given.role == "send":
                 send(kms, given.key, given.partner, given.folder, timedelta(hours=given.hours))
             else:

@@ -30,6 +30,7 @@ PAGE = "qkd/partners.md"
 NETWORK = """
 data_dir = "data/{site}"
 tls = { ca = "kme-ca.pem", certificate = "{site}.pem", private_key = "{site}.key" }
+keys = { extensions = "status" }
 sites = [
   { id = "kme-a", listen = "10.0.0.1:9301", link_listen = "10.0.0.1:9401", saes = ["SAE-A"] },
   { id = "kme-b", listen = "10.0.0.2:9301", link_listen = "10.0.0.2:9401", saes = ["SAE-B"] },
@@ -160,6 +161,14 @@ def rotate_from_cron(banks, a, b, traffic):
 
     a.abort_version(a.stage_partner_version("a-to-b", "bank-b").version)
     script["send"](a, "a-to-b", "bank-b", folder, timedelta())
+    for bank, mistake, complaint in (
+        ("bank-a", receive.replace("bank-a", "bank-b"), "this side runs send"),
+        ("bank-b", send.replace("bank-b", "bank-a"), "this side runs receive"),
+        ("bank-b", receive.replace("a-to-b", "a-to-c"), "KEY_NOT_FOUND"),
+        ("bank-a", send.replace("bank-b", "bank-c"), "not with bank-c"),
+    ):
+        assert complaint in banks.run(bank, mistake, status=1)
+    assert a.get_key("a-to-b").primary_version == 4
     assert "skipped the versions 5 to 5" in banks.run("bank-b", receive)
     activate(b, "a-to-b", 6)
     b.disable_version("a-to-b", 6)
