@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from qkms_dev.cluster.config import Overrides
+from qkms_dev.cluster.config import EVERY_KME, Overrides
 from qkms_dev.cluster.driver import Cluster
 from qkms_dev.cluster.layout import Layout, open_layout
 from qkms_dev.cluster.network import Network
@@ -30,6 +30,9 @@ def world(
 ) -> Iterator[World]:
     """Starts a cluster except for the members in `without`. `prepared` may change its files before the start."""
     layout = open_layout(folder, nodes, spares=spares, topology=topology, declared=declared)
+    overrides = dict(overrides or {})
+    # Like real devices, these KMEs do not report the age of a key.
+    overrides[EVERY_KME] = {"keys": {"extensions": "status"}, **overrides.get(EVERY_KME, {})}
     with Cluster(layout, network(layout) if network else None, overrides) as cluster:
         cluster.prepare()
         prepared(cluster)

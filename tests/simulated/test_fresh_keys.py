@@ -15,9 +15,10 @@ from qkms_client.verdict.sites import describe_encryptor_keys
 from qkms_node.errors import QkmsError
 from qkms_node.ledger.members.cluster_version import RELEASE_0_4
 from qkms_node.service.encryptors import erasure
-from qkms_node.service.encryptors.collector import Collector
+from qkms_node.service.encryptors.collector import LAST_RETRY_S, Collector
 from qkms_node.service.qkd.root_reserve import RESERVED
 from qkms_node.service.sites.notes import EXPIRES_S
+from qkms_qkd.etsi014.client import Etsi014Link
 from simulations.directed import simulated, wait_for_root
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
@@ -367,3 +368,53 @@ async def test_twelve_pairs_rekey_every_two_minutes_for_an_hour_without_a_refusa
 
     await asyncio.gather(*map(rekey, range(12)))
     await pairs.steal()
+
+
+@with_encryptors()
+async def test_each_key_of_a_request_has_its_own_secret_and_qkd_keys(sim):
+    pairs, one, _, east = await begin(sim)
+    drawn = (await pairs.draw(east, EAST, WEST, number=2)).keys
+    await asyncio.sleep(2)
+    records = [pairs._logged[each.key.key_id] for each in drawn]
+    assert len({each.key.key for each in drawn}) == 2
+    assert len({await one.node._background.fresh_keys.open_secret(each, WEST) for each in records}) == 2
+    qkd_key_ids = [share.qkd_key_id for each in records for share in each.fresh.shares]
+    assert len(set(qkd_key_ids)) == len(qkd_key_ids)
+
+
+@with_encryptors()
+async def test_the_qkd_key_of_a_root_makes_no_fresh_key_after_a_restart(sim):
+    pairs, _, _, east = await begin(sim)
+    await sim.operator.transfer_leadership(east.name)
+    async with sim.qkd.hold(REDELIVER, "east"):
+        await sim.operator.rotate_root()
+        await wait_for_root(sim, 2)
+        await east.stop()  # so that only the ledger knows the key
+        await asyncio.sleep(15)
+        assert "delivered before" in str(await refusal(draw(pairs, east)))
+
+
+@pytest.mark.parametrize("check_erasure", [True, False])
+@with_encryptors(qkd=QkdPlan(spent_status=500))
+async def test_a_restarted_node_asks_for_a_spent_key_once_and_never_after_opting_out(
+    sim, monkeypatch, check_erasure
+):
+    pairs, one, _, east = await begin(sim)
+    for _ in range(3):
+        await pairs.collect(one, EAST, WEST, (await draw(pairs, east))[0])
+        await asyncio.sleep(erasure.DELAY_S)
+    await draw(pairs, east)  # collected from the KME, but not delivered
+    await asyncio.sleep(2)
+    asked = []
+    collect = Etsi014Link.collect
+
+    async def note_request(link, key_ids, size_bits):
+        asked.extend(key_ids)
+        return await collect(link, key_ids, size_bits)
+
+    monkeypatch.setattr(Etsi014Link, "collect", note_request)
+    one.config = replace(one.config, qkd=replace(one.config.qkd, check_erasure=check_erasure))
+    await one.stop()
+    await asyncio.sleep(LAST_RETRY_S)
+    assert len(asked) == len(set(asked)) == (4 if check_erasure else 0)
+    await pairs.collect(one, EAST, WEST, (await draw(pairs, east))[0])

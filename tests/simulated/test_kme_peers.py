@@ -42,7 +42,7 @@ async def test_a_peer_that_never_got_the_draw_forgets_its_keys(qkd, one, other):
 
 
 @BOTH_WAYS
-@simulated_kmes(2)
+@simulated_kmes(2, extensions=True)
 async def test_a_link_is_down_while_its_peer_is_down(qkd, one, other):
     link = qkd.open_link(one, other)
     assert (await link.status()).up

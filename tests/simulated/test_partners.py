@@ -14,9 +14,10 @@ from qkms.pki.development import Identity
 from qkms_chaos.simulation.cluster.configuration import OPERATOR, PASSPHRASE
 from qkms_chaos.simulation.cluster.pki import open_pki
 from qkms_chaos.simulation.cluster.qkd.network import QkdNetwork, QkdPlan
-from qkms_chaos.simulation.cluster.qkd.plan import build_url
+from qkms_chaos.simulation.cluster.qkd.plan import build_telemetry, build_url
 from qkms_chaos.simulation.cluster.qkd.site import DEAD, REDELIVER, WRONG_KEY
 from qkms_client import Rule, errors
+from qkms_client.cli.commands.cluster.status import _list_partners
 from qkms_client.types import LinkAlarmKind
 from qkms_node.assembly.links import link_source
 from qkms_node.config.partners import PartnerSection
@@ -28,6 +29,7 @@ from qkms_node.ledger.members.cluster_version import RELEASE_0_4
 from qkms_node.service.ledger.proposer import Proposer
 from qkms_qkd.links.factory import open_link
 from simulations.directed import simulated, wait_for_root
+from simulations.outages import paused
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -81,7 +83,8 @@ async def connect(sim, protocol="etsi014", **changes):
     await network.start()
     kme = network.get_site("ours").name
     fields = {"id": "bank", "sae_id": "theirs", "local_sae_id": "ours", "protocol": protocol} | changes
-    section = PartnerSection(kme_id=kme, kme_url=build_url(kme, "ours"), **fields)
+    gauge = build_telemetry(network.plan, kme, "ours", ["theirs"])
+    section = PartnerSection(kme_id=kme, kme_url=build_url(kme, "ours"), telemetry=gauge, **fields)
     await restart_with(sim, (section,))
     for key_id in (KEY, "other"):
         await sim.retry(
@@ -363,3 +366,40 @@ async def test_a_version_is_not_validated_if_the_partner_has_drawn_another_key(s
             await sim.operator.validate_version(key_id, number, ticket=ticket)
     assert (await sim.operator.list_versions(KEY))[0].staging.validate_time is None
     assert (await sim.operator.validate_version(KEY, 1, ticket=f"{ours}\n")).staging.validate_time
+
+
+@simulated(policy="pqc_only")
+async def test_a_qber_over_the_limit_of_the_key_costs_no_qkd_key(sim):
+    partner = await connect(sim)
+    await sim.operator.update_key(KEY, max_qber=0.03)
+    async with partner.network.disturb("ours", "theirs", extra_misalignment=0.011):
+        await asyncio.sleep(12)
+    await asyncio.sleep(12)
+    ticket = await partner.draw(1)
+    for text in (None, ticket):
+        async with partner.refused(errors.QberTooHigh, "3.10%"):
+            await partner.stage(text)
+    assert list(partner.network.deliveries) == [partner.key.key_id]
+    assert not partner.network.was_collected(partner.key.key_id)
+    await sim.operator.reset_link_baseline(HOME, "partners/bank")
+    assert (await partner.stage(ticket)).version.qber == pytest.approx(0.02)
+
+
+@simulated(policy="pqc_only")
+async def test_the_status_keeps_a_true_line_for_the_partner(sim):
+    partner = await connect(sim)
+
+    async def read_line():
+        [line] = _list_partners(await sim.operator.status_of_all())
+        return line
+
+    async with partner.network.hold(REDELIVER, "ours"):
+        await partner.stage(key_id="other")
+        async with partner.refused(errors.LinkUnusable, "delivered before"):
+            await partner.stage()
+        assert (await read_line()).startswith(f"partner bank: unusable at {HOME}: its last draw")
+    await partner.stage()
+    assert await read_line() == f"partner bank: usable at {HOME}"
+    with paused(sim, HOME):
+        await asyncio.sleep(30)
+        assert await read_line() == f"partner bank: unknown at {HOME}, which has given no status"

@@ -7,7 +7,7 @@ from uuid import uuid4
 import pytest
 from msgspec.structs import replace
 
-from qkms_chaos.simulation.cluster.qkd.network import HEARTBEAT_S
+from qkms_chaos.simulation.cluster.qkd.network import HEARTBEAT_S, QkdPlan
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client.errors import EpochConflict, StoreExhausted
 from qkms_client.types import AlarmSeverity, EventType, Grade, LinkAlarmKind, LinkState
@@ -143,7 +143,7 @@ async def test_an_eavesdropper_on_a_tenth_of_the_pulses_raises_an_alarm_at_both_
     assert list_rises(history, leader) == [AlarmSeverity.MAJOR, AlarmSeverity.CLEARED]
 
 
-@simulated(policy="prefer_qkd")
+@simulated(policy="prefer_qkd", qkd=QkdPlan(extensions=True))
 async def test_no_key_that_was_distilled_under_an_eavesdropper_seeds_a_root(sim):
     client = sim.operator
     leader, peer, third = await learn_baselines(sim)
@@ -168,7 +168,7 @@ async def test_no_key_that_was_distilled_under_an_eavesdropper_seeds_a_root(sim)
     await detour.aclose()
     resumed = await read_root(sim)
     assert resumed.grade is Grade.QKD_PQC
-    assert resumed.qber < 0.025
+    assert resumed.qber == pytest.approx(0.044)
     discarded = [(await read_link(sim, *ends)).discarded_key_count for ends in ((leader, peer), (peer, leader))]
     assert sum(discarded) >= stored
     assert (await client.decrypt("early", early.ciphertext)).plaintext == b"attack at dawn"
@@ -193,12 +193,11 @@ async def test_no_key_that_was_distilled_under_an_eavesdropper_seeds_a_root(sim)
     assert all(verdict.intact for verdict in await client.verify_audit())
 
 
-@pytest.mark.parametrize("has_watcher", [False, True])
-@simulated(sites=Sites.parse("a:1 b:2 w:3!", "a-b"))
-async def test_the_stock_from_an_outage_seeds_a_root_only_if_one_end_has_watched(sim, has_watcher):
+@simulated(sites=Sites.parse("a:1 b:2 w:3!", "a-b"), qkd=QkdPlan(extensions=True))
+async def test_the_stock_from_an_outage_of_both_nodes_seeds_a_root(sim):
     ends = "node-1", "node-2"
     await asyncio.sleep(NOTICE_S)
-    with killed(sim, *(ends[:1] if has_watcher else ends)):
+    with killed(sim, *ends):
         await asyncio.sleep(30)
         stored = count_keys(sim.qkd, *ends)
         await drain(sim.qkd, *ends)
@@ -211,4 +210,4 @@ async def test_the_stock_from_an_outage_seeds_a_root_only_if_one_end_has_watched
     root = await read_root(sim)
     assert (root.grade, root.qber) == (Grade.QKD_PQC, pytest.approx(0.02, abs=0.005))
     discarded = (await read_link(sim, *ends)).discarded_key_count
-    assert discarded == 0 if has_watcher else discarded >= stored
+    assert discarded == 0

@@ -13,7 +13,7 @@ from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client.errors import InvalidField, LinkNotFound
 from qkms_client.types import Grade, LinkAlarmKind, LinkState
 from qkms_node.config.telemetry import TelemetrySection
-from qkms_node.service.qkd.monitoring import history_file, link_view
+from qkms_node.service.qkd.monitoring import history_file
 from qkms_node.service.qkd.root_reserve import RESERVED
 from qkms_qkd.errors import LinkError
 from simulations.directed import simulated, wait_for_root
@@ -204,7 +204,7 @@ async def test_a_qber_of_0_is_no_measurement(sim):
     await rotate(sim)
 
 
-@simulated(sites=PAIR)
+@simulated(sites=PAIR, qkd=QkdPlan(extensions=True))
 async def test_a_reset_baseline_accepts_a_changed_link_but_none_of_its_suspect_keys(sim):
     await asyncio.sleep(NOTICE_S)
     leader, peer = list_ends(sim)
@@ -242,35 +242,6 @@ async def test_the_qber_of_the_receiving_end_is_recorded_and_obeyed(sim):
             await check_waits(sim, "at node-2", "QBER_RISE")
 
 
-@pytest.fixture
-def short_history(monkeypatch):
-    """Nodes keep their samples for two minutes instead of a day."""
-    monkeypatch.setattr(link_view, "RECENT_KEPT", 10)
-    monkeypatch.setattr(link_view, "HISTORY_KEPT", 2)
-
-
-async def renew_stock(sim):
-    stored = count_keys(sim.qkd, "node-1", "node-2")
-    await drain(sim.qkd, "node-1", "node-2")
-    assert await sim.wait_until(lambda: count_keys(sim.qkd, "node-1", "node-2") >= stored)
-
-
-@pytest.mark.usefixtures("short_history")
-@pytest.mark.parametrize("blind_site", ["a", "b"])
-@simulated(sites=PAIR)
-async def test_old_keys_keep_the_qber_that_one_end_measured_at_their_time(sim, blind_site):
-    await lead(sim, "node-1")
-    async with sim.qkd.hold(NO_QBER, blind_site):
-        await asyncio.sleep(NOTICE_S)
-        async with sim.qkd.disturb("a", "b", extra_misalignment=0.005):
-            await asyncio.sleep(NOTICE_S)
-            await renew_stock(sim)
-        await asyncio.sleep(200)
-        assert (await rotate(sim)).qber == pytest.approx(0.025)
-        await renew_stock(sim)
-        assert (await rotate(sim)).qber == pytest.approx(0.02), "the peak does not spread to later keys"
-
-
 async def lose_history(sim, node):
     with killed(sim, node):
         disk = sim.hosts[node].disk
@@ -279,21 +250,15 @@ async def lose_history(sim, node):
 
 
 @simulated(sites=PAIR)
-async def test_a_rise_that_only_the_other_end_has_seen_stays_with_its_keys(sim):
+async def test_a_rise_that_only_the_other_end_remembers_is_recorded(sim):
     await lead(sim, "node-1")
     await asyncio.sleep(NOTICE_S)
     async with sim.qkd.disturb("a", "b", extra_misalignment=0.005):
         await asyncio.sleep(NOTICE_S)
-        await renew_stock(sim)
     await asyncio.sleep(NOTICE_S)
     await lose_history(sim, "node-1")
     await lead(sim, "node-1")
     assert (await rotate(sim)).qber == pytest.approx(0.025)
-    stored = count_keys(sim.qkd, "node-1", "node-2")
-    await lose_history(sim, "node-2")
-    await lead(sim, "node-1")
-    assert (await rotate(sim)).qber == pytest.approx(0.02)
-    assert (await read_link(sim, "node-1", "node-2")).discarded_key_count >= stored // 2, "nobody knows them now"
 
 
 @simulated(sites=PAIR)
@@ -313,7 +278,7 @@ def read_percent(config):
     return change("qkd", kmes=tuple(replace(kme, telemetry=telemetry) for kme in config.qkd.kmes))(config)
 
 
-@simulated(sites=PAIR, configure=read_percent)
+@simulated(sites=PAIR, qkd=QkdPlan(extensions=True), configure=read_percent)
 async def test_a_fraction_that_is_read_as_a_percentage_is_reported(sim):
     assert "qber_unit" in (await list_findings(sim, "node-1"))["qber-implausible"]
 

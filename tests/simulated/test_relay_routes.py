@@ -44,7 +44,7 @@ async def test_a_pair_without_a_route_is_down_until_a_relay_returns(qkd):
     await share(qkd, "n1", "n3")
 
 
-@in_a_ring
+@simulated_kmes(4, topology="ring", extensions=True)
 async def test_relays_replace_a_link_without_keys_until_it_has_keys_again(qkd):
     stored = count_keys(qkd, "n1", "n2")
     async with qkd.cut("n1", "n2"):

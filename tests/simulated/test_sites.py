@@ -295,7 +295,7 @@ async def test_a_root_that_passed_between_nodes_now_apart_causes_a_warning_until
 @simulated(
     sites=parse(CHAIN),
     policy="prefer_qkd",
-    qkd=QkdPlan(protocol="skip"),
+    qkd=QkdPlan(protocol="skip", reports_qber=False),
     configure=change_root(on_exhaustion="wait"),
 )
 async def test_a_rotation_waits_for_a_distant_store_that_reports_no_count(sim, leader):

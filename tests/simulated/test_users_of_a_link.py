@@ -131,7 +131,8 @@ async def test_all_name_a_kme_that_does_not_respond_and_recover_with_it(sim, fau
     async with sim.qkd.hold((fault, "node-1"), "west"), sim.qkd.hold_partners_link((fault, "ours")):
         with pytest.raises(QkmsError, match="kme-west"):
             await users.rekey()
-        with pytest.raises(LinkUnusable, match="kme-ours"):
+        # With a silent KME, the first attempt times out, so the client cannot know its outcome.
+        with pytest.raises(errors.OutcomeUnknown if fault == "silent" else LinkUnusable, match="kme-ours"):
             await users.share()
         assert not await users.rotate_root(5)
     await wait_for_root(sim, 2)

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from qkms.pki.development import Identity
 from qkms_chaos.simulation.cluster.configuration import OPERATOR, get_member
+from qkms_chaos.simulation.cluster.qkd.network import QkdPlan
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client import Grade, Rule, errors
 from qkms_client.cli.commands.cluster.invitations import find_enroller
@@ -170,8 +171,9 @@ async def test_keys_work_after_the_loss_of_any_site(sim, plan, lost):
     assert await sim.wait_until(lambda: not count_unconfirmed(sim)), "the site checks the version later"
 
 
-@simulated(sites=Sites.parse("a:1 b:2 w:+3!", links="a-b"))
+@simulated(sites=Sites.parse("a:1 b:2 w:+3!", links="a-b"), qkd=QkdPlan(extensions=True))
 async def test_a_node_that_only_the_ledger_knows_as_a_witness_serves_no_keys(sim):
+    """With other timing, it proposes RegisterNode before it has read the ledger, and the leader refuses that."""
     member = get_member("node-3")
     await sim.operator.add_member("node-3", member.raft_address, member.rpc_address, site="w", witness=True)
     sim.install("node-3", sim.truth.members, joining=True)

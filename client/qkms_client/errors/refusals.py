@@ -341,13 +341,13 @@ class RelaysRefused(QkmsError):
 
 
 class QberTooHigh(QkmsError):
-    """The QKD key of the root epoch or of a partner had a higher QBER than the key allows, or an unknown one."""
+    """A link of the root epoch or to a partner had a higher QBER than the key allows, or an unknown one."""
 
     default_reason = "QBER_TOO_HIGH"
     category = Category.CONFLICT
     advice = (
-        "check the links (qkms links); once their QBER is low, rotate the root or draw another key for the "
-        "partner, or else raise the key's limit"
+        "a link's highest QBER counts for a day, or until qkms links reset-baseline, and an unknown one needs "
+        "telemetry; then rotate the root or stage the partner's version again, or else raise the key's limit"
     )
 
 

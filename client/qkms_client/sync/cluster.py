@@ -100,7 +100,7 @@ class ClusterCalls(Runner):
     ) -> float | None:
         """Lets a node learn the usual error rate (QBER) of a link again.
 
-        This clears the alarm QBER_RISE at this end only. Suspect keys remain suspect.
+        This clears the alarm QBER_RISE at this end only. Its earlier readings no longer count for `max_qber`.
 
         Args:
             node: The id of the member at one end of the link.

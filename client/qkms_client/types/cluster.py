@@ -205,6 +205,7 @@ class NodeStatus:
     because it cannot write its audit log. `call_counts`: the calls that it
     has finished since `start_time`, by result (OK or an error code); empty before release 0.2.0.
     `partner_links`: by partner, why no key can be drawn from its link; empty if one can.
+    `partner_nodes`: by partner, another member that had its link when it last reported to this node.
     `exposure`: None before release 0.4.0. `findings`: from then on, the `warnings` with their codes, and more.
     `configured_access`: None before release 0.5.0, and unless the caller may `policies.list`.
     `encryptor_keys`: the keys for encryptors in two sites since `start_time`, as fresh, fallback or refused;
@@ -248,6 +249,7 @@ class NodeStatus:
     configured_access: ConfiguredAccess | None = None
     encryptor_keys: dict[str, int] = field(default_factory=dict, compare=False)
     partner_links: dict[str, str] = field(default_factory=dict, compare=False)
+    partner_nodes: dict[str, str] = field(default_factory=dict, compare=False)
 
     @property
     def active_root(self) -> RootEpoch | None:

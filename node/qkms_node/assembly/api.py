@@ -201,6 +201,7 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
             base.metrics.call_counts,
             background.read_backups,
             lambda: {name: link.describe_problem() for name, link in base.partners.items()},
+            base.notes.partners,
         ),
         members=MemberHandlers(config.cluster.id, roster, endpoints, base.witnesses, headers, repeats),
         sites=SiteHandlers(Sites(guard, base.members, store, proposer, freshness), headers),

@@ -125,6 +125,7 @@ class Background:
             *(config.node.id, placement, base.members, store, links),
             *(base.reports, self._collector, attachment.get_policy),
         )
+        base.reports.partners = tuple(base.partners)
         base.reports.serves_encryptors = config.northbound is not None
         base.metrics.collect_from(EncryptorState(self.fresh_keys.counts))
         self.recovery = Recovery(config, base.guard, store, roots, proposer)

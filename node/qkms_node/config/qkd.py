@@ -141,10 +141,11 @@ class QkdSection(SourceFields, frozen=True):
     `init` writes false. Without this field it does, and `qkms status` warns."""
     check_erasure: bool = True
     """Whether a node with fresh keys asks its KME once a day for a key that it has collected, to prove that the
-    KME erases them. Turn it off for a device that treats such a request as an attack."""
+    KME erases them. Turn it off for a device that treats such a request as an attack. A restarted node then also
+    asks for no key from before its start."""
     max_stock_age_ms: Annotated[int, msgspec.Meta(ge=0, le=MAX_STOCK_AGE_LIMIT_MS)] = MAX_STOCK_AGE_MS
-    """Maximum age of the stored keys that a link supplies while it is down; 0: it supplies none. Otherwise the
-    limit is a day. Must be equal at both ends."""
+    """Maximum age of a stored key, if its KME reports one; at least a day is allowed while the link is up. With 0,
+    a link that is down supplies no keys. Must be equal at both ends."""
     min_store: Annotated[int, msgspec.Meta(ge=0)] = 0
     """Number of keys in a store that this node leaves for others."""
     timeout_ms: Milliseconds = 3_000

@@ -108,7 +108,7 @@ class PartnerStaging:
                 PartnerRecord(partner_id, ticket.qkd_key_id, ""),
                 numbered_here=not ticket.version,
             )
-            plan_version(state, draft)
+            plan_version(state, replace(draft, qber=link.expect_qber()))
             check_quota(state, draft)
         self._versions.check(draft)
         self._roots.kek(root)  # raises if this node could not wrap the key

@@ -480,7 +480,7 @@ class RootHop(_message.Message):
     """The two ends of the link, as the sender's KME reported them; empty if it did not."""
     target_kme_id: _builtins.str
     qber: _builtins.float
-    """The QBER that was measured on the link, as a fraction; absent if unknown."""
+    """The link's highest QBER in the day before the hop, as a fraction; absent if unknown."""
     declared: _builtins.bool
     """Whether the operator declared the link or, within a site, the site of both nodes."""
     @_builtins.property
@@ -542,8 +542,8 @@ class RootEpoch(_message.Message):
     fallback: _builtins.str
     """Why the epoch has no QKD although the root's policy prefers it; empty if it did not fall back."""
     qber: _builtins.float
-    """The highest QBER, as a fraction, of the links that delivered the QKD keys of the root envelopes, at the time when
-    each key was distilled; 1 if a KME does not report it, 0 without QKD keys.
+    """The highest QBER, as a fraction, of the links that delivered the QKD keys of the root envelopes, in the day before
+    each key was drawn; 1 if that is unknown, 0 without QKD keys.
     """
     seeded_by: _builtins.str
     """The node that seeded it."""
@@ -743,6 +743,26 @@ class NodeStatus(_message.Message):
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
     @_typing.final
+    class PartnerNodesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
     class EncryptorKeysEntry(_message.Message):
         DESCRIPTOR: _descriptor.Descriptor
 
@@ -795,6 +815,7 @@ class NodeStatus(_message.Message):
     EXPOSURE_FIELD_NUMBER: _builtins.int
     FINDINGS_FIELD_NUMBER: _builtins.int
     PARTNER_LINKS_FIELD_NUMBER: _builtins.int
+    PARTNER_NODES_FIELD_NUMBER: _builtins.int
     CONFIGURED_ACCESS_FIELD_NUMBER: _builtins.int
     ENCRYPTOR_KEYS_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
@@ -882,6 +903,10 @@ class NodeStatus(_message.Message):
         """By the id of each partner of this node: why no key can be drawn from its link; empty if one can."""
 
     @_builtins.property
+    def partner_nodes(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """By the id of a partner: another member that had its link when it last reported to this node."""
+
+    @_builtins.property
     def configured_access(self) -> Global___ConfiguredAccess:
         """Absent unless the caller may `policies.list`, and from nodes before 0.5.0."""
 
@@ -929,12 +954,13 @@ class NodeStatus(_message.Message):
         exposure: Global___Exposure | None = ...,
         findings: _abc.Iterable[Global___NodeFinding] | None = ...,
         partner_links: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        partner_nodes: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         configured_access: Global___ConfiguredAccess | None = ...,
         encryptor_keys: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "certificate_expire_time", b"certificate_expire_time", "configured_access", b"configured_access", "exposure", b"exposure", "history", b"history", "root", b"root", "seal", b"seal", "start_time", b"start_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "audit", b"audit", "audit_refuses", b"audit_refuses", "backup", b"backup", "call_counts", b"call_counts", "certificate_expire_time", b"certificate_expire_time", "cluster_id", b"cluster_id", "cluster_version", b"cluster_version", "commit_index", b"commit_index", "configured_access", b"configured_access", "crypto_address", b"crypto_address", "encryptor_keys", b"encryptor_keys", "enrol_address", b"enrol_address", "epoch_uses", b"epoch_uses", "exposure", b"exposure", "findings", b"findings", "history", b"history", "key_count", b"key_count", "members", b"members", "node_id", b"node_id", "open_epochs", b"open_epochs", "partner_links", b"partner_links", "recovery_set_id", b"recovery_set_id", "revision", b"revision", "role", b"role", "root", b"root", "seal", b"seal", "seeding", b"seeding", "settings", b"settings", "signs", b"signs", "start_time", b"start_time", "state_digest", b"state_digest", "term", b"term", "version", b"version", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "audit", b"audit", "audit_refuses", b"audit_refuses", "backup", b"backup", "call_counts", b"call_counts", "certificate_expire_time", b"certificate_expire_time", "cluster_id", b"cluster_id", "cluster_version", b"cluster_version", "commit_index", b"commit_index", "configured_access", b"configured_access", "crypto_address", b"crypto_address", "encryptor_keys", b"encryptor_keys", "enrol_address", b"enrol_address", "epoch_uses", b"epoch_uses", "exposure", b"exposure", "findings", b"findings", "history", b"history", "key_count", b"key_count", "members", b"members", "node_id", b"node_id", "open_epochs", b"open_epochs", "partner_links", b"partner_links", "partner_nodes", b"partner_nodes", "recovery_set_id", b"recovery_set_id", "revision", b"revision", "role", b"role", "root", b"root", "seal", b"seal", "seeding", b"seeding", "settings", b"settings", "signs", b"signs", "start_time", b"start_time", "state_digest", b"state_digest", "term", b"term", "version", b"version", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -98,7 +98,7 @@ class QkdServiceServicer:
 
     def ResetLinkBaseline(self, request, context):
         """Lets the responding node learn the QBER baseline of one link again, and clears its alarm QBER_RISE.
-        Keys that were distilled during the alarm stay suspect.
+        New roots no longer record its earlier readings. A configured baseline stays, and so does its alarm.
 
         Kind: write, without secrets.
         Action: `sites.set`.

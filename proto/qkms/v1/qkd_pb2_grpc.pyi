@@ -58,7 +58,7 @@ class QkdServiceStub:
     """
     ResetLinkBaseline: _grpc.UnaryUnaryMultiCallable[_qkd_pb2.ResetLinkBaselineRequest, _qkd_pb2.ResetLinkBaselineResponse]
     """Lets the responding node learn the QBER baseline of one link again, and clears its alarm QBER_RISE.
-    Keys that were distilled during the alarm stay suspect.
+    New roots no longer record its earlier readings. A configured baseline stays, and so does its alarm.
 
     Kind: write, without secrets.
     Action: `sites.set`.
@@ -97,7 +97,7 @@ class QkdServiceAsyncStub(QkdServiceStub):
     """
     ResetLinkBaseline: _aio.UnaryUnaryMultiCallable[_qkd_pb2.ResetLinkBaselineRequest, _qkd_pb2.ResetLinkBaselineResponse]  # type: ignore[assignment]
     """Lets the responding node learn the QBER baseline of one link again, and clears its alarm QBER_RISE.
-    Keys that were distilled during the alarm stay suspect.
+    New roots no longer record its earlier readings. A configured baseline stays, and so does its alarm.
 
     Kind: write, without secrets.
     Action: `sites.set`.
@@ -157,7 +157,7 @@ class QkdServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_qkd_pb2.ResetLinkBaselineResponse, _abc.Awaitable[_qkd_pb2.ResetLinkBaselineResponse]]:
         """Lets the responding node learn the QBER baseline of one link again, and clears its alarm QBER_RISE.
-        Keys that were distilled during the alarm stay suspect.
+        New roots no longer record its earlier readings. A configured baseline stays, and so does its alarm.
 
         Kind: write, without secrets.
         Action: `sites.set`.

@@ -12,7 +12,6 @@ from itertools import pairwise
 
 import networkx as nx
 
-from qkms_qkd.admission import MAX_AGE_S
 from qkms_qkd.kme.network.route import Route, relays
 from qkms_qkd.plan.blocks import compute_rate
 from qkms_qkd.plan.file import LinkSection, NetworkPlan
@@ -218,9 +217,9 @@ def _measure_stock(cut: Capacity, whole: Distribution, plan: NetworkPlan) -> tup
     routes = (one.route for one in whole.supplies if one.demand.is_cluster)
     if plan.cluster is None or not any(cut.sites in map(frozenset, pairwise(route)) for route in routes):
         return used_up_s, False
-    # No key waits in store for longer than it takes to use them all, and nodes discard those over MAX_AGE_S.
+    # Before the cut, each used key was replaced. So the stock has enough young keys until the newest is too old.
     limit_s = plan.cluster.max_stock_age_ms / 1000
-    return (used_up_s, False) if used_up_s <= limit_s else (max(0.0, limit_s - MAX_AGE_S), True)
+    return (used_up_s, False) if used_up_s <= limit_s else (limit_s, True)
 
 
 def _worse(now: Supply, before: Supply) -> bool:

@@ -65,7 +65,7 @@ class PrefetchStore:
     async def take(self, link_id: LinkId, number: int, bits: int, max_age_s: float) -> list[QkdKey]:
         """Deletes the `number` oldest keys that are not too old and returns them; none if there are fewer.
 
-        Their `age_s` continues from the age that the KME reported, or from the draw if it reported none.
+        Their `age_s` continues from the age that the KME reported, and is None if it reported none.
         """
         taken = await self._run(self._take, link_id, number, bits, max_age_s)
         if not self._closed:

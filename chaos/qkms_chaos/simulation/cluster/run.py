@@ -112,6 +112,7 @@ class Checks:
 def draw(runtime: Runtime) -> tuple[Plan, list[Episode]]:
     """Returns what the runtime's seed decides in advance."""
     plan = replace(draw_plan(runtime.make_rng("plan")), logins=runtime.make_rng("logins").random() < 0.25)
+    plan = replace(plan, qkd=replace(plan.qkd, extensions=runtime.make_rng("extensions").random() < 0.5))
     episodes = draw_episodes(runtime.make_rng("episodes"), plan)
     episodes = add_disasters(runtime.make_rng("disasters"), plan, episodes)
     episodes = add_revocations(runtime.make_rng("revocations"), episodes)

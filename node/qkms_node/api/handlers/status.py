@@ -40,6 +40,7 @@ class StatusHandlers(Handlers):
         call_counts: Mapping[str, int],
         read_backups: Callable[[], BackupView],
         read_partners: Callable[[], Mapping[str, str]],
+        peers_partners: Mapping[str, tuple[str, ...]],
     ) -> None:
         self._config = config
         self._status = status
@@ -49,6 +50,7 @@ class StatusHandlers(Handlers):
         self._call_counts = call_counts
         self._read_backups = read_backups
         self._read_partners = read_partners
+        self._peers_partners = peers_partners
 
     @read("cluster.status", urgent=True, audited=Audited.IF_POSSIBLE)
     async def GetStatus(self, caller: Caller, request: pb.GetStatusRequest) -> pb.GetStatusResponse:
@@ -90,6 +92,7 @@ class StatusHandlers(Handlers):
             signs=view.signs,
             call_counts=self._call_counts,
             partner_links=partners,
+            partner_nodes={name: node for node, names in self._peers_partners.items() for name in names},
             encryptor_keys=view.encryptor_keys,
             backup=_convert_backups(self._read_backups()),
             exposure=pb.Exposure(

@@ -117,11 +117,16 @@ def require_root(name: str, root: RootRecord, demands: Requirements) -> None:
             relays=",".join(root.relays),
         )
     if demands.exceeded(provenance):
+        remedy = (
+            "a link's highest reading counts for a day, or until qkms links reset-baseline; "
+            "rotate the root (qkms root rotate) once it is lower"
+        )
+        if root.qber == QBER_UNREPORTED:
+            remedy = "set up or repair the telemetry of each link first, because a new root would fail too"
         raise _qber_too_high(
             name,
             demands,
-            f"the QBER of the links behind root epoch {root.epoch} {_describe_qber(root.qber)}; "
-            "rotate the root (qkms root rotate) once it is lower",
+            f"the QBER of the links behind root epoch {root.epoch} {_describe_qber(root.qber)}; {remedy}",
             qber=root.qber,
             epoch=root.epoch,
         )

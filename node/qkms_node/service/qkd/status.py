@@ -55,13 +55,10 @@ class LinkReporter:
         return list(self.get_view(peer).samples())
 
     def reset_baseline(self, principal: str, peer: str, kme: str) -> float | None:
-        """Lets a link learn its QBER baseline again; returns the old one. Raises QkmsError LINK_NOT_FOUND."""
+        """Resets a link's baseline and last day; returns the old baseline. Raises QkmsError LINK_NOT_FOUND."""
         self._guard.require(principal, "sites.set")
         self._require_link(peer)
         monitor = self._of(peer).monitor
-        if monitor.has_fixed_baseline:
-            why = f"{self._node_id} takes the baseline of this link from qkd.alarms.qber_baseline; change it there"
-            raise InvalidField("peer_node_id", why)
         views = [view for view in monitor.views.values() if view.peer == peer]
         named = [view for view in views if kme in ("", view.kme)]
         if len(named) != 1:

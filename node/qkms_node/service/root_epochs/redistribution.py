@@ -196,6 +196,11 @@ class Redistribution:
         psk = None
         # The ledger reaches every site, so the root of a QKD epoch enters it only under a QKD key.
         if root.grade is not Grade.PQC:
+            qber = self._links.find_qber(want.peer)
+            expected = Provenance(False, qber or QBER_UNREPORTED)
+            # Checked before the draw too, so that a refusal costs no key.
+            if self._links.usable(want.peer) and await self._would_worsen(root.epoch, expected):
+                return _describe_refused_qber(qber, self._node_id, want.peer)
             psk = await self._links.draw(want.peer, self.is_key_used)
             if await self._would_worsen(root.epoch, Provenance(bool(psk.relays), _qber(psk))):
                 return _describe_worse_provenance(psk, want.peer)
@@ -228,6 +233,17 @@ def _identify_want(root: RootRecord, peer: str) -> _Want:
 
 def _qber(psk: AdmittedKey) -> float:
     return QBER_UNREPORTED if psk.qber is None else psk.qber
+
+
+def _describe_refused_qber(qber: float | None, node: str, peer: str) -> str:
+    reset = f"run qkms links reset-baseline {node} {peer}, and the same for the other end"
+    if qber is None:
+        found = "an unknown QBER"
+        remedy = f"set up or repair its telemetry; after a repair, wait a day or {reset}"
+    else:
+        found = f"a QBER of {qber:.2%}"
+        remedy = f"wait until that reading is a day old, raise their max_qber, or rule out a tap and {reset}"
+    return f"the link from {node} had {found} in the last day, which keys under the epoch refuse; {remedy}"
 
 
 def _describe_worse_provenance(psk: AdmittedKey, peer: str) -> str:

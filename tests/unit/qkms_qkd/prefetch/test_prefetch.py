@@ -257,7 +257,7 @@ async def test_a_stored_key_ages_and_is_not_used_past_the_limit(tmp_path: Path) 
         now_s += 30
         taken = await store.take(PLACE, 2, 256, 30)
         # The KME reported 5 s for one key. The age of the other is unknown, so it counts from the draw.
-        assert [key.age_s for key in taken] == [35.0, 30.0]
+        assert [key.age_s for key in taken] == [35.0, None]
         assert [key.age_slack_s for key in taken] == [2.0, 2.0]
         assert [key.relays for key in taken] == [("relay",), ()]
         await store.put(PLACE, [first], now_s)

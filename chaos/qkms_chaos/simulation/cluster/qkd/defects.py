@@ -55,8 +55,9 @@ class Defects:
             return Response(200, b"<html><h1>It works!</h1></html>", headers={"Content-Type": "text/html"})
         if has(ERROR_500):
             return Response(500, b'{"detail": "internal error"}')
-        if response.status == 200 and operation == "status" and any(map(has, (ZERO_QBER, NO_QBER, NOISY_CUT))):
-            return _change_qber(site, response)
+        has_figures = response.status == 200 and operation in ("status", "gauge")
+        if has_figures and any(map(has, (ZERO_QBER, NO_QBER, NOISY_CUT))):
+            return _change_qber(site, response, is_gauge=operation == "gauge")
         if response.status != 200 or operation not in ("draw", "collect"):
             return response
         if has(OLD_KEYS):
@@ -69,13 +70,13 @@ class Defects:
         return response
 
 
-def _change_qber(site: Site, response: Response) -> Response:
+def _change_qber(site: Site, response: Response, *, is_gauge: bool) -> Response:
     status = msgspec.json.decode(response.body)
     has = site.conditions.get
-    figures = status["status_extension"]
+    figures = status if is_gauge else status.get("status_extension", {})
     if has(NO_QBER) or has(ZERO_QBER):
-        figures["qber"] = None if has(NO_QBER) else 0
-    elif figures["link_state"] == "down":
+        figures["qber"] = None if has(NO_QBER) and not is_gauge else 0
+    elif figures.get("link_state") == "down":
         figures["qber"] = 0.5
     return encode_response(status)
 

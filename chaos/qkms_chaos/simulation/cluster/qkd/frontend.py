@@ -15,6 +15,7 @@ from qkms_chaos.simulation.cluster.qkd.site import Site
 from qkms_chaos.simulation.cluster.qkd.wire import Wire
 from qkms_chaos.simulation.cluster.runtime.runtime import Runtime
 from qkms_qkd.etsi014.messages import KeyContainer, KeyIds
+from qkms_qkd.kme.api.gauge import GAUGE
 from qkms_qkd.serving.messages import Request, Response, Route
 from qkms_qkd.serving.sae_api import ETSI014
 from qkms_qkd.serving.skip_api import SKIP
@@ -49,7 +50,7 @@ class Frontend:
         return response
 
     def _find_route(self, method: str, path: str) -> tuple[Route, str]:
-        for route in self._api.routes:
+        for route in (*self._api.routes, *GAUGE.routes):
             before, parameter, after = route.path.partition("{name}")
             matches = path.startswith(before) and path.endswith(after) if parameter else path == before
             if matches and method in route.methods:
@@ -64,7 +65,9 @@ class Frontend:
         named = self._list_named_keys(request) if route.operation == "collect" else []
         if refused := self._defects.refuse(site, route.operation, named, self._runtime.now):
             return refused, []
-        response = await self._api.handle(route, kme.supply, caller, request)
+        response = await self._api.handle(
+            route, kme.delivery if route.operation == "gauge" else kme.supply, caller, request
+        )
         keys: _Keys = []
         if response.status == 200 and route.operation in ("draw", "collect"):
             keys = self._read_keys(response)

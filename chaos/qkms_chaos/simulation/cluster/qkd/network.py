@@ -11,7 +11,7 @@ from qkms_chaos.simulation.cluster.qkd.databases import Databases
 from qkms_chaos.simulation.cluster.qkd.faults import QkdFaults
 from qkms_chaos.simulation.cluster.qkd.frontend import Frontend
 from qkms_chaos.simulation.cluster.qkd.key_log import Delivery, KeyLog
-from qkms_chaos.simulation.cluster.qkd.node_client import NodeClient
+from qkms_chaos.simulation.cluster.qkd.node_client import GaugeClient, NodeClient
 from qkms_chaos.simulation.cluster.qkd.peer_transport import PeerTransport
 from qkms_chaos.simulation.cluster.qkd.plan import (
     BLOCK_S,
@@ -39,6 +39,7 @@ from qkms_qkd.kme.link import quantum_link
 from qkms_qkd.link import Link
 from qkms_qkd.skip.client import SkipLink
 from qkms_qkd.storage import open_database
+from qkms_qkd.telemetry.endpoint import EndpointClient
 
 __all__ = ["RARE_STATES", "RECOVERY_S", "Delivery", "QkdNetwork", "QkdPlan", "draw_qkd_plan"]
 
@@ -78,6 +79,7 @@ class QkdNetwork:
         """Every key that a KME has handed out, by the key id that nodes see."""
         frontend = Frontend(runtime, plan, self._wire, self._key_log)
         runtime.substitute(KmeHttpClient, partial(NodeClient, frontend, self._sites))
+        runtime.substitute(EndpointClient, partial(GaugeClient, frontend, self._sites))
         runtime.substitute(open_database, self._databases.open)
         runtime.patch(quantum_link, "_IDLE_S", HEARTBEAT_S)
         runtime.patch(quantum_link, "_SILENCE_S", 2.5 * HEARTBEAT_S)
@@ -98,7 +100,7 @@ class QkdNetwork:
     async def start_partner(self) -> Link:
         """Starts the two KMEs of a partner's link, which have this network's quirks. Returns the partner's end."""
         connect = partial(PeerTransport, self._wire, self._key_log, self._sites)
-        [file] = build_network_files(QkdPlan(), PARTNERS_SITES, 0)
+        [file] = build_network_files(QkdPlan(extensions=self.plan.extensions), PARTNERS_SITES, 0)
         for kme in file.names():
             self._sites[kme] = Site(self._runtime, file.settings(kme), connect)
         while not all(self._sites[kme].is_full for kme in file.names()):  # noqa: ASYNC110

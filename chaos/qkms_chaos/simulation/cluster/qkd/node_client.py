@@ -1,4 +1,4 @@
-"""Replaces the HTTPS client with which a node's links reach its KME."""
+"""Replaces the HTTPS clients with which a node's links reach its KME and its gauges."""
 
 import asyncio
 from collections.abc import Mapping
@@ -8,6 +8,8 @@ from qkms_chaos.simulation.cluster.qkd.frontend import Frontend
 from qkms_chaos.simulation.cluster.qkd.site import Site
 from qkms_qkd.errors import LinkError, NoResponseError
 from qkms_qkd.http.responses import HttpResponse
+from qkms_qkd.telemetry.documents import TelemetryError
+from qkms_qkd.telemetry.endpoint import Endpoint
 
 
 class NodeClient:
@@ -72,3 +74,24 @@ class NodeClient:
     async def close(self) -> None:
         """Refuses further requests."""
         self._closed = True
+
+
+class GaugeClient:
+    """Behaves like `EndpointClient`, whose arguments follow `frontend` and `sites`."""
+
+    def __init__(
+        self, frontend: Frontend, sites: Mapping[str, Site], endpoint: Endpoint, _format: str, timeout_s: float
+    ) -> None:
+        base, _, self._peer = endpoint.url.rpartition("/")
+        self._client = NodeClient(frontend, sites, "gauge", base, None, timeout_s, None)
+        self.close = self._client.close
+
+    async def fetch(self) -> bytes:
+        """Returns the gauge's document. Raises TelemetryError."""
+        try:
+            response = await self._client.request("GET", "gauge", path=self._peer)
+        except LinkError as error:
+            raise TelemetryError(error.message) from None
+        if response.status != 200:
+            raise TelemetryError(f"returned HTTP {response.status}")
+        return response.body

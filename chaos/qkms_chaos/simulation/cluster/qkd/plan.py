@@ -10,6 +10,7 @@ from typing import Literal
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_node.config.partners import PartnerSection
 from qkms_node.config.qkd import KmeSection, PrefetchSection, QkdSection
+from qkms_node.config.telemetry import TelemetrySection
 from qkms_qkd.kme.config.network_file import NetworkFile, RelayingSection, SiteLinkSection, SiteSection
 from qkms_qkd.kme.config.settings import KeysSection, TlsSection
 
@@ -41,7 +42,10 @@ class QkdPlan:
     """The HTTP status for a key that was collected before."""
     key_count: Literal["true", "absent", "zero", "uncollected"] = "true"
     """What the status says about the stored keys. Seeds do not draw "uncollected"."""
+    extensions: bool = False
+    """Whether KMEs add the ages of keys and the figures of links to the standard's responses."""
     reports_qber: bool = True
+    """Whether nodes get the figures of links. Without `extensions`, they read them from a separate gauge."""
     vendor_errors: bool = False
     """Refusals have a vendor's words and lack our stable codes."""
     delay_s: float = 0.0
@@ -151,7 +155,7 @@ def _build_network_file(plan: QkdPlan, sites: Sites, kmes: Mapping[str, str]) ->
             for a, b in sites.links
             if a in kmes and b in kmes
         ],
-        keys=KeysSection(size_bits=KEY_BITS, max_stored=stored),
+        keys=KeysSection(size_bits=KEY_BITS, max_stored=stored, extensions="all" if plan.extensions else "none"),
         relaying=RelayingSection(disjoint_routes=plan.disjoint_routes, max_relays=max(1, len(kmes) - 2))
         if sites.relaying
         else None,
@@ -171,6 +175,23 @@ def build_url(kme: str, node: str) -> str:
     return f"https://{kme}.{node}"
 
 
+def build_telemetry(plan: QkdPlan, kme: str, node: str, peers: Sequence[str]) -> tuple[TelemetrySection, ...]:
+    """Returns the sections with which a node reads the gauges of a KME; none if the plan has no gauges."""
+    if plan.extensions or not plan.reports_qber:
+        return ()
+    return tuple(
+        TelemetrySection(
+            peers=(peer,),
+            url=f"{build_url(kme, node)}/gauge/{peer}",
+            qber="/qber",
+            key_rate="/skr_bps",
+            state="/link_state",
+            up=("up",),
+        )
+        for peer in peers
+    )
+
+
 def build_section(plan: QkdPlan, sites: Sites, node: str, ca: Path) -> QkdSection | None:
     """Returns [qkd] of a node; None if it has no KME. Larger networks poll less often, to save CPU time."""
     kmes = tuple(
@@ -181,6 +202,7 @@ def build_section(plan: QkdPlan, sites: Sites, node: str, ca: Path) -> QkdSectio
             protocol=plan.protocol,
             ca=ca,
             take_turns=plan.take_turns,
+            telemetry=build_telemetry(plan, kme, node, [peer for peer in sites.site_of if peer != node]),
         )
         for rank in range(plan.kmes_per_site)
         for kme in list_node_kmes(sites, node, rank)
@@ -204,4 +226,5 @@ def build_partner_section(plan: QkdPlan) -> PartnerSection:
         protocol=plan.protocol,
         kme_id=kme,
         kme_url=build_url(kme, "ours"),
+        telemetry=build_telemetry(plan, kme, "ours", ["theirs"]),
     )

@@ -67,7 +67,7 @@ class Wire:
         if _has("silent", origin, target) or _has("unreachable", origin, target):
             return True
         # A node that gets no status asks for no key.
-        is_lossy = operation != "status" and _has("lossy", origin, target)
+        is_lossy = operation not in ("status", "gauge") and _has("lossy", origin, target)
         return is_lossy and self._rng.random() < (NODE_LOSS if isinstance(origin, str) else PEER_LOSS)
 
 

@@ -163,10 +163,15 @@ def _print_text(verdict: Verdict, responses: Responses | None) -> None:
 
 
 def _list_partners(responses: Responses) -> Iterator[str]:
-    for status in (each for each in responses.values() if isinstance(each, NodeStatus)):
+    statuses = [each for each in responses.values() if isinstance(each, NodeStatus)]
+    for status in statuses:
         for partner, problem in sorted(status.partner_links.items()):
             state = f"unusable at {status.node_id}: {problem}" if problem else f"usable at {status.node_id}"
             yield f"partner {partner}: {state}"
+    silent = {member.id for each in statuses for member in each.members} - {each.node_id for each in statuses}
+    for partner, node in sorted({pair for each in statuses for pair in each.partner_nodes.items()}):
+        if node in silent:
+            yield f"partner {partner}: unknown at {node}, which has given no status"
 
 
 def _describe(finding: Finding) -> str:

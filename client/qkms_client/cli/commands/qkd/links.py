@@ -132,9 +132,10 @@ def watch(settings: Settings, node: str | None, interval: float, count: int | No
 def reset_baseline(settings: Settings, node: str, peer: str, kme: str) -> None:
     """Let NODE learn the usual QBER of its link to PEER again.
 
-    Use it after a repair has changed the QBER for good. Rule out an eavesdropper first: whoever listens now
-    becomes part of the baseline. The alarm QBER_RISE clears, and keys that were distilled under it stay suspect.
-    Each end has its own baseline, so run it for every node that "qkms links alarms" names.
+    Use it after you have explained a rise, or a repair has changed the QBER for good. Rule out an eavesdropper
+    first: whoever listens now becomes part of the baseline. The alarm QBER_RISE clears, and new roots no longer
+    record the earlier readings of the last day. If qber_baseline is configured, it stays, and so does the alarm.
+    Each node has its own readings, so run it at both ends, for every pair of nodes on the fibre.
     """
     with settings.client() as client:
         previous = client.reset_link_baseline(node, peer, kme=kme, timeout=settings.timeout)
@@ -142,7 +143,8 @@ def reset_baseline(settings: Settings, node: str, peer: str, kme: str) -> None:
         print_json({"node_id": node, "peer_node_id": peer, "previous_qber_baseline": previous})
     else:
         print_lines(
-            f"{node} learns the baseline of its link to {peer} again; it was {percent(previous) or 'unknown'}"
+            f"{node} learns the baseline of its link to {peer} again; it was {percent(previous) or 'unknown'}",
+            "Its earlier readings no longer count for max_qber. A configured qber_baseline stays in effect.",
         )
 
 

@@ -37,7 +37,7 @@ async def test_keys_and_round_trips_follow_the_topology(sim):
     async with sim.qkd.cut("a", "b", drained=True):
         with pytest.raises(LinkError):
             await sim.qkd.open_link("node-1", "node-3").draw(100)
-        assert (await sim.qkd.open_link("node-3", "node-4").status()).up
+        assert sim.qkd.get_site("b", towards="c").kme.links["kme-c-b"].state().up
 
 
 @simulated(sites=Sites.parse("a:1,2", declared="none", relaying=True), ready=False)

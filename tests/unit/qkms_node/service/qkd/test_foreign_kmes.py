@@ -184,7 +184,6 @@ async def test_a_silenced_source_raises_an_alarm_and_stops_keys(site, silence, r
     await site.poll(2)
     assert site.alarms == set()
     assert site.links.view("node-2").is_suspect(silent_s, silent_s)
-    assert site.links.view("node-2").worst_qber(silent_s, silent_s) is None
     assert (await site.links.draw("node-2")).qber == 0.02
 
 

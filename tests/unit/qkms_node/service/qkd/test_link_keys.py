@@ -54,7 +54,7 @@ async def test_a_store_full_of_suspect_keys_is_emptied_in_bounded_attempts() -> 
 
 
 async def test_keys_that_are_too_old_are_discarded() -> None:
-    """For example in a store that was full for days, or with a wrong clock at the KME."""
+    """For example with a wrong clock at the KME."""
     site = MonitoredSite()
     await site.links.poll()
     fresh = time.time()
@@ -74,21 +74,19 @@ async def test_the_stock_of_a_cut_link_lasts_as_long_as_the_planner_says(stored_
     site = MonitoredSite()
     site.store.up = False
     site.store.qber = 0.5
-    # At the cut, a key may have been in store for a day.
-    last_s = time.time() - cut.stores_last_s - 86_400 + LATER_S
+    last_s = time.time() - cut.stores_last_s + LATER_S
     site.store.distilled = [time.time() - 31 * 86_400, last_s]
     assert await site.draw() == f"k-{last_s}"
 
 
-async def test_a_cut_link_supplies_no_key_from_an_attack_or_from_after_the_cut() -> None:
+async def test_a_cut_link_supplies_no_key_from_an_attack() -> None:
     site = MonitoredSite()
     came_s = await site.attacked()
     site.store.up = False
     site.store.qber = 0.5
     site.store.distilled = [came_s, OLD]
     assert await site.draw() == f"k-{OLD}"
-    await asyncio.sleep(0.01)
-    site.store.distilled = [time.time() + LATER_S]
+    site.store.distilled = [came_s]
     with pytest.raises(LinkError, match="KEY_SUSPECT"):
         await site.links.collect("peer", "k")
 

@@ -10,6 +10,13 @@ from qkms_node.keys.grade import Grade
 from qkms_node.ledger.roots.records import QBER_UNREPORTED, EpochState
 
 
+async def reset_links(cluster: SeedingCluster) -> None:
+    for site in cluster.sites.values():
+        await site.links.poll()
+        for view in site.links.monitor.views.values():
+            view.begin_day()
+
+
 @pytest.mark.parametrize(("reported", "noted"), [(0.021, 0.021), (None, QBER_UNREPORTED)])
 async def test_an_epoch_records_the_qber_of_its_links(
     tmp_path: Path, reported: float | None, noted: float
@@ -23,9 +30,7 @@ async def test_an_epoch_records_the_qber_of_its_links(
     cluster.fibre.qber = 0.01
     rotate(cluster)
     await turns(cluster, 4)
-    assert (cluster.active, cluster.root(2).qber) == (2, 0.01), (
-        "a QBER from before its keys were distilled does not count"
-    )
+    assert (cluster.active, cluster.root(2).qber) == (2, reported or 0.01), "the highest of the day"
 
 
 async def test_an_epoch_without_qkd_has_no_qber(tmp_path: Path) -> None:
@@ -47,6 +52,7 @@ async def test_a_version_waits_for_an_epoch_within_its_keys_qber_bound(tmp_path:
     assert cluster.root(1).state is EpochState.RETIRED
     assert {material(cluster, node, "bound") for node in NODES} == {MATERIAL}, "it stays usable"
     cluster.fibre.qber = 0.02
+    await reset_links(cluster)
     rotate(cluster)
     await turns(cluster, 10)
     assert {version(cluster, key_id).epoch for key_id in ("bound", "any")} == {3}
@@ -72,9 +78,11 @@ async def test_a_lost_root_is_sent_over_a_worse_link_only_if_every_key_accepts_i
         return
     assert (root.qber, root.shares["node-3"]) == (0.01, before), "no such envelope is proposed"
     assert (
-        "with a QBER of 1.80%, which keys under the epoch refuse" in cluster.sites["node-1"].redistribution.waiting
+        "1.80% in the last day, which keys under the epoch refuse"
+        in cluster.sites["node-1"].redistribution.waiting
     )
     cluster.fibre.qber = 0.015
+    await reset_links(cluster)
     await turns(cluster, 20)
     assert cluster.sites["node-3"].roots.holds(cluster.root(1))
     assert not cluster.sites["node-1"].redistribution.waiting

@@ -1,25 +1,23 @@
 """Link alarms for generated samples: raising, clearing, hysteresis, and their effect on keys."""
 
 import math
-import random
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from math import inf, nan
+from math import nan
 from pathlib import Path
 
+import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from qkms_node.config.qkd import AlarmsSection
 from qkms_node.ledger.roots.records import AlarmKind, AlarmSeverity
-from qkms_node.service.qkd.monitoring import link_view
 from qkms_node.service.qkd.monitoring.alarms import Alarm
 from qkms_node.service.qkd.monitoring.baseline import Baseline
 from qkms_node.service.qkd.monitoring.findings import Thresholds
 from qkms_node.service.qkd.monitoring.history_file import FILE_NAME, History, HistoryFile, LinkHistory, Suspicion
 from qkms_node.service.qkd.monitoring.monitor import STEPS_KEPT, LinkMonitor
-from qkms_node.service.qkd.monitoring.peaks import PEAKS_KEPT, Peak, add_peak
 from qkms_node.service.qkd.monitoring.sample import LinkSample
 
 BASELINE = 0.033
@@ -262,126 +260,59 @@ def test_the_history_always_matches_the_raised_alarms(
         assert {a.kind: a.severity for a in link.monitor.raised} == {k: a.severity for k, a in raised.items()}
 
 
-def test_the_qber_of_a_key_comes_from_the_samples_around_its_distillation() -> None:
-    link = Watched()
-    times = []
-    for qber in (0.010, 0.030, 0.020, None, 0.015):
-        link.see(qber)
-        times.append(link.now_s)
-    view = link.monitor.view("peer")
-    first, second, third, _, last = times
-    assert view.worst_qber(first + 0.1, first + 0.2) == 0.030, "the block ended between two samples"
-    assert view.worst_qber(third + 0.1, third + 0.2) == 0.020, "a sample without a QBER is skipped"
-    assert view.worst_qber(last + 0.1, last + 0.2) == 0.015
-    assert view.worst_qber(first - 10, first - 5) == 0.010
-    assert view.worst_qber(first, last) == view.worst_qber(-inf, inf) == 0.030
-    assert view.worst_qber(second, second) == 0.030
-    assert Watched().monitor.view("peer").worst_qber(-inf, inf) is None
-
-
 def restart(link, after_s):
     link.monitor.save(link.now_s)
     return Watched(folder=link.folder, now_s=link.now_s + after_s)
 
 
-@pytest.mark.parametrize("cause", ["hang", "restart", "silent KME", "no QBER"])
-def test_a_key_from_a_period_without_samples_has_an_unknown_qber(tmp_path, cause):
+def read_highest(link):
+    return link.monitor.view("peer").last_day.highest
+
+
+def test_one_high_sample_counts_for_a_day_also_across_restarts(tmp_path):
     link = with_baseline(folder=tmp_path)
-    start_s = link.now_s
-    if cause == "hang":
-        link.now_s += 30
-    elif cause == "restart":
-        link = restart(link, 30)
-    else:
-        for _ in range(15):
-            link.see(None, problem="KME_UNREACHABLE" * (cause == "silent KME"))
-    link.see_all([BASELINE] * 3)
-    for view in (link.monitor.view("peer"), restart(link, 0).monitor.view("peer")):
-        qbers = [view.worst_qber(start_s + offset_s, start_s + offset_s + 0.1) for offset_s in (-1, 15, 31, 33)]
-        assert qbers == [BASELINE, None, None, BASELINE]
-        assert view.highest_qber == BASELINE
-
-
-@pytest.mark.parametrize("later", ["restart", "thinned", "dropped"])
-def test_a_short_tap_is_remembered_as_long_as_its_keys_may_be_in_store(tmp_path, monkeypatch, later):
-    monkeypatch.setattr(link_view, "HISTORY_KEPT", 40)
-    noise = random.Random(1)
-    link = with_baseline(folder=tmp_path)
-    link.see_all([BASELINE] * 300)
-    tapped_s = link.now_s + 3
-    link.see_all([0.04] * 3)
-    link.see_all([BASELINE] * 40)
-    if later == "restart":
-        link = restart(link, 0)
-    for _ in range({"restart": 1, "thinned": 400, "dropped": 1_500}[later]):
-        link.see(BASELINE + noise.uniform(-0.001, 0.001))
-    view = link.monitor.view("peer")
-    assert view.worst_qber(tapped_s, tapped_s + 0.1) == 0.04
-    assert view.worst_qber(tapped_s - 200, tapped_s - 199) < 0.035, "the tap does not spread to other keys"
-    assert (view.highest_qber == 0.04) == (later != "dropped")
-    assert len(view.kept().peaks) <= PEAKS_KEPT
-
-
-def test_even_a_short_restart_is_a_gap(tmp_path):
-    link = with_baseline(folder=tmp_path)
-    stopped_s = link.now_s
-    link = restart(link, 4)
-    link.see_all([BASELINE] * 3)
-    view = link.monitor.view("peer")
-    assert [view.worst_qber(at_s, at_s) for at_s in (stopped_s - 1, stopped_s + 1, link.now_s - 1)] == [
-        BASELINE,
-        None,
-        BASELINE,
-    ]
-
-
-def test_a_slow_drift_does_not_spread_to_the_weeks_before_it():
-    noise = random.Random(1)
-    drift = [BASELINE + step / 20_000 for step in range(200)]
-    peaks = []
-    for hour, qber in enumerate([BASELINE] * 500 + drift + drift[::-1] + [BASELINE] * 1_000):
-        add_peak(peaks, hour * 3600, qber + noise.uniform(-0.001, 0.001), is_lost=False)
-    assert max(peak.qber for peak in peaks if peak.start_s < 400 * 3600) <= BASELINE + 0.001
-    assert max(peak.qber for peak in peaks) > BASELINE + 0.009
-
-
-def test_a_tap_does_not_swallow_the_samples_after_it_when_the_peaks_are_full():
-    noise = random.Random(1)
-    peaks = [Peak(day * 86_400, (day + 1) * 86_400, 0.02 + day % 2 / 100, False) for day in range(PEAKS_KEPT)]
-    tapped_s = peaks[-1].end_s + 2
-    add_peak(peaks, tapped_s, 0.068, is_lost=False)
-    for count in range(1, 300):
-        add_peak(peaks, tapped_s + 2 * count, 0.02 + noise.uniform(-0.001, 0.001), is_lost=False)
-    assert max(peak.end_s for peak in peaks if peak.qber == 0.068) < tapped_s + 60
-
-
-def test_a_short_loss_of_the_qber_is_remembered_after_a_restart(tmp_path):
-    link = with_baseline(folder=tmp_path, alarms=AlarmsSection(on_telemetry_loss="report"))
-    lost_s = link.now_s = link.now_s + 2
-    link.monitor.record("peer", LinkSample(lost_s, up=True, telemetry_lost=True, qber_lost=True))
-    link.see_all([BASELINE] * 40)
-    view = restart(link, 0).monitor.view("peer")
-    assert [view.worst_qber(each_s, each_s) for each_s in (lost_s, lost_s + 70)] == [None, BASELINE]
-    assert view.highest_qber == BASELINE
-
-
-def test_a_slow_sample_and_a_link_that_is_down_leave_no_gap():
-    link = with_baseline()
-    start_s = link.now_s
-    link.now_s += 8
-    for _ in range(15):
-        link.see(None, up=False)
-    link.see()
-    assert link.monitor.view("peer").worst_qber(start_s, link.now_s) == BASELINE
-
-
-def test_the_oldest_gap_outlasts_many_later_ones():
-    link = with_baseline()
-    start_s = link.now_s
-    for _ in range(200):
-        link.now_s += 30
+    link.see_all([0.04, BASELINE])
+    for after_s, highest in ((0, 0.04), (86_000, 0.04), (600, BASELINE)):
+        link = restart(link, after_s)
         link.see()
-    assert link.monitor.view("peer").worst_qber(start_s + 15, start_s + 15) is None
+        assert read_highest(link) == highest
+    link.now_s += 87_000
+    link.see(None, up=False)
+    assert read_highest(link) is None
+
+
+@pytest.mark.parametrize(("lost_samples", "highest"), [(5, BASELINE), (35, None)])
+def test_a_long_loss_of_the_qber_makes_the_day_unknown_until_a_reset(tmp_path, lost_samples, highest):
+    link = with_baseline(folder=tmp_path)
+    for _ in range(lost_samples):
+        link.now_s += 2
+        link.monitor.record("peer", LinkSample(link.now_s, up=True, telemetry_lost=True, qber_lost=True))
+        assert read_highest(link) is None
+    link = restart(link, 0)
+    link.see()
+    assert read_highest(link) == highest
+    link.monitor.reset_baseline(link.monitor.view("peer"), "operator", link.now_s)
+    assert read_highest(restart(link, 0)) == BASELINE
+
+
+@pytest.mark.parametrize(
+    ("more", "highest"),
+    [
+        ({}, 0.035),
+        (
+            {"gaps": [[1.0, 2.0]], "peaks": [[0.0, 9.0, 0.07, False, 0.0], [9.0, 999_000.0, 0.04, False, 0.0]]},
+            0.04,
+        ),
+    ],
+    ids=["0.5.0", "0.6.0"],
+)
+def test_the_last_day_is_taken_from_the_history_of_an_earlier_release(tmp_path, more, highest):
+    samples = [LinkSample(999_500.0, qber=0.035)]
+    kept = {"baseline": Baseline(), "raised": [], "suspicions": [], "samples": samples} | more
+    (tmp_path / FILE_NAME).write_bytes(msgspec.msgpack.encode({"type": "qkms-links-1", "links": {"peer": kept}}))
+    link = Watched(folder=tmp_path)
+    link.see()
+    assert read_highest(link) == highest
 
 
 def test_an_alarm_after_a_restart_makes_the_keys_of_the_whole_downtime_suspect(tmp_path):
@@ -397,7 +328,7 @@ def test_an_alarm_after_a_restart_makes_the_keys_of_the_whole_downtime_suspect(t
 def test_an_invalid_qber_counts_as_the_worst(qber: float) -> None:
     link = Watched()
     link.see_all([0.01, qber, 0.01])
-    assert link.monitor.view("peer").worst_qber(-inf, inf) == 1
+    assert read_highest(link) == 1
 
 
 def test_a_baseline_of_0_from_an_earlier_release_is_learned_again(tmp_path: Path) -> None:
