@@ -14,7 +14,7 @@ import click
 CLIENT = Path(__file__).resolve().parent.parent / "client" / "qkms_client"
 GENERATED = (
     *("access", "audit", "batch", "cluster", "crypto", "files", "keys", "leasing", "lifecycle"),
-    *("members", "roots", "sessions", "signing", "sites", "issuers", "tenants", "tokens", "watch"),
+    *("approvals", "members", "roots", "sessions", "signing", "sites", "issuers", "tenants", "tokens", "watch"),
     *("certificates", "logins", "restore"),
 )
 REPLACED = (

@@ -103,6 +103,7 @@ if TYPE_CHECKING:
     from qkms_client.types.access import (
         AccessRole,
         AccessToken,
+        Approval,
         AuditAnchor,
         AuditChain,
         AuditMatches,
@@ -136,6 +137,7 @@ __all__ = [
     "Activation",
     "AlarmSeverity",
     "Algorithm",
+    "Approval",
     "AsyncClient",
     "AsyncKeyWatch",
     "AuditAnchor",

@@ -22,6 +22,7 @@ ELSEWHERE = {
         "CertificateHandlers.RecoverAdministrator",
     ),
     "needs a failure beyond what a seed draws; directed cases have it": ("RecoveryHandlers.OpenRecovery",),
+    "needs approvers, which the model lacks; test_approvals.py has it": ("ApprovalHandlers.Approve",),
     "concerns QKD links, which one node lacks, and no key": (
         "LinkHandlers.ListLinks",
         "LinkHandlers.ListLinkAlarms",

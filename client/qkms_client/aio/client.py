@@ -5,6 +5,7 @@ from types import TracebackType
 from typing import Self
 
 from qkms_client.aio.access import AsyncAccessCalls
+from qkms_client.aio.approvals import AsyncApprovalCalls
 from qkms_client.aio.audit import AsyncAuditCalls
 from qkms_client.aio.batch import AsyncBatchCalls
 from qkms_client.aio.certificates import AsyncCertificateCalls
@@ -42,6 +43,7 @@ class AsyncClient(
     AsyncMemberCalls,
     AsyncSiteCalls,
     AsyncAccessCalls,
+    AsyncApprovalCalls,
     AsyncTenantCalls,
     AsyncTokenCalls,
     AsyncLoginCalls,

@@ -4,8 +4,10 @@ from collections.abc import Sequence
 from typing import Any, TypeVar
 from uuid import UUID
 
+from qkms_client.cli.confirmation import ask_for_approval
 from qkms_client.cli.effects import Effect, Effects
 from qkms_client.cli.failure import RETRY_FIELDS
+from qkms_client.errors import ApprovalRequired
 from qkms_client.flows.census import Census, take_census
 from qkms_client.flows.local_node import Route, choose_local_node, describe_route, find_local_node
 from qkms_client.flows.sites import recall_change
@@ -25,6 +27,7 @@ class CommandClient(Client):
 
     def __init__(self, profile: Profile, recorded: Effects) -> None:
         super().__init__(profile)
+        self.wait_for_approvals(ask_for_approval)
         self._effects = recorded
         if profile.login is not None:  # commands read `endpoints` before their first call
             self.login()
@@ -63,7 +66,10 @@ class CommandClient(Client):
         request: Any = step.request
         expected = {name: str(getattr(request, name)) for name in RETRY_FIELDS if hasattr(request, name)}
         effect = Effect(step.method.name, getattr(request, "request_id", ""), expected)
+        before = self._effects.last
         self._effects.last = effect
         event = super()._perform(step, stream)
         effect.responded = event.error is None
+        if isinstance(event.error, ApprovalRequired):
+            self._effects.last = before
         return event

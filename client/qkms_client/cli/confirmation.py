@@ -19,3 +19,8 @@ def confirm(consequence: str, advice: str) -> None:
         warn(consequence)
     elif not click.confirm(f"{escape_controls(consequence)}. Continue?", err=True):
         raise click.UsageError(f"nothing was sent; {advice}")
+
+
+def ask_for_approval(approval_id: str) -> None:
+    """Tells the user that the command waits for a second person."""
+    click.echo(f"waiting for a second person to run: qkms approve {escape_controls(approval_id)}", err=True)

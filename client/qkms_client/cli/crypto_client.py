@@ -2,6 +2,7 @@
 
 from typing import Self
 
+from qkms_client.cli.confirmation import ask_for_approval
 from qkms_client.profile import Profile
 from qkms_client.sync.batch import BatchCalls
 from qkms_client.sync.crypto import CryptoCalls
@@ -16,6 +17,7 @@ class CryptoClient(CryptoCalls, SigningCalls, BatchCalls, LoginCalls):
 
     def __init__(self, profile: Profile) -> None:
         super().__init__(profile)
+        self.wait_for_approvals(ask_for_approval)
         if profile.login is not None:  # as for every other command, a refused login is reported first
             self.login()
 

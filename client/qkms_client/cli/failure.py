@@ -6,6 +6,7 @@ went wrong.
 
 from collections.abc import Mapping
 
+from qkms.approvals import SETTING
 from qkms.printable import escape_controls
 from qkms_client import errors as e
 
@@ -89,6 +90,8 @@ def explanation(error: e.QkmsError, retry_advice: str = "") -> str:
         lines.append(f"  incident: {incident}")
     if isinstance(error, e.OutcomeUnknown) and error.request_id:
         lines.append(f"  what to do: {retry_advice or describe_retry(error.request_id, error.metadata)}")
+    elif error.metadata.get("rule") == SETTING and not isinstance(error, e.ApprovalRequired):
+        lines.append("  what to do: see docs/operate/approvals.md")
     # No access rule helps a platform identity.
     elif error.advice and error.advice not in error.message and "platform" not in error.metadata:
         lines.append(f"  what to do: {error.advice}")

@@ -72,6 +72,7 @@ TASKS = (
         ("policy", "policy", "Manage access policies."),
         ("role", "role", "Manage roles, which assign policies to principals."),
         ("cert", "cert", "Issue, renew, revoke and list the cluster's certificates."),
+        ("approve", "approve", "Approve another person's request."),
         ("token", "token", "Manage access tokens."),
         ("issuer", "issuer", "Manage the issuers whose tokens let services log in."),
         ("login", "login", "Log in with a platform's token, and show the principal."),

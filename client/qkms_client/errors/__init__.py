@@ -40,6 +40,7 @@ from qkms_client.errors.members import (
 from qkms_client.errors.refusals import (
     ActivationTooEarly,
     AlgorithmUnsuitable,
+    ApprovalRequired,
     AuditBroken,
     AuditKeyUnknown,
     CiphertextMalformed,
@@ -141,7 +142,9 @@ def _classes(base: type[QkmsError]) -> list[type[QkmsError]]:
 
 
 BY_REASON: Mapping[str, type[QkmsError]] = {
-    c.default_reason: c for c in _classes(QkmsError) if c.default_reason != QkmsError.default_reason
+    c.default_reason: c
+    for c in _classes(QkmsError)
+    if c.default_reason != QkmsError.default_reason and c is not ApprovalRequired
 }
 """The class of each reason code."""
 
@@ -150,6 +153,7 @@ __all__ = [
     "ActivationTooEarly",
     "AlgorithmUnsuitable",
     "AnswerNotUnderstood",
+    "ApprovalRequired",
     "AuditBroken",
     "AuditKeyUnknown",
     "AuditUnavailable",

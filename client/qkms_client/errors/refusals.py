@@ -1,5 +1,6 @@
 """Definite refusals by a node: the same call will be refused again."""
 
+from qkms.approvals import APPROVAL
 from qkms_client.errors.base import Category, Conflict, QkmsError
 
 
@@ -365,6 +366,17 @@ class PermissionDenied(QkmsError):
     default_reason = "PERMISSION_DENIED"
     category = Category.DENIED
     advice = "ask the operator for an access rule for this principal and action"
+
+
+class ApprovalRequired(PermissionDenied):
+    """The call needs a second person. After `wait_for_approvals`, a client waits instead of raising this."""
+
+    advice = "give the id to an approver; see docs/operate/approvals.md"
+
+    @property
+    def approval_id(self) -> str:
+        """The id for `qkms approve`."""
+        return self.metadata[APPROVAL]
 
 
 class HistoryCompacted(QkmsError):

@@ -19,6 +19,7 @@ from qkms.v1 import cluster_pb2 as pb
 from qkms_client.codec import mapping
 from qkms_client.errors import (
     BY_REASON,
+    ApprovalRequired,
     OutcomeUnknown,
     QkmsError,
     Retryable,
@@ -207,7 +208,7 @@ class Restoring:
             except VersionConflict:
                 pass  # its rotation period was faster
             except QkmsError as error:
-                outage = error if isinstance(error, Retryable) else outage
+                outage = error if isinstance(error, Retryable | ApprovalRequired) else outage
                 failed[name] = RestoreFinding(name, f"rotate it: its primary version is lost ({error})", None)
         rotations = {name: primary for name, primary in report.rotations.items() if name not in failed}
         return replace(report, rotations=rotations, unapplied=(*report.unapplied, *failed.values()))

@@ -31,17 +31,18 @@ from qkms.v1 import cluster_pb2 as pb
 from qkms_client.codec import decode, mapping
 from qkms_client.errors import (
     AnswerNotUnderstood,
+    ApprovalRequired,
     EpochConflict,
     InvalidField,
     QkmsError,
     RecoveryConflict,
     RecoveryFailed,
-    Retryable,
     Sealed,
 )
 from qkms_client.flows.local_node import explain_no_failover, find_local_node, get_local_node
 from qkms_client.flows.watch import is_cut_off
 from qkms_client.formats.backup_file import join_share_texts
+from qkms_client.transport.calls import approval_wait
 from qkms_client.transport.calls.call import Rules, call, ensure_login, locate, race
 from qkms_client.transport.calls.flow import Event, Flow, OpenStream, Pause, Receive, Send
 from qkms_client.transport.calls.methods import method_of
@@ -108,16 +109,19 @@ class NewRecovery:
     progress: Callable[[str], object] | None
     timeout: float | None
     _may_have_removed: bool = field(default=False, init=False)
+    _deadline: float = field(default=0.0, init=False)
+    _approving: str | None = field(default=None, init=False)
+    """The node that has asked for an approval, which covers the later calls only there."""
 
     def create(self, request_id: str) -> Flow[RecoveryShares]:
         """Creates the recovery key, and returns its shares.
 
-        Raises ValueError for impossible numbers of shares, before it changes anything. A retryable error has
+        Raises ValueError for impossible numbers of shares, before it changes anything. An error has
         MAY_BE_REMOVED in its metadata if a node may have removed the current set.
         """
         try:
             return (yield from self._create(request_id))
-        except Retryable as error:
+        except QkmsError as error:
             if self._may_have_removed:
                 error.metadata[MAY_BE_REMOVED] = "true"
             elif error.metadata.get("witness") == "true":
@@ -135,15 +139,15 @@ class NewRecovery:
         key, made = self._make_shares()
         local = None if self.node else (yield from find_local_node(self.rules, self.timeout))
         self.node = self.node or local
-        deadline = (yield Pause(0)).time + (ROOT_WAIT_S if self.timeout is None else self.timeout)
+        self._start_clock((yield Pause(0)).time)
         with explain_no_failover(local):
             while True:
-                ready = yield from self._prepare(deadline)
+                ready = yield from self._prepare(key)
                 try:
                     yield from self._set(key, ready.secret_epoch, request_id)
                     break
                 except EpochConflict:
-                    if (yield Pause(POLL_S)).time >= deadline:
+                    if (yield Pause(POLL_S)).time >= self._deadline:
                         raise
                     key, made = self._make_shares()  # the log may have the secret under an exposed root
         texts = tuple(share_text(share) for share in made)
@@ -155,23 +159,38 @@ class NewRecovery:
         set_id = secrets.token_bytes(SET_ID_BYTES)
         return make_shares(value, set_id, self.threshold, self.shares, coefficients)
 
-    def _prepare(self, deadline: float) -> Flow[pb.PrepareRecoveryResponse]:
+    def _start_clock(self, now: float) -> None:
+        self._deadline = now + (ROOT_WAIT_S if self.timeout is None else self.timeout)
+
+    def _describe(self, key: RecoveryKey) -> pb.RecoveryKey:
+        public = pb.HybridPublicKey(mlkem=key.private.public.mlkem, x25519=key.private.public.x25519)
+        return pb.RecoveryKey(
+            set_id=key.set_id, threshold=self.threshold, share_count=self.shares, public_key=public
+        )
+
+    def _prepare(self, key: RecoveryKey) -> Flow[pb.PrepareRecoveryResponse]:
         """Polls PrepareRecovery until the cluster is ready, and returns the last response.
 
         At the deadline it stops waiting and goes on, because stolen shares must be replaceable while QKD fails.
         """
-        request = pb.PrepareRecoveryRequest(expected_set_id=self.replace)
+        request = pb.PrepareRecoveryRequest(expected_set_id=self.replace, recovery=self._describe(key))
         shown = ""
         while True:
             try:
                 response = yield from self._watch(
-                    call(self.rules, request, pb.PrepareRecoveryResponse, timeout=self.timeout, only=self.node)
+                    call(
+                        self.rules,
+                        request,
+                        pb.PrepareRecoveryResponse,
+                        timeout=self.timeout,
+                        only=self.node or self._approving,
+                    )
                 )
             except QkmsError as error:
                 if is_unimplemented(error):
                     return pb.PrepareRecoveryResponse(warning=_OLDER_NODE)
                 raise
-            if not response.waiting or (yield Pause(0)).time >= deadline:
+            if not response.waiting or (yield Pause(0)).time >= self._deadline:
                 return response
             if self.progress is not None and response.waiting != shown:
                 self.progress(shown := response.waiting)
@@ -182,6 +201,9 @@ class NewRecovery:
         step = next(flow)
         while True:
             event = yield step
+            if isinstance(step, Send) and isinstance(event.error, ApprovalRequired):
+                self._approving = step.endpoint
+                self._start_clock(event.time + approval_wait.POLL_S)
             if self.replace and isinstance(step, Send) and isinstance(step.request, pb.PrepareRecoveryRequest):
                 self._may_have_removed |= event.error is None or verdict(event.error) is Verdict.UNKNOWN
             try:
@@ -191,22 +213,16 @@ class NewRecovery:
                 return response
 
     def _set(self, key: RecoveryKey, secret_epoch: int, request_id: str) -> Flow[None]:
-        public = key.private.public
         request = pb.SetRecoveryRequest(
-            request_id=request_id,
-            expected_set_id=self.replace,
-            recovery=pb.RecoveryKey(
-                set_id=key.set_id,
-                threshold=self.threshold,
-                share_count=self.shares,
-                public_key=pb.HybridPublicKey(mlkem=public.mlkem, x25519=public.x25519),
-            ),
+            request_id=request_id, expected_set_id=self.replace, recovery=self._describe(key)
         )
         if secret_epoch:
             request.secret = key.secret
             request.secret_epoch = secret_epoch
             self.node = self.node or get_local_node(self.rules)
-        yield from call(self.rules, request, pb.SetRecoveryResponse, timeout=self.timeout, only=self.node)
+        yield from call(
+            self.rules, request, pb.SetRecoveryResponse, timeout=self.timeout, only=self.node or self._approving
+        )
 
 
 def open_recovery(rules: Rules, node: str, texts: Sequence[str], timeout: float | None) -> Flow[tuple[int, ...]]:
@@ -340,6 +356,7 @@ class BackupStream:
         left = 1 if self.node is not None else len(self.rules.router.list_candidates())
         method = method_of(request, pb.BackupResponse)
         failed = set[str]()
+        wait = self.rules.begin_wait() if self.rules.begin_wait else None
         while True:
             now = (yield Pause(0)).time
             nodes = self.rules.list_candidates(method, now) if method.secret else ()
@@ -352,6 +369,10 @@ class BackupStream:
             if opened.error is None:
                 self._first = opened
                 return
+            if wait is not None and wait.goes_on(opened.error, opened.time):
+                self.node = choice.endpoint
+                yield Pause(approval_wait.POLL_S)
+                continue
             self.rules.failed(choice.endpoint, opened.time, opened.error, begun=now)
             failed.add(choice.endpoint)
             left -= 1

@@ -6,6 +6,7 @@ from typing import Self
 
 from qkms_client.profile import load_profile
 from qkms_client.sync.access import AccessCalls
+from qkms_client.sync.approvals import ApprovalCalls
 from qkms_client.sync.audit import AuditCalls
 from qkms_client.sync.batch import BatchCalls
 from qkms_client.sync.certificates import CertificateCalls
@@ -42,6 +43,7 @@ class Client(
     MemberCalls,
     SiteCalls,
     AccessCalls,
+    ApprovalCalls,
     TenantCalls,
     TokenCalls,
     LoginCalls,

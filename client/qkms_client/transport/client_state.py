@@ -2,16 +2,18 @@
 
 import logging
 import random
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any
 from uuid import UUID, uuid4
 
+from qkms.approvals import LIFETIME_S
 from qkms.v1 import cluster_pb2
 from qkms_client.errors import PermissionDenied, ProfileInvalid, QkmsError
 from qkms_client.profile import Profile, reload_profile
+from qkms_client.transport.calls.approval_wait import ApprovalWait
 from qkms_client.transport.calls.call import Rules, fetch_endpoints
 from qkms_client.transport.calls.flow import Flow, Send
 from qkms_client.transport.calls.methods import RevisionToken, method_of
@@ -64,6 +66,15 @@ class ClientState:
         self._rules.token.history, members = known
         if self._rules.directory is not None and members is not None:
             load_members(self._rules.directory, members)
+
+    def wait_for_approvals(self, announce: Callable[[str], object], *, timeout: float = LIFETIME_S) -> None:
+        """Makes this client's calls wait for a second person, instead of raising ApprovalRequired at once.
+
+        Args:
+            announce: Gets the id of each request that waits. Pass that id on to an approver.
+            timeout: How many seconds a call waits, besides its own time limit.
+        """
+        self._rules.begin_wait = partial(ApprovalWait, announce, timeout)
 
     @property
     def principal(self) -> str:

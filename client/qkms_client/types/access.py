@@ -297,3 +297,19 @@ class AuditMatches:
     gaps: tuple[str, ...]
     hints: tuple[str, ...]
     is_truncated: bool
+
+
+@frozen
+class Approval:
+    """A request that waits for a second person.
+
+    `requester` and `address`: the principal that asks, and its IP address. `effect`: what the request does and
+    gives, in words that follow "asks to". `fields`: a line for each value of the request, without secrets.
+    """
+
+    approval_id: str
+    requester: str
+    address: str
+    method: str
+    effect: str
+    fields: tuple[str, ...]

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from datetime import datetime, timedelta
 
+from qkms.approvals import SETTING as APPROVERS
 from qkms.findings import CATALOGUE, STILL_CLASSICAL
 from qkms.pki.renewal import NOTICE, is_expiring, needs_notice
 from qkms_client.errors import QkmsError
@@ -196,9 +197,20 @@ def check_settings(found: Survey) -> Iterator[Finding]:
         for setting, value in status.settings.items():
             values[setting][value].append(node)
     for setting, holders in sorted(values.items()):
-        if len(holders) > 1:
+        if len(holders) > 1 and setting != APPROVERS:
             sides = "; ".join(f"{value} on {', '.join(nodes)}" for value, nodes in holders.items())
             yield build_finding("settings-differ", f"{setting} differs: {sides}", subjects=(setting,))
+
+
+def check_approvers(found: Survey) -> Iterator[Finding]:
+    """Yields a finding if the nodes differ in their approvers. A node before 0.7.0 reports none, and has none."""
+    holders = defaultdict(list)
+    for node, status in sorted(found.statuses.items()):
+        value = status.settings.get(APPROVERS, "")
+        holders["none" if not value or value.startswith("a list of 0 ") else value].append(node)
+    if len(holders) > 1:
+        sides = "; ".join(f"{value} on {', '.join(nodes)}" for value, nodes in holders.items())
+        yield build_finding("approvers-differ", f"{APPROVERS} differs: {sides}")
 
 
 def describe_duration(duration: timedelta) -> str:

@@ -113,6 +113,8 @@ def judge(
         unknown = (_describe_silence(responses), *checks.check_caller(caller, now))
         return Verdict(Level.UNKNOWN, summary, findings=unknown)
     verdict = _assess_service(found)
+    for gap in checks.check_approvers(found):
+        verdict = replace(verdict, summary=f"{verdict.summary}; {gap.title}", findings=(*verdict.findings, gap))
     rivals = find_rival_leaders(earlier or {}, responses)
     split = list(check_histories(found)) or ([describe_rivals(rivals)] if rivals else [])
     warnings = [

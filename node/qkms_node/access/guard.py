@@ -18,6 +18,7 @@ import time
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Sequence
 from contextlib import AbstractContextManager, nullcontext
+from typing import Any, Protocol
 
 import structlog
 
@@ -79,6 +80,13 @@ def _find_creator(state: State, key_id: str, key: KeyRecord | None = None) -> st
     return None if mount is None else mount.creator
 
 
+class DualControl(Protocol):
+    """Decides whether a second person has approved the current call (`api.approvals`)."""
+
+    def is_missing(self, call: Any, principal: str, action: str) -> bool: ...
+    def require(self, call: Any, action: str, key_id: str) -> None: ...
+
+
 class Guard:
     """Refuses the calls that the policy does not allow.
 
@@ -97,6 +105,8 @@ class Guard:
         now_s: Callable[[], float] = time.monotonic,
     ) -> None:
         self._compiler = Compiler(rules, admins)
+        self.dual_control: DualControl | None = None
+        """Set if the node has approvers."""
         self._view = view
         self._now_s = now_s
         self._buckets = Buckets()
@@ -140,6 +150,11 @@ class Guard:
         """Records that the current call needs no permission for `action`; `reason` stands in place of a rule."""
         if (call := trail.get()) is not None:
             call.note(NotedDecision(action, "", True, reason))
+
+    def require_approval(self, principal: str, action: str) -> None:
+        """Raises QkmsError if a waived action lacks a second person. Every other check includes this one."""
+        if self.dual_control and (call := trail.get()) and self.dual_control.is_missing(call, principal, action):
+            self.dual_control.require(call, action, "")
 
     def unlimited(
         self,
@@ -201,6 +216,8 @@ class Guard:
         decision = decide(*self._gather_facts(Call(principal, action, key_id, frozenset(context), grade, creator)))
         if (call := trail.get()) is not None and call.platform and is_administration(action, decision):
             return False
+        if call is not None and self.dual_control and self.dual_control.is_missing(call, principal, action):
+            return False
         return decision.allowed
 
     def holds(self, principal: str, action: str, key_id: str, context: Collection[str]) -> bool:
@@ -235,6 +252,8 @@ class Guard:
             if call.platform and is_administration(action, decision):
                 call.note(NotedDecision(action, key_id, False, RULE))
                 raise refuse_administration(principal, call.platform, action)
+            if self.dual_control and decision.allowed and self.dual_control.is_missing(call, principal, action):
+                self.dual_control.require(call, action, key_id)
             call.note(noted, context)
             if decision.allowed and question not in call.granted:
                 call.granted = (*call.granted[1 - MAX_NOTED :], question)

@@ -63,6 +63,8 @@ class Call(Trail, Generic[Request, Response]):
     """The caller's site, if the caller says that this call carries a secret out of it."""
     timeout_s: float | None = None
     """Time after which a call that waits fails with DEADLINE_EXCEEDED."""
+    approval: dict[str, str] | None = None
+    """The id and the approver for the audit record, once a second person has approved the call."""
     is_item = False
     """Whether the call belongs to a batch or stream, which holds the concurrency slot."""
 
@@ -187,6 +189,8 @@ class Call(Trail, Generic[Request, Response]):
             record["metadata"] = self.metadata
         if self.left_site:
             record["metadata"] = {**(self.metadata or {}), "left_site": self.left_site}
+        if self.approval:
+            record["metadata"] = {**record.get("metadata", {}), **self.approval}
         if self.context_keys:
             record["context_keys"] = sorted(self.context_keys)
         for name, count in self.uses:

@@ -15,6 +15,7 @@ from qkms.v1 import (
     qkd_pb2,
     session_pb2,
 )
+from qkms_node.api.handlers.approvals import ApprovalHandlers
 from qkms_node.api.handlers.audit import AuditHandlers
 from qkms_node.api.handlers.backup import BackupHandlers
 from qkms_node.api.handlers.batches import BatchHandlers
@@ -88,6 +89,7 @@ class Api:
     members: MemberHandlers
     sites: SiteHandlers
     roots: RootHandlers
+    approvals: ApprovalHandlers
     seal: SealHandlers
     recovery: RecoveryHandlers
     backup: BackupHandlers

@@ -8,8 +8,10 @@ from qkms_node.access.expiring_clients import ExpiringClients
 from qkms_node.access.trust_domains import TRUST_DOMAINS
 from qkms_node.access.trusted_cas import RECHECK_S, TrustedCas
 from qkms_node.access.weak_certificates import WeakCertificates
+from qkms_node.api.approvals.pending import Approvals
 from qkms_node.api.catalog import Api
 from qkms_node.api.convert.header import Headers
+from qkms_node.api.handlers.approvals import ApprovalHandlers
 from qkms_node.api.handlers.audit import AuditHandlers
 from qkms_node.api.handlers.backup import BackupHandlers
 from qkms_node.api.handlers.batches import BatchHandlers
@@ -124,6 +126,8 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
         base.witnesses.is_principal,
         base.supersession,
     )
+    approvals = Approvals(config, store, freshness, base.revocations)
+    guard.dual_control = approvals if config.access.approvers else None
 
     uses = guard, background.versions, base.work
     encryption = Encryption(*uses)
@@ -208,6 +212,7 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
         roots=RootHandlers(
             RootRotation(background.attachment.get_settings, guard, store, proposer), headers, repeats
         ),
+        approvals=ApprovalHandlers(approvals, headers),
         seal=SealHandlers(sealing, headers),
         recovery=RecoveryHandlers(
             config.cluster.id,

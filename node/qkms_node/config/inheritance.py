@@ -71,6 +71,8 @@ DUTIES = {
     "archive": "audit.archive_dir",
 }
 """What only some nodes do, and the section or field that makes a node do it."""
+APPROVALS = "approvals"
+"""The duty that a node with `access.approvers` reports, so that backups tell of it. `join` cannot leave it out."""
 WITNESS_DUTIES = frozenset({"metrics", "tracing", "archive"})
 """The others need a root, or a machine that is trusted with one."""
 

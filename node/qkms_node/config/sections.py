@@ -1,5 +1,6 @@
 """Sections of a node's configuration about the node and its cluster."""
 
+import re
 from pathlib import Path
 from typing import Annotated, Literal
 
@@ -217,6 +218,18 @@ class AccessSection(Section, frozen=True):
     admin: tuple[str, ...] = ()
     """Principals (patterns) that may always manage policies, roles, tenants, grants and issuers, and list and
     revoke certificates, whatever the ledger says, so that nobody is locked out."""
+    approvers: tuple[str, ...] = ()
+    """Exact principals, at least two. One of them must approve each call of another person that reads, uses or
+    destroys a key, or changes who may. Empty: an operator acts alone."""
+
+    def __post_init__(self) -> None:
+        for name in self.approvers:
+            if not re.fullmatch(r"spiffe://[\w.-]+(/[\w.-]+)+", name):
+                raise ValueError(
+                    "approvers must be whole SPIFFE ids without *, as spiffe://example/operator/alice"
+                )
+        if len(set(self.approvers)) == 1:
+            raise ValueError("approvers must name at least two people, and better three")
 
 
 class AuditSection(Section, frozen=True):

@@ -54,6 +54,11 @@ class ClusterServiceStub:
                 request_serializer=qkms_dot_v1_dot_cluster__pb2.UnsealRequest.SerializeToString,
                 response_deserializer=qkms_dot_v1_dot_cluster__pb2.UnsealResponse.FromString,
                 _registered_method=True)
+        self.Approve = channel.unary_unary(
+                '/qkms.v1.ClusterService/Approve',
+                request_serializer=qkms_dot_v1_dot_cluster__pb2.ApproveRequest.SerializeToString,
+                response_deserializer=qkms_dot_v1_dot_cluster__pb2.ApproveResponse.FromString,
+                _registered_method=True)
         self.TrustWitness = channel.unary_unary(
                 '/qkms.v1.ClusterService/TrustWitness',
                 request_serializer=qkms_dot_v1_dot_cluster__pb2.TrustWitnessRequest.SerializeToString,
@@ -195,6 +200,19 @@ class ClusterServiceServicer:
         Idempotency: a retry changes nothing.
         Consistency: the responding node alone.
         Errors: UNSEAL_REJECTED, SEAL_UNUSABLE.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Approve(self, request, context):
+        """Shows, approves or refuses a request that waits for a second person at the responding node. That request was
+        refused with PERMISSION_DENIED and the metadata `approval`. Once it is approved, its caller sends it there again.
+
+        Kind: write, without secrets.
+        Action: none; the caller must be one of the approvers, with a certificate, and must not be the requester.
+        Idempotency: a retry changes nothing.
+        Consistency: the responding node alone.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -457,6 +475,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     request_deserializer=qkms_dot_v1_dot_cluster__pb2.UnsealRequest.FromString,
                     response_serializer=qkms_dot_v1_dot_cluster__pb2.UnsealResponse.SerializeToString,
             ),
+            'Approve': grpc.unary_unary_rpc_method_handler(
+                    servicer.Approve,
+                    request_deserializer=qkms_dot_v1_dot_cluster__pb2.ApproveRequest.FromString,
+                    response_serializer=qkms_dot_v1_dot_cluster__pb2.ApproveResponse.SerializeToString,
+            ),
             'TrustWitness': grpc.unary_unary_rpc_method_handler(
                     servicer.TrustWitness,
                     request_deserializer=qkms_dot_v1_dot_cluster__pb2.TrustWitnessRequest.FromString,
@@ -651,6 +674,33 @@ class ClusterService:
             '/qkms.v1.ClusterService/Unseal',
             qkms_dot_v1_dot_cluster__pb2.UnsealRequest.SerializeToString,
             qkms_dot_v1_dot_cluster__pb2.UnsealResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Approve(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/qkms.v1.ClusterService/Approve',
+            qkms_dot_v1_dot_cluster__pb2.ApproveRequest.SerializeToString,
+            qkms_dot_v1_dot_cluster__pb2.ApproveResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -71,6 +71,15 @@ class ClusterServiceStub:
     Consistency: the responding node alone.
     Errors: UNSEAL_REJECTED, SEAL_UNUSABLE.
     """
+    Approve: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ApproveRequest, _cluster_pb2.ApproveResponse]
+    """Shows, approves or refuses a request that waits for a second person at the responding node. That request was
+    refused with PERMISSION_DENIED and the metadata `approval`. Once it is approved, its caller sends it there again.
+
+    Kind: write, without secrets.
+    Action: none; the caller must be one of the approvers, with a certificate, and must not be the requester.
+    Idempotency: a retry changes nothing.
+    Consistency: the responding node alone.
+    """
     TrustWitness: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.TrustWitnessRequest, _cluster_pb2.TrustWitnessResponse]
     """Lets a witness lead once, if only it has the newest log entries and so no other voter can be elected. For
     `qkms-node trust-witness`. Waits a few seconds for another voter to take over; see `header.leader_id`.
@@ -280,6 +289,15 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     Idempotency: a retry changes nothing.
     Consistency: the responding node alone.
     Errors: UNSEAL_REJECTED, SEAL_UNUSABLE.
+    """
+    Approve: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ApproveRequest, _cluster_pb2.ApproveResponse]  # type: ignore[assignment]
+    """Shows, approves or refuses a request that waits for a second person at the responding node. That request was
+    refused with PERMISSION_DENIED and the metadata `approval`. Once it is approved, its caller sends it there again.
+
+    Kind: write, without secrets.
+    Action: none; the caller must be one of the approvers, with a certificate, and must not be the requester.
+    Idempotency: a retry changes nothing.
+    Consistency: the responding node alone.
     """
     TrustWitness: _aio.UnaryUnaryMultiCallable[_cluster_pb2.TrustWitnessRequest, _cluster_pb2.TrustWitnessResponse]  # type: ignore[assignment]
     """Lets a witness lead once, if only it has the newest log entries and so no other voter can be elected. For
@@ -511,6 +529,21 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         Idempotency: a retry changes nothing.
         Consistency: the responding node alone.
         Errors: UNSEAL_REJECTED, SEAL_UNUSABLE.
+        """
+
+    @_abc_1.abstractmethod
+    def Approve(
+        self,
+        request: _cluster_pb2.ApproveRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.ApproveResponse, _abc.Awaitable[_cluster_pb2.ApproveResponse]]:
+        """Shows, approves or refuses a request that waits for a second person at the responding node. That request was
+        refused with PERMISSION_DENIED and the metadata `approval`. Once it is approved, its caller sends it there again.
+
+        Kind: write, without secrets.
+        Action: none; the caller must be one of the approvers, with a certificate, and must not be the requester.
+        Idempotency: a retry changes nothing.
+        Consistency: the responding node alone.
         """
 
     @_abc_1.abstractmethod

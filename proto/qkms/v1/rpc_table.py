@@ -14,6 +14,7 @@ RPCS = {
     "CertificateService/RegisterCertificate": RpcFacts(Kind.WRITE, secret=False),
     "CertificateService/RevokeCertificates": RpcFacts(Kind.WRITE, secret=False),
     "ClusterService/AddMember": RpcFacts(Kind.WRITE, secret=False),
+    "ClusterService/Approve": RpcFacts(Kind.WRITE, secret=False),
     "ClusterService/Backup": RpcFacts(Kind.READ, secret=True),
     "ClusterService/GetRecovery": RpcFacts(Kind.ROUTINE_READ, secret=False),
     "ClusterService/GetStatus": RpcFacts(Kind.ROUTINE_READ, secret=False),

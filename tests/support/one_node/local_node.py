@@ -11,6 +11,7 @@ from uuid import uuid4
 
 import grpc
 import grpc.aio
+from msgspec import structs
 
 from basics.eventually import eventually
 from qkms.pki.development import DevelopmentPki, Identity, Material
@@ -187,6 +188,7 @@ async def local_node(
     limits: LimitsSection | None = None,
     integrations: IntegrationsSection | None = None,
     trust_domains: tuple[TrustDomain, ...] = (),
+    approvers: tuple[str, ...] = (),
 ) -> AsyncIterator[LocalNode]:
     """Starts a node and stops it at the end. The node seeds its own root, with grade PQC.
 
@@ -212,6 +214,7 @@ async def local_node(
         integrations,
         trust_domains,
     )
+    settings = structs.replace(settings, access=structs.replace(settings.access, approvers=approvers))
     settings.node.data_dir.mkdir(parents=True, exist_ok=True)
     replicas: list[LocalReplica] = []
     machines: list[StateMachine] = []

@@ -94,6 +94,7 @@ async def frontend_node(folder, rules=(ANYTHING,), **settings):
         node = await enter(started)
         await node.node.wait_root()
         admin = await enter(AsyncClient(node.profile(ALICE)))
+        issuer = await enter(AsyncClient(node.profile(BOB))) if settings.get("approvers") else admin
         bob = node.authority.issue(BOB)
         plain, certified = (ssl.create_default_context(cafile=bob.ca) for _ in range(2))
         certified.load_cert_chain(bob.certificate, bob.private_key)
@@ -106,5 +107,5 @@ async def frontend_node(folder, rules=(ANYTHING,), **settings):
             await enter(httpx.AsyncClient(verify=certified, timeout=patient(60), trust_env=False)),
             await enter(httpx.AsyncClient(verify=plain, timeout=patient(60), trust_env=False)),
             Kmip(node, int(addresses["kmip"].rpartition(":")[2]), admin),
-            (await admin.create_token(BOB.uri, ttl=timedelta(hours=1))).token,
+            (await issuer.create_token(BOB.uri, ttl=timedelta(hours=1))).token,
         )

@@ -31,6 +31,7 @@ from qkms_client.errors import (
     Retryable,
     RevisionNotReached,
 )
+from qkms_client.transport.calls.approval_wait import POLL_S
 from qkms_client.transport.calls.flow import Event, Flow, Pause, Send
 from qkms_client.transport.calls.methods import Method, Request, Response, RevisionToken
 from qkms_client.transport.calls.node_checks import MIN_ATTEMPT_S, check_and_send
@@ -119,6 +120,7 @@ class Attempts(Generic[Request, Response]):
     def run(self, first: str = "") -> Flow[Response]:
         """Tries nodes until one serves the call, beginning with `first` if it is given. Raises QkmsError."""
         rules = self.rules
+        wait = rules.begin_wait() if rules.begin_wait else None
         while not self.attempts or (yield from self._log_in_again()):
             identity = rules.login.identity if rules.login is not None else None
             among = yield from self._list_nodes()
@@ -139,9 +141,19 @@ class Attempts(Generic[Request, Response]):
             if not isinstance(outcome, QkmsError):
                 return outcome
             self._record_failure(attempt, outcome)
-            if not self._may_retry(attempt, outcome, identity):
+            if wait is not None and wait.goes_on(outcome, self.now):
+                yield from self._await_approval(choice.endpoint)
+            elif not self._may_retry(attempt, outcome, identity):
                 break
         self._give_up()
+
+    def _await_approval(self, endpoint: str) -> Flow[None]:
+        """Pauses, and keeps the call at the only node that knows its request. Its time limit begins anew."""
+        self.only = endpoint
+        self.nodes = 1
+        self.reported = None
+        self.now = (yield Pause(POLL_S)).time
+        self.deadline = self.now + self.allowed
 
     def _log_in_again(self) -> Flow[bool]:
         """Renews the login before a retry, if that is needed. Returns False if the renewal fails."""

@@ -7,7 +7,7 @@ outdated node, and learns nothing from it.
 
 import logging
 import random
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from google.protobuf.message import Message
@@ -21,6 +21,7 @@ from qkms_client.errors import (
     RevisionNotReached,
     Unavailable,
 )
+from qkms_client.transport.calls.approval_wait import ApprovalWait
 from qkms_client.transport.calls.latency import LatencyTracker
 from qkms_client.transport.calls.methods import Method, Request, Response, RevisionToken
 from qkms_client.transport.failures.outdated import OtherHistory
@@ -52,6 +53,7 @@ class Rules:
         login: The client's logins. It is None if the profile has a certificate.
         home: The client's site, in which calls with secrets stay.
         is_batch: Whether the calls are the items of a batch.
+        begin_wait: Begins a call's wait for a second person. It is None if the client does not wait.
     """
 
     router: Router
@@ -64,6 +66,7 @@ class Rules:
     login: LoginCredentials | None = None
     home: Home = field(default_factory=lambda: Home({}))
     is_batch: bool = False
+    begin_wait: Callable[[], ApprovalWait] | None = None
 
     def list_candidates(self, method: Method[Request, Response], now: float) -> Sequence[str]:
         """Returns the nodes that may get a call now. There are none if its secret may go nowhere."""

@@ -12,11 +12,13 @@ import grpc
 from google.protobuf.message import DecodeError
 from google.rpc import code_pb2, error_details_pb2, status_pb2
 
+from qkms.approvals import APPROVAL
 from qkms.batchable import STATUS_FIELD
 from qkms.v1 import crypto_pb2 as pb
 from qkms_client.errors import (
     BY_REASON,
     AnswerNotUnderstood,
+    ApprovalRequired,
     DeadlineExceeded,
     FieldViolation,
     Overloaded,
@@ -155,7 +157,8 @@ def _detailed(status: status_pb2.Status) -> QkmsError | None:
         return None
     if info.reason == PermissionDenied.default_reason and status.code == code_pb2.UNAUTHENTICATED:
         info.metadata[UNAUTHENTICATED] = "true"
-    return BY_REASON.get(info.reason, QkmsError)(
+    kind = ApprovalRequired if APPROVAL in info.metadata else BY_REASON.get(info.reason, QkmsError)
+    return kind(
         status.message,
         reason=info.reason,
         metadata=info.metadata,

@@ -123,6 +123,7 @@ class Access:
                 else find_record("grants", state.grants, command.grant_id)
             )
         if grant is None or principal in (grant.grantor, grant.grantee):
+            self._guard.require_approval(principal, "grants.revoke")
             self._guard.waive("grants.revoke", "own grant")
         else:
             self._guard.require(principal, "grants.revoke")

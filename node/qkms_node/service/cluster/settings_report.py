@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import tomli_w
 
-from qkms_node.config.inheritance import list_duties, select_inherited
+from qkms_node.config.inheritance import APPROVALS, list_duties, select_inherited
 from qkms_node.config.node import Config
 from qkms_node.ledger.commands import ReportSettings
 from qkms_node.ledger.members.cluster_version import RECOVERY, cluster_version
@@ -28,7 +28,7 @@ class SettingsReporter:
         settings = select_inherited(config)
         text = tomli_w.dumps(settings)
         self._inherited = text if len(text.encode()) <= MAX_BYTES else ""
-        self._duties = list_duties(settings)
+        self._duties = list_duties(settings) + ((APPROVALS,) if config.access.approvers else ())
         self._store = store
         self._proposer = proposer
         self._signs = signs

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from qkms.durations import describe_duration
 from qkms.v1 import cluster_pb2 as pb
 from qkms_node.access.guard import Guard
+from qkms_node.config.inheritance import APPROVALS
 from qkms_node.config.node import Config
 from qkms_node.ledger.access.tokens import expiry_after
 from qkms_node.ledger.certificates.matching import find_revocation, format_name
@@ -212,6 +213,11 @@ def _list_warnings(draft: Draft, header: pb.BackupHeader, target: Target, end_ms
         yield "the cluster will have no recovery key; run `qkms recovery init`"
     if target.access_records:
         yield f"the backup replaces this cluster's {target.access_records} policies, roles, tenants and issuers"
+    if not config.access.approvers and any(APPROVALS in each.duties for each in backup.member_settings.values()):
+        yield (
+            "the backup's cluster had access.approvers, and this one has none, so one operator's certificate gets "
+            "every key; set it in every node.toml (docs/operate/approvals.md)"
+        )
     guard = Guard(config.access.rules, config.access.admin, lambda: nullcontext(backup))
     if not guard.allows(target.principal, "backup.restore"):
         yield f"the restored roles take permissions from {target.principal}; see `qkms policy explain` afterwards"

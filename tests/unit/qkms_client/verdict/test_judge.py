@@ -244,3 +244,14 @@ def test_a_warning_is_ignored_by_name_or_for_its_subjects():
     both = everywhere(three(), warnings=("something new",))
     assert names(both, ignore=["node-warning:n1"]) == ["node-warning"]
     assert names(three("up", "down", "down"), ignore=["no-quorum", "node-down"]) == ["no-quorum"]
+
+
+def test_differing_approvers_are_critical_even_at_an_older_node():
+    def judge_with(setting):
+        nodes = at("n3", everywhere(three(), settings={"access.approvers": setting}), settings={})
+        return judge(nodes, NOW, CALLER, ignore=["approvers-differ"])
+
+    assert judge_with("a list of 0 (e3b0c442)").level is Level.OK
+    verdict = judge_with("a list of 3 (5c1e0d9a)")
+    assert (verdict.level, [each.name for each in verdict.findings]) == (Level.CRITICAL, ["approvers-differ"])
+    assert "approvers" in verdict.headline

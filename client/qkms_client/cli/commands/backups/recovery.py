@@ -13,7 +13,7 @@ from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, warn
 from qkms_client.cli.output_files import FileOutput, Outputs
 from qkms_client.cli.secret_route import announce, pin_with_qkd
-from qkms_client.errors import OutcomeUnknown, QkmsError, Retryable
+from qkms_client.errors import OutcomeUnknown, QkmsError
 from qkms_client.types.roots import MAY_BE_REMOVED, RecoveryShares
 
 
@@ -77,7 +77,7 @@ def init(
                 "for the set that it shows"
             )
             raise
-        except Retryable as error:
+        except QkmsError as error:
             if MAY_BE_REMOVED in error.metadata:
                 warn(f"set {replace} may be removed already, which `qkms status` shows; run this command again")
             raise

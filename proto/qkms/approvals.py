@@ -1,0 +1,8 @@
+"""What nodes and clients share about approvals by a second person."""
+
+SETTING = "access.approvers"
+"""Also stands in place of a rule, in the error and the audit record of a call that lacks its approval."""
+APPROVAL = "approval"
+"""The name of the id to approve, in the metadata of an error or an audit record."""
+LIFETIME_S = 600.0
+"""How long a request waits for a decision, and how long that lasts. A prepared restore is kept as long."""

@@ -1,0 +1,141 @@
+"""Two people type docs/operate/approvals.md, and then the runbooks for emergencies, on the example `witness`."""
+
+import json
+import os
+import re
+import signal
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import ExitStack, closing
+from types import SimpleNamespace
+
+import pytest
+
+from deployments.installed_programs import BIN, ENV
+from qkd_rigs.topologies import edit_example
+from qkms_dev.cluster.process import Process
+from qkms_dev.cluster.waits import patient
+from real_clusters import unhurried
+from runbooks.typed_joins import replace_while_joining
+from runbooks.walkthrough import Shell, by_hand, read_blocks
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+
+PAGE = "operate/approvals.md"
+NODES = ("west-1", "east-1", "cloud-1")
+ID = re.compile(r"(?<=approve )[\w-]+/[0-9a-f]{16}")
+
+
+class TwoTerminals(Shell):
+    """Bob answers each id that a command prints. `read` has what he was shown."""
+
+    def __init__(self, folder):
+        super().__init__(folder, BIN)
+        self.answer = "y\n"
+        self.read = []
+        self._screens = 0
+
+    def _execute(self, line, at, typed):
+        self._screens += 1
+        screen = self.folder / f"screen-{self._screens}"
+        screen.touch()
+        answered = set()
+        with ExitStack() as stack:
+            terminal = ThreadPoolExecutor()
+            stack.callback(terminal.shutdown, wait=False)  # after a failure, the command may wait for long
+            running = terminal.submit(super()._execute, f"({line}\n) 2>&1 | tee {screen}", at, typed)
+            while not wait([running], timeout=0.1).done:
+                for asked in set(ID.findall(screen.read_text())) - answered:
+                    answered.add(asked)
+                    approve = ID.sub(asked, read_blocks(PAGE, "Ask and approve")[1])
+                    self.read.append(super()._execute(approve, ".", self.answer).stdout)
+                    assert f"{asked} is " in self.read[-1]
+        return running.result()
+
+    def run_approved(self, block, effect, **options):
+        """Runs commands that need an approval for this effect, and for no other."""
+        self.read.clear()
+        output = self.run(block, **options)
+        assert self.read
+        assert all(effect in shown for shown in self.read), self.read
+        return output
+
+    def start(self, parent):
+        unhurried.slow_elections(self.folder / parent)
+        for node in NODES:
+            self.run("qkms-node serve --config node.toml", f"{parent}/{node}")
+        self.wait_until("qkms status", r"^(west|east)-1 .*QKD\+PQC", 2)
+
+
+def read_runbook(page, heading):
+    return [by_hand(block).replace("example/", "witness/") for block in read_blocks(f"operate/{page}.md", heading)]
+
+
+@pytest.fixture
+def shell(tmp_path):
+    with closing(TwoTerminals(tmp_path)) as shell:
+        text = edit_example("witness").decode().replace("127.0.0.1", shell.localize("10.0.0.1"))
+        (tmp_path / "witness.toml").write_text(text)
+        init, setting, issue = read_blocks(PAGE, "Name the approvers")
+        shell.run(init)
+        written = (tmp_path / "witness/cloud-1/node.toml").read_text()
+        assert all(name in written for name in re.findall(r'"(.*?)"', setting))
+        profile = tmp_path / "witness/operator/profile.toml"
+        profile.write_text(f"timeout_s = {patient(15.0)}\n{profile.read_text()}")
+        shell.run(f"export QKMS_PROFILE={profile}")
+        shell.run("qkms-kme serve --network witness.toml --dir witness/kmes")
+        shell.start("witness")
+        shell.run(issue)
+        yield shell
+
+
+def test_daily_work_and_emergencies(shell):
+    shell.run_approved("qkms keys create payments\nqkms keys rotate payments", "a key")
+    shell.run_approved("echo secret | qkms encrypt payments > encrypted", "plaintext: 7 bytes, not shown")
+    shell.run_approved(read_blocks(PAGE, "Ask and approve")[0], "DESTROY")
+    shell.require_shown(PAGE, "Ask and approve")
+    shell.run_approved("mkdir safe && qkms recovery init --out-dir safe --node west-1", "EVERY KEY")
+    keep_the_shares(shell)
+
+    stolen = "".join(read_runbook("revocation", "A stolen administrator certificate"))
+    shell.run_approved(stolen, 'belongs to: "spiffe://witness/operator/operator"')
+    shell.run_approved("qkms cert revoke --principal spiffe://witness/operator/carol", "carol")
+    shell.run_approved(
+        "".join(read_runbook("seals", "Seal and unseal a node")).replace("node-2", "east-1"), "seal"
+    )
+
+    shell.stop("witness/cloud-1")
+    cluster = SimpleNamespace(shell=shell, folder=shell.folder)
+    replace_while_joining(cluster, "qkms cluster replace cloud-1 cloud-2 --host 10.0.0.4", "host-4", "cloud-2")
+    assert "operator/bob" in (shell.folder / "host-4/cloud-2/node.toml").read_text()
+    shell.run_approved("qkms cert intermediate east-1 --ca witness/ca", "sign certificates")
+    shell.run("qkms backup save keys.backup")
+
+    for home in ("witness/west-1", "witness/east-1", "host-4"):
+        shell.servers.pop(home).kill()
+    shell.run(read_runbook("standby", "Fail over")[1], "witness/east-1")
+    assert "secret\n" in shell.run_approved("qkms decrypt payments < encrypted", "plaintext")
+
+    shell.stop("witness/east-1")
+    shell.run(f"{read_blocks(PAGE, 'Name the approvers')[0].strip()} --ca witness/ca --for-restore --dir restored")
+    shell.start("restored")
+    shares = " ".join(f"--share-file {path}" for path in sorted((shell.folder / "safe").iterdir())[:3])
+    assert "has none" not in shell.run_approved(f"qkms backup restore keys.backup {shares}", "from a backup")
+    assert "secret\n" in shell.run_approved("qkms decrypt payments < encrypted", "plaintext")
+
+
+def keep_the_shares(shell):
+    """Neither a refusal nor Ctrl-C removes the current set."""
+    shown = "qkms recovery show --json 2> /dev/null"
+    current = json.loads(shell.run(shown))["set_id"]
+    replace = f"recovery init --replace {current} --node west-1"
+    shell.answer = "n\n"
+    assert "bob has refused" in shell.run_approved(f"qkms {replace}", "EVERY KEY", status=3)
+    shell.answer = "y\n"
+    command = [ENV, "--default-signal=INT", str(BIN / "qkms"), *replace.split()]
+    profile = {"QKMS_PROFILE": str(shell.folder / "alice/profile.toml")}
+    waiting = Process("waiting", command, shell.folder / "waiting", profile)
+    waiting.start()
+    shell.wait_until("grep -o 'second person' waiting | head -1", "second person")
+    os.kill(waiting.pid, signal.SIGINT)
+    assert waiting.wait_end() == 130, waiting.tail()
+    assert json.loads(shell.run(shown))["set_id"] == current

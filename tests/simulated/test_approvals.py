@@ -1,0 +1,121 @@
+"""The life of an approval: who gives it, what it covers, and when it ends."""
+
+import asyncio
+from uuid import uuid4
+
+import pytest
+from msgspec.structs import replace
+
+from qkms_chaos.simulation.cluster.configuration import OPERATOR
+from qkms_client import CertificateSelector, errors
+from qkms_node.api.approvals import pending
+from qkms_node.config.sections import AccessSection, Rule
+from simulations.directed import list_followers, simulated
+
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
+Identity = type(OPERATOR)
+BOB = Identity("operator", "bob")
+CAROL = Identity("operator", "carol")
+SERVICE = Identity("service", "shop")
+ACCESS = AccessSection(rules=(Rule(("*",), ("*",)),), approvers=(OPERATOR.uri, BOB.uri, CAROL.uri))
+
+
+def with_approvers(**settings):
+    return simulated(configure=lambda config: replace(config, access=ACCESS), **{"policy": "pqc_only"} | settings)
+
+
+async def ask(call):
+    with pytest.raises(errors.ApprovalRequired) as caught:
+        await call
+    return caught.value.approval_id
+
+
+async def begin(sim, kms, call):
+    """Starts a call that waits. Returns its task, and the ids that it announces."""
+    ids = []
+    kms.wait_for_approvals(ids.append)
+    task = asyncio.ensure_future(call)
+    assert await sim.wait_until(lambda: ids)
+    return task, ids
+
+
+@with_approvers()
+async def test_an_approval_serves_one_request_of_one_person_once(sim):
+    alice, bob, carol, shop = (sim.connect(who, ["node-1"]) for who in (OPERATOR, BOB, CAROL, SERVICE))
+    await shop.create_key("k")
+    first, second = [await shop.encrypt("k", text) for text in (b"first", b"second")]
+    asked = await ask(alice.decrypt("k", first))
+    for client, why in (
+        (alice, "your own"),
+        (shop, "not in access"),
+        (sim.connect(Identity("operator", "x")), "not in"),
+    ):
+        with pytest.raises(errors.PermissionDenied, match=why):
+            await client.approve(asked)
+    await bob.get_approval(asked)
+    assert await ask(alice.decrypt("k", first)) == asked
+    await bob.approve(asked)
+    await ask(alice.decrypt("k", second))
+    await ask(carol.decrypt("k", first))
+    assert (await alice.decrypt("k", first)).plaintext == b"first"
+    assert await ask(alice.decrypt("k", first)) != asked
+
+
+@with_approvers()
+async def test_the_retries_of_a_change_share_its_approval_until_it_expires(sim):
+    sim.runtime.patch(pending, "LIFETIME_S", 5)
+    alice = sim.connect(OPERATOR, ["node-1"])
+    request = uuid4()
+    await sim.connect(BOB).approve(await ask(alice.create_key("k", request_id=request)))
+    assert [(await alice.create_key("k", request_id=request)).replayed for _ in range(2)] == [False, True]
+    await asyncio.sleep(5)
+    alice.wait_for_approvals(lambda _: None, timeout=3)
+    with pytest.raises(errors.ApprovalRequired, match="nobody has approved"):
+        await alice.create_key("k", request_id=request)
+
+
+@pytest.mark.parametrize("is_cut_off", [False, True])
+@with_approvers(max_staleness_ms=2_000)
+async def test_the_approval_of_a_revoked_approver_ends(sim, is_cut_off):
+    node, other = list_followers(sim)
+    alice = sim.connect(OPERATOR, [node], timeout_s=2)
+    carol = sim.connect(CAROL, [other])
+    await sim.connect(BOB).approve(await ask(alice.seal(node)))
+    with sim.isolate(*[node] * is_cut_off):
+        task, ids = await begin(
+            sim, carol, carol.revoke_certificates(CertificateSelector(principal=BOB.uri), force=True)
+        )
+        await sim.operator.approve(ids[0])
+        await task
+        await asyncio.sleep(2)
+        with pytest.raises(errors.TooStale if is_cut_off else errors.ApprovalRequired):
+            await alice.seal(node)
+
+
+@with_approvers()
+async def test_a_restart_forgets_an_approval_and_the_call_asks_again(sim):
+    node, _ = list_followers(sim)
+    alice = sim.connect(OPERATOR, [node])
+    bob = sim.connect(BOB)
+    task, ids = await begin(sim, alice, alice.create_key("k"))
+    await bob.approve(ids[0])
+    sim.hosts[node].kill()
+    assert await sim.wait_until(lambda: len(ids) == 2)
+    assert "k" not in sim.truth.latest.keys
+    await bob.approve(ids[1])
+    await task
+
+
+@with_approvers(policy="require_qkd")
+async def test_one_late_approval_replaces_the_recovery_shares(sim):
+    alice = sim.connect(OPERATOR)
+    current = None
+    for _ in range(2):
+        task, ids = await begin(sim, alice, alice.init_recovery(3, 2, replace=current, timeout=10))
+        await asyncio.sleep(12)
+        assert (await alice.get_recovery()).set_id == (current or "")
+        await sim.connect(BOB).approve(ids[0])
+        made = await task
+        assert (len(ids), made.warning) == (1, "")
+        current = made.set_id
