@@ -19,6 +19,13 @@ def sections(path, prefix):
     return found
 
 
+def read_checklists():
+    """The guide has the checklist of the newest release. Every other release has its own in its notes."""
+    newest = sections("docs/operate/upgrade.md", "Checklist for ")
+    older = [page for page in ROOT.glob("docs/releases/[0-9]*.md") if page.stem not in newest]
+    return newest | {page.stem: sections(page, "Checklist")[""] for page in older}
+
+
 def test_the_index_lists_every_advisory_with_its_severity():
     page = "docs/releases/advisories.md"
     (index,) = sections(page, "Index").values()
@@ -36,7 +43,7 @@ def test_the_index_lists_every_advisory_with_its_severity():
 
 
 def test_the_checklists_link_to_every_critical_advisory():
-    checklists = "".join(sections("docs/operate/upgrade.md", "Checklist for ").values())
+    checklists = "".join(read_checklists().values())
     (index,) = sections("docs/releases/advisories.md", "Index").values()
 
     anchors = re.findall(r"^\| Critical \| \[.*\]\((#.*?)\)", index, flags=re.MULTILINE)
@@ -46,7 +53,7 @@ def test_the_checklists_link_to_every_critical_advisory():
 
 
 def test_each_checklist_goes_from_before_to_after():
-    for release, text in sections("docs/operate/upgrade.md", "Checklist for ").items():
+    for release, text in read_checklists().items():
         phases = re.findall(r"^\*\*(\w+)\*\*$", text, flags=re.MULTILINE)
         assert phases, release
         assert phases == [phase for phase in ("Before", "During", "After") if phase in phases], release
