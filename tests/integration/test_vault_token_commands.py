@@ -2,13 +2,19 @@
 
 import asyncio
 import json
+import os
+import shutil
+from datetime import timedelta
+from pathlib import Path
 from subprocess import PIPE
 
 import pytest
 
-from one_node.local_node import BOB
+from deployments.installed_programs import BIN
+from one_node.local_node import ALICE, BOB
 from other_servers.other_programs import QUIET, program
 from protocols.frontend_node import frontend_node
+from runbooks.walkthrough import read_blocks
 
 pytestmark = pytest.mark.slow
 
@@ -44,3 +50,30 @@ async def test_token_and_status_commands(tmp_path):
         assert "can only create a child" in await run("token create -orphan", code=2)
         await run(f"token revoke {child}")
         assert "permission denied: invalid token" in await run("token lookup", child, code=2)
+
+
+@pytest.mark.skipif(not shutil.which("jq"), reason="the guide needs jq")
+async def test_the_guides_job_renews_a_token_that_expires_soon(tmp_path):
+    renew, list_expiring = read_blocks("integrations/vault.md", "If your program never renews its token")
+    path = f"{BIN}:{Path(program('vault')).parent}:{os.environ['PATH']}"
+    async with frontend_node(tmp_path) as front:
+        files = front.node.authority.issue(ALICE)
+        (tmp_path / "profile.toml").write_text(
+            f'ca = "{files.ca}"\ncertificate = "{files.certificate}"\nprivate_key = "{files.private_key}"\n'
+            f'[endpoints]\nnode-1 = "{front.admin.profile.endpoints["node-1"]}"\n'
+        )
+        environment = QUIET | {"PATH": path, "HOME": str(tmp_path), "QKMS_PROFILE": "profile.toml"}
+        environment |= {"VAULT_ADDR": front.url("vault", ""), "VAULT_CACERT": str(files.ca)}
+
+        async def run(line):
+            process = await asyncio.create_subprocess_shell(line, cwd=tmp_path, env=environment, stdout=PIPE)
+            output, _ = await process.communicate()
+            assert process.returncode == 0
+            return output.decode()
+
+        made = await front.admin.create_token("spiffe://qkms.dev/service/seaweed", ttl=timedelta(days=30))
+        (tmp_path / "token").write_text(made.token)
+        await run(renew.replace(" >", " -increment=48h >"))
+        assert "seaweed" in await run(list_expiring)
+        await run(renew)
+        assert (await run(list_expiring)).split()[1:] == [BOB.uri]
