@@ -26,7 +26,7 @@ from qkms.pki.chains import to_pem
 from qkms.pki.development import Material
 from qkms.pki.identifiers import read_identifiers
 from qkms.pki.leaf import private_pem
-from qkms.v1 import enrol_pb2, enrol_pb2_grpc, key_pb2, key_pb2_grpc
+from qkms.v1 import crypto_pb2, enrol_pb2, enrol_pb2_grpc, key_pb2, key_pb2_grpc
 from qkms_client import AsyncClient, CertificateSelector, Profile, errors
 from qkms_client.transport.identity.renewal import renew
 from qkms_dev.cluster.waits import patient
@@ -64,11 +64,23 @@ class Site:
         address = config.rpc.listen if listener == "rpc" else config.rpc.crypto_listen
         return grpc.aio.secure_channel(address, credentials)
 
-    def http(self, svid):
+    def http(self, svid, **options):
         files = self.mount(svid)
         context = ssl.create_default_context(cafile=files.ca)
         context.load_cert_chain(files.certificate, files.private_key)
-        return httpx.AsyncClient(verify=context, timeout=patient(15), trust_env=False)
+        return httpx.AsyncClient(verify=context, timeout=patient(15), trust_env=False, **options)
+
+    async def call_without_grpcio(self, svid, _listener):
+        """Calls the crypto port on OpenSSL, because grpcio 1.86 signs with neither Ed25519 nor P-521."""
+        request = crypto_pb2.RandomBytesRequest(length=8).SerializeToString()
+        async with self.http(svid, http1=False, http2=True) as client:
+            response = await client.post(
+                f"https://{self.front.node.config.rpc.crypto_listen}/qkms.v1.CryptoService/RandomBytes",
+                content=len(request).to_bytes(5) + request,
+                headers={"content-type": "application/grpc", "te": "trailers"},
+            )
+        is_served = crypto_pb2.RandomBytesResponse.FromString(response.content[5:]).header.node_id
+        return "ok" if is_served else str(response.headers)
 
     async def call(self, svid, listener):
         """Returns "ok", or what is known about the refusal."""
@@ -270,7 +282,8 @@ async def test_key_works_wherever_tls_permits(site, generate, kind):
     ca = ForeignCa("unusual", key=generate())
     site.trust(site.ca.pem + ca.pem)
     for listener in LISTENERS:
-        assert (await site.call(svid, listener) == "ok") is (listener != "rpc"), listener
+        call = site.call_without_grpcio if listener == "crypto" else site.call
+        assert (await call(svid, listener) == "ok") is (listener != "rpc"), listener
         assert await site.call(ca.issue(WORKLOAD), listener) == "ok"
     await expect_refusal(site, svid, f"{kind}, which the TLS library of gRPC cannot verify", at_once=True)
 
