@@ -53,6 +53,7 @@ pytestmark = pytest.mark.slow
 ONLY_PARSED = {
     "make": "installs, measures or tests; checked against the Makefile",
     "pip install": "changes the environment that runs the tests",
+    "qkms approve": "needs a request that waits: test_approval_runbooks.py",
     "qkms cert intermediate": "changes the CAs of the shared cluster: test_cert_intermediate.py",
     "qkms cert issue sae east-a": "needs the CA of another cluster: test_example_topologies.py",
     "qkms cert issue sae west-a": "needs the CA of another cluster: test_example_topologies.py",

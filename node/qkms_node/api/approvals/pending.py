@@ -79,7 +79,9 @@ class Approvals:
 
     def _take_approval(self, call: AnyCall, action: str) -> None:
         if call.caller.listener not in ("rpc", "crypto") or call.is_item or not isinstance(call.request, Message):
-            raise _deny(f"{action} needs a second person, who can approve only single calls of qkms or its SDK")
+            raise _deny(
+                f"{action} needs a second person, who can approve only a single call of the SDK or command line"
+            )
         if not self._freshness.within(self._freshness.bound_s):
             problem = "this node has lost its quorum, so it cannot tell whether an approver is revoked"
             raise QkmsError("TOO_STALE", f"{problem}; ask another node", RETRY_AFTER_S)
