@@ -331,6 +331,15 @@ def test_resuming_with_a_shorter_input_fails(key, qkms, tmp_path, source):
     assert (tmp_path / "new").read_bytes() == 2 * line
 
 
+@pytest.mark.parametrize("is_text", [True, False])
+def test_resuming_keeps_an_unrelated_file(key, qkms, tmp_path, is_text):
+    (tmp_path / "lines").write_bytes(qkms(f"encrypt {key} --base64").stdout_bytes)
+    content = b"my notes" if is_text else qkms(f"encrypt {key} --base64 --context other=1").stdout_bytes
+    (tmp_path / "other").write_bytes(content)
+    assert "--resume keeps" in qkms(f"rewrap-file {key} lines --out other --resume", code=failure.USAGE).stderr
+    assert (tmp_path / "other").read_bytes() == content
+
+
 def test_a_file_that_is_renamed_during_the_search_is_not_passed_over(key, old, qkms, monkeypatch):
     partial = shutil.copy(old, old.with_name("next.partial"))
     monkeypatch.setattr(sealed_files.Progress, "report", lambda *_: partial.rename("next.age"))

@@ -2,9 +2,10 @@
 
 import base64
 import binascii
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
-from itertools import chain
+from functools import partial
+from itertools import chain, islice
 from pathlib import Path
 from typing import BinaryIO
 
@@ -22,6 +23,7 @@ from qkms_client.cli.output import print_json
 from qkms_client.cli.output_files import Outputs
 from qkms_client.cli.progress import Progress
 from qkms_client.cli.sealed_files import SUFFIX, peek_start
+from qkms_client.errors import QkmsError, Retryable
 
 
 @click.command("rewrap-file")
@@ -140,6 +142,7 @@ def _rewrap_lines(
             require_key(client, key, client.rewrap)
         if resume:
             _refuse_shortening(source, target, done)
+            _refuse_other_content(target, partial(client.rewrap, key, context=context, aad=aad.encode()))
     total = done if total is None else total
     if settings.json:
         print_json({"total": total, "done": done, "changed": changed}, err=target == STREAM)
@@ -166,6 +169,20 @@ def _refuse_shortening(source: str, target: str, lines: int) -> None:
                 f"{describe_input(source)} has {lines} lines, but the output already has {earlier}; "
                 "--resume needs the same input as the earlier run"
             )
+
+
+def _refuse_other_content(target: str, rewrap: Callable[[bytes], object]) -> None:
+    """Keeps a file that does not begin with a ciphertext of this key, because no earlier run has written it."""
+    with suppress(FileNotFoundError), Path(target).open("rb") as file:
+        try:
+            for first in islice(ciphertexts(file, target), 1):
+                rewrap(first)
+        except Retryable:
+            raise
+        except (QkmsError, click.UsageError) as error:
+            raise click.UsageError(
+                f"--resume keeps {target}, which is no usable output for this key ({error}); choose a new file"
+            ) from None
 
 
 def _count_lines(file: BinaryIO) -> int | None:
