@@ -35,6 +35,8 @@ from qkms_node.service.detached import run_detached
 TIMEOUT_S = 3.0
 ELECTION_S = 5.0
 """Members that answer without a quorum get this long to find one. Stopping a leader causes an election."""
+_UNDATED = "?"
+"""Stands for the id of a node whose certificate is not valid now. It runs, and our clock may be the wrong one."""
 _POLL_S = 0.25
 _SILENCE = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED)
 """The codes that gRPC itself gives when no server responds."""
@@ -102,12 +104,12 @@ def _describe_evidence(answers: Mapping[str, _Answer], voters: Collection[str], 
     if 2 * len(running) > len(voters):
         return (
             f"a majority of the voters ({', '.join(running)}) still accepts Raft connections or refuses calls, "
-            "and cannot be asked at its client ports whether it has a quorum"
+            "and cannot be asked at its client ports whether it has a quorum. Check the firewall and the clocks"
         )
     if unheard := [node for node in running if node in witnesses]:
         return (
             f"the witness {unheard[0]} still runs, and cannot be asked at its client port whether it has a quorum "
-            "with another site. If that site is lost, stop the witness"
+            "with another site. Check the firewall and the clocks. If that site is lost, stop the witness"
         )
     return ""
 
@@ -123,7 +125,7 @@ async def _question(
     answer, found = await asyncio.gather(
         _ask(config, rpc_address, is_meant), run_detached(identify_raft_peer, config, ca, raft_address)
     )
-    return _Answer.ONLY_RUNS if answer is _Answer.NONE and found == node_id else answer
+    return _Answer.ONLY_RUNS if answer is _Answer.NONE and found in (node_id, _UNDATED) else answer
 
 
 async def _ask(config: Config, address: str, is_meant: Callable[[set[str]], bool]) -> _Answer:
@@ -172,7 +174,10 @@ def identify_raft_peer(config: Config, ca: bytes, address: str) -> str:
     context = tls.client_context([PemText(ca)], config.tls.certificate, config.tls.private_key, alpn=PROTOCOLS)
     session = tls.Session(context, host, check_host=False)
     with suppress(OSError, PeerRefused), open_connection(host, port, TIMEOUT_S) as sock:
-        handshake_over(sock, session)
+        try:
+            handshake_over(sock, session)
+        except tls.TlsError as error:
+            return _UNDATED if error.verify_code in (tls.NOT_YET_VALID, tls.EXPIRED) else ""
         assert session.peer is not None
         return peer_id(session.peer, config.tls.trust_domain)
     return ""

@@ -1,11 +1,14 @@
 """A restore at an old address is refused while the old members run, even if they do not say so."""
 
+import asyncio
+import ssl
 from types import SimpleNamespace as Given
 from unittest.mock import AsyncMock
 
 import grpc
 import pytest
 
+from foreign_keys.foreign_ca import HOUR, ForeignCa
 from qkms.tls.node_identity import CallerRefused, NoConnection
 from qkms.v1 import cluster_pb2 as pb
 from qkms_node.config.node import load
@@ -52,3 +55,18 @@ async def test_only_a_running_majority_prevents_the_restore(tmp_path, monkeypatc
     assert ("a majority of the voters (b, c)" in evidence, bool(evidence)) == (is_refused, is_refused)
     evidence = await old_quorum.find_address_owner(load(tmp_path / "new/a/node.toml"), OLD, OLD[:1], ["b"])
     assert bool(evidence) == (is_refused or b is DENIED), "a witness that does not answer may have a quorum"
+
+
+@pytest.mark.parametrize("is_trusted", [True, False])
+async def test_a_witness_runs_even_if_our_clock_is_before_its_certificate(tmp_path, is_trusted):
+    bootstrap_cluster(tmp_path / "new", ClusterSpec("example", [InitialNode("a", "127.0.0.1")], "example"))
+    config = load(tmp_path / "new/a/node.toml")
+    ca = ForeignCa()
+    config.tls.ca.write_bytes(config.tls.ca.read_bytes() + ca.pem * is_trusted)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(*ca.issue("spiffe://example/node/w", begin=HOUR / 2).mount(tmp_path / "w"))
+    async with await asyncio.start_server(lambda _, out: out.close(), "127.0.0.1", 0, ssl=context) as server:
+        address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        witness = Given(id="w", rpc_address=address, raft_address=address)
+        evidence = await old_quorum.find_live_quorum(config, [witness], ["a", "b", "w"], ["w"])
+    assert ("the clocks" in evidence) == is_trusted
