@@ -8,6 +8,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.pem import normalize_pem
+from qkms.pki.algorithms import MlDsaKey
 
 
 class PairInvalid(Exception):
@@ -40,7 +41,10 @@ def check_pair(certificate: bytes, private_key: bytes) -> None:
             "private_key", "is encrypted; write it without a passphrase, mode 0600: openssl pkey -in OLD -out NEW"
         ) from None
     except UNREADABLE as error:
-        raise PairInvalid("private_key", f"is not a valid private key in PEM ({type(error).__name__})") from None
+        problem = f"is not a valid private key in PEM ({type(error).__name__})"
+        if isinstance(public, MlDsaKey):
+            problem += "; convert it: openssl pkey -provparam ml-dsa.output_formats=seed-only -in OLD -out NEW"
+        raise PairInvalid("private_key", problem) from None
     if key.public_key() != public:
         if position := _find_in_chain(certificate, key.public_key()):
             raise PairInvalid(
