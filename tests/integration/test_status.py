@@ -67,8 +67,7 @@ def test_status_from_health_to_two_histories(site):
     assert "connected to its peers" in expect(0, f"OK: {works} 1 node failure", profile=pinned)
 
     os.kill(site.shell.servers["example/node-3"].pid, signal.SIGSTOP)
-    elsewhere = "keys are served and writes work, except in site node-3; the cluster can take"
-    expect(10, f"WARNING: {elsewhere} 0 node failures", "node-down", profile=pinned)
+    expect(10, f"WARNING: {works} 0 node failures", "node-down", profile=pinned)
     site.kill("node-3")
     site.kill("node-2")
     expect(4, "CRITICAL: writes have stopped", "no-quorum", "node-down", "node-down")

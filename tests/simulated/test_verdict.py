@@ -92,6 +92,15 @@ async def test_the_cluster_takes_exactly_the_failures_of_the_verdict(sim, plan, 
 
 
 @simulated(policy="pqc_only")
+async def test_nodes_in_unknown_places_promise_nothing_about_sites(sim):
+    await sim.operator.create_key("data")
+    await asyncio.sleep(3)
+    verdict = await ask(sim)
+    assert verdict.summary == "keys are served and writes work; the cluster can take 1 node failure"
+    assert verdict.site_failures is None
+
+
+@simulated(sites=Sites.parse("a:1 b:2 c:3", "a-b b-c a-c"))
 async def test_keys_are_served_without_a_quorum_as_long_as_the_verdict_says(sim):
     await sim.operator.create_key("data")
     await asyncio.sleep(1)

@@ -58,7 +58,7 @@ class Verdict:
             unknown.
         node_failures: How many more nodes may fail, in the worst case, while writes and keys work; None if
             unknown.
-        site_failures: The same for whole sites.
+        site_failures: The same for whole sites; also None if the site of a member is unknown.
         findings: The findings, the most severe first.
         history: The current history, if there was a restore or `continue-alone`.
     """

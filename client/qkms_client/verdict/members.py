@@ -230,7 +230,8 @@ def _assess(
         condition = Condition.UNREACHED
         votes = True
         serves = member.holds_root and _is_fresh(reference)
-    return MemberState(member.id, member.site, voter, member.witness, condition, voter and votes, serves)
+    site = "" if member.site_unknown else member.site
+    return MemberState(member.id, site, voter, member.witness, condition, voter and votes, serves)
 
 
 def _is_connected(node: str, reference: NodeStatus, statuses: Mapping[str, NodeStatus]) -> bool:

@@ -198,6 +198,7 @@ class Member(_message.Message):
     TROUBLE_FIELD_NUMBER: _builtins.int
     QKD_SEALED_FIELD_NUMBER: _builtins.int
     SITE_FIELD_NUMBER: _builtins.int
+    SITE_UNKNOWN_FIELD_NUMBER: _builtins.int
     WITNESS_FIELD_NUMBER: _builtins.int
     SILENT_FIELD_NUMBER: _builtins.int
     REPLACES_FIELD_NUMBER: _builtins.int
@@ -233,6 +234,8 @@ class Member(_message.Message):
     """
     site: _builtins.str
     """Its site; empty until every node runs 0.2.0."""
+    site_unknown: _builtins.bool
+    """Whether `site` is only a placeholder, because none is declared and the member has no KME. False before 0.7.0."""
     witness: _builtins.bool
     """Whether it only votes: it never holds a root and serves no keys."""
     silent: _builtins.bool
@@ -274,6 +277,7 @@ class Member(_message.Message):
         trouble: _builtins.str = ...,
         qkd_sealed: _builtins.bool | None = ...,
         site: _builtins.str = ...,
+        site_unknown: _builtins.bool = ...,
         witness: _builtins.bool = ...,
         silent: _builtins.bool = ...,
         replaces: _builtins.str = ...,
@@ -284,7 +288,7 @@ class Member(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_behind", b"_behind", "_qkd_sealed", b"_qkd_sealed", "add_time", b"add_time", "behind", b"behind", "qkd_sealed", b"qkd_sealed"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_behind", b"_behind", "_qkd_sealed", b"_qkd_sealed", "acting_role", b"acting_role", "add_time", b"add_time", "added_by", b"added_by", "behind", b"behind", "connected", b"connected", "duties", b"duties", "epochs", b"epochs", "holds_root", b"holds_root", "id", b"id", "joined", b"joined", "qkd_sealed", b"qkd_sealed", "raft_address", b"raft_address", "removal_risk", b"removal_risk", "replaces", b"replaces", "role", b"role", "rpc_address", b"rpc_address", "sae_id", b"sae_id", "seal_mode", b"seal_mode", "silent", b"silent", "site", b"site", "trouble", b"trouble", "witness", b"witness"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_behind", b"_behind", "_qkd_sealed", b"_qkd_sealed", "acting_role", b"acting_role", "add_time", b"add_time", "added_by", b"added_by", "behind", b"behind", "connected", b"connected", "duties", b"duties", "epochs", b"epochs", "holds_root", b"holds_root", "id", b"id", "joined", b"joined", "qkd_sealed", b"qkd_sealed", "raft_address", b"raft_address", "removal_risk", b"removal_risk", "replaces", b"replaces", "role", b"role", "rpc_address", b"rpc_address", "sae_id", b"sae_id", "seal_mode", b"seal_mode", "silent", b"silent", "site", b"site", "site_unknown", b"site_unknown", "trouble", b"trouble", "witness", b"witness"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__behind: _TypeAlias = _typing.Literal["behind"]  # noqa: Y015
     _WhichOneofArgType__behind: _TypeAlias = _typing.Literal["_behind", b"_behind"]  # noqa: Y015

@@ -189,6 +189,7 @@ def member(view: MemberView) -> cluster_pb2.Member:
     message.holds_root = view.holds_root
     message.trouble = view.trouble
     message.site = view.site
+    message.site_unknown = view.site_unknown
     message.witness = view.witness
     message.epochs.extend(view.epochs)
     _add_settings(message, view.settings)

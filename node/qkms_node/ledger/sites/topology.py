@@ -78,6 +78,10 @@ class Topology:
         """Returns the number of different sites that `nodes` are in. Nodes that are not members are ignored."""
         return len({self.site_of[node] for node in nodes if node in self.site_of})
 
+    def knows_site(self, node: str) -> bool:
+        """Whether the site of a node is declared or follows from its KME. Otherwise it is only a placeholder."""
+        return self.is_placed(node) or (node in self.attachments and bool(self.attachments[node].kmes))
+
     def is_placed(self, node: str) -> bool:
         """Whether the site of a node is declared."""
         return node in self.declaration.sites.get(self.site_of.get(node, ""), ())

@@ -85,5 +85,4 @@ class Endpoints:
 
 
 def _get_site(topology: Topology, node: str) -> str:
-    has_kme = node in topology.attachments and topology.attachments[node].kmes
-    return topology.site_of[node] if has_kme or topology.is_placed(node) else ""
+    return topology.site_of[node] if topology.knows_site(node) else ""

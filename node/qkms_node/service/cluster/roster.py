@@ -62,6 +62,7 @@ class MemberView:
     settings: SettingsRecord | None = None
     silent: bool = False
     removal_risk: str = ""
+    site_unknown: bool = False
 
 
 class Roster:
@@ -131,6 +132,7 @@ class Roster:
             trouble=self._membership.troubles.get(node_id, ""),
             qkd_sealed=None if node_id == self._node_id else node_id in status.encrypted,
             site=topology.site_of.get(node_id, "") if has_sites(state) else "",
+            site_unknown=not topology.knows_site(node_id),
             witness=node_id in topology.witnesses,
             epochs=tuple(
                 sorted(e for e, r in state.roots.items() if r.state in _IN_USE and node_id in r.confirmed)
