@@ -13,7 +13,7 @@ import structlog
 from qkms_node.assembly.api import build_api
 from qkms_node.assembly.background import Background
 from qkms_node.assembly.foundation import Foundation
-from qkms_node.config.listeners import list_own_listeners
+from qkms_node.config.listeners import METRICS_IDLE_S, ListenerSettings, list_own_listeners
 from qkms_node.frontends.connection import Connection, ListenerProtocol
 from qkms_node.frontends.connection_limit import ConnectionLimit
 from qkms_node.frontends.descriptors import METRICS_CONNECTIONS, shared_connections
@@ -27,6 +27,7 @@ from qkms_node.frontends.kmip.objects import Objects
 from qkms_node.frontends.kmip.server import KmipConnection
 from qkms_node.frontends.listener import Listener
 from qkms_node.frontends.metrics.endpoint import Endpoint
+from qkms_node.frontends.metrics.probes import Probes
 from qkms_node.frontends.sae.api import SaeFrontend
 from qkms_node.frontends.vault.api import VaultApi
 from qkms_node.frontends.vault.system import NodeStatus
@@ -45,13 +46,16 @@ from qkms_node.telemetry.metrics import ConnectionMetrics
 log = structlog.get_logger(__name__)
 
 _METRICS = {"metrics_local": "node.metrics", "metrics": "node.metrics_over_tls"}
+_MONITORING = {**_METRICS, "probes": "node.probes"}
 _READY = {"crypto": "crypto.ready", "etsi014": "northbound.ready", "skip": "northbound.ready"}
 
 
 class Listeners:
     """The node's listeners. Raises QkmsError and TlsFilesError for unusable files, OSError for grpcio's ports."""
 
-    def __init__(self, base: Foundation, background: Background, health: HealthService) -> None:
+    def __init__(
+        self, base: Foundation, background: Background, health: HealthService, probe_listen: str | None
+    ) -> None:
         self._base = base
         self._archiving = Archiver(
             base.config, self._ledger_s, Retention(base.config.audit, base.calls, base.spool, self._ledger_s)
@@ -81,15 +85,18 @@ class Listeners:
         shared: ConnectionLimit[Connection] = ConnectionLimit(shared_connections())
         # A scrape ends soon and an idle client does not, so here the oldest connection always makes room.
         scrapes: ConnectionLimit[Connection] = ConnectionLimit(METRICS_CONNECTIONS, keeps_authenticated=False)
+        wanted = list_own_listeners(base.config)
+        if probe_listen is not None:
+            wanted["probes"] = ListenerSettings("probes", "--probe-listen", probe_listen, METRICS_IDLE_S)
         self.own = {
             name: Listener(
                 settings,
                 self._build_protocol(name),
-                scrapes if name in _METRICS else shared,
+                scrapes if name in _MONITORING else shared,
                 metrics,
                 self.api.screen,
             )
-            for name, settings in list_own_listeners(base.config).items()
+            for name, settings in wanted.items()
         }
         """All but those of grpcio, by name."""
 
@@ -97,8 +104,8 @@ class Listeners:
         """Returns when every listener accepts calls. Raises OSError."""
         for name, listener in self.own.items():
             port = await listener.start()
-            if name in _METRICS:
-                log.info(_METRICS[name], port=port)
+            if name in _MONITORING:
+                log.info(_MONITORING[name], port=port)
             else:
                 log.info(_READY.get(name, "integration.ready"), protocol=name, listen=listener.settings.address)
         await self._grpc.start()
@@ -142,6 +149,8 @@ class Listeners:
             return XksApi(api, Credentials(xks.credentials_file), xks.prefix, version("qkms"), xks.check_callers)
         if name == "xks_ping":
             return Ping(api.xks.is_serving)
+        if name == "probes":
+            return Probes(metrics)
         if name in _METRICS:
             return Endpoint(metrics, api if name == "metrics" else None)
         assert api.sae is not None

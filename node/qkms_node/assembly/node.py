@@ -47,6 +47,7 @@ class Node:
         links: Links,
         *,
         is_rehearsal: bool = False,
+        probe_listen: str | None = None,
     ) -> None:
         self._is_rehearsal = is_rehearsal
         self._config = config
@@ -54,7 +55,7 @@ class Node:
         self.base.members.is_rehearsal = is_rehearsal
         self._background = Background(self.base)
         self._health = Health(self.base, self._background)
-        self._listeners = Listeners(self.base, self._background, self._health.service)
+        self._listeners = Listeners(self.base, self._background, self._health.service, probe_listen)
         self.listeners = self._listeners.own
         """The listeners that `frontends.listener` serves, by name."""
         self._tasks: list[asyncio.Task[None]] = []

@@ -18,6 +18,7 @@ import click
 import msgspec
 import structlog
 
+from qkms.addresses import split_address
 from qkms.cli.log_queue import queue_output
 from qkms.cli.priorities import prioritize_by_level
 from qkms.cli.signals import notify
@@ -50,6 +51,15 @@ from qkms_node.setup.secrets_folder import SecretsFolder
 log = structlog.get_logger(__name__)
 
 
+def _check_address(context: click.Context, option: click.Parameter, value: str | None) -> str | None:
+    try:
+        if value is not None:
+            split_address(value)
+    except ValueError:
+        raise click.BadParameter(f"{value!r} is not HOST:PORT, such as [::]:9466") from None
+    return value
+
+
 @click.command("serve", cls=NodeCommand)
 @config_option
 @click.option(
@@ -58,7 +68,13 @@ log = structlog.get_logger(__name__)
     metavar="FOLDER",
     help="The node's folder from init, mounted read-only. The folder of --config gets links to its secrets.",
 )
-def command(config_file: Path | None, secrets: Path | None) -> None:
+@click.option(
+    "--probe-listen",
+    metavar="HOST:PORT",
+    callback=_check_address,
+    help="Answer a kubelet's probes at /health/live and /health/ready, over plain HTTP and with a status alone.",
+)
+def command(config_file: Path | None, secrets: Path | None, probe_listen: str | None) -> None:
     """Run the node.
 
     It logs JSON lines to stderr, drains and stops on SIGTERM or SIGINT, and reloads on SIGHUP.
@@ -75,7 +91,7 @@ def command(config_file: Path | None, secrets: Path | None) -> None:
             path = layout.link
     supplied = _prepare_folder(secrets, path) if secrets is not None else None
     layout = find_layout(path) if secrets is None else Layout(secrets / path.name, path.parent.resolve(), secrets)
-    serve(read_config(layout), layout, supplied)
+    serve(read_config(layout), layout, supplied, probe_listen)
 
 
 def _prepare_folder(secrets: Path, path: Path) -> SecretsFolder:
@@ -86,7 +102,9 @@ def _prepare_folder(secrets: Path, path: Path) -> SecretsFolder:
     return supplied
 
 
-def serve(config: Config, layout: Layout, supplied: SecretsFolder | None = None) -> None:
+def serve(
+    config: Config, layout: Layout, supplied: SecretsFolder | None = None, probe_listen: str | None = None
+) -> None:
     """Returns when the node has stopped on request; exits with 1 if it failed."""
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # until there is something to reload
     protect_memory()
@@ -96,16 +114,16 @@ def serve(config: Config, layout: Layout, supplied: SecretsFolder | None = None)
     require_data(config)
     # Lock the folder before opening anything in it: a second process would overwrite the files of the first.
     with locked_folder(config.node.data_dir):
-        _run(_serve(config, layout, supplied))
+        _run(_serve(config, layout, supplied, probe_listen))
 
 
-async def _serve(config: Config, layout: Layout, supplied: SecretsFolder | None) -> None:
+async def _serve(config: Config, layout: Layout, supplied: SecretsFolder | None, probe_listen: str | None) -> None:
     stop = asyncio.Event()
     failure = Failure(stop, config.rpc.drain_ms / 1000)
     recover_replacement(config.tls)
     await confirm_failover(config)
     links = make_links(config)
-    node = Node(config, make_replica_factory(config, links), links)
+    node = Node(config, make_replica_factory(config, links), links, probe_listen=probe_listen)
     loop = asyncio.get_running_loop()
     loop.add_signal_handler(signal.SIGHUP, loop.run_in_executor, None, _reload, config, layout)
     await node.start()
