@@ -25,9 +25,10 @@ PACKAGES := gcc libc6-dev softhsm2 iproute2 iputils-ping nftables faketime wireg
 	strongswan-swanctl libstrongswan-standard-plugins libcharon-extra-plugins prometheus systemd age chromium \
 	radosgw postgresql protobuf-compiler libprotobuf-dev bubblewrap wrk syslog-ng-core haproxy nginx-light \
 	$(if $(shell command -v npm),,nodejs npm)
-# For the guest of test-guest.
+# For the guests of test-guest and test-kubelet.
 GUEST_PACKAGES := mmdebstrap qemu-system-x86 qemu-utils swtpm e2fsprogs python3-pip
-OTHERS := vault cosign go-sops kubernetes-server kubernetes-client etcd mongodb
+OTHERS := vault cosign go-sops kubernetes-server kubernetes-client kubernetes-helm etcd mongodb
+WITH_OTHERS := PATH="$$PATH:$(CURDIR)/.tools/others/bin"
 SOURCE := proto node qkd_adapter client chaos scripts examples
 PROTOS ?= build/protos
 
@@ -39,7 +40,7 @@ export UV_PYTHON_DOWNLOADS := never
 export PYTHONDONTWRITEBYTECODE :=
 
 .DEFAULT_GOAL := help
-.PHONY: help demo up unit test test-all test-slow test-guest test-tools lint docs reference coverage chaos soak fuzz bench-consensus bench-snapshots \
+.PHONY: help demo up unit test test-all test-slow test-guest test-kubelet test-tools manifests lint docs reference coverage chaos soak fuzz bench-consensus bench-snapshots \
 	bench-api bench-services bench-logins bench-keys bench-pulses diagrams pictures stubs protos go sync-client check-types check-source check-stubs dist packages wireguard toxiproxy h2spec others compiler softhsm tunnels
 
 help: ## show the targets
@@ -69,6 +70,12 @@ test-guest: .venv/.synced ## follow the deployment guide in an emulated Debian w
 	tests/guest/build-image var/guest
 	$(RUN) pytest --exitfirst --verbose --capture=no tests/guest/installed_node.py
 
+test-kubelet: .venv/.synced others ## follow the Kubernetes guide under a real kubelet in an emulated guest; needs root on Debian
+	@$(MAKE) --no-print-directory packages PACKAGES="$(GUEST_PACKAGES)"
+	[ -e .tools/python-3.14 ] || micromamba create --yes --quiet --prefix $(CURDIR)/.tools/python-3.14 --channel conda-forge python=3.14
+	$(WITH_OTHERS) tests/guest/kubelet/build-image var/kubelet .tools/python-3.14
+	$(WITH_OTHERS) $(RUN) pytest --exitfirst --verbose --capture=no tests/guest/installed_chart.py
+
 test-tools: packages go wireguard toxiproxy h2spec others ## install tools for some tests: Debian packages (as root) and others
 
 # mypy takes one core for as long as all other checks together.
@@ -90,6 +97,14 @@ docs: .venv/.synced ## build the manual as a searchable offline site, site/index
 
 reference: .venv/.synced ## generate docs/reference from the code
 	$(RUN) python -m scripts.reference
+
+manifests: others ## generate the manifests in examples/kubernetes from the Helm chart
+	for name in network nodes volumes; do \
+		text=$$($(WITH_OTHERS) helm template qkms examples/chart --namespace qkms --set image=registry.example/qkms \
+			--show-only templates/$$name.yaml) || exit; \
+		printf '%s\n' '# Generated from examples/chart by `make manifests`. See docs/operate/kubernetes.md.' "$$text" \
+			| sed '/^# Source:/d; /^$$/d' > examples/kubernetes/$$name.yaml; \
+	done
 
 diagrams: .venv/.synced ## draw the pages' Mermaid diagrams for the site; needs Chromium if one has changed
 	$(RUN) python -m scripts.site.draw_diagrams
@@ -175,11 +190,14 @@ h2spec: .tools/bin/h2spec
 
 # Servers that the integrations are tested with. They are large, so only micromamba installs them, where it is present;
 # without them, their tests are skipped.
-others: .tools/others/.installed
+# The stamp's name depends on the list, so that an existing folder gets a program that is added to it.
+OTHERS_STAMP := .tools/others/.installed-$(firstword $(shell echo $(OTHERS) | cksum))
+others: $(OTHERS_STAMP)
 
-.tools/others/.installed:
+$(OTHERS_STAMP):
 	@if command -v micromamba >/dev/null; then \
-		micromamba create --yes --quiet --prefix $(CURDIR)/.tools/others --channel conda-forge $(OTHERS) && touch $@; \
+		micromamba $(if $(wildcard .tools/others/conda-meta),install --freeze-installed,create) --yes --quiet \
+			--prefix $(CURDIR)/.tools/others --channel conda-forge $(OTHERS) && touch $@; \
 	else echo "micromamba is missing, so tests with these programs will be skipped: $(OTHERS)"; fi
 
 # WireGuard without a kernel module.

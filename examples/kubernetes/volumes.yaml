@@ -1,9 +1,29 @@
-# The data of the nodes. Apart from nodes.yaml, so that deleting the nodes keeps it.
+# Generated from examples/chart by `make manifests`. See docs/operate/kubernetes.md.
+---
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: data-qkms-0
-  namespace: qkms
+  namespace: "qkms"
+  labels:
+    app.kubernetes.io/name: qkms
+  annotations:
+    helm.sh/resource-policy: keep
+spec:
+  accessModes: [ReadWriteOnce]
+  resources:
+    requests:
+      storage: 10Gi
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: backups-qkms-0
+  namespace: "qkms"
+  labels:
+    app.kubernetes.io/name: qkms
+  annotations:
+    helm.sh/resource-policy: keep
 spec:
   accessModes: [ReadWriteOnce]
   resources:
@@ -14,7 +34,26 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: data-qkms-1
-  namespace: qkms
+  namespace: "qkms"
+  labels:
+    app.kubernetes.io/name: qkms
+  annotations:
+    helm.sh/resource-policy: keep
+spec:
+  accessModes: [ReadWriteOnce]
+  resources:
+    requests:
+      storage: 10Gi
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: backups-qkms-1
+  namespace: "qkms"
+  labels:
+    app.kubernetes.io/name: qkms
+  annotations:
+    helm.sh/resource-policy: keep
 spec:
   accessModes: [ReadWriteOnce]
   resources:
@@ -25,7 +64,26 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: data-qkms-2
-  namespace: qkms
+  namespace: "qkms"
+  labels:
+    app.kubernetes.io/name: qkms
+  annotations:
+    helm.sh/resource-policy: keep
+spec:
+  accessModes: [ReadWriteOnce]
+  resources:
+    requests:
+      storage: 10Gi
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: backups-qkms-2
+  namespace: "qkms"
+  labels:
+    app.kubernetes.io/name: qkms
+  annotations:
+    helm.sh/resource-policy: keep
 spec:
   accessModes: [ReadWriteOnce]
   resources:

@@ -11,6 +11,7 @@ import tempfile
 import textwrap
 import tomllib
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -38,12 +39,14 @@ ROOT = Path(__file__).parents[2]
 BIN = Path(sys.executable).parent
 MANIFESTS = sorted((ROOT / "examples" / "kubernetes").rglob("*.yaml"))
 PAGE = ROOT / "docs" / "operate" / "containers.md"
+KUBERNETES = PAGE.with_name("kubernetes.md")
 NODES = ("qkms-0", "qkms-1", "qkms-2")
 FETCH = """
 import ssl, sys, urllib.request
-context = ssl.create_default_context(cafile="/profile/ca.pem")
-context.load_cert_chain("/profile/operator.pem", "/profile/operator.key")
-urllib.request.build_opener(urllib.request.HTTPSHandler(context=context)).open(sys.argv[1])
+context = ssl.create_default_context(cafile=f"{sys.argv[2]}/ca.pem")
+context.load_cert_chain(f"{sys.argv[2]}/operator.pem", f"{sys.argv[2]}/operator.key")
+handlers = urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context)
+urllib.request.build_opener(*handlers).open(sys.argv[1])
 """
 
 
@@ -52,7 +55,9 @@ def read_blocks(page=PAGE):
 
 
 def test_the_pages_show_valid_commands() -> None:
-    lines = Block("", "".join(read_blocks() + read_blocks(PAGE.with_name("deploy.md")))).lines
+    lines = Block(
+        "", "".join(read_blocks() + read_blocks(KUBERNETES) + read_blocks(PAGE.with_name("deploy.md")))
+    ).lines
     ours = (re.search(r"(?<!tag )\bqkms(-node)? (--profile|init|health|status).*", line) for line in lines)
     commands = [shlex.split(found[0], comments=True) for found in ours if found]
     assert len(commands) >= 7
@@ -62,7 +67,6 @@ def test_the_pages_show_valid_commands() -> None:
 def load_manifests() -> dict[tuple[str, str], Any]:
     """The objects of all manifests, by kind and name."""
     found = [one for path in MANIFESTS for one in yaml.safe_load_all(path.read_text())]
-    found = [item for one in found for item in one.get("items", [one])]
     return {(one["kind"], one["metadata"]["name"]): one for one in found}
 
 
@@ -76,6 +80,7 @@ def test_a_pod_gets_only_its_own_secret(name):
     volumes = {volume.pop("name"): volume for volume in pod_spec(name)["volumes"]}
     assert volumes == {
         "data": {"persistentVolumeClaim": {"claimName": f"data-{name}"}},
+        "backups": {"persistentVolumeClaim": {"claimName": f"backups-{name}"}},
         "secret": {"secret": {"secretName": name, "defaultMode": 0o440}},
         "listeners": {"secret": {"secretName": "listeners", "optional": True, "defaultMode": 0o440}},
     }
@@ -162,17 +167,20 @@ class Cluster:
         self.pods = {}
         self.running = {}
         self.specs = {name: pod_spec(name) for name in NODES}
-        self.specs["operator"] = load_manifests()["Pod", "operator"]["spec"]
+        network.attach("operator")
+        (folder / "examples").symlink_to(ROOT / "examples")
+        variables = f"PATH={BIN}:{os.environ['PATH']}", "QKMS_PROFILE=example/operator/profile.toml"
+        self.terminal = [*network.enter("operator"), "env", "-C", folder, *variables]
 
     def follow(self, *words):
-        """Runs the page's block with these words. Of `kubectl`, only `exec` does anything."""
-        [block] = (block for block in read_blocks() if all(word in block for word in words))
-        inside = shlex.join(self.pods["operator"].inside("WORDS")) if "operator" in self.pods else ":"
-        inside = inside.replace("WORDS", '"$@"')
-        kubectl = f'kubectl() {{ [ $1 = exec ] || return 0; until [ $1 = -- ]; do shift; done; {inside} "$@"; }}'
-        environment = os.environ | {"PATH": f"{BIN}:{os.environ['PATH']}"}
-        command = ["bash", "-euc", f"{kubectl}\n{block}"]
-        done = subprocess.run(command, cwd=self.folder, env=environment, capture_output=True, text=True)
+        """Runs the pages' block with these words. `kubectl` only lists the nodes, and runs commands in them."""
+        [block] = (each for each in read_blocks() + read_blocks(KUBERNETES) if all(word in each for word in words))
+        cases = f"*'get replicasets'*) echo {' '.join(NODES)} ;;\n"
+        for name, pod in self.pods.items():
+            inside = shlex.join(pod.inside("WORDS")).replace("WORDS", '"$@"')
+            cases += f"*'exec replicaset/{name} '*) until [ $1 = -- ]; do shift; done; {inside} \"$@\" ;;\n"
+        programs = f'helm() {{ :; }}; kubectl() {{ case "$*" in {cases} esac; }}; export -f kubectl'
+        done = run([*self.terminal, "bash", "-euc", f"{programs}\n{block}"])
         assert done.returncode == 0, done.stdout + done.stderr
 
     def start(self, name, spec=None):
@@ -189,7 +197,7 @@ class Cluster:
         self.running[name].wait_ready(lambda: require(self.pods[name].probe(probe)), timeout_s=60)
 
     def operate(self, *words, data=b""):
-        command = self.pods["operator"].inside("qkms", "--timeout", str(patient(15.0)), *words)
+        command = [*self.terminal, "qkms", "--timeout", str(patient(15.0)), *words]
         done = subprocess.run(command, input=data, capture_output=True, timeout=patient(60))
         assert done.returncode == 0, done.stderr
         return done.stdout
@@ -215,9 +223,9 @@ def cluster(image, tmp_path):
     names["qkms-0"] += " integrations.qkms.svc"
     with connected(f"qkms-{os.getpid()}", (*NODES, "operator"), tmp_path, names) as network:
         made = Cluster(image, tmp_path, network)
-        made.follow("init --cluster")
+        made.follow("init --kubernetes --cluster")
         made.follow("--host integrations")
-        [sections] = re.findall(r"```toml\n(\[metrics].*?)```", PAGE.read_text(), re.DOTALL)
+        [sections] = re.findall(r"```toml\n(\[metrics].*?)```", KUBERNETES.read_text(), re.DOTALL)
         for name in NODES:
             with (tmp_path / "example" / name / "node.toml").open("a") as config:
                 config.write(f"\n{sections}")
@@ -279,8 +287,6 @@ def test_the_manifests_run_the_image_as_a_cluster(cluster):
     """Nodes find each other, renew certificates, and keep their quorum when they start at new addresses."""
     example = cluster.folder / "example"
     pods = cluster.pods
-    cluster.follow("seal.key", "namespace.yaml")
-    shorten(example / "operator", "operator", timedelta(days=1))
     shorten(example / "qkms-1", "node", timedelta(days=1))
     shorten(example / "qkms-2", "node", timedelta(days=-1))  # and it cannot sign
     for name in NODES:
@@ -289,29 +295,95 @@ def test_the_manifests_run_the_image_as_a_cluster(cluster):
     cluster.running["qkms-2"].wait_ready(
         lambda: require(["grep", "-q", "has expired", cluster.folder / "qkms-2.log"])
     )
-    assert "its certificate expired" in run(pods["qkms-2"].probe("livenessProbe")).stderr
+    cluster.wait("qkms-2", "livenessProbe")
+    refusal = run(pods["qkms-2"].probe("readinessProbe")).stdout.lower()
+    assert refusal.startswith("http/1.1 503")
+    assert "content-length: 0" in refusal
+    assert run(pods["qkms-2"].get(9466, "/metrics")).stdout.startswith("HTTP/1.1 404")
+    health = pods["qkms-2"].inside("qkms-node", "health", "--config", "/var/lib/qkms/node/node.toml")
+    assert "its certificate expired" in run(health).stderr
     cluster.follow("cert renew example/qkms-2")
     pods["qkms-2"].update_secrets()
     for name in NODES:
         cluster.wait(name)
 
-    cluster.start("operator")
-    wait_for_renewal(pods["operator"].locate("profile") / "operator.pem")
-    cluster.operate("keys", "create", "orders")
+    # A forwarded port ends at the pod's loopback address, which the renewed certificate must still name.
+    forwarded = example / "operator/forwarded.toml"
+    forwarded.write_text(re.sub(r"qkms-[02] = .*", "", forwarded.read_text()).replace("19202", "9201"))
+    beside = [*cluster.network.enter("qkms-1"), BIN / "qkms", "--profile", forwarded, "--timeout", "50"]
+    require([*beside, "keys", "create", "orders"])
+    issued = run(
+        [*beside, "cert", "issue", "service", "shop", "--ca", example / "ca", "--dir", cluster.folder / "shop"]
+    )
+    assert "forwarded ports" in issued.stderr
     for address in ("qkms-1.qkms.qkms.svc:9465/metrics", "integrations.qkms.svc:8200/v1/transit/keys/orders"):
-        require(pods["operator"].inside("python3", "-c", FETCH, f"https://{address}"))
+        require([*cluster.terminal, sys.executable, "-c", FETCH, f"https://{address}", example / "operator"])
     checked = run(pods["qkms-1"].inside("qkms-node", "check", "--config", "/var/lib/qkms/node/node.toml"))
     assert checked.returncode == 0
     assert "warning: tls" not in checked.stderr
 
     cluster.network.stale.add(("qkms-0", "qkms-1"))
-    cluster.start("qkms-1")
+    detached = pod_spec("qkms-1")  # as with `backups.detached`
+    detached["containers"][0]["volumeMounts"].remove({"name": "backups", "mountPath": "/mnt/backups"})
+    cluster.start("qkms-1", detached)
     cluster.wait("qkms-1", "livenessProbe")
     assert cluster.running["qkms-2"].terminate() == 0
     assert run(pods["qkms-2"].probe("livenessProbe")).returncode == 1
     cluster.operate("keys", "rotate", "orders")
+    with pytest.raises(AssertionError, match="lacks the backups of qkms-1,"):
+        cluster.follow("copy-backups copy")
     wait_for_renewal(pods["qkms-1"].locate("data") / "node" / "node.pem")  # the Secret's older one stays unused
     assert not cluster.find_secrets()
+
+
+@pytest.mark.cluster
+def test_a_restore_has_the_key_that_the_first_node_missed(cluster):
+    for name in NODES:
+        cluster.start(name)
+    for name in NODES:
+        cluster.wait(name)
+    cluster.operate("keys", "create", "early")
+    cluster.operate("recovery", "init", "--out-dir", ".")
+
+    def check_backups():
+        if not all(any(pod.locate("backups").glob("*.backup")) for pod in cluster.pods.values()):
+            raise NotYet("a claim has no backup")
+        require([*cluster.terminal, "qkms", "status", "--check", "--ignore", "disk-opens-keys"])
+
+    wait_for("backups", check_backups, timeout_s=60)
+    assert cluster.running["qkms-0"].terminate() == 0
+    cluster.operate("keys", "create", "late")
+    ciphertext = cluster.operate("encrypt", "late", data=b"kept")
+    for name in NODES:
+        cluster.running.pop(name).terminate()
+        shutil.rmtree(cluster.pods[name].locate("data"))
+
+    cluster.follow("--for-restore")
+    for name in NODES:
+        cluster.start(name)
+    for name in NODES:
+        cluster.wait(name, "livenessProbe")
+    cluster.follow("copy-backups copy")
+    shares = b"".join(path.read_bytes() for path in cluster.folder.glob("recovery-*-[123].txt"))
+    cluster.operate("backup", "restore", "copy", data=shares)
+    assert cluster.operate("decrypt", "late", data=ciphertext) == b"kept"
+
+
+def test_the_secrets_plugin_reads_a_folder_that_an_administrator_copied(image, tmp_path):
+    (tmp_path / "etcd").mkdir(mode=0o700)
+    write_durably(tmp_path / "etcd/profile.toml", b"")
+    (tmp_path / "manifests").mkdir()
+    shutil.copy(ROOT / "examples/kubernetes-secrets/plugin.yaml", tmp_path)
+    require(["chown", "-R", "1000", tmp_path / "etcd"])
+    [block] = (each for each in read_blocks(ROOT / "docs/integrations/kubernetes.md") if "sudo install" in each)
+    require(["env", "-C", tmp_path, "bash", "-ec", block.replace("sudo ", "").replace("/etc/kubernetes", ".")])
+
+    def use(folder):
+        words = ["sh", "-c", "cat /profile/profile.toml && touch /profile/renewed"]
+        return run(replace(image, user="0:0").command(words, [Mount(tmp_path / folder, "/profile")]))
+
+    assert "Permission denied" in use("etcd").stderr
+    assert use("qkms/etcd").returncode == 0
 
 
 @pytest.mark.cluster
@@ -319,12 +391,16 @@ def test_the_volumes_of_0_3_0_lose_their_secrets_and_keep_their_keys(cluster):
     *_, old = yaml.safe_load_all((ROOT / "tests/vectors/kubernetes-nodes-d45fc42.yaml").read_text())
     spec = old["spec"]["template"]["spec"]
     for name in NODES:
+        home = cluster.folder / "example" / name  # as `init` wrote it then
+        (home / "seal.key").unlink()
+        (home / "node.toml").write_text(
+            (home / "node.toml").read_text().replace('[backup]\ndir = "/mnt/backups"', "")
+        )
         claim = {
             "name": "data",
             "persistentVolumeClaim": {"claimName": f"data-{name}"},
         }  # as a StatefulSet names it
         cluster.start(name, spec | {"volumes": [*spec["volumes"], claim]})
-    cluster.start("operator")
     cluster.wait("qkms-0")
     cluster.operate("keys", "create", "orders")
     ciphertext = cluster.operate("encrypt", "orders", data=b"kept")

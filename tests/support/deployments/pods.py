@@ -20,6 +20,14 @@ from deployments.containers import Image, Mount
 
 Manifest = Mapping[str, Any]
 
+_GET = r"""
+exec 3<>/dev/tcp/{address}/{port}
+printf 'GET {path} HTTP/1.1\r\nHost: pod\r\nConnection: close\r\n\r\n' >&3
+response=$(cat <&3)
+echo "$response"
+[[ $response = 'HTTP/1.1 200'* ]]
+"""
+
 
 class Network:
     """The namespaces of pods, and their name service: an /etc/hosts for each, in `folder`.
@@ -38,6 +46,11 @@ class Network:
 
     def hosts(self, pod: str) -> Path:
         return self._folder / f"{pod}.hosts"
+
+    def enter(self, pod: str) -> list[str]:
+        """The prefix of a command that runs on this machine, but with the network and host names of a pod."""
+        script = 'mount --bind "$0" /etc/hosts && exec "$@"'
+        return ["ip", "netns", "exec", self.namespaces[pod], "sh", "-c", script, str(self.hosts(pod))]
 
     def attach(self, pod: str) -> None:
         """Gives a pod a new address. Nothing answers at its previous one."""
@@ -140,7 +153,15 @@ class Pod:
 
     def probe(self, name: str) -> list[str]:
         """The command of a probe of the first container."""
-        return self.inside(*self.spec["containers"][0][name]["exec"]["command"])
+        probe = self.spec["containers"][0][name]
+        if "exec" in probe:
+            return self.inside(*probe["exec"]["command"])
+        return self.get(**probe["httpGet"])
+
+    def get(self, port: int, path: str) -> list[str]:
+        """The command that prints the response to a request at the pod's address, and fails unless it is 200."""
+        script = _GET.format(address=self.network.addresses[self.name], port=port, path=path)
+        return [*self.network.enter(self.name), "bash", "-ec", script]
 
     def inside(self, *words: str) -> list[str]:
         """The command that runs `words` in the first container."""

@@ -1,0 +1,32 @@
+{{- define "qkms.labels" -}}
+app.kubernetes.io/name: qkms
+{{- with .Values.labels }}
+{{ toYaml . }}
+{{- end }}
+{{- end }}
+
+{{/* The namespace and the labels of an object. */}}
+{{- define "qkms.metadata" -}}
+namespace: {{ quote .Release.Namespace }}
+labels:
+  {{- include "qkms.labels" . | nindent 2 }}
+{{- end }}
+
+{{/* Takes the root context, the claim's name, and its section of the values. */}}
+{{- define "qkms.claim" -}}
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: {{ .name }}
+  {{- include "qkms.metadata" .root | nindent 2 }}
+  annotations:
+    helm.sh/resource-policy: keep
+spec:
+  accessModes: [{{ .values.accessMode | default "ReadWriteOnce" }}]
+  {{- with .values.storageClass }}
+  storageClassName: {{ quote . }}
+  {{- end }}
+  resources:
+    requests:
+      storage: {{ .values.size }}
+{{- end }}

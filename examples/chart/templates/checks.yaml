@@ -1,0 +1,16 @@
+{{- /* Refuses what the schema cannot see. This file yields no object. */}}
+{{- $dropped := list }}
+{{- range (lookup "apps/v1" "ReplicaSet" .Release.Namespace "").items }}
+  {{- $node := dig "metadata" "labels" "qkms-node" "" . }}
+  {{- if and $node (not (has $node $.Values.nodes)) }}
+    {{- $dropped = append $dropped $node }}
+  {{- end }}
+{{- end }}
+{{- if $dropped }}
+  {{- fail (printf "nodes: this would stop %s. Give Helm your values file, or delete the ReplicaSets of removed nodes first" (join " and " $dropped)) }}
+{{- end }}
+{{- range concat (keys .Values.backups.existingClaims) .Values.backups.detached }}
+  {{- if not (has . $.Values.nodes) }}
+    {{- fail (printf "backups: %s is not one of the nodes; correct or remove it" .) }}
+  {{- end }}
+{{- end }}

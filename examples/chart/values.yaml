@@ -1,0 +1,80 @@
+# docs/operate/kubernetes.md has the steps. A namespace holds one cluster, because the names of its objects are fixed.
+# A changed value restarts no pod: run examples/kubernetes/restart-nodes after `helm upgrade`.
+
+# Required: the image that you built from examples/container/Containerfile, with its tag or digest.
+image: ""
+imagePullPolicy: IfNotPresent
+imagePullSecrets: []  # such as [{name: registry}]
+
+# The ids of the nodes. Each needs a Secret of that name. Changing this list does not change the cluster's members.
+nodes: [qkms-0, qkms-1, qkms-2]
+
+# The claim data-NODE of each node. An empty class means the default one.
+storage:
+  storageClass: ""
+  size: 10Gi
+
+# The claim backups-NODE of each node. Choose storage that does not fail together with the data.
+backups:
+  storageClass: ""
+  size: 10Gi
+  accessMode: ReadWriteOnce
+  # Your own claims in place of those, such as {qkms-0: qkms-backups}.
+  existingClaims: {}
+  # Nodes that run without their claim, because a pod cannot start while one of its volumes is unavailable.
+  detached: []
+
+# The ledger is in memory: see docs/operate/capacity.md.
+resources:
+  requests: {cpu: 500m, memory: 512Mi}
+  limits: {memory: 2Gi}
+
+scheduling:
+  # Set this to false only for a trial, because one machine's failure could then stop the cluster.
+  separateMachines: true
+  # Nodes spread over the zones that have room. With true, a pod waits instead of making the spread uneven, and runs
+  # only on machines with the label topology.kubernetes.io/zone.
+  requireZones: false
+  nodeSelector: {}
+  nodeAffinity: {}
+  tolerations: []
+  priorityClassName: ""
+
+# For every object, including the pods.
+labels: {}
+podAnnotations: {}
+
+# Set a field to null to leave it to the platform.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: [ALL]
+
+# The Service `integrations`. A port answers once node.toml has its section. Set a port to null to close it.
+listeners:
+  serviceType: ClusterIP
+  annotations: {}
+  ports:
+    vault: 8200
+    kmip: 5696
+    xks: 8443
+    etsi014: 9301
+    skip: 9302
+
+networkPolicy:
+  # For logins, nodes may fetch the keys of issuers from any address, at the ports 443 and 6443. Set this to false if
+  # you have no issuers, if all have --jwks, or if extraEgress names their addresses.
+  allowIssuers: true
+  # For callers outside Kubernetes, such as [{from: [{ipBlock: {cidr: 10.0.0.0/24}}], ports: [{port: 8443}]}].
+  extraIngress: []
+  # For QKD devices, such as [{to: [{ipBlock: {cidr: 10.0.0.1/32}}], ports: [{port: 9301}]}].
+  extraEgress: []

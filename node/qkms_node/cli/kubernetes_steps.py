@@ -1,0 +1,46 @@
+"""The steps that `qkms-node init --kubernetes` prints. They are those of docs/operate/kubernetes.md."""
+
+from collections.abc import Iterator
+from pathlib import Path
+from shlex import quote
+
+from qkms_node.cli.init_steps import SAFE, Step
+from qkms_node.setup.bootstrap import ClusterSpec
+from qkms_node.setup.kubernetes import DEFAULT_NAMESPACE, PROFILE, VALUES, find_namespace
+
+
+def install_chart(folder: Path, spec: ClusterSpec, *, for_restore: bool) -> Iterator[Step]:
+    """Yields the steps from the written folder to a status of OK."""
+    namespace = find_namespace(spec)
+    scripts = "examples/kubernetes"
+    if namespace != DEFAULT_NAMESPACE:
+        scripts = f"NAMESPACE={namespace} {scripts}"
+    profile = quote(str(folder / PROFILE))
+    values = quote(str(folder / VALUES))
+    when = "Once the old data volumes are deleted" if for_restore else "Within an hour"
+    waiting = "" if for_restore else " --wait --timeout 15m"
+    yield f"Set your image and the storage class of the backups in {folder / VALUES}.", []
+    yield (
+        f"{when}, create the Secrets and start the nodes, in a checkout:",
+        [
+            f"kubectl apply --server-side --force-conflicts --kustomize {quote(str(folder))}",
+            f"helm install qkms examples/chart --namespace {namespace} --values {values}{waiting}",
+        ],
+    )
+    yield (
+        "Forward a port to each node:",
+        [f"{scripts}/forward-ports {profile} &", f"export QKMS_PROFILE={profile}"],
+    )
+    if for_restore:
+        restore = "qkms backup restore copy"
+        yield (
+            "Restore the backups of all nodes:",
+            [f"{scripts}/copy-backups copy", f"{restore} --dry-run", restore],
+        )
+    else:
+        yield (
+            f"Mount a removable disk at {SAFE}, create recovery shares, and give each to a different person:",
+            [f"qkms recovery init --out-dir {SAFE}"],
+        )
+    yield "Check that every guarantee holds. This says OK, or what is missing:", ["qkms status --check"]
+    yield f"Take the folders of the CA and the nodes in {folder} offline: each gives access to every key.", []

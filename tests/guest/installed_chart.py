@@ -1,0 +1,162 @@
+"""Follows docs/operate/kubernetes.md under a real kubelet. `make test-kubelet` runs this before a release.
+
+The tests are steps in the life of one cluster, so they run in order. The name of this file keeps it out of the
+other suites, because the emulated CPU needs many minutes.
+"""
+
+import os
+import subprocess
+import time
+import tomllib
+
+import pytest
+import tomli_w
+import yaml
+
+from deployments.installed_programs import BIN
+from qkms_dev.cluster.process import Process
+from runbooks.documented_commands import ROOT
+from runbooks.walkthrough import read_blocks, require_shown
+
+pytestmark = [pytest.mark.timeout(1800), pytest.mark.cluster]
+
+PAGE = "operate/kubernetes.md"
+RIG = str(ROOT / "tests/guest/kubelet/rig")
+SLOW_RAFT = {
+    "election_timeout_min_ms": 3_000,
+    "election_timeout_max_ms": 6_000,
+    "heartbeat_ms": 700,
+    "leader_fallback_ms": 3_000,
+    "propose_timeout_ms": 60_000,
+    "barrier_timeout_ms": 60_000,
+}
+
+
+class Admin:
+    """The administrator's terminal, which reaches the nodes only through forwarded ports."""
+
+    def __init__(self, folder):
+        self.folder = folder
+        profile = str(folder / "example/operator/forwarded.toml")
+        self._environment = {
+            "PATH": f"{BIN}:{os.environ['PATH']}",
+            "HOME": str(folder),
+            "RIG": str(folder / "rig"),
+            "QKMS_PROFILE": profile,
+        }
+        command = [RIG, "admin", str(ROOT / "examples/kubernetes/forward-ports"), profile]
+        self.forwarding = Process("forward-ports", command, folder / "forwarding.log", self._environment)
+
+    def rig(self, *words):
+        lines = []
+        options = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+        with subprocess.Popen(
+            [RIG, *words], cwd=self.folder, env=self._environment, text=True, **options
+        ) as child:
+            try:
+                for line in child.stdout:
+                    print(line, end="", flush=True)
+                    lines.append(line)
+            except BaseException:
+                child.kill()
+                raise
+        assert child.returncode == 0
+        return "".join(lines)
+
+    def type(self, block):
+        print(f"\n{time.strftime('%T')} $ {block.strip()}", flush=True)
+        return self.rig("admin", "bash", "-ec", block.replace("/media/safe", "safe"))
+
+    def wait_until(self, condition):
+        return self.type(f"until {condition.strip()}; do sleep 10; done")
+
+    def set_values(self, **values):
+        path = self.folder / "example/values.yaml"
+        path.write_text(yaml.safe_dump(yaml.safe_load(path.read_text()) | values))
+
+    def adapt_to_guest(self):
+        """After `init`: raises the timeouts, and sets the guest's clock, so that new certificates are valid."""
+        for path in self.folder.glob("example/qkms-?/node.toml"):
+            config = tomllib.loads(path.read_text())
+            config["raft"] |= SLOW_RAFT
+            config["root"]["confirm_timeout_ms"] = 120_000
+            path.write_text(tomli_w.dumps(config))
+        profile = self.folder / "example/operator/forwarded.toml"
+        profile.write_text(f"timeout_s = 180\nattempt_timeout_s = 60\n{profile.read_text()}")
+        self.type(f'{RIG} guest <<<"date -s @$(date +%s)"')
+
+    def list_pods(self, field):
+        return self.type(f"kubectl get pods -n qkms -o 'jsonpath={{.items[*].{field}}}'").split()
+
+    def keep_message(self, key):
+        self.type(f"qkms keys create {key}; echo kept | qkms encrypt {key} > {key}.bin")
+
+    def require_message(self, key):
+        assert self.type(f"qkms decrypt {key} < {key}.bin").endswith("kept\n")
+
+
+@pytest.fixture(scope="module")
+def admin(tmp_path_factory):
+    made = Admin(tmp_path_factory.mktemp("kubelet"))
+    (made.folder / "rig").mkdir()
+    (made.folder / "safe").mkdir()
+    (made.folder / "examples").symlink_to(ROOT / "examples")
+    try:
+        made.rig("up", str(ROOT / "var/kubelet"))
+        made.rig("volumes", *(f"volume-{number}" for number in range(12)))
+        yield made
+    finally:
+        if made.forwarding.running:
+            made.forwarding.terminate()
+        made.rig("down")
+
+
+def test_install(admin):
+    init, install, _, shares, check = read_blocks(PAGE, "Install")
+    output = admin.type(init)
+    admin.adapt_to_guest()
+    admin.set_values(
+        image="localhost/qkms:1", scheduling={"separateMachines": False}, resources={"requests": {"cpu": "250m"}}
+    )
+    output += admin.type(install)
+    admin.forwarding.start()
+    admin.type(shares)
+    require_shown(PAGE, "Install", output + admin.wait_until(check))
+    admin.keep_message("first")
+
+
+def test_upgrade(admin):
+    admin.set_values(image="localhost/qkms:2")
+    [block] = read_blocks(PAGE, "Restart or upgrade")
+    require_shown(PAGE, "Restart or upgrade", admin.type(block))
+    assert admin.list_pods("spec.containers[0].image") == ["localhost/qkms:2"] * 3
+    admin.require_message("first")
+
+
+def test_lose_a_volume(admin):
+    ask = "kubectl get pvc data-qkms-2 -n qkms -o 'jsonpath={.spec.volumeName}'"
+    before = admin.type(ask)
+    admin.type(*read_blocks(PAGE, "One volume is lost"))
+    admin.wait_until("qkms status --check")
+    assert admin.type(ask) != before
+
+
+def test_restore_a_key_that_the_first_node_missed(admin):
+    admin.type("kubectl delete replicaset qkms-0 -n qkms --cascade=foreground")
+    admin.keep_message("second")
+    stop, init, start, restore = read_blocks(PAGE, "Restore a backup")
+    admin.type(stop + init)
+    admin.adapt_to_guest()
+    output = admin.type(start)
+    output += admin.type("".join(f"cat safe/*-[123].txt | {line}\n" for line in restore.splitlines()))
+    require_shown(PAGE, "Restore a backup", output)
+    admin.require_message("first")
+    admin.require_message("second")
+    admin.wait_until("qkms status --check")
+
+
+def test_continue_alone(admin):
+    admin.type("".join(read_blocks(PAGE, "Continue alone")))
+    assert admin.list_pods("spec.hostname") == ["qkms-2"]
+    admin.require_message("second")
+    admin.keep_message("third")

@@ -1,0 +1,286 @@
+"""Helm installs the chart against a real API server, with Kubernetes' own controllers and scheduler."""
+
+import base64
+import re
+import subprocess
+from functools import partial
+from itertools import count
+
+import pytest
+import yaml
+
+from other_servers.control_plane import ControlPlane
+from other_servers.other_programs import program
+from qkms_dev.cluster.process import Process
+from qkms_dev.cluster.waits import NotYet, wait_for
+from runbooks.documented_commands import ROOT
+from runbooks.walkthrough import read_blocks
+
+pytestmark = [pytest.mark.slow, pytest.mark.cluster]
+
+NODES = ["qkms-0", "qkms-1", "qkms-2"]
+RESTART = "examples/kubernetes/restart-nodes"
+_numbers = count()
+
+
+def render(*options):
+    command = [program("helm"), "template", "qkms", ROOT / "examples/chart", "--namespace=qkms"]
+    return subprocess.run(
+        [*command, "--set=image=registry.example/qkms", *options], capture_output=True, text=True
+    )
+
+
+def index(*texts):
+    return {(one["kind"], one["metadata"]["name"]): one for text in texts for one in yaml.safe_load_all(text)}
+
+
+def test_the_manifests_are_those_of_the_chart_and_have_no_secret():
+    rendered = index(render().stdout)
+    assert rendered == index(*(path.read_text() for path in ROOT.glob("examples/kubernetes/*.yaml"))), (
+        "run make manifests"
+    )
+    assert not {"Secret", "Pod"} & {kind for kind, _ in rendered}
+
+
+@pytest.mark.parametrize(
+    ("value", "named"),
+    [
+        ("image=", "image"),
+        ("replicas=5", "replicas"),
+        ("nodes={a,a}", "nodes"),
+        ("labels.qkms-node=a", "qkms-node"),
+        ("listeners.ports.vault=9101", "vault"),
+        ("backups.existingClaims.qkms-7=claim", "qkms-7 is not one of the nodes"),
+    ],
+)
+def test_a_wrong_value_is_refused(value, named):
+    done = render("--set", value)
+    assert done.returncode
+    assert named in done.stderr
+
+
+def describe_machine(pool, number):
+    """The machines of zone a are far larger, which attracts the scheduler."""
+    labels = {"kubernetes.io/hostname": f"{pool}-{number}", "pool": pool}
+    if pool != "none":
+        labels |= {"topology.kubernetes.io/zone": pool, "zoned": "yes"}
+    room = {"cpu": "256", "memory": "256Gi"} if pool == "a" else {"cpu": "4", "memory": "4Gi"}
+    return {
+        "metadata": {"name": f"{pool}-{number}", "labels": labels},
+        "status": {"allocatable": room | {"pods": "99"}},
+    }
+
+
+@pytest.fixture(scope="module")
+def plane(tmp_path_factory):
+    made = ControlPlane(tmp_path_factory.mktemp("kubernetes"))
+    try:
+        made.start()
+        made.create("Node", (describe_machine(pool, n) for pool in ("a", "b", "c", "none") for n in range(3)))
+        volume = {"capacity": {"storage": "10Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/none"}}
+        made.create("PersistentVolume", ({"metadata": {"name": f"v{n}"}, "spec": volume} for n in range(60)))
+        yield made
+    finally:
+        made.stop()
+
+
+class Release:
+    """A namespace with the Secrets of a new cluster."""
+
+    def __init__(self, plane, namespace):
+        self.plane = plane
+        self.namespace = namespace
+
+    def helm(self, verb, options="", status=0):
+        chart = f"examples/chart --values {self.namespace}/values.yaml --set image=qkms:1"
+        chart = chart if verb in ("install", "upgrade") else ""
+        return self.plane.type(f"helm {verb} qkms {chart} --namespace {self.namespace} {options}", status)
+
+    def get(self, kinds):
+        return self.plane.get(kinds, self.namespace)
+
+    def list_ids(self, kinds):
+        """The ids of the objects that are not being deleted, except Helm's own."""
+        found = (each["metadata"] for each in self.get(kinds))
+        return {each["uid"] for each in found if "deletionTimestamp" not in each and "helm" not in each["name"]}
+
+    def wait_scheduled(self):
+        def check():
+            pods = [pod for pod in self.get("pods") if "nodeName" in pod["spec"]]
+            if len(pods) != len(NODES):
+                raise NotYet(f"{len(pods)} have a machine")
+            return pods
+
+        return wait_for("three pods", check, timeout_s=90)
+
+    def run_pods(self, down=()):
+        for pod in self.wait_scheduled():
+            self.plane.report(pod, ready=pod["spec"]["hostname"] not in down)
+        up = " ".join(node for node in NODES if node not in down)
+        wait = f"kubectl wait --namespace {self.namespace} --timeout 80s"
+        self.plane.type(f"{wait} replicaset {up} --for 'jsonpath={{.status.availableReplicas}}=1'")
+        self.plane.type(f"{wait} pdb qkms --for 'jsonpath={{.status.currentHealthy}}={len(NODES) - len(down)}'")
+
+    def start_restart(self):
+        environment = self.plane.environment | {"NAMESPACE": self.namespace}
+        script = Process(
+            "restart", [str(ROOT / RESTART)], self.plane.folder / f"{self.namespace}.log", environment
+        )
+        script.start()
+        return script
+
+
+@pytest.fixture
+def release(plane):
+    namespace = f"keys-{next(_numbers)}"
+    nodes = " ".join(f"--node {node}={node}.qkms.{namespace}.svc" for node in NODES)
+    steps = plane.type(f"qkms-node init --kubernetes --cluster {namespace} {nodes}")
+    plane.type(next(line for line in steps.splitlines() if "kubectl apply" in line))
+    return Release(plane, namespace)
+
+
+@pytest.mark.parametrize(
+    ("selector", "zones"), [("zoned=yes", {"a", "b", "c"}), ("pool=a", {"a"}), ("pool=none", {"none"})]
+)
+def test_nodes_spread_over_the_zones_that_exist(release, selector, zones):
+    release.helm("install", f"--set-string scheduling.nodeSelector.{selector}")
+    machines = {pod["spec"]["nodeName"] for pod in release.wait_scheduled()}
+    assert len(machines) == 3
+    assert {machine.partition("-")[0] for machine in machines} == zones
+
+
+def test_helm_stops_no_pod_and_keeps_the_data(release):
+    release.helm("install")
+    release.wait_scheduled()
+    everything = release.list_ids("pods,replicasets,pvc,secrets")
+    kept = release.list_ids("pvc,secrets")
+    assert len(kept) == 9
+
+    release.helm("upgrade", "--set image=qkms:2,labels.team=keys")
+    release.helm("rollback")
+    assert "would stop qkms-1 and qkms-2" in release.helm("upgrade", "--set 'nodes={qkms-0}'", status=1)
+    assert release.list_ids("pods,replicasets,pvc,secrets") == everything
+
+    release.helm("uninstall")
+    assert release.list_ids("pvc,secrets") == kept
+    release.helm("install")
+
+
+def test_a_secret_has_exactly_the_folder_of_its_node(release):
+    secrets = {each["metadata"]["name"]: each["data"] for each in release.get("secrets")}
+    assert list(secrets) == NODES
+    for node, data in secrets.items():
+        files = {
+            path.name: path.read_bytes() for path in (release.plane.folder / release.namespace / node).iterdir()
+        }
+        assert {name: base64.b64decode(content) for name, content in data.items()} == files
+
+
+VALUES = """
+imagePullSecrets: [{name: my-registry}]
+storage: {storageClass: my-disks, size: 21Gi}
+backups:
+  storageClass: my-share
+  accessMode: ReadWriteMany
+  existingClaims: {qkms-0: my-claim}
+  detached: [qkms-1]
+resources: {limits: {memory: 7Gi}}
+scheduling:
+  requireZones: true
+  nodeAffinity:
+    requiredDuringSchedulingIgnoredDuringExecution:
+      nodeSelectorTerms: [{matchExpressions: [{key: my-affinity, operator: Exists}]}]
+  tolerations: [{key: my-taint, operator: Exists}]
+  priorityClassName: my-priority
+labels: {team: my-team}
+podAnnotations: {note: my-note}
+podSecurityContext: {runAsUser: null}
+listeners: {serviceType: NodePort, annotations: {note: my-balancer}, ports: {kmip: null, vault: 8201}}
+networkPolicy:
+  allowIssuers: false
+  extraIngress: [{ports: [{port: my-ingress}]}]
+  extraEgress: [{ports: [{port: my-egress}]}]
+"""
+
+
+def test_the_values_reach_the_api_server(release):
+    (release.plane.folder / "all.yaml").write_text(VALUES)
+    release.helm("install", "--values all.yaml")
+    stored = yaml.safe_dump(release.get("replicasets,pvc,services,networkpolicies"))
+    wanted = [
+        *re.findall(r"my-\w+", VALUES),
+        "21Gi",
+        "7Gi",
+        "ReadWriteMany",
+        "DoNotSchedule",
+        "NodePort",
+        "port: 8201",
+    ]
+    assert [each for each in wanted if each not in stored] == []
+    unwanted = ["backups-qkms-0", "claimName: backups-qkms-1", "runAsUser", "port: 5696", "issuers"]
+    assert [each for each in unwanted if each in stored] == []
+
+
+def test_a_restart_never_stops_a_second_node(release):
+    release.helm("install")
+    release.run_pods(down=["qkms-1"])
+    release.helm("upgrade", "--set image=qkms:2")
+    script = release.start_restart()
+
+    def list_stopping():
+        if not (pods := [pod for pod in release.get("pods") if "deletionTimestamp" in pod["metadata"]]):
+            raise NotYet(script.log.read_text())
+        return pods
+
+    def require_said(text):
+        if text not in script.log.read_text():
+            raise NotYet(script.log.read_text())
+
+    try:
+        for node in ("qkms-1", "qkms-0", "qkms-2"):
+            [pod] = wait_for("an eviction", list_stopping, timeout_s=60)
+            assert pod["spec"]["hostname"] == node
+            release.plane.remove(pod)
+            script.wait_ready(partial(require_said, f"Waiting, because {node} is not available"))
+            pods = release.wait_scheduled()
+            assert not any("deletionTimestamp" in pod["metadata"] for pod in pods)
+            release.plane.report(pods[NODES.index(node)], ready=True)
+        wait_for("the end", partial(require_said, "All nodes are restarted"), timeout_s=60)
+    finally:
+        script.kill()
+    assert [pod["spec"]["containers"][0]["image"] for pod in pods] == ["qkms:2"] * 3
+
+
+def test_a_restart_gives_up_while_two_nodes_are_down(release):
+    release.helm("install")
+    release.run_pods(down=["qkms-1", "qkms-2"])
+    pods = release.list_ids("pods")
+    said = release.plane.type(f"NAMESPACE={release.namespace} TIMEOUT_S=0 {RESTART}", status=1)
+    assert "Stopped, because qkms-2 is not available" in said
+    assert release.list_ids("pods") == pods
+
+
+def test_the_manifests_of_0_6_0_move_to_the_chart_with_their_pods_volumes_and_seal_keys(plane):
+    release = Release(plane, "qkms")
+    nodes = " ".join(f"--node {node}={node}.qkms.qkms.svc" for node in NODES)
+    plane.type(f"""
+        qkms-node init --cluster example {nodes}
+        for name in namespace network nodes volumes; do
+            git -C {ROOT} show 7e9d28c:examples/kubernetes/$name.yaml | kubectl apply --filename -
+        done
+        for name in {" ".join(NODES)}; do
+            head -c 32 /dev/urandom > example/$name/seal.key
+            kubectl create secret generic $name --namespace qkms --from-file example/$name
+        done
+    """)
+    release.run_pods()
+    before = release.list_ids("pods,pvc,services")
+    seal_keys = [each["data"]["seal.key"] for each in release.get("secrets")]
+
+    init, adopt = read_blocks("releases/0.7.0.md", "Move to the Helm chart")
+    plane.type(f"""{init} sed -i 's/^image:.*/image: qkms:1/' example/values.yaml""")
+    plane.type(adopt.replace(RESTART, ""))
+
+    release.run_pods()
+    assert before <= release.list_ids("pods,pvc,services")
+    assert [each["data"]["seal.key"] for each in release.get("secrets")[:3]] == seal_keys
