@@ -59,6 +59,11 @@ def test_a_wrong_value_is_refused(value, named):
     assert named in done.stderr
 
 
+def test_a_node_continues_alone_with_the_values_of_its_cluster():
+    rendered = index(render("--set", "nodes={qkms-2},backups.existingClaims.qkms-0=claim").stdout)
+    assert [name for kind, name in rendered if kind in ("ReplicaSet", "PodDisruptionBudget")] == ["qkms-2"]
+
+
 def describe_machine(pool, number):
     """The machines of zone a are far larger, which attracts the scheduler."""
     labels = {"kubernetes.io/hostname": f"{pool}-{number}", "pool": pool}

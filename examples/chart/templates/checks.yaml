@@ -9,8 +9,9 @@
 {{- if $dropped }}
   {{- fail (printf "nodes: this would stop %s. Give Helm your values file, or delete the ReplicaSets of removed nodes first" (join " and " $dropped)) }}
 {{- end }}
+{{- /* A node that continues alone keeps the values of its whole cluster. */}}
 {{- range concat (keys .Values.backups.existingClaims) .Values.backups.detached }}
-  {{- if not (has . $.Values.nodes) }}
+  {{- if and (gt (len $.Values.nodes) 1) (not (has . $.Values.nodes)) }}
     {{- fail (printf "backups: %s is not one of the nodes; correct or remove it" .) }}
   {{- end }}
 {{- end }}
