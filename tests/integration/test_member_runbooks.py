@@ -48,6 +48,7 @@ def describe_members(cluster):
 
 
 @pytest.mark.skipif(softhsm.module() is None, reason="needs SoftHSM2 (make test-tools)")
+@pytest.mark.unforked
 def test_all_founders_are_replaced_while_a_service_sees_no_error(tmp_path):
     def equip_first_node(cluster):
         listen = cluster.shell.localize

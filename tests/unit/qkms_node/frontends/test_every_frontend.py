@@ -108,7 +108,7 @@ async def tenant_quota(node, subject):
 async def witness(node, subject):
     node.api.pipeline.serve_as_witness("node-1", "test")
     own = ("AuditService/", "QkdService/", "metrics/")
-    own += tuple(f"ClusterService/{method}" for method in ("GetStatus", "Seal", "Unseal"))
+    own += tuple(f"ClusterService/{method}" for method in ("GetStatus", "Seal", "Unseal", "Approve"))
     served = ("GetStatus", "GetAuditHead", "ListLinks", "scrape")
     return lambda row: row.label in served and "OK" if row.method.startswith(own) else "ROOT_NOT_READY"
 
