@@ -115,7 +115,8 @@ async def test_one_late_approval_replaces_the_recovery_shares(sim):
         task, ids = await begin(sim, alice, alice.init_recovery(3, 2, replace=current, timeout=10))
         await asyncio.sleep(12)
         assert (await alice.get_recovery()).set_id == (current or "")
-        await sim.connect(BOB).approve(ids[0])
+        shown = await sim.connect(BOB).approve(ids[0])
+        assert ("present shares" if current else "NO recovery shares") in shown.fields[-1]
         made = await task
         assert (len(ids), made.warning) == (1, "")
         current = made.set_id

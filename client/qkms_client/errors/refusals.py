@@ -371,7 +371,7 @@ class PermissionDenied(QkmsError):
 class ApprovalRequired(PermissionDenied):
     """The call needs a second person. After `wait_for_approvals`, a client waits instead of raising this."""
 
-    advice = "give the id to an approver; see docs/operate/approvals.md"
+    advice = "call wait_for_approvals first, because a repeated call may be a new request with a new id"
 
     @property
     def approval_id(self) -> str:

@@ -13,6 +13,7 @@ from typing import Any
 
 from qkms.serials import parse_decimal_serial, parse_serial
 from qkms.v1.certificate_pb2 import RevokeCertificatesRequest
+from qkms.v1.cluster_pb2 import SetRecoveryRequest
 from qkms_node.ledger.state import State
 
 _EVERY_KEY = "This gives the requester EVERY KEY"
@@ -22,7 +23,8 @@ EFFECTS = {
     "cluster.add": f"add a node. {_EVERY_KEY} through its join token, unless the node is a witness.",
     "backup.restore": "bring in keys from a backup of their choice. A whole restore also brings its permissions.",
     "tokens.create": "create or renew a token. They can then act alone, with the permissions of its principal.",
-    "policies.*": "change a policy. This can give a service any key, or take it away.",
+    "policies.update": "replace all rules of a policy. This can give a service any key, or take it away.",
+    "policies.*": "create or delete a policy. This can give a service any key, or take it away.",
     "roles.*": "change who has a policy. This can give a service any key, or take it away.",
     "issuers.*": "change who may log in. Whoever controls an issuer can act as the services that it names.",
     "grants.create": "delegate their permissions. The grantee can then use these keys without approval.",
@@ -38,8 +40,8 @@ EFFECTS = {
     "crypto.lease": "lease a key. This gives the requester key material, to use outside the cluster.",
     "keys.import": "import key material. Whoever supplied it can read all that it will protect.",
     "keys.create": "create a key with these settings.",
-    "keys.update": "change the settings that update_mask names. This can lift a key's protection, or its use.",
-    "keys.destroy": "DESTROY a key version. After the grace period, its data can never be decrypted.",
+    "keys.update": "set what update_mask names; without a value, switch it OFF. This can lift a key's protection.",
+    "keys.destroy": "DESTROY a key version. Its data is lost after the listed grace, or else the default one.",
     "keys.delete": "DELETE a key. Its data can never be decrypted.",
     "keys.abort": "DESTROY a staged key version.",
     "keys.compromise": "mark a key version as compromised, for good. It then protects no more data.",
@@ -48,6 +50,7 @@ EFFECTS = {
     "keys.restore": "cancel the destruction of a key version.",
     "keys.*": "give a key a new version, which services will then use. They get no secret.",
     "crypto.decrypt": "decrypt a ciphertext of their choice. This gives the requester its plaintext.",
+    "crypto.sign": "sign a message of their choice. Compare its SHA-256 with the one that you expect.",
     "crypto.*": "use a key once, on input of their choice. They get the result, such as a signature or data key.",
     "sessions.*": "take part in a session. They get its key.",
 }
@@ -76,7 +79,7 @@ def list_fields(message: Any, prefix: str = "") -> Iterator[str]:
 def _describe(field: Any, name: str, value: Any) -> Iterator[str]:
     if field.message_type is not None:
         yield from list(list_fields(value, f"{name}.")) or [f"{name}: zero"]
-    elif isinstance(value, bytes) and field.name in _PUBLIC:
+    elif isinstance(value, bytes) and (field.name in _PUBLIC or field.containing_type.name == "SignRequest"):
         yield f"{name}: SHA-256 {sha256(value).hexdigest()}"
     elif field.enum_type is not None and value in field.enum_type.values_by_number:
         yield f"{name}: {field.enum_type.values_by_number[value].name}"
@@ -91,8 +94,13 @@ def quote(value: object) -> str:
     return json.dumps(value).replace("  ", r"\u0020\u0020")
 
 
-def list_holders(state: State, request: Any) -> Iterator[str]:
-    """Names the principals behind the serial number of a revocation."""
+def list_facts(state: State, request: Any) -> Iterator[str]:
+    """Yields what the ledger adds to a request: the fate of the shares, or who has a certificate."""
+    if isinstance(request, SetRecoveryRequest):
+        if state.recovery:
+            yield "the present shares will open no later backup"
+        else:
+            yield "the cluster has NO recovery shares now, and makes no backup until it gets some"
     if isinstance(request, RevokeCertificatesRequest) and (text := request.selector.serial):
         serials = {parse_decimal_serial(text)}
         with suppress(ValueError):

@@ -110,7 +110,7 @@ class Approvals:
 
     def _add(self, digest: bytes, call: AnyCall, action: str, subject: Any) -> Pending:
         with self._store.view() as state:
-            fields = [*description.list_fields(subject), *description.list_holders(state, subject)]
+            fields = [*description.list_fields(subject), *description.list_facts(state, subject)]
         if sum(map(len, fields)) > MAX_SHOWN_BYTES:
             raise _deny("the request is too large to show to an approver; split it")
         principal = call.caller.principal

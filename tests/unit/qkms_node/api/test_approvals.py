@@ -15,7 +15,7 @@ from protocols.frontend_node import frontend_node
 from protocols.frontend_rows import list_rows
 from protocols.frontend_subject import create_subject
 from qkms.access_patterns import ACTIONS
-from qkms.v1 import cluster_pb2, key_pb2
+from qkms.v1 import cluster_pb2, crypto_pb2, key_pb2
 from qkms_client import AsyncClient, errors
 from qkms_node.api.approvals import description, rule
 from qkms_node.api.call import Call
@@ -154,6 +154,9 @@ def test_an_approver_sees_fingerprints_and_zeros_but_no_secret():
         "passphrase.secret: 6 bytes, not shown",
     ]
     assert list(description.list_fields(key_pb2.DestroyVersionRequest(grace={}))) == ["grace: zero"]
+    assert next(description.list_fields(crypto_pb2.SignRequest(message=b"abc"))).startswith(
+        "message: SHA-256 ba78"
+    )
 
 
 def test_every_action_that_can_be_approved_has_plain_words():

@@ -15,7 +15,7 @@ def approve(settings: Settings, approval_id: str) -> None:
     """Approve another person's request.
 
     In a cluster with access.approvers, a command that reads, uses or destroys a key, or changes who may, prints an
-    id and waits. This command shows that request, and asks you. If you answer no, the waiting command fails.
+    id and waits. This command shows that request, and asks you. If you answer no, the waiting call fails.
 
     Take the id only from your colleague, in person or on a call. A thief's request can look just like theirs.
 
