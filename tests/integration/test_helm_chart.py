@@ -265,6 +265,12 @@ def test_a_restart_gives_up_while_two_nodes_are_down(release):
     assert release.list_ids("pods") == pods
 
 
+def test_a_restart_refuses_to_break_the_quorum_of_two_nodes(release):
+    release.helm("install", "--set 'nodes={qkms-0,qkms-1}'")
+    said = release.plane.type(f"NAMESPACE={release.namespace} TIMEOUT_S=0 {RESTART}", status=1)
+    assert "fewer than three" in said
+
+
 def test_the_manifests_of_0_6_0_move_to_the_chart_with_their_pods_volumes_and_seal_keys(plane):
     release = Release(plane, "qkms")
     nodes = " ".join(f"--node {node}={node}.qkms.qkms.svc" for node in NODES)
@@ -284,7 +290,10 @@ def test_the_manifests_of_0_6_0_move_to_the_chart_with_their_pods_volumes_and_se
 
     init, adopt = read_blocks("releases/0.7.0.md", "Move to the Helm chart")
     plane.type(f"""{init} sed -i 's/^image:.*/image: qkms:1/' example/values.yaml""")
-    plane.type(adopt.replace(RESTART, ""))
+    prepare, helm, install = adopt.replace(RESTART, "").strip().partition("helm ")
+    plane.type(prepare)
+    plane.type(f"{helm}{install} --set storage.size=1Mi", status=1)
+    plane.type(helm + install)
 
     release.run_pods()
     assert before <= release.list_ids("pods,pvc,services")

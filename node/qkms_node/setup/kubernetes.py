@@ -90,7 +90,13 @@ def adapt_to_pods(spec: ClusterSpec, folder: Path, *, for_restore: bool) -> Clus
     without which their volumes would not open. They get no valid permit to begin an empty cluster.
     Raises BootstrapFailed, OSError.
     """
-    find_namespace(spec)
+    namespace = find_namespace(spec)
+    earlier = folder / "namespace.yaml"
+    if lookup.exists(earlier) and not re.search(rf'name: "?{namespace}"?$', earlier.read_text(), re.MULTILINE):
+        raise BootstrapFailed(
+            f"--kubernetes: {earlier} names another namespace than {namespace}; give the --node options of your "
+            "first init, or another --dir"
+        )
     is_new = not for_restore and not any(lookup.exists(folder / node.id) for node in spec.nodes)
     permit = f"{int(time.time()) if is_new else 0}\n".encode()
     files = {}

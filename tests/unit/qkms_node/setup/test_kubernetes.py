@@ -60,6 +60,12 @@ def test_only_a_restore_replaces_the_seal_keys():
     assert Path("qkms/values.yaml").read_text() == "image: mine"
 
 
+def test_a_restore_does_not_aim_at_another_namespace():
+    init("--node a=a.qkms.staging.svc")
+    assert "another namespace than qkms" in init("--ca qkms/ca --for-restore", succeeds=False)
+    assert "staging" in Path("qkms/kustomization.yaml").read_text()
+
+
 @pytest.mark.parametrize(
     ("options", "said"),
     [
