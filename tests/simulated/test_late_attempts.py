@@ -35,12 +35,13 @@ async def test_a_refusal_after_a_timeout_is_an_unknown_outcome(sim, place, commi
 async def test_a_follower_does_not_forward_the_change_of_a_caller_that_has_gone(sim):
     follower, _ = list_followers(sim)
     async with sim.connect(OPERATOR, [follower]) as kms:
+        await kms.create_key("k")
         with sim.isolate(follower):
             await asyncio.sleep(1.5)
             with pytest.raises(TimeoutError):
-                await asyncio.wait_for(kms.create_key("abandoned"), 0.2)
+                await asyncio.wait_for(kms.disable_key("k"), 0.2)
         await kms.create_key("wanted")
-    assert "abandoned" not in sim.truth.latest.keys
+    assert not sim.truth.latest.keys["k"].disabled
 
 
 @simulated(policy="pqc_only")
