@@ -81,6 +81,7 @@ def test_the_certificate_of_a_kme_is_announced_30_days_ahead(tmp_path):
     status = SimpleNamespace(qber_doubt="", validity=(begin.timestamp(), (begin + 90 * DAY).timestamp()))
     monitor = SimpleNamespace(raised=[], raised_in_use=[])
     links = SimpleNamespace(monitor=monitor, peers=["b", "c"], list_answers=lambda _: {"kme-1": status})
+    links.get_far_qbers = lambda _: {}
     assert not list(list_link_findings("a", links, begin + 59 * DAY))
     [report] = list_link_findings("a", links, begin + 60 * DAY)
     assert report.startswith("the certificate of KME kme-1 expires in 30 days")
