@@ -36,9 +36,8 @@ def index(*texts):
 
 def test_the_manifests_are_those_of_the_chart_and_have_no_secret():
     rendered = index(render().stdout)
-    assert rendered == index(*(path.read_text() for path in ROOT.glob("examples/kubernetes/*.yaml"))), (
-        "run make manifests"
-    )
+    generated = (path for path in ROOT.glob("examples/kubernetes/*.yaml") if path.name != "namespace.yaml")
+    assert rendered == index(*(path.read_text() for path in generated)), "run make manifests"
     assert not {"Secret", "Pod"} & {kind for kind, _ in rendered}
 
 
