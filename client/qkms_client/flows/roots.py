@@ -162,6 +162,11 @@ class NewRecovery:
     def _start_clock(self, now: float) -> None:
         self._deadline = now + (ROOT_WAIT_S if self.timeout is None else self.timeout)
 
+    @property
+    def _call_timeout(self) -> float | None:
+        """The time limit of one call. Once the old shares may be gone, it outlasts a restart of the node."""
+        return ROOT_WAIT_S if self.timeout is None and self._may_have_removed else self.timeout
+
     def _describe(self, key: RecoveryKey) -> pb.RecoveryKey:
         public = pb.HybridPublicKey(mlkem=key.private.public.mlkem, x25519=key.private.public.x25519)
         return pb.RecoveryKey(
@@ -182,7 +187,7 @@ class NewRecovery:
                         self.rules,
                         request,
                         pb.PrepareRecoveryResponse,
-                        timeout=self.timeout,
+                        timeout=self._call_timeout,
                         only=self.node or self._approving,
                     )
                 )
@@ -220,9 +225,8 @@ class NewRecovery:
             request.secret = key.secret
             request.secret_epoch = secret_epoch
             self.node = self.node or get_local_node(self.rules)
-        yield from call(
-            self.rules, request, pb.SetRecoveryResponse, timeout=self.timeout, only=self.node or self._approving
-        )
+        only = self.node or self._approving
+        yield from call(self.rules, request, pb.SetRecoveryResponse, timeout=self._call_timeout, only=only)
 
 
 def open_recovery(rules: Rules, node: str, texts: Sequence[str], timeout: float | None) -> Flow[tuple[int, ...]]:

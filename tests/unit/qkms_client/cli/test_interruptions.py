@@ -16,7 +16,7 @@ from google.protobuf.message import Message
 
 from basics.eventually import eventually
 from qkms.batchable import MAX_BATCH_CALLS
-from qkms.v1 import key_pb2
+from qkms.v1 import cluster_pb2, key_pb2
 from qkms_client.cli import failure
 from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
@@ -155,3 +155,25 @@ def test_a_fault_is_one_line_without_its_text(monkeypatch: pytest.MonkeyPatch, p
     assert done.exit_code == failure.FAILED
     assert re.fullmatch(r"qkms: internal error: LookupError at .*; please report this line\n", done.stderr)
     assert "secret" not in done.output
+
+
+@pytest.mark.parametrize("presses", [1, 2])
+async def test_only_a_second_ctrl_c_abandons_a_replacement_of_the_shares(cluster, tmp_path, presses):
+    prepared = cluster_pb2.PrepareRecoveryResponse(waiting="seeding")
+    done = cluster_pb2.SetRecoveryResponse()
+    cluster.on_all("ClusterService/PrepareRecovery", cluster_pb2.PrepareRecoveryRequest, lambda *_: prepared)
+    cluster.on_all("ClusterService/SetRecovery", cluster_pb2.SetRecoveryRequest, lambda *_: done)
+    profile = write_profile(cluster.profile(600, 600), tmp_path / "profile.toml")
+    arguments = shlex.split(f"recovery init --replace 0a1b --node node-1 --profile {profile}")
+    process = await asyncio.create_subprocess_exec(
+        *PROGRAM, *arguments, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE
+    )
+    await process.stderr.readuntil(b"seeding")
+    process.send_signal(signal.SIGINT)
+    await process.stderr.readuntil(b"press Ctrl-C again")
+    if presses == 2:
+        process.send_signal(signal.SIGINT)
+    else:
+        prepared.waiting = ""
+    shown, _ = await process.communicate()
+    assert (b"share 5 of 5" in shown) == (process.returncode == failure.DONE) == (presses == 1)

@@ -1,10 +1,12 @@
 """`qkms recovery`: recovery shares, which recover the root when no node can."""
 
+from contextlib import ExitStack
 from pathlib import Path
 
 import click
 
 from qkms.cli.parameters import DiskPath
+from qkms.cli.signals import survive_interrupt
 from qkms_client.cli import options, secrets
 from qkms_client.cli.effects import effects
 from qkms_client.cli.failure import exit_code, explanation
@@ -51,14 +53,22 @@ def init(
 
     With QKD, a secret from the shares protects backups and the ledger's copy of each root. It needs a root that no
     earlier shares open. So this may remove the current set, and wait for a new root: for --timeout, or 60 seconds.
-    If it is interrupted, run it again.
+    During that wait, only a second Ctrl-C stops a replacement. If it is interrupted, run it again.
 
     That secret goes to one node, under TLS alone, so run this in that node's site. The command names both, and
     asks first unless your profile is for that site.
     """
     if threshold > shares:
         raise click.UsageError(f"--threshold {threshold} is more than --shares {shares}")
-    with Outputs() as outputs, settings.client() as client:
+    protection = ExitStack()
+
+    def show_waiting(reason: str) -> None:
+        if replace:
+            warning = f"set {replace} may be removed already, so this goes on; press Ctrl-C again to stop anyway"
+            protection.enter_context(survive_interrupt(lambda: warn(warning)))
+        print_lines(f"waiting for a root for the recovery secret: {reason}", err=True)
+
+    with protection, Outputs() as outputs, settings.client() as client:
         # Temporary targets: the final names contain the set id, which the cluster assigns.
         files = [outputs.file(out_dir / f".share-{n}") for n in range(1, shares + 1)] if out_dir else []
         try:
@@ -68,7 +78,7 @@ def init(
                     threshold,
                     replace=replace,
                     node=chosen,
-                    progress=_show_waiting,
+                    progress=show_waiting,
                     timeout=settings.timeout,
                 )
         except OutcomeUnknown:
@@ -165,10 +175,6 @@ def open_(settings: Settings, share_files: tuple[str, ...], nodes: tuple[str, ..
         if len(holders) == 1:
             click.echo(f"qkms: only {holders[0]} was asked; name another node in your site with --node", err=True)
         raise click.exceptions.Exit(exit_code(failures[0]))
-
-
-def _show_waiting(reason: str) -> None:
-    print_lines(f"waiting for a root for the recovery secret: {reason}", err=True)
 
 
 def _write_shares(settings: Settings, made: RecoveryShares, files: list[FileOutput]) -> None:
