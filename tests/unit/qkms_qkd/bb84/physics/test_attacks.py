@@ -95,7 +95,7 @@ def test_blinding_raises_the_current_and_removes_double_clicks() -> None:
 
 
 def test_blinding_for_a_short_time_stays_below_the_alarm() -> None:
-    """The monitor reads a mean current, so it misses short attacks; docs/qkd/bb84.md says so."""
+    """The monitor reads a mean current, so it misses short attacks; docs/internals/qkd-models.md says so."""
     found = notes(LINK, 10**7, Blinding(0.02))[1]
     assert read(LINK, Blinding(0.02), found, np.random.default_rng(1)).current_a < ALARM_A
 
