@@ -152,7 +152,8 @@ def warnings(config: Config, placed: Config | None = None) -> Iterator[str]:
     if not names & {*host_names([host])}:
         yield (
             f"tls.certificate: does not name {host}, the host of this member's rpc_address, so clients refuse it; "
-            "issue one with this name"
+            f"add it with `qkms cert renew FILE --ca FOLDER --host {host}`, or ask your company's CA. If the node "
+            "has moved, see docs/operate/members.md#change-all-addresses"
         )
     if not config.access.admin:
         yield NO_ADMINISTRATOR

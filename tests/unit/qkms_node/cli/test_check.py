@@ -9,8 +9,10 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from click.testing import CliRunner
 
 from qkms.fs.lock import locked_folder
+from qkms_client.cli.main import main as qkms
 from qkms_dev.cluster.ports import free_ports
 from qkms_node.cli.check import errors, warnings
 from qkms_node.config.fields import ConfigError
@@ -88,6 +90,15 @@ def test_what_may_be_intended_is_a_warning(home: Path) -> None:
             assert list(warnings(config)) == [], "the node itself is running"
     config = changed(home, f'rpc_address = "{config.me.rpc_address}"', 'rpc_address = "kms.example.org:9201"')
     assert ["does not name kms.example.org" in w for w in warnings(config)] == [True]
+
+
+def test_the_advice_for_a_new_host_works(home: Path) -> None:
+    before = load(home / "node.toml")
+    config = changed(home, f'rpc_address = "{before.me.rpc_address}"', 'rpc_address = "kms.example.org:9201"')
+    [advice] = re.findall(r"`qkms (.*?)`", "".join(warnings(config)))
+    command = advice.replace("FILE", str(home / "node.pem")).replace("FOLDER", str(home.parent / "ca"))
+    assert CliRunner().invoke(qkms, command).exit_code == 0
+    assert [*errors(config), *warnings(config), *warnings(before)] == []
 
 
 def test_every_listener_and_the_archive_are_tried(home: Path) -> None:

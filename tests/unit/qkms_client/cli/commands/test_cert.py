@@ -62,3 +62,10 @@ def test_a_service_gets_the_site_of_the_operator_and_otherwise_no_new_field(qkms
     qkms("issue", "service", "shop")
     profile = load_profile("shop/profile.toml")
     assert (profile.site, profile.leave_site) == ("west", False)
+
+
+@pytest.mark.parametrize("command", ["issue kme kme-1", "renew example/operator/operator.pem"])
+@pytest.mark.usefixtures("qkms")
+def test_a_host_must_be_ascii(command: str) -> None:
+    done = CliRunner().invoke(main, f"cert {command} --ca example/ca --host zürich.example")
+    assert (done.exit_code, "is not ASCII" in done.output) == (2, True)
