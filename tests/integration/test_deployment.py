@@ -40,6 +40,7 @@ BIN = Path(sys.executable).parent
 MANIFESTS = sorted((ROOT / "examples" / "kubernetes").rglob("*.yaml"))
 PAGE = ROOT / "docs" / "operate" / "containers.md"
 KUBERNETES = PAGE.with_name("kubernetes.md")
+MIGRATION = ROOT / "docs" / "releases" / "0.4.0.md"
 NODES = ("qkms-0", "qkms-1", "qkms-2")
 FETCH = """
 import ssl, sys, urllib.request
@@ -50,14 +51,13 @@ urllib.request.build_opener(*handlers).open(sys.argv[1])
 """
 
 
-def read_blocks(page=PAGE):
-    return [textwrap.dedent(block) for block in re.findall(r"```(?:ba)?sh\n(.*?)```", page.read_text(), re.DOTALL)]
+def read_blocks(*pages):
+    text = "".join(page.read_text() for page in pages)
+    return [textwrap.dedent(block) for block in re.findall(r"```(?:ba)?sh\n(.*?)```", text, re.DOTALL)]
 
 
 def test_the_pages_show_valid_commands() -> None:
-    lines = Block(
-        "", "".join(read_blocks() + read_blocks(KUBERNETES) + read_blocks(PAGE.with_name("deploy.md")))
-    ).lines
+    lines = Block("", "".join(read_blocks(PAGE, KUBERNETES, MIGRATION, PAGE.with_name("deploy.md")))).lines
     ours = (re.search(r"(?<!tag )\bqkms(-node)? (--profile|init|health|status).*", line) for line in lines)
     commands = [shlex.split(found[0], comments=True) for found in ours if found]
     assert len(commands) >= 7
@@ -174,7 +174,8 @@ class Cluster:
 
     def follow(self, *words):
         """Runs the pages' block with these words. `kubectl` only lists the nodes, and runs commands in them."""
-        [block] = (each for each in read_blocks() + read_blocks(KUBERNETES) if all(word in each for word in words))
+        blocks = read_blocks(PAGE, KUBERNETES, MIGRATION)
+        [block] = (each for each in blocks if all(word in each for word in words))
         cases = f"*'get replicasets'*) echo {' '.join(NODES)} ;;\n"
         for name, pod in self.pods.items():
             inside = shlex.join(pod.inside("WORDS")).replace("WORDS", '"$@"')

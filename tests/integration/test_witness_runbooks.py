@@ -74,6 +74,11 @@ def test_the_drill_and_the_failover_work_with_qkd_and_a_witness(tmp_path):
         shell.wait_until("qkms root show", QKD_ROOT)
         shell.run("cat shares/* | qkms backup recover backups payments\nqkms keys enable payments 2")
         assert shell.run("qkms decrypt payments < late.bin") == "late"
+        shell.require_shown("operate/recover-versions.md", "Undo a destruction")
+        shell.run("cat shares/* | qkms recovery verify")
+        shell.require_shown("operate/backup.md", "Test the shares")
+        shell.wait_until_shown("qkms sites && qkms root show", "operate/sites.md", "Discovered or declared")
+        shell.wait_until_shown("qkms links watch --count 1", "qkd/alarms.md", "Watch a link")
 
         shell.stop("new-cloud")
         for command in ("qkms audit verify", "qkms links"):
