@@ -1,4 +1,4 @@
-"""All nodes of the example `witness` get new addresses at once, and an operator types the runbook of members.md."""
+"""All nodes of the example `witness` get new addresses at once, and an operator types the runbook."""
 
 import json
 from contextlib import closing
