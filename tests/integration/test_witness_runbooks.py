@@ -1,4 +1,4 @@
-"""Types the drill and the failover on the example `witness`, with a key that requires QKD."""
+"""Types the everyday guides, the drill and the failover on the example `witness`, with a key that requires QKD."""
 
 import re
 import sys
@@ -6,11 +6,14 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
+from qkms_client.cli.failure import REFUSED
 from real_clusters import unhurried
 from runbooks.runbook_cluster import RunbookCluster
 from runbooks.typed_joins import replace_while_joining
-from runbooks.walkthrough import Shell, by_hand, read_blocks, split_commands
+from runbooks.walkthrough import Shell, by_hand, read_blocks, require_shown, split_commands
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -22,6 +25,9 @@ NAMES = {
     "10.0.0.4": "10.0.0.1",
 }
 CONFIG = "../east-1/node.toml"
+ACCESS = "operate/access.md"
+AUDIT = "operate/audit.md"
+MONITORING = "operate/monitoring.md"
 QKD_ROOT = r"^\d+ +ACTIVE +QKD\+PQC "
 
 
@@ -33,6 +39,7 @@ def read_steps(page, heading):
 def deploy(cluster):
     shell = cluster.shell
     topology = shell.run("qkms-kme example witness").replace("127.0.0.1", "10.0.0.1")
+    topology = topology.replace('id = "witness"', 'id = "example"')
     (cluster.folder / "sites.toml").write_text(shell.localize(topology))
     shell.run("mkdir backups shares\nqkms-node init --topology sites.toml --dir example --backup-dir $PWD/backups")
     unhurried.slow_elections(cluster.folder / "example")
@@ -45,10 +52,44 @@ def deploy(cluster):
     shell.wait_until("qkms cluster members", r" yes +\S+ +0 +yes ", 2)
 
 
+def follow(shell, page, *headings):
+    for heading in headings:
+        commands = by_hand("".join(read_blocks(page, heading)), "example/west-1/node.toml")
+        require_shown(page, heading, shell.run(commands))
+
+
+def follow_everyday_guides(shell):
+    """The service `billing` gets access, is served once and refused once, and the operator looks at the result."""
+    shell.run("qkms keys create pay.cards\nqkms cert issue service billing --ca example/ca")
+    follow(shell, ACCESS, "Give a service access")
+    [explain] = read_blocks(ACCESS, "Find out why a call is denied")
+    shell.run(explain, status=REFUSED)
+    shell.run(f"{explain.strip()} --context-key tenant")
+    shell.require_shown(ACCESS, "Find out why a call is denied")
+
+    encrypt = "qkms --profile billing/profile.toml encrypt pay.cards --base64 --consistency linearizable"
+    shell.run(f"{encrypt} --context tenant=7", typed="4111")
+    shell.run(encrypt, typed="4111", status=REFUSED)
+    follow(shell, AUDIT, "Query and verify", "Read a record", "See who changed a key", "Check for tampering")
+    follow(shell, ACCESS, "Updates that widen access", "Grants", "Tenants", "Tokens")
+    follow(shell, MONITORING, "Health checks")
+    shell.wait_until_shown("grep -h PERMISSION_DENIED example/*/server.log", MONITORING, "The log")
+    shell.run("ls example/west-1/data/audit/{calls,mutations}-*")
+    shell.wait_until_shown("qkms cert list", "operate/certificates.md", "Issue and renew")
+
+    key = ec.generate_private_key(ec.SECP256R1()).public_key()
+    (shell.folder / "jwks.json").write_bytes(key.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo))
+    _, create_issuer, _ = split_commands(read_blocks("operate/logins.md", "Kubernetes")[0])
+    shell.run(create_issuer)
+    require_shown("operate/logins.md", "Kubernetes", shell.run("qkms issuer get k8s\nqkms issuer list"))
+
+
 def test_the_drill_and_the_failover_work_with_qkd_and_a_witness(tmp_path):
     with closing(Shell(tmp_path, Path(sys.executable).parent)) as shell:
         cluster = RunbookCluster(shell, None)
         deploy(cluster)
+        follow_everyday_guides(shell)
+
         encrypt, rehearse, write_profile, use = read_steps("operate/standby.md", "Run a drill")
         shell.run(f"mkdir example/drill\n{encrypt}")
         shell.run(rehearse, "example/drill")
@@ -61,6 +102,9 @@ def test_the_drill_and_the_failover_work_with_qkd_and_a_witness(tmp_path):
 
         inspect, continue_alone, grow = read_steps("operate/troubleshooting.md", "Losing a majority of the nodes")
         shell.stop("example/east-1")
+        shell.wait_until_shown(*read_blocks(MONITORING, "Check the cluster"), MONITORING, "Check the cluster")
+        shell.run("qkms-node inspect-journal --config node.toml", "example/east-1")
+        shell.require_shown("operate/troubleshooting.md", "A failing disk")
         shell.run("qkms keys rotate payments\necho -n late | qkms encrypt payments > late.bin")
         assert "according to cloud-1, west-1" in shell.run(inspect, "example/east-1", status=1)
         shell.stop("example/west-1")
