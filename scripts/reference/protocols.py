@@ -29,7 +29,7 @@ PROTOCOLS: dict[str, tuple[str, Iterable[Declaration]]] = {
     ),
     "KMIP": (
         "A refused field may be false or zero. An undefined field fails with Invalid Field, unless it "
-        "[cannot change the result](../integrations/kmip.md#fields-without-effect).",
+        "[cannot change the result](kmip-objects.md#fields-without-effect).",
         kmip.DECLARATIONS,
     ),
     "AWS KMS external key store": (

@@ -14,7 +14,7 @@ from deployments.installed_programs import BIN
 from one_node.local_node import ALICE, BOB
 from other_servers.other_programs import QUIET, program
 from protocols.frontend_node import frontend_node
-from runbooks.walkthrough import read_blocks
+from runbooks.walkthrough import read_blocks, require_shown
 
 pytestmark = pytest.mark.slow
 
@@ -54,7 +54,8 @@ async def test_token_and_status_commands(tmp_path):
 
 @pytest.mark.skipif(not shutil.which("jq"), reason="the guide needs jq")
 async def test_the_guides_job_renews_a_token_that_expires_soon(tmp_path):
-    renew, list_expiring = read_blocks("integrations/vault.md", "If your program never renews its token")
+    section = "integrations/vault.md", "If your program never renews its token"
+    renew, list_expiring = read_blocks(*section)
     path = f"{BIN}:{Path(program('vault')).parent}:{os.environ['PATH']}"
     async with frontend_node(tmp_path) as front:
         files = front.node.authority.issue(ALICE)
@@ -71,9 +72,9 @@ async def test_the_guides_job_renews_a_token_that_expires_soon(tmp_path):
             assert process.returncode == 0
             return output.decode()
 
-        made = await front.admin.create_token("spiffe://qkms.dev/service/seaweed", ttl=timedelta(days=30))
+        made = await front.admin.create_token("spiffe://example/service/seaweed", ttl=timedelta(days=30))
         (tmp_path / "token").write_text(made.token)
         await run(renew.replace(" >", " -increment=48h >"))
-        assert "seaweed" in await run(list_expiring)
+        require_shown(*section, await run(list_expiring))
         await run(renew)
         assert (await run(list_expiring)).split()[1:] == [BOB.uri]

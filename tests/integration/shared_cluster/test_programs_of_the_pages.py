@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from qkms_dev.cluster.waits import patient
+from runbooks.walkthrough import require_shown
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 DOCS = Path(__file__).resolve().parents[3] / "docs"
@@ -35,3 +36,4 @@ def test_the_example_of_a_page_runs(page, printed, faces, healthy, tmp_path):
         check=False,
     )
     assert printed in done.stdout, done.stderr
+    require_shown(page, "Try it", done.stdout)

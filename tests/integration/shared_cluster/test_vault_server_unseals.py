@@ -17,6 +17,7 @@ from other_servers.vault_server import Vault
 from qkms_client import Client, Grade, load_profile
 from qkms_dev.cluster.network import HOST
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from runbooks.walkthrough import require_shown
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "integrations/vault.md"
@@ -96,7 +97,7 @@ async def test_a_vault_server_starts_although_it_first_reaches_a_sealed_node(fac
         healthy.operator.unseal(sealed)
 
 
-def test_inspect_detects_a_snapshot_taken_without_the_seal(faces, healthy, new_key_id, tmp_path):
+def test_inspect_detects_a_snapshot_taken_without_the_seal(run, faces, healthy, new_key_id, tmp_path):
     key = new_key_id()
     snapshot = tmp_path / "snapshot"
     inspect = [program("vault"), "operator", "raft", "snapshot", "inspect", snapshot]
@@ -107,7 +108,8 @@ def test_inspect_detects_a_snapshot_taken_without_the_seal(faces, healthy, new_k
         url = f"{vault.address}/v1/sys/storage/raft/snapshot"
         response = httpx.get(url, headers={"X-Vault-Token": token}, trust_env=False, timeout=patient(60))
         snapshot.write_bytes(response.content)
-        found = response.status_code, subprocess.run(inspect, capture_output=True, check=False).returncode == 0
+        inspected = subprocess.run(inspect, capture_output=True, env=os.environ | QUIET, check=False)
+        found = response.status_code, inspected.returncode == 0
         if found != (200, valid):
             raise NotYet(f"status and validity are {found}")
 
@@ -115,6 +117,8 @@ def test_inspect_detects_a_snapshot_taken_without_the_seal(faces, healthy, new_k
         vault.start({"initialized": False})
         token = vault.run("operator", "init")["root_token"]
         wait_for("a valid snapshot", lambda: take_snapshot(valid=True), 60)
+        status = run(program("vault"), "status", f"-address={vault.address}")
+        require_shown("integrations/vault.md", "Auto-unseal", status)
         healthy.payments.disable_key(key)
         wait_for("a broken snapshot with status 200", lambda: take_snapshot(valid=False), 60)
     finally:

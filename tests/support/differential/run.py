@@ -18,7 +18,8 @@ from qkms_dev.cluster.waits import NotYet, patient
 from qkms_node.frontends.vault.api import DECLARATIONS, ROUTES
 from qkms_node.frontends.vault.router import Router
 
-PAGES = list((Path(__file__).resolve().parents[3] / "docs/integrations").glob("vault*.md"))
+DOCS = Path(__file__).resolve().parents[3] / "docs"
+PAGES = [*DOCS.glob("integrations/vault*.md"), DOCS / "reference/transit.md"]
 _UNRECOGNIZED = re.compile(r"Endpoint ignored these unrecognized parameters: \[(.*)\]")
 
 
@@ -118,7 +119,7 @@ class Exchange:
 class Accepted:
     """A known difference. It counts only on a path whose declaration refuses `field` or has a note on it.
 
-    With `quote` instead, it counts on every path, and docs/integrations/vault*.md must have these words.
+    With `quote` instead, it counts on every path, and one of `PAGES` must have these words.
     """
 
     field: str

@@ -32,6 +32,7 @@ from qkms_client.transport.identity import login as login_module
 from qkms_client.transport.members.endpoint import Endpoint
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
+from runbooks.walkthrough import require_shown
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -449,6 +450,8 @@ async def test_the_command_shows_the_login_or_explains_the_refusal(platform):
         text in done.stderr for text in ("LOGIN_REFUSED", 'aud: "another"', '/kubernetes.io/namespace: "shop"')
     )
     assert not any(part in done.stderr for part in token.split("."))
+    accepted = await run(platform, "qkms", "login")
+    require_shown("develop/login.md", "Find out why a login fails", accepted.stdout + done.stderr)
     assert (await run(platform, "qkms", "cert", "renew")).returncode == 2
 
 

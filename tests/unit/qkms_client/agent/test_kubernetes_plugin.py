@@ -25,6 +25,7 @@ from qkms_client.agent.kubernetes.wrapping_keys import NotReady, WrappingKeys
 from qkms_client.agent.main import main
 from qkms_client.testing.server import OPERATOR, MemoryServer
 from qkms_dev.cluster.waits import patient
+from runbooks.walkthrough import require_shown
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -454,12 +455,15 @@ def test_uids_are_logged_and_audited(server, kms, tmp_path):
 
 
 def test_an_unhealthy_plugin_is_live_but_not_ready(kms, tmp_path):
+    words = ["kubernetes-status", "--socket", str(tmp_path / "kms.sock")]
+
     def probe():
-        words = ["kubernetes-status", "--socket", str(tmp_path / "kms.sock")]
         return [CliRunner().invoke(main, words + flags).exit_code for flags in (["--live"], [])]
 
     with served(kms, tmp_path / "kms.sock") as stub:
         assert probe() == [0, 0]
+        status = CliRunner().invoke(main, words).output.replace(kms.name, "etcd")
+        require_shown("integrations/kubernetes.md", "Monitoring", status)
         kms.disable_key(kms.name)
         assert stub.Status(pb.StatusRequest()).key_id == ""
         assert probe() == [0, 4]

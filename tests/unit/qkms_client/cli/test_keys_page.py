@@ -17,6 +17,7 @@ pytestmark = [pytest.mark.node, pytest.mark.slow]
 PAGE = "develop/keys.md"
 SECTIONS = (
     "Create a key",
+    "Choose an algorithm",
     "Rotate a key",
     "Publish the next version first",
     "Retire a version",
@@ -40,6 +41,7 @@ async def test_a_key_is_created_rotated_retired_and_imported(tmp_path, monkeypat
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(testing._NamedTextIOWrapper, "isatty", lambda stream: stream.name == "<stdout>")
     (tmp_path / "var").mkdir()
+    (tmp_path / "README.md").write_text("a release")
     (tmp_path / "legacy.hex").write_text(bytes(range(32)).hex())
     async with local_node(tmp_path) as node:
         await node.node.wait_root()
