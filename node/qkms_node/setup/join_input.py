@@ -128,5 +128,8 @@ def _trust_domain(server: str, presented: Sequence[x509.Certificate], ca: x509.C
         uri = ""
     match = re.fullmatch(r"spiffe://([^/]+)/node/[^/]+", uri)
     if match is None:
-        raise JoinFailed(f"{server} is not a node of this cluster; nothing was sent to it")
+        raise JoinFailed(
+            f"{server} is not a node of this cluster; nothing was sent to it. If its certificate has changed "
+            "since this command was printed, run `qkms cluster add` again"
+        )
     return match[1]

@@ -40,7 +40,7 @@ _OLDER_NODE = (
     "lists; revoke each such intermediate too"
 )
 _LEFTOVERS = {
-    "joinTokens": "a join token; to cancel it, add the node again, or remove it",
+    "joinTokens": "a join token; unless you have used it, cancel it: add the node again, or remove it",
     "members": "qkms cluster remove {}",
     "grants": "qkms grant revoke {}",
     "tokens": "qkms token revoke {}",

@@ -89,7 +89,8 @@ def _check_segments(history: StoredHistory, best: Reach, audit: Sequence[Path]) 
         is_missing = max(times) - min(times) > _WRITING_MS
     else:  # the first change after a backup is the report of that backup
         is_missing = max(each.revision for each in later) > best.revision + 1
-    return f"`audit` shows later changes, which `{FOLDER}` lacks; copy the whole folder" if is_missing else ""
+    advice = "copy the whole folder, or if this is the original, see in `qkms status` why backups have stopped"
+    return f"`audit` shows later changes, which `{FOLDER}` lacks; {advice}" if is_missing else ""
 
 
 def describe_history(history: CheckedHistory) -> Iterator[str]:
