@@ -5,7 +5,7 @@ import signal
 import socket
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from types import FrameType
 
 
@@ -37,19 +37,22 @@ def notify(state: str) -> None:
 
 
 @contextmanager
-def survive_interrupt(explain: Callable[[], object]) -> Iterator[None]:
-    """Answers the first Ctrl-C by calling `explain`. The second raises KeyboardInterrupt as usual."""
+def survive_interruption(explain: Callable[[], object]) -> Iterator[None]:
+    """Ignores the loss of the terminal, and answers the first Ctrl-C by calling `explain`.
+
+    The second Ctrl-C raises KeyboardInterrupt as usual.
+    """
 
     def handle(*_: object) -> None:
         signal.signal(signal.SIGINT, signal.default_int_handler)
         explain()
 
-    is_main = threading.current_thread() is threading.main_thread()
-    if not is_main or signal.getsignal(signal.SIGINT) is not signal.default_int_handler:
+    with ExitStack() as restore:
+        if threading.current_thread() is threading.main_thread():
+            if hasattr(signal, "SIGHUP"):
+                before = signal.signal(signal.SIGHUP, signal.SIG_IGN)
+                restore.callback(signal.signal, signal.SIGHUP, before)
+            if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
+                signal.signal(signal.SIGINT, handle)
+                restore.callback(signal.signal, signal.SIGINT, signal.default_int_handler)
         yield
-        return
-    signal.signal(signal.SIGINT, handle)
-    try:
-        yield
-    finally:
-        signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -1,6 +1,7 @@
 """Interrupted commands end with two lines, no traceback, and an exit code that says whether anything changed."""
 
 import asyncio
+import os
 import re
 import shlex
 import signal
@@ -157,23 +158,41 @@ def test_a_fault_is_one_line_without_its_text(monkeypatch: pytest.MonkeyPatch, p
     assert "secret" not in done.output
 
 
-@pytest.mark.parametrize("presses", [1, 2])
-async def test_only_a_second_ctrl_c_abandons_a_replacement_of_the_shares(cluster, tmp_path, presses):
+async def start_replacement(cluster, folder, options, stdout=subprocess.DEVNULL):
+    """Returns a command that waits for a root, and the response that keeps it waiting."""
     prepared = cluster_pb2.PrepareRecoveryResponse(waiting="seeding")
     done = cluster_pb2.SetRecoveryResponse()
     cluster.on_all("ClusterService/PrepareRecovery", cluster_pb2.PrepareRecoveryRequest, lambda *_: prepared)
     cluster.on_all("ClusterService/SetRecovery", cluster_pb2.SetRecoveryRequest, lambda *_: done)
-    profile = write_profile(cluster.profile(600, 600), tmp_path / "profile.toml")
-    arguments = shlex.split(f"recovery init --replace 0a1b --node node-1 --profile {profile}")
+    profile = write_profile(cluster.profile(600, 600), folder / "profile.toml")
+    arguments = shlex.split(f"recovery init --replace 0a1b --node node-1 --profile {profile} {options}")
     process = await asyncio.create_subprocess_exec(
-        *PROGRAM, *arguments, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE
+        *PROGRAM, *arguments, stdin=subprocess.DEVNULL, stdout=stdout, stderr=subprocess.PIPE
     )
     await process.stderr.readuntil(b"seeding")
+    return process, prepared
+
+
+async def test_new_shares_reach_their_folder_despite_ctrl_c_and_a_lost_terminal(cluster, tmp_path):
+    unwritable = os.open("/dev/full", os.O_WRONLY)
+    process, prepared = await start_replacement(cluster, tmp_path, f"--out-dir {tmp_path}", unwritable)
+    os.close(unwritable)
+    process.send_signal(signal.SIGHUP)
     process.send_signal(signal.SIGINT)
     await process.stderr.readuntil(b"press Ctrl-C again")
-    if presses == 2:
+    prepared.waiting = ""
+    _, told = await process.communicate()
+    assert f"the shares are in {tmp_path}" in told.decode()
+    assert len(list(tmp_path.glob("recovery-*.txt"))) == 5
+
+
+@pytest.mark.parametrize("has_folder", [False, True])
+async def test_an_abandoned_replacement_of_the_shares_says_that_backups_stop(cluster, tmp_path, has_folder):
+    process, _ = await start_replacement(cluster, tmp_path, f"--out-dir {tmp_path}" if has_folder else "")
+    process.send_signal(signal.SIGINT)
+    if has_folder:
+        await process.stderr.readuntil(b"press Ctrl-C again")
         process.send_signal(signal.SIGINT)
-    else:
-        prepared.waiting = ""
-    shown, _ = await process.communicate()
-    assert (b"share 5 of 5" in shown) == (process.returncode == failure.DONE) == (presses == 1)
+    _, told = await process.communicate()
+    assert b"no backup is made without shares; run this command again now" in told
+    assert not cluster.nodes["node-1"].requests("ClusterService/SetRecovery")

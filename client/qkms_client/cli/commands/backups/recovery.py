@@ -1,22 +1,18 @@
 """`qkms recovery`: recovery shares, which recover the root when no node can."""
 
-from contextlib import ExitStack
 from pathlib import Path
 
 import click
 
 from qkms.cli.parameters import DiskPath
-from qkms.cli.signals import survive_interrupt
 from qkms_client.cli import options, secrets
-from qkms_client.cli.effects import effects
+from qkms_client.cli.commands.backups.new_shares import create_shares
 from qkms_client.cli.failure import exit_code, explanation
 from qkms_client.cli.holders import drop_unreachable, list_holders, uses_qkd
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, print_lines, warn
-from qkms_client.cli.output_files import FileOutput, Outputs
-from qkms_client.cli.secret_route import announce, pin_with_qkd
-from qkms_client.errors import OutcomeUnknown, QkmsError
-from qkms_client.types.roots import MAY_BE_REMOVED, RecoveryShares
+from qkms_client.cli.output import print_json
+from qkms_client.cli.secret_route import announce
+from qkms_client.errors import QkmsError
 
 
 @click.group()
@@ -53,55 +49,15 @@ def init(
 
     With QKD, a secret from the shares protects backups and the ledger's copy of each root. It needs a root that no
     earlier shares open. So this may remove the current set, and wait for a new root: for --timeout, or 60 seconds.
-    During that wait, only a second Ctrl-C stops a replacement. If it is interrupted, run it again.
+    If it is interrupted, run it again at once, because no backup is made without shares. With --out-dir, that wait
+    outlasts one Ctrl-C and a lost terminal.
 
     That secret goes to one node, under TLS alone, so run this in that node's site. The command names both, and
     asks first unless your profile is for that site.
     """
     if threshold > shares:
         raise click.UsageError(f"--threshold {threshold} is more than --shares {shares}")
-    protection = ExitStack()
-
-    def show_waiting(reason: str) -> None:
-        if replace:
-            warning = f"set {replace} may be removed already, so this goes on; press Ctrl-C again to stop anyway"
-            protection.enter_context(survive_interrupt(lambda: warn(warning)))
-        print_lines(f"waiting for a root for the recovery secret: {reason}", err=True)
-
-    with protection, Outputs() as outputs, settings.client() as client:
-        # Temporary targets: the final names contain the set id, which the cluster assigns.
-        files = [outputs.file(out_dir / f".share-{n}") for n in range(1, shares + 1)] if out_dir else []
-        try:
-            with pin_with_qkd(client, node, "the recovery secret", settings.timeout) as chosen:
-                made = client.init_recovery(
-                    shares,
-                    threshold,
-                    replace=replace,
-                    node=chosen,
-                    progress=show_waiting,
-                    timeout=settings.timeout,
-                )
-        except OutcomeUnknown:
-            effects().retry_advice = (
-                "the shares are lost in either case: see `qkms recovery show`, then run init again with --replace "
-                "for the set that it shows"
-            )
-            raise
-        except QkmsError as error:
-            if MAY_BE_REMOVED in error.metadata:
-                warn(f"set {replace} may be removed already, which `qkms status` shows; run this command again")
-            raise
-        if made.warning:
-            warn(made.warning)
-        try:
-            _write_shares(settings, made, files)
-        except OSError:
-            click.echo(
-                "qkms: the new recovery key is in place, but its shares are lost; run init again with --replace "
-                f"{made.set_id}",
-                err=True,
-            )
-            raise
+    create_shares(settings, shares, threshold, replace, out_dir, node)
 
 
 @recovery.command()
@@ -175,24 +131,3 @@ def open_(settings: Settings, share_files: tuple[str, ...], nodes: tuple[str, ..
         if len(holders) == 1:
             click.echo(f"qkms: only {holders[0]} was asked; name another node in your site with --node", err=True)
         raise click.exceptions.Exit(exit_code(failures[0]))
-
-
-def _write_shares(settings: Settings, made: RecoveryShares, files: list[FileOutput]) -> None:
-    heads = [
-        f"share {number} of {len(made.texts)} of recovery set {made.set_id}; any {made.threshold} open the root"
-        for number in range(1, len(made.texts) + 1)
-    ]
-    if files:
-        for number, (file, head, text) in enumerate(zip(files, heads, made.texts, strict=True), start=1):
-            file.target = file.target.with_name(f"recovery-{made.set_id}-{number}.txt")
-            file.write(f"# {head}\n{text}\n".encode())
-        names = [click.format_filename(file.target) for file in files]
-        if settings.json:
-            print_json({"set_id": made.set_id, "threshold": made.threshold, "files": names})
-        else:
-            click.echo("\n".join(names))
-    elif settings.json:
-        print_json({"set_id": made.set_id, "threshold": made.threshold, "shares": list(made.texts)})
-    else:
-        for head, text in zip(heads, made.texts, strict=True):
-            click.echo(f"# {head}\n{text}\n")
