@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import field, replace
 from functools import partial
 
+from qkms.addresses import is_host
 from qkms.key_ids import BASIC_NAME
 from qkms.sites import count_tolerated
 from qkms_client.errors import InvalidField, MemberExists, MemberNotFound, UpgradeRequired
@@ -69,7 +70,7 @@ def plan_step(cluster: Membership, request: Request) -> ReplacementStep:
     old = cluster.members.get(request.old)
     new = cluster.members.get(request.new)
     if request.old == request.new:
-        old, new = (None, new) if new is not None and new.replaces == new.id else (old, None)
+        old, new = (None, new) if new is not None and _is_own_successor(cluster, request, new) else (old, None)
     predecessor = old if old is not None and old.role else cluster.former.get(request.old, old)
     if predecessor is None:
         return _finish_unrecorded(request, new)
@@ -78,6 +79,18 @@ def plan_step(cluster: Membership, request: Request) -> ReplacementStep:
         return _begin(cluster, request, old, predecessor)
     _check_successor(cluster, request, predecessor, new)
     return _continue(cluster, old, predecessor, new)
+
+
+def _is_own_successor(cluster: Membership, request: Request, member: Member) -> bool:
+    """Whether a member that keeps its id is the result of this request, rather than the node to replace.
+
+    Other addresses begin another replacement, but only after the last one is complete. Otherwise two commands with
+    different hosts would keep removing each other's successor.
+    """
+    wanted = _describe_successor(cluster, request, member)
+    moves = (wanted.raft_address, wanted.rpc_address) != (member.raft_address, member.rpc_address)
+    is_complete = member.joined and member.role >= cluster.former.get(member.id, member).role
+    return member.replaces == member.id and not (moves and is_complete)
 
 
 def _finish_unrecorded(request: Request, new: Member | None) -> ReplacementStep:
@@ -183,7 +196,8 @@ def _check_free(cluster: Membership, new: Member, old: Member) -> None:
     if not _SAE_ID.fullmatch(new.sae_id):
         raise InvalidField(f"{new.sae_id!r} is not an SAE id: 1 to 128 letters, digits and ._:@/-")
     for address in (new.raft_address, new.rpc_address):
-        if (parsed := _ADDRESS.fullmatch(address)) is None or int(parsed["port"]) > 65_535:
+        parsed = _ADDRESS.fullmatch(address)
+        if parsed is None or int(parsed["port"]) > 65_535 or not is_host(parsed[1].strip("[]")):
             raise InvalidField(f"{address!r} is not HOST:PORT")
     for other in cluster.members.values():
         for name in _UNIQUE:
@@ -229,8 +243,8 @@ def _find_obstacle(cluster: Membership, new: Member) -> str:
     if not new.joined or (cluster.is_recorded and not new.seal_mode):
         return f"{new.id} to join and start"
     if not (new.connected and new.acting_role):
-        again = f"; if it is lost again, first run qkms cluster remove {new.id}" if new.replaces == new.id else ""
-        return f"{new.id} to connect{again}"
+        again = f"; if it is lost again, run qkms cluster remove {new.id} && this command, in one line"
+        return f"{new.id} to connect{again if new.replaces == new.id else ''}"
     running = [member for member in cluster.members.values() if member.connected]
     lacks_root = not new.holds_root and any(member.holds_root for member in cluster.members.values())
     lacks_epochs = {epoch for member in running for epoch in member.epochs} - set(new.epochs)

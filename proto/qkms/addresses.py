@@ -1,5 +1,19 @@
 """Network addresses in configuration files and the API: `host:port`, with IPv6 in brackets."""
 
+import re
+from ipaddress import ip_address
+
+_HOST_NAME = re.compile(r"([\w-]{1,63}\.)*(?!\d+\.?$)[\w-]{1,63}\.?", re.ASCII)
+
+
+def is_host(text: str) -> bool:
+    """Whether this is an IP address or a host name. 10.0.0.300 is neither, because no name ends in a number."""
+    try:
+        ip_address(text)
+    except ValueError:
+        return _HOST_NAME.fullmatch(text) is not None
+    return True
+
 
 def split_address(address: str) -> tuple[str, int]:
     """Splits an address into host (without brackets) and port. Raises ValueError."""

@@ -160,3 +160,30 @@ def test_a_node_that_is_lost_after_its_return_names_the_way_on():
     members = {m.id: m for m in (node(2), node(1, replaces="node-1", connected=False))}
     step = plan_step(Membership(members, {"node-1": node(1)}), Request("node-1", "node-1"))
     assert (step.action, "qkms cluster remove node-1" in step.description) == (Action.WAIT, True)
+
+
+def plan_again(member, host):
+    """node-1 has been removed once, and `member` has taken its id."""
+    members = {each.id: each for each in (replace(member, replaces="node-1"), node(2), node(3))}
+    return plan_step(Membership(members, {"node-1": node(1)}), Request("node-1", "node-1", host=host))
+
+
+def test_a_member_that_kept_its_id_can_move_again_once_it_is_stopped():
+    assert plan_again(node(1), "10.0.0.1").action is Action.DONE
+    assert plan_again(node(1, connected=False), "10.0.0.1").action is Action.WAIT
+    with pytest.raises(errors.MemberExists, match="stop node-1 first"):
+        plan_again(node(1), "10.0.1.1")
+    assert plan_again(node(1, connected=False), "10.0.1.1").action is Action.REMOVE
+    assert plan_again(node(1, MemberRole.UNSPECIFIED, connected=False), "10.0.1.1").action is Action.WAIT
+
+
+@pytest.mark.parametrize("joined", [False, True])
+def test_another_host_does_not_remove_an_unfinished_successor(joined):
+    with pytest.raises(errors.MemberExists, match="is a member with raft_address"):
+        plan_again(node(1, LEARNER, connected=False, joined=joined), "10.0.1.1")
+
+
+@pytest.mark.parametrize("host", ["10.0.1.1:9101", "10.0.1.300", "10.0.1.1/24"])
+def test_a_malformed_host_removes_nothing(host):
+    with pytest.raises(errors.InvalidField, match="is not HOST:PORT"):
+        plan(node(1, connected=False), new="node-1", host=host)

@@ -69,3 +69,11 @@ def test_a_service_gets_the_site_of_the_operator_and_otherwise_no_new_field(qkms
 def test_a_host_must_be_ascii(command: str) -> None:
     done = CliRunner().invoke(main, f"cert {command} --ca example/ca --host zürich.example")
     assert (done.exit_code, "is not ASCII" in done.output) == (2, True)
+
+
+@pytest.mark.usefixtures("qkms")
+def test_a_renewal_adds_no_address_with_a_port() -> None:
+    done = CliRunner().invoke(
+        main, "cert renew example/operator/operator.pem --ca example/ca --host 10.0.1.1:9201"
+    )
+    assert (done.exit_code, "is no host name" in done.output) == (2, True)
