@@ -7,6 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from qkms_chaos.simulation.cluster.configuration import OPERATOR
+from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client import CertificateSelector, errors
 from qkms_node.api.approvals import pending
 from qkms_node.config.sections import AccessSection, Rule
@@ -149,3 +150,18 @@ async def test_a_replacement_of_the_shares_outlasts_a_restart_without_a_second_a
     made = await task
     assert len(ids) == 1
     assert (await sim.operator.get_recovery(node=node)).set_id == made.set_id
+
+
+@with_approvers(policy="require_qkd", sites=Sites.parse("a:1 b:2,+3", "a-b"))
+async def test_the_root_keeps_its_grade_while_a_successor_waits_for_its_approval(sim):
+    alice = sim.connect(OPERATOR, ["node-1"])
+    bob = sim.connect(BOB, ["node-1"])
+    task, ids = await begin(sim, alice, alice.remove_member("node-2"))
+    await bob.approve(ids[0])
+    await task
+    adding = alice.add_member("node-3", "node-3:9101", "node-3:9201", site="b", replaces="node-2")
+    task, ids = await begin(sim, alice, adding)
+    await asyncio.sleep(30)
+    await bob.approve(ids[0])
+    await task
+    assert sim.truth.active_epoch == 1

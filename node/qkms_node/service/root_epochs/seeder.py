@@ -25,6 +25,7 @@ from datetime import UTC, datetime
 
 import structlog
 
+from qkms import approvals
 from qkms.findings import Report, report_all
 from qkms_node.config.kme_checks import find_kme_warnings
 from qkms_node.config.node import Config
@@ -59,7 +60,7 @@ NEWCOMER_MS = 3_000
 OVERDUE_MS = 3_600_000
 
 # A replacement that keeps a member's id removes the member first, and adds its successor right afterwards. A root
-# without QKD waits this long for that.
+# without QKD waits this long for that. With approvers, it also waits as long as the addition may wait for them.
 SUCCESSOR_MS = 5_000
 
 # How long a staged epoch may wait for slow links further along its route. Aborting it would waste the keys of the
@@ -320,8 +321,9 @@ class Seeder:
             is_after_removal = bool(removal) and state.root_needed
         if awaited:
             return f"{problem}; start {awaited} to finish the replacement, or give it up (qkms cluster remove)"
-        if is_after_removal and self._one_site.read_ms((epoch, removal)) < SUCCESSOR_MS:
-            return f"{problem}; waiting a moment for the successor of the removed member"
+        limit_ms = SUCCESSOR_MS + (approvals.LIFETIME_S * 1000 if self._config.access.approvers else 0)
+        if is_after_removal and self._one_site.read_ms((epoch, removal)) < limit_ms:
+            return f"{problem}; waiting up to {limit_ms / 1000:.0f} s for the successor of the removed member"
         return ""
 
     def _explain_unready(self, routes: Routes) -> str:
