@@ -1,6 +1,8 @@
 """The life of an approval: who gives it, what it covers, and when it ends."""
 
 import asyncio
+import dataclasses
+from contextlib import closing
 from uuid import uuid4
 
 import pytest
@@ -8,9 +10,10 @@ from msgspec.structs import replace
 
 from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_chaos.simulation.cluster.sites import Sites
-from qkms_client import CertificateSelector, errors
+from qkms_client import CertificateSelector, RootPolicy, errors
 from qkms_node.api.approvals import pending
 from qkms_node.config.sections import AccessSection, Rule
+from qkms_node.service.cluster import losses
 from simulations.directed import list_followers, simulated
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
@@ -165,3 +168,42 @@ async def test_the_root_keeps_its_grade_while_a_successor_waits_for_its_approval
     await bob.approve(ids[0])
     await task
     assert sim.truth.active_epoch == 1
+
+
+@with_approvers(policy="require_qkd", sites=Sites.parse("a:1 b:2", "a-b"))
+async def test_only_the_operators_give_up_qkd_after_a_removal(sim):
+    alice = sim.connect(OPERATOR, ["node-1"])
+    bob = sim.connect(BOB, ["node-1"])
+    task, ids = await begin(sim, alice, alice.remove_member("node-2"))
+    await bob.approve(ids[0])
+    await task
+    await asyncio.sleep(30)
+    status = await alice.status("node-1")
+    assert "qkms root policy prefer_qkd" in status.seeding
+    assert any("is known to the removed node-2" in text for text in status.warnings)
+    known = await alice.get_topology()
+    wanted = dataclasses.replace(known.declared, root_policy=RootPolicy.PREFER_QKD)
+    task, ids = await begin(sim, alice, alice.set_topology(wanted, expected_revision=known.revision))
+    await bob.approve(ids[0])
+    await task
+    assert await sim.wait_until(lambda: sim.truth.active_epoch == 2)
+
+
+@with_approvers(policy="require_qkd", sites=Sites.parse("a:1 b:2", "a-b"))
+async def test_a_survivor_replaces_the_root_without_waiting_for_anybody(sim):
+    survivor = sim.hosts["node-1"]
+
+    async def continue_alone():
+        with closing(losses.open_survivor(survivor.config)) as journal:
+            losses.continue_alone(survivor.config, journal)
+
+    with sim.hosts["node-2"].keep_down():
+        sim.hosts["node-2"].kill()
+        with survivor.keep_down():
+            survivor.kill()
+            sim.truth.lose_entries()
+            sim.truth.given_up.add("node-2")
+            process = sim.runtime.start_process("node-1")
+            await process.spawn(continue_alone())
+            process.kill()
+        assert await sim.wait_until(lambda: sim.truth.active_epoch > 1)

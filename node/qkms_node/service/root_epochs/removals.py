@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from qkms_node.keys.grade import Grade
+from qkms_node.ledger.history.records import HistoryCause
 from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.ledger.members.succession import find_predecessor
 from qkms_node.ledger.roots.path import explain_split
@@ -49,6 +50,14 @@ def list_awaited_successors(state: State) -> list[str]:
         and old.member.role is MemberRole.VOTER
         and not old.witness
     )
+
+
+def has_root_from_before_failover(state: State) -> bool:
+    """Whether a node has continued alone, which removes all others, and has not made a root of its own yet."""
+    history = state.history
+    if history is None or history.cause is not HistoryCause.CONTINUED_ALONE:
+        return False
+    return state.active_root().stage_ms <= history.start_ms
 
 
 def _remove(routes: Routes, node: str, members: Mapping[str, MemberRecord]) -> Routes:

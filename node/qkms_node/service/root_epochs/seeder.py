@@ -25,7 +25,6 @@ from datetime import UTC, datetime
 
 import structlog
 
-from qkms import approvals
 from qkms.findings import Report, report_all
 from qkms_node.config.kme_checks import find_kme_warnings
 from qkms_node.config.node import Config
@@ -41,7 +40,7 @@ from qkms_node.ledger.state import State
 from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_epochs.redistribution import Redistribution
-from qkms_node.service.root_epochs.removals import list_awaited_successors
+from qkms_node.service.root_epochs.removals import has_root_from_before_failover, list_awaited_successors
 from qkms_node.service.root_epochs.routes import Routes
 from qkms_node.service.root_epochs.seed_keys import SeedKeys, is_epoch_required
 from qkms_node.service.root_epochs.survey import Survey
@@ -60,7 +59,7 @@ NEWCOMER_MS = 3_000
 OVERDUE_MS = 3_600_000
 
 # A replacement that keeps a member's id removes the member first, and adds its successor right afterwards. A root
-# without QKD waits this long for that. With approvers, it also waits as long as the addition may wait for them.
+# without QKD waits this long for that. With approvers, the addition can take any time, so the operators decide.
 SUCCESSOR_MS = 5_000
 
 # How long a staged epoch may wait for slow links further along its route. Aborting it would waste the keys of the
@@ -319,11 +318,13 @@ class Seeder:
             awaited = ", ".join(list_awaited_successors(state))
             removal = max((each.revision for each in state.former_members.values()), default=0)
             is_after_removal = bool(removal) and state.root_needed
+            is_failover = has_root_from_before_failover(state)
         if awaited:
             return f"{problem}; start {awaited} to finish the replacement, or give it up (qkms cluster remove)"
-        limit_ms = SUCCESSOR_MS + (approvals.LIFETIME_S * 1000 if self._config.access.approvers else 0)
-        if is_after_removal and self._one_site.read_ms((epoch, removal)) < limit_ms:
-            return f"{problem}; waiting up to {limit_ms / 1000:.0f} s for the successor of the removed member"
+        if is_after_removal and self._config.access.approvers and not is_failover:
+            return f"{problem}; finish the replacement, or accept that grade (qkms root policy prefer_qkd)"
+        if is_after_removal and self._one_site.read_ms((epoch, removal)) < SUCCESSOR_MS:
+            return f"{problem}; waiting a moment for the successor of the removed member"
         return ""
 
     def _explain_unready(self, routes: Routes) -> str:
