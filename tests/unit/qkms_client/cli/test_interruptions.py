@@ -109,6 +109,7 @@ def test_streams_that_are_closed(shell: Shell, key: str) -> None:
     assert "cannot read stdin" in done.stderr
     assert shell(f"echo x | qkms encrypt {key} >&-").returncode == failure.NOT_WRITTEN
     assert shell(f"qkms keys rotate {key} <&- >&- 2>&-").returncode == failure.DONE
+    assert "the shares would be lost" in shell("qkms recovery init >&-").stderr
     assert shell("qkms keys get nothing 2>&-").stdout == ""
 
 

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import click
 
+from qkms.cli.exits import stdout_is_closed
 from qkms.cli.signals import survive_interruption
 from qkms_client.cli.effects import effects
 from qkms_client.cli.options import Settings
@@ -25,6 +26,8 @@ def create_shares(
     settings: Settings, count: int, threshold: int, replace: str | None, folder: Path | None, node: str | None
 ) -> None:
     """Sets a new recovery key, and writes its shares into the folder, or prints them."""
+    if folder is None and stdout_is_closed():
+        raise click.UsageError("stdout is closed, so the shares would be lost; give --out-dir")
     made = None
     try:
         with _supervise(replace, is_durable=folder is not None) as progress, Outputs() as outputs:
