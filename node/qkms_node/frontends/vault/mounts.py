@@ -71,7 +71,7 @@ async def probe(call: VaultRequest) -> Envelope:
     prefixes = accumulate(path.split("/")[:MAX_DEPTH], lambda above, part: f"{above}/{part}")
     if not (mount := await find(call, list(filter(is_mount, prefixes)))):
         problem = f'preflight capability check: no mount has the path "{path[:80]}/"'
-        raise QkmsError("PERMISSION_DENIED", f"{problem}; qkms has only transit mounts, and no KV engine")
+        raise QkmsError("PERMISSION_DENIED", f"{problem}; this server has only transit mounts, and no KV engine")
     return Envelope(_describe(MountRecord(mount, "", 0)) | {"path": f"{mount}/"})
 
 
