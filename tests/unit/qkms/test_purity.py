@@ -22,6 +22,7 @@ ALLOWED = {
     "functools",
     "hashlib",
     "hmac",
+    "ipaddress",
     "json",
     "math",
     "re",
