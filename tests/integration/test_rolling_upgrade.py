@@ -106,7 +106,10 @@ def test_a_cluster_is_upgraded_under_load(make_world: MakeWorld) -> None:
     "commit",
     [
         released.LAST,
-        *(pytest.param(each, marks=pytest.mark.soak) for each in ("7989696", "163f2b6", "d45fc42", "58ca61e")),
+        *(
+            pytest.param(each, marks=pytest.mark.soak)
+            for each in ("7e9d28c", "7989696", "163f2b6", "d45fc42", "58ca61e")
+        ),
     ],
 )
 def test_a_recent_release_is_upgraded_under_load(make_world, commit):
