@@ -54,3 +54,16 @@ async def test_a_first_refusal_is_final_and_leaves_its_id_usable(sim):
         await kms.rotate_key("k", request_id=request)
     await kms.abort_version(staged)
     assert not (await kms.rotate_key("k", request_id=request)).replayed
+
+
+@simulated(policy="pqc_only")
+async def test_a_taken_name_is_reported_although_an_attempt_got_no_answer(sim):
+    await sim.operator.create_key("k")
+    nodes = [sim.leader.name, *list_followers(sim)]
+
+    async def create_again():
+        async with sim.connect(OPERATOR, nodes, attempt_timeout_s=0.3) as kms:
+            with sim.transport.hold_requests("service", nodes[0]), pytest.raises(errors.KeyExists):
+                await kms.create_key("k")
+
+    await sim.start_client_process("service").spawn(create_again())

@@ -302,7 +302,7 @@ class Attempts(Generic[Request, Response]):
             raise unless_too_old(error, name, self.request)
         match verdict(error):
             case Verdict.REFUSED:
-                if self.is_unknown and not settles(error):
+                if self.is_unknown and not settles(error, self.request):
                     return False
                 raise unless_too_old(error, name, self.request)
             case Verdict.UNKNOWN:

@@ -6,6 +6,9 @@ been applied, and never retried with another request_id.
 
 from enum import Enum
 
+from google.protobuf.message import Message
+
+from qkms.v1 import key_pb2
 from qkms_client import errors as e
 from qkms_client.transport.failures.status import NO_TOKEN, UNAUTHENTICATED, NotSent
 
@@ -60,18 +63,40 @@ def lacks_token(error: e.QkmsError) -> bool:
     )
 
 
-def settles(error: e.QkmsError) -> bool:
-    """Whether a refusal also settles an earlier attempt whose outcome was unknown.
+def settles(error: e.QkmsError, request: object = None) -> bool:
+    """Whether the refusal of a request also settles an earlier attempt whose outcome was unknown.
 
     A refusal proves only that the earlier attempt has had no effect yet. That attempt may still be on its way, and
-    commit once the obstacle is gone. So the obstacle must be one that stays: another request has taken the id, or
-    the primary version or root epoch has passed the expected one.
+    commit once the obstacle is gone. So the obstacle must be one that stays. A key's name stays taken, for
+    example, whereas a policy can be deleted and created again.
     """
-    if isinstance(error, e.VersionConflict | e.EpochConflict):
-        expected = error.metadata.get("expected", "")
-        actual = error.metadata.get("actual", "")
-        return expected.isdecimal() and actual.isdecimal() and int(actual) > int(expected)
-    return isinstance(error, e.RequestIdReused)
+    match error:
+        case e.KeyExists() if "permanent" in error.metadata:
+            return error.metadata["permanent"] == "true"
+        case e.KeyExists():  # Nodes before 0.8.0 do not say whether Vault's API can free the name.
+            return isinstance(request, key_pb2.CreateKeyRequest)
+        case e.VersionConflict() | e.EpochConflict() | e.TopologyConflict():
+            return _has_passed(error)
+        case e.EtagMismatch():  # Without the caller's etag, the node chooses one for each attempt.
+            return _has_etag(request) and _has_passed(error)
+        case e.IllegalTransition() if error.metadata.get("state") == "COMPROMISED":
+            return not isinstance(request, key_pb2.RestoreVersionRequest)
+        case e.IllegalTransition():
+            return error.metadata.get("state") == "DESTROYED"
+    return isinstance(error, e.RequestIdReused | e.KeyDeleted | e.AlgorithmUnsuitable)
+
+
+def _has_passed(conflict: e.QkmsError) -> bool:
+    """Whether a number that only grows has passed the value that the request expects."""
+    expected = conflict.metadata.get("expected", "")
+    actual = conflict.metadata.get("actual", "")
+    return expected.isdecimal() and actual.isdecimal() and int(actual) > int(expected)
+
+
+def _has_etag(request: object) -> bool:
+    """Whether the request, or the resource in it, has an etag."""
+    parts = [value for _, value in request.ListFields()] if isinstance(request, Message) else []
+    return any(getattr(each, "etag", "") for each in (request, *parts))
 
 
 def build_outcome_unknown(request_id: str, method: str, last: e.QkmsError) -> e.OutcomeUnknown:

@@ -50,7 +50,7 @@ _CONNECTION_LOST = frozenset(
 
 # Messages of gRPC if no connection could be made at all. If a later gRPC rewords them,
 # the call counts as possibly sent, which is the safe side.
-_NEVER_SENT = ("failed to connect to all addresses", "DNS resolution failed")
+_NEVER_SENT = ("failed to connect to all addresses", "DNS resolution failed", "errors resolving")
 
 
 class NotSent(Unavailable):

@@ -85,7 +85,9 @@ def create_key(state: State, command: CreateKey) -> Outcome:
             if command.key_id in state.tombstones
             else "exists already"
         )
-        raise Refusal("KEY_EXISTS", f"{name} {was}; choose another key_id", name=name)
+        holder = state.keys.get(command.key_id)
+        permanent = "false" if holder and holder.transit else "true"  # Vault's API can free the names of its keys
+        raise Refusal("KEY_EXISTS", f"{name} {was}; choose another key_id", name=name, permanent=permanent)
     require_context_fits(command.key_id, command.algorithm, command.required_context)
     require_leases_fit(command.key_id, command.algorithm, command.allow_leases)
     require_older_versions_fit(command.key_id, command.algorithm, command.allow_older_versions)

@@ -2,6 +2,7 @@
 
 import pytest
 
+from qkms.v1 import key_pb2 as pb
 from qkms_client import errors as e
 from qkms_client.transport.failures.retry import Verdict, build_outcome_unknown, settles, verdict
 from qkms_client.transport.failures.status import NotSent
@@ -49,16 +50,42 @@ def test_a_refusal_from_outside_the_ledger_does_not_settle_an_earlier_attempt(bl
     assert not settles(blind)
 
 
-@pytest.mark.parametrize("kind", [e.RotationPending, e.VersionIsPrimary, e.KeyExists, e.MemberNotFound])
+@pytest.mark.parametrize("kind", [e.RotationPending, e.VersionIsPrimary, e.PolicyExists, e.MemberNotFound])
 def test_an_obstacle_that_can_vanish_settles_nothing(kind) -> None:
     assert not settles(kind("no"))
 
 
-@pytest.mark.parametrize("kind", [e.VersionConflict, e.EpochConflict])
+@pytest.mark.parametrize("kind", [e.VersionConflict, e.EpochConflict, e.TopologyConflict])
 def test_a_conflict_settles_only_if_the_expected_number_has_passed(kind) -> None:
     assert settles(kind("no", metadata={"expected": "9", "actual": "10"}))
     assert not settles(kind("no", metadata={"expected": "10", "actual": "9"}))
     assert not settles(kind("no"))
+
+
+PASSED = {"expected": "9", "actual": "10"}
+
+
+@pytest.mark.parametrize(
+    ("kind", "metadata", "sent", "is_final"),
+    [
+        (e.KeyExists, {"permanent": "true"}, pb.ImportKeyRequest(), True),
+        (e.KeyExists, {"permanent": "false"}, pb.CreateKeyRequest(), False),
+        (e.KeyExists, {}, pb.CreateKeyRequest(), True),
+        (e.KeyExists, {}, pb.ImportKeyRequest(), False),
+        (e.KeyDeleted, {}, pb.RotateKeyRequest(), True),
+        (e.AlgorithmUnsuitable, {}, pb.CreateKeyRequest(), True),
+        (e.EtagMismatch, PASSED, pb.DeleteKeyRequest(etag="9"), True),
+        (e.EtagMismatch, PASSED, pb.UpdateKeyRequest(key=pb.Key(etag="9")), True),
+        (e.EtagMismatch, PASSED, pb.UpdateKeyRequest(), False),
+        (e.EtagMismatch, {"expected": "9", "actual": "8"}, pb.DeleteKeyRequest(etag="9"), False),
+        (e.IllegalTransition, {"state": "DESTROYED"}, pb.RestoreVersionRequest(), True),
+        (e.IllegalTransition, {"state": "COMPROMISED"}, pb.EnableVersionRequest(), True),
+        (e.IllegalTransition, {"state": "COMPROMISED"}, pb.RestoreVersionRequest(), False),
+        (e.IllegalTransition, {"state": "DESTROY_SCHEDULED"}, pb.EnableVersionRequest(), False),
+    ],
+)
+def test_a_refusal_settles_if_its_cause_stays(kind, metadata, sent, is_final):
+    assert settles(kind("no", metadata=metadata), sent) is is_final
 
 
 def test_an_id_that_another_request_has_taken_settles_an_earlier_attempt() -> None:

@@ -170,6 +170,13 @@ def test_a_failed_connection_differs_from_a_lost_one() -> None:
     assert type(lost) is errors.Unavailable
 
 
+def test_a_name_that_grpc_cannot_resolve_was_not_sent():
+    # A name without a host fails in the resolver, before any query.
+    with grpc.insecure_channel("dns:///:1") as channel, pytest.raises(grpc.RpcError) as failed:
+        channel.unary_unary("/qkms.v1.KeyService/CreateKey")(b"", timeout=30)
+    assert type(error_of(failed.value.code(), failed.value.details(), [])) is NotSent
+
+
 def test_deadline() -> None:
     assert type(error_of(grpc.StatusCode.DEADLINE_EXCEEDED, None, [])) is errors.DeadlineExceeded
 

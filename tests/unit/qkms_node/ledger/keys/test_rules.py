@@ -5,7 +5,7 @@ import pytest
 from ledgers.ledger_world import HOUR_MS, LedgerWorld, new, request, seeded
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.keys.records import VersionState
+from qkms_node.ledger.keys.records import TransitRecord, VersionState
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.store.snapshot import digest
 
@@ -156,3 +156,12 @@ def test_refusals_change_nothing(command: c.AnyCommand, code: str) -> None:
     before = digest(world.state)
     assert world.do(command).code == code
     assert digest(world.state) == before
+
+
+def test_a_name_is_taken_for_good_unless_vaults_api_can_free_it():
+    world = LedgerWorld()
+    world.root(1)
+    world.create("native")
+    world.do(c.CreateKey(request(), "transit", "AES_256_GCM", 0, 0, {}, new(1), transit=TransitRecord()))
+    assert world.create("native").metadata["permanent"] == "true"
+    assert world.create("transit").metadata["permanent"] == "false"
