@@ -402,7 +402,8 @@ class AsyncKeyCalls(AsyncRunner):
 
         Raises:
             VersionIsPrimary: The version is the primary one. Rotate the key first.
-            IllegalTransition: The version's state does not allow this.
+            IllegalTransition: The version's state does not allow this, or its destruction is already scheduled
+                with another `grace`. To change the date, call `restore_version` first.
 
         Example:
             >>> from datetime import timedelta
@@ -416,7 +417,7 @@ class AsyncKeyCalls(AsyncRunner):
             name=version_name(key, version),
             grace=None if grace is None else duration(grace),
         )
-        return await self._run(flows.change_version(self._rules, request, pb.DestroyVersionResponse, timeout))
+        return await self._run(flows.destroy_version(self._rules, request, timeout))
 
     async def restore_version(
         self,

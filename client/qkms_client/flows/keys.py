@@ -1,6 +1,8 @@
 """Keys and versions: creation, reading, rotation, states."""
 
+import logging
 from collections.abc import Collection, Mapping
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from google.protobuf.field_mask_pb2 import FieldMask
@@ -24,6 +26,9 @@ from qkms_client.types import Activation, Algorithm, Key, KeyState, KeyVersion, 
 from qkms_client.types.names import key_name, version_name
 
 _EXPECTED = "expected_primary_version"
+_CLOCK_TOLERANCE = timedelta(minutes=1)
+
+log = logging.getLogger(__name__)
 
 
 def create_key(
@@ -259,6 +264,24 @@ def change_version(
     """A mutation that returns the changed version."""
     result: Any = yield from call(rules, request, response, timeout=timeout)
     return decode.version(result.version, decode.header(result.header), result.replayed)
+
+
+def destroy_version(rules: Rules, request: pb.DestroyVersionRequest, timeout: float | None) -> Flow[KeyVersion]:
+    """Schedules a destruction. Warns if it keeps an earlier date whose grace period the cluster does not know."""
+    result = yield from call(rules, request, pb.DestroyVersionResponse, timeout=timeout)
+    version = decode.version(result.version, decode.header(result.header), result.replayed)
+    if request.HasField("grace") and not result.grace_confirmed and version.destroy_time:
+        left = version.destroy_time - datetime.now(UTC)
+        if abs(left - request.grace.ToTimedelta()) > _CLOCK_TOLERANCE:
+            log.warning(
+                "%s will be destroyed at %s, because an earlier schedule stays, whatever its grace period was; "
+                "to change that date, run `qkms keys restore %s %d`, and destroy the version again",
+                version.name,
+                version.destroy_time.isoformat(timespec="seconds"),
+                version.name.split("/")[1],
+                version.version,
+            )
+    return version
 
 
 def change_key(rules: Rules, request: Message, response: type[Message], timeout: float | None) -> Flow[Key]:

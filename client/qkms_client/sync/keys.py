@@ -398,7 +398,8 @@ class KeyCalls(Runner):
 
         Raises:
             VersionIsPrimary: The version is the primary one. Rotate the key first.
-            IllegalTransition: The version's state does not allow this.
+            IllegalTransition: The version's state does not allow this, or its destruction is already scheduled
+                with another `grace`. To change the date, call `restore_version` first.
 
         Example:
             >>> from datetime import timedelta
@@ -412,7 +413,7 @@ class KeyCalls(Runner):
             name=version_name(key, version),
             grace=None if grace is None else duration(grace),
         )
-        return self._run(flows.change_version(self._rules, request, pb.DestroyVersionResponse, timeout))
+        return self._run(flows.destroy_version(self._rules, request, timeout))
 
     def restore_version(
         self,

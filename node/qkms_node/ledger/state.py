@@ -193,6 +193,8 @@ class State:
     )
     # Certificates in PEM, by key version.
     chains: Table[tuple[str, int], str] = field(default_factory=Table)
+    # The grace periods of scheduled destructions in milliseconds, by key version. Since cluster version 16.
+    graces: Table[tuple[str, int], int] = field(default_factory=Table)
     total: Total = field(default_factory=Total)
     # Not replicated: the due times of the actions that the last command scheduled.
     just_scheduled: list[int] = field(default_factory=list, compare=False)

@@ -1565,7 +1565,9 @@ class DestroyVersionRequest(_message.Message):
     """keys/{key_id}/versions/{n}"""
     @_builtins.property
     def grace(self) -> _duration_pb2.Duration:
-        """Absent for the cluster's default (24 hours). With 0, the version is destroyed at once and cannot be restored."""
+        """Absent for the cluster's default (24 hours). With 0, the version is destroyed at once and cannot be restored.
+        If the version is already scheduled with another grace period than this one, the error is ILLEGAL_TRANSITION.
+        """
 
     def __init__(
         self,
@@ -1589,7 +1591,12 @@ class DestroyVersionResponse(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     REPLAYED_FIELD_NUMBER: _builtins.int
+    GRACE_CONFIRMED_FIELD_NUMBER: _builtins.int
     replayed: _builtins.bool
+    grace_confirmed: _builtins.bool
+    """Whether the schedule is known to have the request's grace period. If not, read the version's `destroy_time`:
+    it may be that of an earlier request. Releases before 0.8.0 neither set this field nor record grace periods.
+    """
     @_builtins.property
     def header(self) -> _common_pb2.ResponseHeader: ...
     @_builtins.property
@@ -1600,10 +1607,11 @@ class DestroyVersionResponse(_message.Message):
         header: _common_pb2.ResponseHeader | None = ...,
         version: Global___KeyVersion | None = ...,
         replayed: _builtins.bool = ...,
+        grace_confirmed: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "version", b"version"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "replayed", b"replayed", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["grace_confirmed", b"grace_confirmed", "header", b"header", "replayed", b"replayed", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -12,6 +12,7 @@ from qkms_node.api.repeats import Repeats, list_primaries
 from qkms_node.config.sections import LimitsSection
 from qkms_node.errors import InvalidField
 from qkms_node.ledger.commands import Outcome
+from qkms_node.ledger.keys.versions import SAME_GRACE
 from qkms_node.service.keys.lifecycle import Keys
 from qkms_node.service.keys.watch import Watch
 from qkms_node.service.ledger.freshness import LINEARIZABLE
@@ -192,9 +193,16 @@ class KeyHandlers(Handlers):
         grace_ms = self._limits.default_destroy_grace_ms
         if request.HasField("grace"):
             grace_ms = fields.milliseconds("grace", request.grace, 0, MAX_GRACE_MS)
-        outcome = await self._keys.destroy(mutation_request(caller.principal, request), key_id, number, grace_ms)
+        outcome = await self._keys.destroy(
+            mutation_request(caller.principal, request),
+            key_id,
+            number,
+            grace_ms,
+            is_grace_chosen=request.HasField("grace"),
+        )
         return pb.DestroyVersionResponse(
             header=self._headers.make(),
+            grace_confirmed=outcome.changed or outcome.note == SAME_GRACE,
             version=convert_version(self._keys, key_id, outcome),
             replayed=outcome.replayed,
         )

@@ -198,11 +198,16 @@ class EnableVersion(Mutation, frozen=True, tag="enable_version"):
 
 
 class DestroyVersion(Mutation, frozen=True, tag="destroy_version"):
-    """Schedules the erasure of a version's material after `grace_ms`."""
+    """Schedules the erasure of a version's material after `grace_ms`.
+
+    Attributes:
+        is_grace_chosen: Whether the caller has named the grace period, instead of leaving it to the cluster.
+    """
 
     key_id: str
     version: int
     grace_ms: int
+    is_grace_chosen: Annotated[bool | msgspec.UnsetType, Since(16)] = msgspec.UNSET
 
     FACTS = Facts(
         since=1, room=Room.WITHDRAWAL, restore=Restore.UNDONE, safeguard=Safeguard.CHECKED, detail=("grace_ms",)

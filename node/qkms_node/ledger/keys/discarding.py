@@ -135,6 +135,7 @@ def purge(state: State, kept: KeyRecord) -> None:
         if version.compromise_ms and cluster_version(state) >= RELEASE_0_4:
             keep_compromise(state, original_id(kept.key_id), version)
         state.chains.pop((kept.key_id, number), None)
+        state.graces.pop((kept.key_id, number), None)
     del state.keys[kept.key_id]
 
 
@@ -156,6 +157,8 @@ def _rename(state: State, key: KeyRecord, new_id: str) -> KeyRecord:
         state.unconfirmed.pop(old, None)
         if (chain := state.chains.pop(old, None)) is not None:
             state.chains[new] = chain
+        if (grace_ms := state.graces.pop(old, None)) is not None:
+            state.graces[new] = grace_ms
         if version.state is VersionState.DESTROY_SCHEDULED:
             cancel(state, version.destroy_ms, DESTROY, *old)
             state.schedule(version.destroy_ms, DESTROY, *new)

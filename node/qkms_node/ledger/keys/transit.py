@@ -10,7 +10,7 @@ from qkms_node.ledger.keys.records import KeyRecord, TransitRecord, VersionState
 from qkms_node.ledger.keys.rules import check_changes, touch, with_changes, with_next_rotation
 from qkms_node.ledger.keys.transitions import Step, next_state
 from qkms_node.ledger.keys.usage import Use, version_for
-from qkms_node.ledger.keys.versions import DESTROY
+from qkms_node.ledger.keys.versions import schedule_erasure
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.state import Refusal, State
 
@@ -105,7 +105,7 @@ def trim(state: State, key: KeyRecord, least: int, grace_ms: int) -> Outcome:
         version = state.versions[key.key_id, number]
         if version.state is not scheduled and next_state(version.state, Step.SCHEDULE_DESTROY):
             state.versions[key.key_id, number] = replace(version, state=scheduled, destroy_ms=destroy_ms)
-            state.schedule(destroy_ms, DESTROY, key.key_id, number)
+            schedule_erasure(state, key.key_id, number, grace_ms)
     return touch(state, replace(key, transit=replace(key.transit, min_available=least)))
 
 

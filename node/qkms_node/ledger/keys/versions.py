@@ -20,13 +20,14 @@ from qkms_node.ledger.keys.conditions import public, require_unprotected
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.rules import deactivate, replan
 from qkms_node.ledger.keys.transitions import Step, next_state
-from qkms_node.ledger.members.cluster_version import RELEASE_0_5, SERVICES, cluster_version
+from qkms_node.ledger.members.cluster_version import RELEASE_0_5, RELEASE_0_8, SERVICES, cluster_version
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.schedule import cancel
 from qkms_node.ledger.state import Refusal, State
 
 DESTROY = "destroy"
+SAME_GRACE = "already scheduled with this grace"
 
 
 @applies(DeactivateVersion)
@@ -86,7 +87,10 @@ def mark_compromised(state: State, key: KeyRecord, version: VersionRecord, time_
 
 @applies(DestroyVersion)
 def destroy_version(state: State, command: DestroyVersion) -> Outcome:
-    """Schedules the erasure of a version after its grace period. Repeating it keeps the first schedule."""
+    """Schedules the erasure of a version after its grace period.
+
+    Repeating it keeps the first schedule, so a caller who asks for another grace period is refused.
+    """
     key = state.key(command.key_id)
     version = state.version(command.key_id, command.version)
     if key.primary == version.version and version.state is VersionState.ACTIVE:
@@ -99,8 +103,26 @@ def destroy_version(state: State, command: DestroyVersion) -> Outcome:
     destroy_ms = state.time_ms + command.grace_ms
     outcome = _step(state, command.key_id, command.version, Step.SCHEDULE_DESTROY, destroy_ms=destroy_ms)
     if outcome.changed:
-        state.schedule(destroy_ms, DESTROY, command.key_id, command.version)
-    return outcome
+        schedule_erasure(state, command.key_id, command.version, command.grace_ms)
+        return outcome
+    first_grace_ms = state.graces.get((command.key_id, command.version))
+    if first_grace_ms is None or not command.is_grace_chosen:
+        return outcome
+    if first_grace_ms != command.grace_ms:
+        raise Refusal(
+            "ILLEGAL_TRANSITION",
+            f"keys/{key.key_id}/versions/{version.version} is already scheduled with another grace period",
+            state=version.state.name,
+            destroy_ms=version.destroy_ms,
+        )
+    return replace(outcome, note=SAME_GRACE)
+
+
+def schedule_erasure(state: State, key_id: str, number: int, grace_ms: int) -> None:
+    """Starts the grace period of a version that has just become DESTROY_SCHEDULED."""
+    state.schedule(state.time_ms + grace_ms, DESTROY, key_id, number)
+    if cluster_version(state) >= RELEASE_0_8:
+        state.graces[key_id, number] = grace_ms
 
 
 @applies(RestoreVersion)
@@ -111,6 +133,7 @@ def restore_version(state: State, command: RestoreVersion) -> Outcome:
     outcome = _step(state, command.key_id, command.version, step, destroy_ms=0)
     if outcome.changed:
         cancel(state, version.destroy_ms, DESTROY, command.key_id, command.version)
+        state.graces.pop((command.key_id, command.version), None)
     return outcome
 
 
@@ -132,6 +155,7 @@ def erase(state: State, key: KeyRecord, version: VersionRecord, step: Step) -> O
     assert target is VersionState.DESTROYED
     state.unconfirmed.pop((key.key_id, version.version), None)
     state.chains.pop((key.key_id, version.version), None)
+    state.graces.pop((key.key_id, version.version), None)
     if cluster_version(state) >= RELEASE_0_5:
         version = version.with_hmac_key(b"")  # without a salt, it confirms guesses of the erased material
     return store(state, key, replace(version, state=target, wrapped=b"", check_value=b"", public_key=b""))

@@ -121,6 +121,7 @@ TABLES: dict[str, tuple[Any, Any]] = {
     "compromises": (str, VersionRecord),
     "partner_keys": (str, tuple[str, int]),
     "branch_marks": (int, Mark),
+    "graces": (tuple[str, int], int),
 }
 
 

@@ -192,7 +192,7 @@ ACCESS: dict[str, _Access | str] = {
     "certificates": "the impact lists those that remain by themselves",
     "revocations": "they only end access",
     "tenants": "they only hold quotas",
-    **dict.fromkeys(("keys", "versions", "mounts", "chains", "wrappings", "tombstones"), _BY_RULES),
+    **dict.fromkeys(("keys", "versions", "mounts", "chains", "graces", "wrappings", "tombstones"), _BY_RULES),
     **dict.fromkeys(("sessions", "sae_keys"), _FOR_PARTIES),
     **dict.fromkeys(("roots", "nodes", "member_settings", "handovers", "declarations", "attachments"), _FOR_NODES),
     **dict.fromkeys(("requests", "audit_keys", "anchors", "former_members", "cluster_versions"), _BOOKKEEPING),

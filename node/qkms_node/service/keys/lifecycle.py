@@ -4,6 +4,7 @@ Staged versions are in `staging`, import and export in `import_export`.
 """
 
 import asyncio
+from datetime import UTC, datetime
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -31,7 +32,7 @@ from qkms_node.ledger.commands import (
 from qkms_node.ledger.keys.lead_time import find_ready_ms, is_published
 from qkms_node.ledger.keys.numbers import first_number, iterate_numbers
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
-from qkms_node.ledger.members.cluster_version import SERVICES, cluster_version
+from qkms_node.ledger.members.cluster_version import RELEASE_0_8, SERVICES, cluster_version
 from qkms_node.ledger.roots.protection_grade import record_protection_grade
 from qkms_node.ledger.roots.provenance import provenance_of
 from qkms_node.ledger.state import State
@@ -39,7 +40,7 @@ from qkms_node.service.access.authorization import admit
 from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.keys.listing import KeyFilter, scan
 from qkms_node.service.ledger.freshness import Consistency, Freshness
-from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.proposer import Proposer, require_accepted
 from qkms_node.service.ledger.store import LedgerStore
 
 # State changes of a version: command type by the action that authorises it.
@@ -153,10 +154,24 @@ class Keys:
         self._guard.require(request.principal, "keys.compromise", key_id)
         return await self._proposer.execute(CompromiseVersion(request, key_id, version, reason))
 
-    async def destroy(self, request: Request, key_id: str, version: int, grace_ms: int) -> Outcome:
-        """Schedules a version's destruction after `grace_ms`."""
+    async def destroy(
+        self, request: Request, key_id: str, version: int, grace_ms: int, *, is_grace_chosen: bool = False
+    ) -> Outcome:
+        """Schedules a version's destruction after `grace_ms`, which is the caller's choice or the default."""
         self._guard.require(request.principal, "keys.destroy", key_id)
-        return await self._proposer.execute(DestroyVersion(request, key_id, version, grace_ms))
+        with self._store.view() as state:
+            compares = is_grace_chosen and cluster_version(state) >= RELEASE_0_8
+        outcome = await self._proposer.submit(
+            DestroyVersion(request, key_id, version, grace_ms, compares or UNSET)
+        )
+        if destroy_ms := outcome.metadata.get("destroy_ms"):
+            date = datetime.fromtimestamp(int(destroy_ms) // 1000, UTC).isoformat()
+            message = (
+                f"{outcome.message}, and will be destroyed at {date}; to change that date, run "
+                f"`qkms keys restore {key_id} {version}`, and destroy the version again"
+            )
+            outcome = replace(outcome, message=message)
+        return require_accepted(outcome)
 
     async def get(self, principal: str, key_id: str, wanted: Consistency) -> KeyRecord:
         """Returns one key."""

@@ -140,6 +140,28 @@ def test_wrong_usage_sends_nothing(qkms: Run, key: str) -> None:
         assert qkms(*arguments).exit_code == failure.USAGE, arguments
 
 
+def test_a_second_destruction_cannot_claim_another_grace(qkms, key, caplog):
+    qkms("create", key)
+    qkms("rotate", key)
+    first = json.loads(qkms("destroy", key, "1", "--json").stdout)
+    refused = qkms("destroy", key, "1", "--grace", "30d")
+    assert refused.exit_code == failure.REFUSED
+    assert first["destroy_time"][:19] in refused.stderr
+    assert f"qkms keys restore {key} 1" in refused.stderr
+    assert qkms("destroy", key, "1", "--grace", "1d").exit_code == 0
+    assert qkms("destroy", key, "1").exit_code == 0
+    assert "earlier schedule" not in caplog.text
+
+
+def test_a_second_destruction_warns_if_the_first_grace_is_unknown(qkms, key, caplog, monkeypatch):
+    monkeypatch.setattr("qkms_node.ledger.keys.versions.RELEASE_0_8", 1000)
+    qkms("create", key)
+    qkms("rotate", key)
+    qkms("destroy", key, "1")
+    assert qkms("destroy", key, "1", "--grace", "30d").exit_code == 0
+    assert "an earlier schedule stays" in caplog.text
+
+
 def test_a_key_is_disabled_enabled_and_deleted(qkms: Run, key: str) -> None:
     qkms("create", key)
     assert "DISABLED" in qkms("disable", key).output
