@@ -109,7 +109,7 @@ class Background:
         self.survey = survey = Survey(config.node.id, base.members, store, replica, base.reports)
         redistribution = Redistribution(config, store, roots, links, base.notes, proposer, time.monotonic)
         seed_keys = SeedKeys(config.root, store, links, survey, redistribution, proposer, monotonic_ms)
-        seeder = Seeder(
+        self.seeder = seeder = Seeder(
             *(config, store, roots, survey, seed_keys, redistribution, proposer, attachment.get_settings),
             now_ms,
             monotonic_ms,

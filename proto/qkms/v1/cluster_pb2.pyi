@@ -1588,12 +1588,15 @@ class PrepareRecoveryResponse(_message.Message):
     WAITING_FIELD_NUMBER: _builtins.int
     SECRET_EPOCH_FIELD_NUMBER: _builtins.int
     WARNING_FIELD_NUMBER: _builtins.int
+    KEEPS_CURRENT_KEY_FIELD_NUMBER: _builtins.int
     waiting: _builtins.str
     """What a new root waits for; empty if there is nothing to wait for."""
     secret_epoch: _builtins.int
     """The epoch under which a secret can be stored now; 0 if there is none."""
     warning: _builtins.str
     """What a recovery key that is set now would lack; empty if nothing."""
+    keeps_current_key: _builtins.bool
+    """Whether the current recovery key works until SetRecovery. A node before 0.8.0 may remove it in order to wait."""
     @_builtins.property
     def header(self) -> _common_pb2.ResponseHeader: ...
     def __init__(
@@ -1603,10 +1606,11 @@ class PrepareRecoveryResponse(_message.Message):
         waiting: _builtins.str = ...,
         secret_epoch: _builtins.int = ...,
         warning: _builtins.str = ...,
+        keeps_current_key: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "secret_epoch", b"secret_epoch", "waiting", b"waiting", "warning", b"warning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "keeps_current_key", b"keeps_current_key", "secret_epoch", b"secret_epoch", "waiting", b"waiting", "warning", b"warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -246,14 +246,15 @@ class ClusterServiceServicer:
 
     def PrepareRecovery(self, request, context):
         """Makes sure that there is a root with QKD that no shares open and that was never exposed, for the secret of a new
-        recovery key. If there is none and the links work, it removes the current recovery key and requests a new root
-        epoch. Repeat the call while `waiting` is not empty, and then call SetRecovery. From 0.4.0 on.
+        recovery key. If there is none and the links work, it requests a new root epoch. If there is a recovery key, that
+        epoch is reserved: it waits 20 seconds for SetRecovery to activate it, and is then aborted. Repeat the call while
+        `waiting` is not empty, store the new shares, and then call SetRecovery. From 0.4.0 on.
 
         Kind: write, possibly with secrets.
         Action: `recovery.set`.
         Idempotency: a retry continues where the last call stopped.
         Consistency: LINEARIZABLE; a committed write if it changes anything.
-        Errors: RECOVERY_CONFLICT, SEALED.
+        Errors: RECOVERY_CONFLICT, SEALED, ROOT_NOT_READY.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -261,7 +262,8 @@ class ClusterServiceServicer:
 
     def SetRecovery(self, request, context):
         """Sets the public recovery key, to which the roots of all epochs are encrypted from then on. A key without a
-        secret cannot replace one whose secret protects the root.
+        secret cannot replace one whose secret protects the root. The node must hold every root that the current key
+        opens.
 
         Kind: write, possibly with secrets.
         Action: `recovery.set`.

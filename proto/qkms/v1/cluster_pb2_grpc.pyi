@@ -100,18 +100,20 @@ class ClusterServiceStub:
     """
     PrepareRecovery: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.PrepareRecoveryRequest, _cluster_pb2.PrepareRecoveryResponse]
     """Makes sure that there is a root with QKD that no shares open and that was never exposed, for the secret of a new
-    recovery key. If there is none and the links work, it removes the current recovery key and requests a new root
-    epoch. Repeat the call while `waiting` is not empty, and then call SetRecovery. From 0.4.0 on.
+    recovery key. If there is none and the links work, it requests a new root epoch. If there is a recovery key, that
+    epoch is reserved: it waits 20 seconds for SetRecovery to activate it, and is then aborted. Repeat the call while
+    `waiting` is not empty, store the new shares, and then call SetRecovery. From 0.4.0 on.
 
     Kind: write, possibly with secrets.
     Action: `recovery.set`.
     Idempotency: a retry continues where the last call stopped.
     Consistency: LINEARIZABLE; a committed write if it changes anything.
-    Errors: RECOVERY_CONFLICT, SEALED.
+    Errors: RECOVERY_CONFLICT, SEALED, ROOT_NOT_READY.
     """
     SetRecovery: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.SetRecoveryRequest, _cluster_pb2.SetRecoveryResponse]
     """Sets the public recovery key, to which the roots of all epochs are encrypted from then on. A key without a
-    secret cannot replace one whose secret protects the root.
+    secret cannot replace one whose secret protects the root. The node must hold every root that the current key
+    opens.
 
     Kind: write, possibly with secrets.
     Action: `recovery.set`.
@@ -319,18 +321,20 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """
     PrepareRecovery: _aio.UnaryUnaryMultiCallable[_cluster_pb2.PrepareRecoveryRequest, _cluster_pb2.PrepareRecoveryResponse]  # type: ignore[assignment]
     """Makes sure that there is a root with QKD that no shares open and that was never exposed, for the secret of a new
-    recovery key. If there is none and the links work, it removes the current recovery key and requests a new root
-    epoch. Repeat the call while `waiting` is not empty, and then call SetRecovery. From 0.4.0 on.
+    recovery key. If there is none and the links work, it requests a new root epoch. If there is a recovery key, that
+    epoch is reserved: it waits 20 seconds for SetRecovery to activate it, and is then aborted. Repeat the call while
+    `waiting` is not empty, store the new shares, and then call SetRecovery. From 0.4.0 on.
 
     Kind: write, possibly with secrets.
     Action: `recovery.set`.
     Idempotency: a retry continues where the last call stopped.
     Consistency: LINEARIZABLE; a committed write if it changes anything.
-    Errors: RECOVERY_CONFLICT, SEALED.
+    Errors: RECOVERY_CONFLICT, SEALED, ROOT_NOT_READY.
     """
     SetRecovery: _aio.UnaryUnaryMultiCallable[_cluster_pb2.SetRecoveryRequest, _cluster_pb2.SetRecoveryResponse]  # type: ignore[assignment]
     """Sets the public recovery key, to which the roots of all epochs are encrypted from then on. A key without a
-    secret cannot replace one whose secret protects the root.
+    secret cannot replace one whose secret protects the root. The node must hold every root that the current key
+    opens.
 
     Kind: write, possibly with secrets.
     Action: `recovery.set`.
@@ -583,14 +587,15 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.PrepareRecoveryResponse, _abc.Awaitable[_cluster_pb2.PrepareRecoveryResponse]]:
         """Makes sure that there is a root with QKD that no shares open and that was never exposed, for the secret of a new
-        recovery key. If there is none and the links work, it removes the current recovery key and requests a new root
-        epoch. Repeat the call while `waiting` is not empty, and then call SetRecovery. From 0.4.0 on.
+        recovery key. If there is none and the links work, it requests a new root epoch. If there is a recovery key, that
+        epoch is reserved: it waits 20 seconds for SetRecovery to activate it, and is then aborted. Repeat the call while
+        `waiting` is not empty, store the new shares, and then call SetRecovery. From 0.4.0 on.
 
         Kind: write, possibly with secrets.
         Action: `recovery.set`.
         Idempotency: a retry continues where the last call stopped.
         Consistency: LINEARIZABLE; a committed write if it changes anything.
-        Errors: RECOVERY_CONFLICT, SEALED.
+        Errors: RECOVERY_CONFLICT, SEALED, ROOT_NOT_READY.
         """
 
     @_abc_1.abstractmethod
@@ -600,7 +605,8 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.SetRecoveryResponse, _abc.Awaitable[_cluster_pb2.SetRecoveryResponse]]:
         """Sets the public recovery key, to which the roots of all epochs are encrypted from then on. A key without a
-        secret cannot replace one whose secret protects the root.
+        secret cannot replace one whose secret protects the root. The node must hold every root that the current key
+        opens.
 
         Kind: write, possibly with secrets.
         Action: `recovery.set`.

@@ -19,6 +19,7 @@ from qkms_chaos.simulation.cluster.checks.logs import watch_logs
 from qkms_chaos.simulation.cluster.checks.recovery import Recovery
 from qkms_chaos.simulation.cluster.checks.sealing import Sealing
 from qkms_chaos.simulation.cluster.checks.secrecy import Secrecy
+from qkms_chaos.simulation.cluster.checks.shares import Shares
 from qkms_chaos.simulation.cluster.checks.sites import SiteChecks
 from qkms_chaos.simulation.cluster.cluster import Cluster
 from qkms_chaos.simulation.cluster.episodes import revocations
@@ -169,6 +170,7 @@ async def _simulate(cluster: Cluster, episodes: list[Episode], stack: ExitStack)
     checks = Checks(cluster)
     workload = Workload(cluster, stack)
     shared = RunContext(cluster, workload, FaultBudget(cluster), encryptors := Encryptors(cluster))
+    Shares(cluster, shared.shares)
     await cluster.start()
     operators = [
         asyncio.create_task(keep(shared)) for keep in (keep_unsealed, keep_roots_reachable, keep_a_leader)

@@ -7,6 +7,7 @@ may reuse a revision or a version number of an earlier one (`histories-differ`).
 
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
+from itertools import takewhile
 from math import inf
 
 from qkms_chaos.simulation.cluster.runtime.runtime import Runtime
@@ -23,7 +24,7 @@ from qkms_node.ledger.commands import (
 )
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
 from qkms_node.ledger.members.records import MemberRecord, MemberRole
-from qkms_node.ledger.records import EventRecord
+from qkms_node.ledger.records import EventRecord, EventType
 from qkms_node.ledger.roots.records import EpochState, RootRecord
 from qkms_node.ledger.state import State
 from qkms_node.service.ledger.store import LedgerStore
@@ -225,3 +226,9 @@ def _describe(outcome: Outcome) -> str:
     return ", ".join(
         str(part) for part in (f"revision {outcome.revision}", outcome.code, outcome.note, *about) if part
     )
+
+
+def find_activated(state: State) -> RootRecord | None:
+    """Returns the root that the ledger's last change has activated, by whichever command."""
+    events = takewhile(lambda event: event.revision == state.revision, reversed(state.events))
+    return state.active_root() if any(event.type is EventType.ROOT_ACTIVATED for event in events) else None

@@ -145,7 +145,7 @@ def _mark(state: State) -> _Mark:
     tables = (
         *(state.roots, state.nodes, state.members, state.join_tokens, state.handovers, state.root_refusals),
         *(state.link_alarms, state.cluster_versions, state.recovery, state.restores, state.unconfirmed),
-        *(state.declarations, state.attachments),
+        *(state.declarations, state.attachments, state.exposures),
     )
     epochs = state.active_epoch, state.staged_epoch, state.root_requested, state.root_needed
     return (*epochs, *(table.changes for table in tables))

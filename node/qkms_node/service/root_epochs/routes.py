@@ -48,6 +48,7 @@ class Routes:
         receivers: The members that have registered public keys for envelopes. Witnesses never do.
         connected: This node, and those that it has a connection to.
         reports: What each node has last said about its seal, its roots and its links.
+        reserved_epoch: The staged epoch, if it is reserved for the next recovery key.
     """
 
     me: str
@@ -57,6 +58,7 @@ class Routes:
     receivers: Mapping[str, NodeRecord]
     connected: frozenset[str]
     reports: Mapping[str, Report]
+    reserved_epoch: int = 0
 
     @property
     def voters(self) -> list[str]:
@@ -230,7 +232,9 @@ class Routes:
             voters = [node for node in root.voters if node in self.receivers]
             reached = self.reach(self.list_holders(root), Hop.DOUBTFUL_LINK, voters) | root.shares.keys()
             needs_learners = root.grade is not Grade.PQC and (
-                self.list_unserved(reached, voters) or self.find_left_behind([root.base_epoch], reached)
+                root.epoch == self.reserved_epoch  # any node may be the one that stores the new recovery key
+                or self.list_unserved(reached, voters)
+                or self.find_left_behind([root.base_epoch], reached)
             )
             among = [node for node in (among if needs_learners else voters) if node not in root.rejected]
         return [node for node in among if node != self.me and node not in root.confirmed]

@@ -4,6 +4,7 @@ from functools import lru_cache
 
 from qkms.crypto.kem import HybridPublicKey, KemRejected, validate_public_key
 from qkms_node.consensus.model.replica import Replica
+from qkms_node.ledger.roots.exposure import get_reserved
 from qkms_node.ledger.sites.topology import has_sites
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.ledger.store import LedgerStore
@@ -31,6 +32,7 @@ class Survey:
             topology = self._members.topology(state)
             registered = {node: state.nodes.get(node) for node in sorted(topology.site_of)}
             is_recorded = has_sites(state) and self._members.unrecorded_declaration(state) is None
+            reserved = get_reserved(state)
         return Routes(
             me=self._node_id,
             leader=status.leader_id or "",
@@ -42,6 +44,7 @@ class Survey:
             },
             connected=(status.connected - self._reports.expired) | {self._node_id},
             reports=self._reports.collect(),
+            reserved_epoch=reserved.epoch if reserved else 0,
         )
 
     def list_removal_risks(self) -> dict[str, str]:

@@ -26,6 +26,7 @@ INVARIANTS = {
     "sessions-agree": "both ends of a session get the same keys",
     "ledgers-agree": "all nodes get the same outcomes and the same state",
     "frames-merge": "a backup plus the changed rows of any nodes equals the committed state",
+    "shares-work": "shares that the operator has stored open every backup, and keep opening every root in use",
     "qkd-key-once": "no QKD key or pad is used twice",
     "honest-grade": "a grade claims no more than the links delivered",
     "qkd-between-sites": "an eavesdropper between sites opens no root or key version of grade `QKD_PQC`, "

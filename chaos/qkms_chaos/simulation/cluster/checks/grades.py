@@ -2,9 +2,9 @@
 
 from qkms_chaos.simulation.cluster.checks.envelopes import Envelopes
 from qkms_chaos.simulation.cluster.cluster import Cluster
+from qkms_chaos.simulation.cluster.truth import find_activated
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger.commands import (
-    ActivateRoot,
     AnyCommand,
     FinishRestore,
     Outcome,
@@ -46,13 +46,13 @@ class Grades:
             self._check_policy(state.roots[command.epoch], state)
         elif isinstance(command, ReplaceEnvelope):
             self._use(command.epoch, command.share.qkd_key_id)
-        elif isinstance(command, ActivateRoot):
-            self._check_activated(state.roots[command.epoch])
-            self._restored.discard(command.epoch)
+        elif activated := find_activated(state):
+            self._check_activated(activated)
+            self._restored.discard(activated.epoch)
         elif isinstance(command, FinishRestore):
             self._restored = set(state.roots)
-        if outcome.root is not None and outcome.root.grade is not Grade.PQC:
-            self._check_root(outcome.root)
+        if (root := outcome.root or find_activated(state)) and root.grade is not Grade.PQC:
+            self._check_root(root)
         if outcome.version is not None or isinstance(command, RewrapVersions):
             for (key, number), version in state.versions.items():
                 if (

@@ -12,6 +12,7 @@ from qkms_client import QkmsError
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger.commands import AnchorAudit, AnyCommand, Outcome
 from qkms_node.ledger.keys.transitions import DECRYPTS
+from qkms_node.ledger.roots.exposure import is_next_reserved
 from qkms_node.ledger.roots.records import EpochState
 from qkms_node.ledger.roots.recovery import is_kept_for_secret
 from qkms_node.ledger.sites.records import RootPolicy
@@ -107,7 +108,13 @@ class Recovery:
     def _list_ledger_problems(self, state: State) -> Iterator[str]:
         cluster = self._cluster
         active = state.roots.get(state.active_epoch)
-        if active is None or state.staged_epoch or state.root_requested or state.root_needed:
+        if (
+            active is None
+            or state.staged_epoch
+            or state.root_requested
+            or state.root_needed
+            or is_next_reserved(state)
+        ):
             yield "a root epoch is pending"
             return
         wants_qkd = cluster.qkd is not None and get_declaration(state).root_policy is not RootPolicy.PQC_ONLY

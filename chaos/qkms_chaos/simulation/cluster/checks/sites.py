@@ -9,9 +9,10 @@ from qkms_chaos.simulation.cluster.checks.envelopes import Envelopes
 from qkms_chaos.simulation.cluster.cluster import Cluster
 from qkms_chaos.simulation.cluster.rpc.call import ServerCall
 from qkms_chaos.simulation.cluster.runtime.process import CURRENT
+from qkms_chaos.simulation.cluster.truth import find_activated
 from qkms_node.keys.grade import Grade
 from qkms_node.keys.secret import KeyEncryptionKey, QkdSecret, RootSecret, Secret
-from qkms_node.ledger.commands import ActivateRoot, AnyCommand, Outcome, RecordDirectHop, ReportAttachment
+from qkms_node.ledger.commands import AnyCommand, Outcome, RecordDirectHop, ReportAttachment
 from qkms_node.ledger.roots.records import HopRecord, RootRecord
 from qkms_node.ledger.sites.topology import has_sites, read_topology
 from qkms_node.ledger.state import State
@@ -82,11 +83,9 @@ class SiteChecks:
         if isinstance(command, ReportAttachment):
             self._check_discovery(state)
         root = state.roots[command.epoch] if isinstance(command, RecordDirectHop) else outcome.root
-        if root is None:
-            return
-        if isinstance(command, ActivateRoot):
-            self._check_activation(root, state)
-        if root.grade is not Grade.PQC:
+        if activated := find_activated(state):
+            self._check_activation(activated, state)
+        if root is not None and root.grade is not Grade.PQC:
             self._check_path(root)
 
     def _check_path(self, root: RootRecord) -> None:

@@ -11,6 +11,7 @@ from qkms_chaos.simulation.cluster.host import Host
 from qkms_chaos.simulation.cluster.sites import Link
 from qkms_chaos.simulation.cluster.workload.encryptors import Encryptors
 from qkms_chaos.simulation.cluster.workload.workload import Workload
+from qkms_client.types.roots import RecoveryShares
 
 
 @dataclass
@@ -35,6 +36,10 @@ class RunContext:
     backups: list[bytes] = field(default_factory=list)
     shares: dict[str, tuple[str, ...]] = field(default_factory=dict)
     declaring: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+    def keep_shares(self, made: RecoveryShares) -> None:
+        """Stores new shares, as `qkms recovery init` does before they take effect."""
+        self.shares[made.set_id] = made.texts
 
 
 @dataclass

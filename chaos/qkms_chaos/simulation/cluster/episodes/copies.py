@@ -71,8 +71,9 @@ async def _begin_backups(episode: EpisodeContext, host: Host, folder: Path) -> S
 
     async def set_recovery_key() -> Sequence[str]:
         present = (await cluster.operator.get_recovery()).set_id
-        made = await cluster.operator.init_recovery(3, 2, replace=present, node=host.name)
-        episode.run.shares[made.set_id] = made.texts
+        made = await cluster.operator.init_recovery(
+            3, 2, replace=present, node=host.name, keep=episode.run.keep_shares
+        )
         return made.texts
 
     shares = await cluster.retry(set_recovery_key)

@@ -28,12 +28,11 @@ async def save_backup(episode: EpisodeContext) -> None:
 
 
 async def save_to_shares(episode: EpisodeContext) -> None:
-    """Saves a backup to the recovery key, and keeps it if its shares are known. Raises QkmsError."""
+    """Saves a backup to the recovery key. Raises QkmsError."""
     await episode.run.workload.is_ready.wait()
     file = io.BytesIO()
     await episode.cluster.operator.save_backup(file.write, timeout=CALL_S)
-    if read_info(file).recovery_set_id in episode.run.shares:
-        episode.run.backups.append(file.getvalue())
+    episode.run.backups.append(file.getvalue())
 
 
 async def _save(episode: EpisodeContext) -> None:

@@ -20,12 +20,21 @@ async def rotate_root(episode: EpisodeContext) -> None:
 
 
 async def set_recovery_key(episode: EpisodeContext) -> None:
-    """Creates or replaces the recovery key, to which every later epoch must be wrapped before its activation."""
+    """Creates or replaces the recovery key. In some cases, the client is first killed during such a call."""
     operator = episode.cluster.operator
-    with suppress(QkmsError):
+
+    async def init() -> None:
         present = (await operator.get_recovery(timeout=CALL_S)).set_id
-        made = await operator.init_recovery(3, 2, replace=present, node=episode.host.name, timeout=CALL_S)
-        episode.run.shares[made.set_id] = made.texts
+        keep = episode.run.keep_shares
+        await operator.init_recovery(3, 2, replace=present, node=episode.host.name, keep=keep, timeout=CALL_S)
+
+    if episode.rng.random() < 0.4:
+        with suppress(QkmsError, TimeoutError):
+            await asyncio.wait_for(init(), 10 ** episode.rng.uniform(-2, 0.3))
+        if episode.rng.random() < 0.5:
+            return
+    with suppress(QkmsError):
+        await init()
         await save_to_shares(episode)
 
 
