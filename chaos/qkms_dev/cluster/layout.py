@@ -24,6 +24,7 @@ import msgspec
 import tomli_w
 
 from qkms.fs import lookup
+from qkms.fs.secret_folders import create_secret_folder
 from qkms_dev.cluster.ports import free_ports, is_taken
 from qkms_dev.cluster.topology import full_mesh, localise
 from qkms_qkd.topology.file import TopologyFile
@@ -208,7 +209,7 @@ def open_layout(
         raise LayoutError(f"a cluster has 1 to {MAX_NODES} nodes, not {count}")
     declared = declared and topology is not None
     topology = topology or full_mesh(count + spares)
-    folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+    create_secret_folder(folder, exist_ok=True)
     node_ports = {node.id: _choose(NodePorts) for node in topology.nodes}
     kme_ports = {kme.id: _choose(KmePorts) for kme in topology.kmes}
     layout = Layout(folder, topology, node_ports, kme_ports, services, spares, declared)

@@ -20,6 +20,7 @@ import click
 from qkms.cli.exits import stdout_is_closed
 from qkms.cli.parameters import STREAM as STREAM
 from qkms.fs import lookup
+from qkms.fs.secret_folders import hide_from_git
 from qkms.fs.targets import resolve_target
 
 _ROOM_BYTES = 4096
@@ -159,7 +160,10 @@ class Outputs:
 
 @contextmanager
 def new_folder(target: Path) -> Iterator[Path]:
-    """Yields a temporary folder that becomes `target`, or is removed after an error. Raises click.UsageError."""
+    """Yields a temporary folder that becomes `target`, or is removed after an error. Raises click.UsageError.
+
+    If the folder gets a private key, or a profile beside which its owner will put one, git ignores it.
+    """
     try:
         if lookup.exists(target, follow_symlinks=False):
             raise FileExistsError(errno.EEXIST, "File exists")
@@ -169,6 +173,8 @@ def new_folder(target: Path) -> Iterator[Path]:
         raise click.UsageError(f"cannot create {target}: {error.strerror}; choose a new folder") from None
     try:
         yield temporary
+        if lookup.list_folder(temporary, "*.key") or lookup.exists(temporary / "profile.toml"):
+            hide_from_git(temporary)
         temporary.rename(target)
         _sync(target.parent)
     except BaseException:

@@ -21,6 +21,7 @@ from qkms.cli.times import TimeType
 from qkms.fs.atomic import replace_durably, write_durably
 from qkms.fs.bounded import read_file
 from qkms.fs.pem import read_pem
+from qkms.fs.secret_folders import hide_from_git
 from qkms.pki.authority import Authority, Subject
 from qkms.pki.chains import to_pem
 from qkms.pki.development import MAX_COMMON_NAME
@@ -214,6 +215,7 @@ def _write_profile(config: Config, authority: Authority, principal: str, folder:
         "renew": True,
         "endpoints": {member.id: member.rpc_address for member in (config.me, *members)},
     }
+    hide_from_git(folder)
     write_durably(folder / "operator.key", key)
     write_durably(folder / "operator.pem", certificate, 0o644)
     write_durably(folder / "ca.pem", read_pem(config.tls.ca), 0o644)

@@ -18,6 +18,7 @@ import tomli_w
 
 from qkms.fs import lookup
 from qkms.fs.atomic import replace_durably
+from qkms.fs.secret_folders import GITIGNORE
 from qkms_node.setup.bootstrap import OPERATOR, BootstrapFailed, ClusterSpec
 from qkms_node.setup.secrets_folder import PERMIT
 from qkms_qkd.topology.addresses import RAFT_PORT
@@ -53,7 +54,8 @@ generatorOptions:
 secretGenerator:
 """
 _VALUES = """\
-# Give this file to every `helm install` and `helm upgrade`. examples/chart/values.yaml lists all values.
+# Give this file to every `helm install` and `helm upgrade`.
+# `qkms docs examples/chart/values.yaml` lists all values.
 image: ""  # such as registry.example/qkms:1
 nodes: {nodes}
 backups:
@@ -132,4 +134,5 @@ def write_files(folder: Path, spec: ClusterSpec, *, renews: bool) -> None:
 def _describe_secret(home: Path) -> str:
     """Also lists the certificates that a company's CA has yet to supply, so that kubectl fails without them."""
     names = {path.name for path in home.iterdir() if path.suffix != ".csr"} | {"ca.pem", "node.pem"}
+    names.discard(GITIGNORE)
     return f'- name: "{home.name}"\n  files:\n' + "".join(f"  - {home.name}/{name}\n" for name in sorted(names))

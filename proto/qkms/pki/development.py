@@ -23,6 +23,7 @@ from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs import lookup
 from qkms.fs.atomic import replace_durably
 from qkms.fs.pem import read_pem
+from qkms.fs.secret_folders import create_secret_folder
 from qkms.pki.algorithms import P256, generate_key
 from qkms.pki.authority import (
     CERTIFICATE,
@@ -96,7 +97,7 @@ class DevelopmentPki:
 
     def __init__(self, folder: Path, name: str = CA_NAME, algorithm: str = P256) -> None:
         """Opens the CA in `folder`, or creates one. Raises ValueError if its two files do not match."""
-        folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+        create_secret_folder(folder, exist_ok=True)
         self._folder = folder
         self.certificate_path = folder / CERTIFICATE
         self.key_path = folder / KEY

@@ -17,6 +17,7 @@ from qkms.cli.priorities import prioritize_by_level
 from qkms.cli.program import ServerCommand
 from qkms.fs.atomic import stamp
 from qkms.fs.lock import locked_folder
+from qkms.fs.secret_folders import create_secret_folder
 from qkms_qkd.cli import fail, verbatim
 from qkms_qkd.kme.config.network_loader import load_network
 from qkms_qkd.kme.config.resolution import resolve_settings, resolve_trust_domain
@@ -199,6 +200,7 @@ async def _serve_until_signal(settings: list[Settings], file: Path) -> None:
 async def _serve_one(settings: Settings, stop: asyncio.Event, reload: asyncio.Event) -> None:
     structlog.contextvars.bind_contextvars(kme=settings.kme.id)
     try:
+        create_secret_folder(settings.kme.folder(), exist_ok=True)
         with locked_folder(settings.kme.folder()):
             await serve(settings, stop, reload)
     finally:

@@ -34,7 +34,7 @@ def read_all(name):
 
 def test_it_works_with_ml_dsa_approvers_and_metrics():
     init("--ca-algorithm ml-dsa-65 --approver alice --approver bob --metrics")
-    assert list_secret_files() == set(Path("qkms").glob("qkms-?/*"))
+    assert list_secret_files() == set(Path("qkms").glob("qkms-?/[!.]*"))
     assert len(read_all("seal.key")) == 3
     for node, address in load_profile("qkms/operator/forwarded.toml").endpoints.items():
         config = load(Path("qkms", node, "node.toml"))

@@ -184,7 +184,7 @@ async def test_an_old_volume_moves_to_new_secrets(node, monkeypatch, crash_befor
             patched.setattr(Path, "rename", crash)
             node.start()
     node.start()
-    assert node.list_files() == {".node.toml.started", "node.pem"}
+    assert node.list_files() == {".gitignore", ".node.toml.started", "node.pem"}
     new = node.open_roots()
     assert new.held() == old.held()
     assert new.envelope_key.public != old.envelope_key.public

@@ -12,6 +12,7 @@ import click
 
 from qkms.cli.parameters import DiskPath
 from qkms.fs.atomic import replace_durably
+from qkms.fs.secret_folders import create_secret_folder
 from qkms_client.cli import options
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, print_record, warn
@@ -97,7 +98,7 @@ def _write(folder: Path, identity: Identity) -> None:
     """Certificate and key share a file, so that no reader gets one without the other."""
     ca, certificate, private_key = identity.profile.read_tls()
     try:
-        folder.mkdir(0o700, parents=True, exist_ok=True)
+        create_secret_folder(folder, exist_ok=True)
         replace_durably(folder / "ca.pem", ca, 0o644)
         replace_durably(folder / "client.pem", certificate + private_key, 0o600)
     except OSError as error:

@@ -6,6 +6,7 @@ from pathlib import Path
 from qkms.fs import lookup
 from qkms.fs.atomic import replace_durably
 from qkms.fs.permissions import describe_exposure
+from qkms.fs.secret_folders import create_secret_folder
 from qkms_node.keys.hierarchy.local import LocalSealRejected, seal_local, unseal_local
 from qkms_node.keys.secret import LocalSealKey
 from qkms_node.service.root_store.seals.seal import SealError, SealRejected
@@ -44,7 +45,7 @@ class KeyFileSeal:
 
 def _read_or_create(path: Path) -> bytes:
     if not lookup.exists(path):
-        path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+        create_secret_folder(path.parent, exist_ok=True)
         replace_durably(path, secrets.token_bytes(KEY_BYTES))
     if exposed := describe_exposure(path):
         raise SealError(f"{path}: {exposed}")

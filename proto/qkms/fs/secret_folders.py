@@ -1,0 +1,27 @@
+"""Creates folders for secrets. Each ignores itself in git, also after it was moved or copied into a repository."""
+
+from pathlib import Path
+
+from qkms.fs import lookup
+from qkms.fs.atomic import write_durably
+
+GITIGNORE = ".gitignore"
+
+
+def create_secret_folder(folder: Path, *, exist_ok: bool = False) -> None:
+    """Creates a folder that only its owner can open, and any missing parents. Raises OSError.
+
+    An existing folder stays as it is, because it may be the user's own, such as the top of a repository.
+    """
+    try:
+        folder.mkdir(mode=0o700, parents=True)
+    except FileExistsError:
+        if not (exist_ok and lookup.is_dir(folder)):
+            raise
+    else:
+        hide_from_git(folder)
+
+
+def hide_from_git(folder: Path) -> None:
+    """Makes git ignore everything in a folder that qkms has just created. Raises OSError."""
+    write_durably(folder / GITIGNORE, b"# qkms keeps secrets in this folder.\n*\n")
