@@ -65,12 +65,12 @@ test-all: test ## run `test`, then `test-slow`
 test-slow: .venv/.collected ## run the slow tests, and list the ten slowest; tests that need a missing tool are skipped
 	$(TESTS) -m "slow and not soak" --durations=10 $(if $(DEADLINE),$(AS_IN_CI))
 
-test-guest: .venv/.synced ## follow the deployment guide in an emulated Debian with systemd; needs root on Debian
+test-guest: dist ## follow the deployment guide in an emulated Debian with systemd; needs root on Debian
 	@$(MAKE) --no-print-directory packages PACKAGES="$(GUEST_PACKAGES)"
 	tests/guest/build-image var/guest
 	$(RUN) pytest --exitfirst --verbose --capture=no tests/guest/installed_node.py
 
-test-kubelet: .venv/.synced others ## follow the Kubernetes guide under a real kubelet in an emulated guest; needs root on Debian
+test-kubelet: dist others ## follow the Kubernetes guide under a real kubelet in an emulated guest; needs root on Debian
 	@$(MAKE) --no-print-directory packages PACKAGES="$(GUEST_PACKAGES)"
 	[ -e .tools/python-3.14 ] || micromamba create --yes --quiet --prefix $(CURDIR)/.tools/python-3.14 --channel conda-forge python=3.14
 	$(WITH_OTHERS) tests/guest/kubelet/build-image var/kubelet .tools/python-3.14
@@ -206,11 +206,10 @@ wireguard: .tools/bin/wireguard
 .tools/bin/wireguard: | $(UV)
 	GOBIN=$(CURDIR)/.tools/bin $(GO) install $(WIREGUARD)
 
-dist: .venv/.synced ## build the packages into dist/, with an SBOM (CycloneDX) and hashes
+dist: docs ## build a release into dist/: packages, locked requirements, chart, manual, SBOM and checksums
 	rm -rf dist
-	$(UV) build --quiet
-	$(UV) export --quiet --locked --all-extras --no-dev --format cyclonedx1.5 --output-file dist/qkms.cdx.json
-	cd dist && sha256sum qkms* > SHA256SUMS && cat SHA256SUMS
+	$(RUN) python scripts/build_release.py dist site
+	@cat dist/SHA256SUMS
 
 check-stubs: .venv/.synced
 	$(RUN) python scripts/generate_stubs.py --check

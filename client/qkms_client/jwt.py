@@ -5,6 +5,7 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
+from qkms.installation import advise_extra
 from qkms_client.errors import AlgorithmUnsuitable, InvalidField, VersionConflict
 from qkms_client.key_objects import PrivateKey, load_private_key
 from qkms_client.sync.client import Client
@@ -15,7 +16,7 @@ from qkms_client.types.names import key_name
 try:
     import jwt
 except ModuleNotFoundError as error:
-    raise ImportError("qkms_client.jwt needs PyJWT: in the checkout, run pip install '.[jwt]'") from error
+    raise ImportError(f"qkms_client.jwt needs PyJWT; {advise_extra('jwt')}") from error
 
 __all__ = ["JwtSigner"]
 

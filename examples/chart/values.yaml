@@ -1,7 +1,7 @@
 # docs/operate/kubernetes.md has the steps. A namespace holds one cluster, because the names of its objects are fixed.
-# A changed value restarts no pod: run examples/kubernetes/restart-nodes after `helm upgrade`.
+# A changed value restarts no pod: run "$(qkms docs --path examples/kubernetes/restart-nodes)" after `helm upgrade`.
 
-# Required: the image that you built from examples/container/Containerfile, with its tag or digest.
+# Required: the image that you built from the release's Containerfile, with its tag or digest.
 image: ""
 imagePullPolicy: IfNotPresent
 imagePullSecrets: []  # such as [{name: registry}]

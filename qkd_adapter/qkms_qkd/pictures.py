@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from qkms.cli.parameters import STREAM
+from qkms.installation import advise_extra
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
@@ -25,7 +26,7 @@ def new_figure(width: float, height: float) -> "Figure":
         from matplotlib.figure import Figure
     except ImportError:
         raise PlottingUnavailable(
-            f"a plot needs matplotlib: in the checkout, run pip install '.[plot]' [{PlottingUnavailable.code}]"
+            f"a plot needs matplotlib [{PlottingUnavailable.code}]; {advise_extra('plot')}"
         ) from None
     return Figure(figsize=(width, height), dpi=DPI, layout="constrained")
 

@@ -13,7 +13,7 @@ import pytest
 import tomli_w
 import yaml
 
-from deployments.installed_programs import BIN
+from deployments.installed_wheel import install_release
 from qkms_dev.cluster.process import Process
 from runbooks.documented_commands import ROOT
 from runbooks.walkthrough import read_blocks, require_shown
@@ -39,12 +39,12 @@ class Admin:
         self.folder = folder
         profile = str(folder / "example/operator/forwarded.toml")
         self._environment = {
-            "PATH": f"{BIN}:{os.environ['PATH']}",
+            "PATH": f"{install_release()}/bin:{os.environ['PATH']}",
             "HOME": str(folder),
             "RIG": str(folder / "rig"),
             "QKMS_PROFILE": profile,
         }
-        command = [RIG, "admin", str(ROOT / "examples/kubernetes/forward-ports"), profile]
+        command = [RIG, "admin", str(install_release() / "share/qkms/examples/kubernetes/forward-ports"), profile]
         self.forwarding = Process("forward-ports", command, folder / "forwarding.log", self._environment)
 
     def rig(self, *words):
@@ -100,7 +100,6 @@ def admin(tmp_path_factory):
     made = Admin(tmp_path_factory.mktemp("kubelet"))
     (made.folder / "rig").mkdir()
     (made.folder / "safe").mkdir()
-    (made.folder / "examples").symlink_to(ROOT / "examples")
     try:
         made.rig("up", str(ROOT / "var/kubelet"))
         made.rig("volumes", *(f"volume-{number}" for number in range(12)))

@@ -17,12 +17,12 @@ pytestmark = pytest.mark.timeout(3600)
 
 UNIT = "qkms-node@node-1"
 CONFIG = "/etc/qkms/node-1/node.toml"
-QKMS = "qkms --profile /home/admin/qkms/example/operator/profile.toml --timeout 2m"
+QKMS = "qkms --profile /home/admin/dist/example/operator/profile.toml --timeout 2m"
 
 
 def type_block(guest, block, status=0):
-    """Types commands as the operator, in the checkout."""
-    script = f"cd ~/qkms; PATH=$PATH:/opt/qkms/bin\n{block}"
+    """Types commands as the operator, in the release's folder."""
+    script = f"cd ~/dist; PATH=$PATH:/opt/qkms/bin\n{block}"
     return guest.run(f"sudo -u admin bash -ec {shlex.quote(script)}", status)
 
 

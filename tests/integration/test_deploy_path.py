@@ -1,6 +1,7 @@
 """An operator types deploy.md from its first command, and ends at a status of OK.
 
-Each host is a mount namespace with its own /etc, in memory, and its own data folder, on disk.
+Each host is a mount namespace with its own /etc, in memory, and its own data folder, on disk. It has the release's
+files, and cannot see the checkout.
 """
 
 import os
@@ -18,6 +19,7 @@ import pytest
 from click.testing import CliRunner
 
 from deployments import unit_limits
+from deployments.installed_wheel import build_release, install_release
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, wait_for
 from qkms_node.cli.main import main
@@ -27,7 +29,7 @@ from runbooks.walkthrough import Shell, read_blocks, require_shown, split_comman
 
 pytestmark = [pytest.mark.slow, pytest.mark.unforked]
 
-BIN = Path(sys.executable).parent
+UNITS = "/opt/qkms/share/qkms/examples/systemd"
 PAGE = "operate/deploy.md"
 TROUBLE = "operate/troubleshooting.md"
 STEPS = (
@@ -114,14 +116,14 @@ class Hosts:
                 shutil.copytree(f"/etc/{name}", etc / name, symlinks=True)
         options = ["--unshare-pid", "--die-with-parent", "--cap-add", "ALL", "--ro-bind", "/", "/"]
         options += ["--dev", "/dev", "--proc", "/proc", "--bind", etc, "/etc"]
-        for path in ("/opt", "/var/lib", "/mnt", "/root", "/home", "/run", "/tmp"):
+        for path in ("/opt", "/var/lib", "/mnt", "/root", "/home", "/run", "/tmp", ROOT):
             options += ["--tmpfs", path]
-        for path in (ROOT, sys.prefix, sys.base_prefix):  # the node's user must reach them
-            options += ["--perms", "755", "--dir", path, "--ro-bind", path, path]
-        options += ["--ro-bind", BIN, "/opt/qkms/bin", "--chmod", "755", "/opt/qkms"]
+        python = sys.base_prefix  # the node's user must reach it
+        options += ["--perms", "755", "--dir", python, "--ro-bind", python, python]
+        options += ["--ro-bind", install_release(), "/opt/qkms", "--ro-bind", build_release(), "/opt/dist"]
         options += ["--bind", self.locate_data(number), "/var/lib/qkms"]
         options += ["--bind", self._memory / "backups", "/mnt/backups", "--bind", home, "/home/me"]
-        options += ["--ro-bind", self._folder / "bin", "/opt/bin", "--chdir", ROOT]
+        options += ["--ro-bind", self._folder / "bin", "/opt/bin", "--chdir", "/opt/dist"]
         script = 'while read -r line; do sh -ec "$(cat ~/typed)" < /dev/null; echo ended with $?; done <> ~/enter'
         (home / "enter").unlink(missing_ok=True)
         os.mkfifo(home / "enter")
@@ -165,7 +167,8 @@ def site(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", f"{tmp_path / 'bin'}:{os.environ['PATH']}")
     with ExitStack() as cleanup:
         memory = Path(cleanup.enter_context(TemporaryDirectory(dir="/dev/shm")))
-        yield cleanup.enter_context(closing(Shell(tmp_path, BIN))), Hosts(tmp_path, memory, cleanup), memory
+        shell = cleanup.enter_context(closing(Shell(tmp_path, install_release() / "bin")))
+        yield shell, Hosts(tmp_path, memory, cleanup), memory
 
 
 @pytest.mark.cluster
@@ -297,15 +300,19 @@ def test_the_runbooks_work_on_a_node_whose_secrets_are_credentials(site):
         "qkms-node init --ca example/ca --dir example --node node-1=10.0.0.1\nscp -r example/node-1 10.0.0.1:"
     )
     keys.append((shell.folder / "example/node-1/node.key").read_bytes())
-    assert "warning" not in hosts.type(1, "examples/systemd/install-node ~/node-1")
+    assert "warning" not in hosts.type(1, f"{UNITS}/install-node ~/node-1")
     hosts.type(1, "cmp ~/node-1/node.key /var/lib/qkms/node-1/node.key")
     shell.run("echo kept | qkms --profile hosts/1:/new-admin/profile.toml encrypt first > kept")
     assert not [path for path in etc.rglob("*") if path.is_file() and path.read_bytes() in keys]
-    replacing = "ln -s /elsewhere ~/node-1/seal.key; examples/systemd/install-node ~/node-1"
+    replacing = f"ln -s /elsewhere ~/node-1/seal.key; {UNITS}/install-node ~/node-1"
     assert "would replace" in hosts.type(1, replacing, status=2)
 
     stop, _, check, install = split_commands("".join(read_blocks("operate/upgrade.md", "Rolling upgrade")))
-    require_shown("operate/upgrade.md", "Rolling upgrade", hosts.type(1, f"{stop}\n{check}\n{install}"))
+    require_shown(
+        "operate/upgrade.md",
+        "Rolling upgrade",
+        hosts.type(1, f"cd /opt/qkms/share/qkms\n{stop}\n{check}\n{install}"),
+    )
     require_shown(PAGE, "systemd", hosts.type(1, *read_blocks(PAGE, "systemd")))
 
 
@@ -317,8 +324,8 @@ def test_nodes_from_the_earlier_steps_move_their_secrets(site):
     renew, revoke = read_blocks("releases/0.5.0.md", "Move the secrets of a running node")
     shell.run(f"{init}\n{copy}")
     earlier = (
-        "mkdir -p /etc/sysusers.d /etc/systemd/system; cp examples/systemd/qkms.conf /etc/sysusers.d; "
-        "cp examples/systemd/*.service /etc/systemd/system; systemd-sysusers qkms.conf; "
+        f"mkdir -p /etc/sysusers.d /etc/systemd/system; cp {UNITS}/qkms.conf /etc/sysusers.d; "
+        f"cp {UNITS}/*.service /etc/systemd/system; systemd-sysusers qkms.conf; "
         "cp -r ~/node-1 /var/lib/qkms; systemctl restart qkms-node@node-1"
     )
     for number in (1, 2, 3):
@@ -344,7 +351,7 @@ def test_an_installed_node_gets_a_new_certificate_with_a_token(site, option):
     (init, copy), _, (export, create, _), *_ = read_path()
     shell.run(f"{init}\n{copy}")
     for number in (1, 2, 3):
-        hosts.run(number, f"examples/systemd/install-node {option} ~/node-{number}; rm -r ~/node-{number}")
+        hosts.run(number, f"{UNITS}/install-node {option} ~/node-{number}; rm -r ~/node-{number}")
     shell.run(f"{export}\n{create}")
     hosts.type(3, "cp /etc/qkms/node-3/node.key ~/old.key; systemctl stop qkms-node@node-3")
     added = shell.run("qkms cluster add node-3 --raft-address 10.0.0.3:9101 --rpc-address 10.0.0.3:9201 --no-wait")

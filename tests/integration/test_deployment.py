@@ -1,4 +1,4 @@
-"""The files in examples/ for containers and Kubernetes give a working cluster."""
+"""The release's files for containers and Kubernetes give a working cluster."""
 
 import json
 import os
@@ -22,6 +22,7 @@ import yaml
 from cryptography import x509
 
 from deployments.containers import Image, Mount, build, missing
+from deployments.installed_wheel import build_release, install_release
 from deployments.pods import Pod, connected
 from qkms.fs.atomic import write_durably
 from qkms.pki.authority import Authority
@@ -143,7 +144,15 @@ def image() -> Iterator[Image]:
     if reason := missing():
         pytest.skip(reason)
     with tempfile.TemporaryDirectory(dir="/dev/shm") as folder:
-        yield build(ROOT / "examples" / "container" / "Containerfile", ROOT, Path(folder))
+        yield build(build_release() / "Containerfile", build_release(), Path(folder))
+
+
+def test_a_checkout_builds_an_image_too():
+    if reason := missing():
+        pytest.skip(reason)
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as folder:
+        built = build(ROOT / "examples/container/Containerfile", ROOT, Path(folder))
+        require(built.command(["sh", "-c", "qkms-node --version && qkms docs SECURITY.md"]))
 
 
 def run(command: Sequence[str | Path]) -> subprocess.CompletedProcess[str]:
@@ -168,8 +177,10 @@ class Cluster:
         self.running = {}
         self.specs = {name: pod_spec(name) for name in NODES}
         network.attach("operator")
-        (folder / "examples").symlink_to(ROOT / "examples")
-        variables = f"PATH={BIN}:{os.environ['PATH']}", "QKMS_PROFILE=example/operator/profile.toml"
+        variables = (
+            f"PATH={install_release()}/bin:{os.environ['PATH']}",
+            "QKMS_PROFILE=example/operator/profile.toml",
+        )
         self.terminal = [*network.enter("operator"), "env", "-C", folder, *variables]
 
     def follow(self, *words):
@@ -374,7 +385,7 @@ def test_the_secrets_plugin_reads_a_folder_that_an_administrator_copied(image, t
     (tmp_path / "etcd").mkdir(mode=0o700)
     write_durably(tmp_path / "etcd/profile.toml", b"")
     (tmp_path / "manifests").mkdir()
-    shutil.copy(ROOT / "examples/kubernetes-secrets/plugin.yaml", tmp_path)
+    shutil.copy(image.layer / "opt/qkms/share/qkms/examples/kubernetes-secrets/plugin.yaml", tmp_path)
     require(["chown", "-R", "1000", tmp_path / "etcd"])
     [block] = (each for each in read_blocks(ROOT / "docs/integrations/kubernetes.md") if "sudo install" in each)
     require(["env", "-C", tmp_path, "bash", "-ec", block.replace("sudo ", "").replace("/etc/kubernetes", ".")])

@@ -9,6 +9,7 @@ from itertools import count
 import pytest
 import yaml
 
+from deployments.installed_wheel import build_release
 from other_servers.control_plane import ControlPlane
 from other_servers.other_programs import program
 from qkms_dev.cluster.process import Process
@@ -24,7 +25,8 @@ _numbers = count()
 
 
 def render(*options):
-    command = [program("helm"), "template", "qkms", ROOT / "examples/chart", "--namespace=qkms"]
+    [chart] = build_release().glob("qkms-chart-*.tgz")
+    command = [program("helm"), "template", "qkms", chart, "--namespace=qkms"]
     return subprocess.run(
         [*command, "--set=image=registry.example/qkms", *options], capture_output=True, text=True
     )
@@ -96,7 +98,7 @@ class Release:
         self.namespace = namespace
 
     def helm(self, verb, options="", status=0):
-        chart = f"examples/chart --values {self.namespace}/values.yaml --set image=qkms:1"
+        chart = f"$(qkms docs --path examples/chart) --values {self.namespace}/values.yaml --set image=qkms:1"
         chart = chart if verb in ("install", "upgrade") else ""
         return self.plane.type(f"helm {verb} qkms {chart} --namespace {self.namespace} {options}", status)
 
@@ -128,7 +130,7 @@ class Release:
     def start_restart(self):
         environment = self.plane.environment | {"NAMESPACE": self.namespace}
         script = Process(
-            "restart", [str(ROOT / RESTART)], self.plane.folder / f"{self.namespace}.log", environment
+            "restart", [str(self.plane.folder / RESTART)], self.plane.folder / f"{self.namespace}.log", environment
         )
         script.start()
         return script
@@ -177,6 +179,7 @@ def test_a_secret_has_exactly_the_folder_of_its_node(release):
         files = {
             path.name: path.read_bytes() for path in (release.plane.folder / release.namespace / node).iterdir()
         }
+        del files[".gitignore"]
         assert {name: base64.b64decode(content) for name, content in data.items()} == files
 
 

@@ -1,6 +1,8 @@
 """The distribution installs with pip, uv and pipx, from a checkout and from a wheel, and names missing extras."""
 
 import os
+import re
+import shutil
 import subprocess
 import sys
 import venv
@@ -8,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from deployments.installed_wheel import ROOT, UNCOMPILED, uv
+from deployments.installed_wheel import ROOT, UNCOMPILED, UV, build_release, install_release, uv
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient
 
@@ -46,22 +48,72 @@ class Environment:
         assert done.returncode == 0, done.stderr
 
 
+def require_files(qkms, prefix):
+    installer = subprocess.check_output(
+        [qkms, "docs", "--path", "examples/systemd/install-node"], text=True
+    ).strip()
+    assert Path(installer).is_relative_to(prefix)
+    assert os.access(installer, os.X_OK)
+
+
+def follow_advice(message):
+    """Types the command at the end of a message, outside the checkout and the environment."""
+    variables = os.environ | UNCOMPILED | {"PATH": f"{Path(UV).parent}:{os.defpath}"}
+    subprocess.run(["sh", "-c", message.split(" with: ")[1]], cwd="/", env=variables, check=True)
+
+
+@pytest.mark.parametrize("keeps_wheel", [True, False])
+def test_the_advice_for_an_extra_works_without_pip(tmp_path, keeps_wheel):
+    (tmp_path / "my downloads").mkdir()
+    wheel = shutil.copy(*build_release().glob("qkms-*.whl"), tmp_path / "my downloads")
+    uv("tool", "install", "--python", sys.executable, wheel, folder=tmp_path)
+    if not keeps_wheel:
+        Path(wheel).unlink()
+    command = [tmp_path / "bin/qkms-node", "--version"]
+    message = subprocess.run(command, capture_output=True, text=True).stderr
+    assert (wheel in message) == keeps_wheel
+    follow_advice(message)
+    subprocess.run(command, check=True)
+
+
+def test_the_package_has_the_manual_and_every_example_that_needs_no_checkout():
+    tracked = subprocess.check_output(["git", "ls-files", "docs", "examples", ":(glob)*.md"], cwd=ROOT, text=True)
+    names = [name for name in tracked.split() if not re.match("examples/(container|go|node)/", name)]
+
+    def describe(folder):
+        return {name: ((folder / name).read_bytes(), os.access(folder / name, os.X_OK)) for name in names}
+
+    assert "SECURITY.md" in names
+    assert describe(install_release() / "share/qkms") == describe(ROOT)
+
+
+@pytest.mark.parametrize("options", ["--kubernetes", "--node=node-1=10.0.0.1 --metrics"])
+def test_the_files_that_init_names_are_installed(tmp_path, options):
+    prefix = install_release()
+    command = [prefix / "bin/qkms-node", "init", "--cluster=example", *options.split()]
+    printed = subprocess.check_output(command, cwd=tmp_path, text=True).replace("/opt/qkms", str(prefix))
+    paths = [Path(each) for each in re.findall(r"\S*examples/[\w/-]+", printed)]
+    assert len(paths) >= 2
+    assert [path for path in paths if not (path.is_relative_to(prefix) and path.exists())] == []
+
+
 def test_the_base_installs_the_sdk_and_names_missing_extras(tmp_path: Path) -> None:
     environment = Environment(tmp_path)
     environment.install(SOURCE)
+    require_files(tmp_path / "bin/qkms", tmp_path)
     assert environment.run("qkms", "--version").stdout.startswith("qkms, version ")
     assert environment.run("python", "-c", "from qkms_client import Client").returncode == 0
     for command, extra in (("qkms-node", "node"), ("qkms-kme", "kme"), ("qkms-chaos", "dev")):
-        assert f"pip install '.[{extra}]'" in environment.run(command, "--help").stderr
-    assert "pip install '.[dev]'" in environment.run("qkms", "dev").stderr
-    assert "pip install '.[testing]'" in environment.run("python", "-c", USE).stderr
+        assert f"the extra `{extra}`" in environment.run(command, "--help").stderr
+    assert "the extra `dev`" in environment.run("qkms", "dev").stderr
+    assert "the extra `testing`" in environment.run("python", "-c", USE).stderr
 
     if sys.platform == "linux":
         require_node_without_what_only_simulations_need(environment)
 
 
 def require_node_without_what_only_simulations_need(environment: Environment) -> None:
-    environment.install(f"qkms[node] @ {SOURCE}")
+    follow_advice(environment.run("qkms-node").stderr)
     assert environment.run("qkms-node", "--version").stdout.startswith("qkms-node ")
     done = environment.run("python", "-c", USE)
     assert done.returncode == 0, done.stderr
@@ -76,10 +128,10 @@ def test_a_tool_installs_a_whole_cluster(tool: str, tmp_path: Path) -> None:
     if tool == "uv":
         uv("tool", "install", "--python", sys.executable, ".[dev]", folder=tmp_path)
     else:
-        uv("build", "--wheel", "--out-dir", str(tmp_path), folder=tmp_path)
-        [wheel] = tmp_path.glob("*.whl")
+        [wheel] = build_release().glob("qkms-*.whl")
         uv("tool", "run", "pipx", "install", "--python", sys.executable, f"{wheel}[dev]", folder=tmp_path)
     qkms = str(tmp_path / "bin" / "qkms")
+    require_files(qkms, tmp_path / "tools")
     cluster = tmp_path / "cluster"
     dev = Process("qkms dev", [qkms, "dev", "--nodes", "1", "--dir", str(cluster)], tmp_path / "dev.log")
 

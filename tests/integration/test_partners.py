@@ -148,7 +148,7 @@ def rotate_from_cron(banks, a, b, traffic):
     assert "activate_version" in sender.survived & receiver.survived
     with ThreadPoolExecutor() as pool:
         list(pool.map(lambda _: script["send"](a, "a-to-b", "bank-b", folder, timedelta()), range(2)))
-    send, receive = (each.replace(" examples/", f" {ROOT}/examples/") for each in read_blocks(PAGE, "Rotate"))
+    send, receive = read_blocks(PAGE, "Rotate")
 
     def run_as_typed():
         banks.run("bank-b", receive)

@@ -72,7 +72,7 @@ def find_missing(markdown: str) -> list[str]:
 
 
 def find_missing_pages(source: str) -> list[str]:
-    return sorted({name for name in PAGE.findall(source) if not path_exists(name)})
+    return sorted({name for name in PAGE.findall(source) if not path_exists(name.removeprefix("share/qkms/"))})
 
 
 def find_unindexed(docs: Path) -> list[str]:

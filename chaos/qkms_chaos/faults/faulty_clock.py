@@ -28,7 +28,7 @@ class FaultyClock:
     def __init__(self, file: Path) -> None:
         library = next((path for path in LIBRARIES if path.exists()), None)
         if library is None:
-            raise Unsupported("libfaketime is not installed: run `make test-tools` as root")
+            raise Unsupported("libfaketime is not installed: install your system's package faketime")
         self._file = file
         self.set(0.0)
         modules = file.with_suffix(".modules").absolute()

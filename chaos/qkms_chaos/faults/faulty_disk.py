@@ -22,7 +22,7 @@ def build_shim(folder: Path) -> Path:
     """Compiles the shim into `folder`. Raises CompilerMissing."""
     compiler = shutil.which("cc")
     if compiler is None:
-        raise CompilerMissing("the disk shim needs a C compiler: run `make test-tools` as root")
+        raise CompilerMissing("the disk shim needs a C compiler: install gcc and the C library's headers")
     target = folder / "disk_shim.so"
     flags = ["-std=gnu11", "-shared", "-fPIC", "-O2", "-Wall", "-Wextra", "-Werror"]
     sources = sorted(SOURCES.glob("*.c"))

@@ -206,7 +206,7 @@ def unavailable() -> str:
         return "network namespaces need root"
     for program in ("ip", "nft", "tc", "ss"):
         if shutil.which(program) is None:
-            return f"{program} is not installed: install iproute2 and nftables (`make test-tools` as root)"
+            return f"{program} is not installed: install iproute2 and nftables"
     name = f"qkms-probe-{os.getpid()}"
     probe = _done("ip", "netns", "add", name)
     if probe.returncode != 0:

@@ -56,7 +56,9 @@ def program() -> str:
     """The path of the server program. Raises Unsupported."""
     path = os.environ.get("QKMS_TOXIPROXY") or shutil.which(PROGRAM) or shutil.which(PROGRAM, path=str(TOOLS))
     if path is None:
-        raise Unsupported(f"{PROGRAM} is not installed: run `make toxiproxy`, or set QKMS_TOXIPROXY to its path")
+        raise Unsupported(
+            f"{PROGRAM} is not installed: set QKMS_TOXIPROXY to its path, or run `make toxiproxy` in a checkout"
+        )
     return path
 
 

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, TypeVar
 
+from qkms.installation import advise_extra
 from qkms_client.agent.rotation import AgreedKey
 from qkms_client.agent.target import Target, TargetFailed
 
@@ -152,9 +153,7 @@ def vici_session(path: str) -> Iterator[Any]:
     try:
         from vici import Session  # an extra, needed for strongSwan only
     except ImportError as error:
-        raise TargetFailed(
-            "strongSwan needs an extra: in the checkout, run pip install '.[strongswan]'"
-        ) from error
+        raise TargetFailed(f"strongSwan needs the package vici; {advise_extra('strongswan')}") from error
     with socket.socket(socket.AF_UNIX) as connection:
         connection.settimeout(TIMEOUT_S)
         connection.connect(path)

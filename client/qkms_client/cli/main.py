@@ -39,6 +39,8 @@ def main() -> None:
     ~/.config/qkms/profile.toml. Pods and CI jobs need none: see qkms login --help. --profile, --timeout and
     --json go before or after the command.
 
+    `qkms docs` shows the pages of the manual that messages cite.
+
     A DURATION is like 90s, 1h30m, 7d, 1y or P30D; a bare number means seconds. The file - is stdin or stdout.
 
     An empty value is refused where it could select more, except in the filters of a listing. So are two values for

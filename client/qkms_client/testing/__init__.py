@@ -12,8 +12,8 @@ cluster. `cut` takes its quorum away. Needs the extra `qkms[testing]`.
 try:
     from qkms_client.testing.server import MemoryServer
 except ModuleNotFoundError as error:
-    raise ImportError(
-        f"qkms_client.testing needs the package {error.name}: in the checkout, run pip install '.[testing]'"
-    ) from error
+    from qkms.installation import advise_extra
+
+    raise ImportError(f"qkms_client.testing needs the package {error.name}; {advise_extra('testing')}") from error
 
 __all__ = ["MemoryServer"]

@@ -4,6 +4,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from shlex import quote
 
+from qkms.installation import find_shared_folder
 from qkms.pki import classical
 from qkms.pki.algorithms import CAPABLE_TLS, PAGE
 from qkms_node.setup.bootstrap import METRICS_OFFSET, OPERATOR, PROMETHEUS, ClusterSpec, find_classical_ca
@@ -14,9 +15,11 @@ Step = tuple[str, list[str]]
 """An instruction and its commands."""
 
 SAFE = "/media/safe"
+INSTALL_NODE = "sudo /opt/qkms/share/qkms/examples/systemd/install-node"
+"""The units run qkms from /opt/qkms, wherever this program is installed."""
 SERVICE_POLICY = (
     "--allow 'keys.*' --allow 'crypto.*' --key 'billing.*' --deny keys.make_exportable --deny keys.purge "
-    "--deny crypto.encrypt_raw --deny crypto.decrypt_raw"
+    "--deny crypto.encrypt_raw --deny crypto.decrypt_raw --deny keys.enable"
 )
 
 
@@ -61,12 +64,13 @@ def start_nodes(folder: Path, spec: ClusterSpec) -> Iterator[Step]:
         [f"scp -r {quote(str(folder / name))} {quote(target)}" for name, target in targets.items()],
     )
     yield (
-        "On each machine, mount a data disk at /var/lib/qkms, and run this in a checkout. It keeps the secrets\n"
-        "   off that disk; in one folder with the data, a copy would open every key. For containers, see\n"
+        "On each machine, mount a data disk at /var/lib/qkms, and run this in a copy of the release's folder.\n"
+        "   It keeps the secrets off that disk; in one folder with the data, a copy would open every key.\n"
+        "   If you lack that folder or a network, run `qkms docs docs/start/install.md`. For containers, see\n"
         "   docs/operate/containers.md.",
         [
-            "sudo python3 -m venv /opt/qkms && sudo /opt/qkms/bin/pip install '.[node]'",
-            "sudo examples/systemd/install-node ~/NODE",
+            "sudo python3 -m venv /opt/qkms && sudo /opt/qkms/bin/pip install -r requirements.txt",
+            f"{INSTALL_NODE} ~/NODE",
         ],
     )
 
@@ -88,8 +92,9 @@ def finish(
         yield _add_service(spec, ca)
     if spec.has_metrics:
         targets = ", ".join(node.address(METRICS_OFFSET) for node in spec.nodes)
+        monitoring = find_shared_folder() / "examples/monitoring"
         yield (
-            f"Give Prometheus the folder {folder / PROMETHEUS} and the files of examples/monitoring.\n"
+            f"Give Prometheus the folder {folder / PROMETHEUS} and the files of {monitoring}.\n"
             f"   Its targets are {targets}.",
             [],
         )

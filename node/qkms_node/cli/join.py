@@ -13,6 +13,7 @@ import click
 from qkms.cli.parameters import STREAM
 from qkms.fs import lookup
 from qkms.fs.bounded import MAX_INPUT_BYTES
+from qkms_node.cli.init_steps import INSTALL_NODE
 from qkms_node.cli.options import PATH, NodeCommand
 from qkms_node.cli.unit import join_group
 from qkms_node.config.inheritance import DUTIES, list_duties, look_up
@@ -98,7 +99,7 @@ def command(
     if layout.unit is not None:
         print(f"{config} is ready: sudo systemctl restart {layout.unit}")
         return
-    install = f"sudo examples/systemd/install-node {config.parent}"
+    install = f"{INSTALL_NODE} {config.parent}"
     print(f"In production, start it with its secrets off the data disk: {install}")
     print("The following command is only for a node that runs by hand.")
     if inherited and inherited.needs:
@@ -118,8 +119,8 @@ def _change_installed(secrets: Path) -> Iterator[None]:
         raise JoinFailed(
             f"the key in {secrets} cannot be replaced from here, so the token was not used. Run:\n"
             f"  mkdir -m 700 ~/{node} && sudo cat {secrets / CONFIG_NAME} > ~/{node}/{CONFIG_NAME}\n"
-            f"Then repeat this command with --dir ~/{node}, and run in the checkout:\n"
-            f"  sudo examples/systemd/install-node ~/{node}"
+            f"Then repeat this command with --dir ~/{node}, and run:\n"
+            f"  {INSTALL_NODE} ~/{node}"
         )
     join_group(secrets)
     try:

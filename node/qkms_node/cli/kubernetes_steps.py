@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from shlex import quote
 
+from qkms.installation import find_shared_folder
 from qkms_node.cli.init_steps import SAFE, Step
 from qkms_node.setup.bootstrap import ClusterSpec
 from qkms_node.setup.kubernetes import DEFAULT_NAMESPACE, PROFILE, VALUES, find_namespace
@@ -12,7 +13,9 @@ from qkms_node.setup.kubernetes import DEFAULT_NAMESPACE, PROFILE, VALUES, find_
 def install_chart(folder: Path, spec: ClusterSpec, *, for_restore: bool) -> Iterator[Step]:
     """Yields the steps from the written folder to a status of OK."""
     namespace = find_namespace(spec)
-    scripts = "examples/kubernetes"
+    examples = find_shared_folder() / "examples"
+    chart = quote(str(examples / "chart"))
+    scripts = quote(str(examples / "kubernetes"))
     if namespace != DEFAULT_NAMESPACE:
         scripts = f"NAMESPACE={namespace} {scripts}"
     profile = quote(str(folder / PROFILE))
@@ -21,10 +24,10 @@ def install_chart(folder: Path, spec: ClusterSpec, *, for_restore: bool) -> Iter
     waiting = "" if for_restore else " --wait --timeout 15m"
     yield f"Set your image and the storage class of the backups in {folder / VALUES}.", []
     yield (
-        f"{when}, create the Secrets and start the nodes, in a checkout:",
+        f"{when}, create the Secrets and start the nodes:",
         [
             f"kubectl apply --server-side --force-conflicts --kustomize {quote(str(folder))}",
-            f"helm install qkms examples/chart --namespace {namespace} --values {values}{waiting}",
+            f"helm install qkms {chart} --namespace {namespace} --values {values}{waiting}",
         ],
     )
     yield (

@@ -8,6 +8,7 @@ from pathlib import Path
 from qkms.fs import lookup
 from qkms.fs.permissions import describe_exposure
 from qkms.fs.redaction import describe_secret_file
+from qkms.installation import advise_extra
 from qkms_node.cli.foreign_files import find_foreign_files
 from qkms_node.config.fields import ConfigError
 from qkms_node.config.layout import Layout, locate_record
@@ -88,7 +89,7 @@ def _seal_errors(config: Config) -> Iterator[str]:
         except (SealError, OSError) as error:
             yield f"seal.key_file: {error}"
     if seal.mode == "pkcs11" and find_spec("pkcs11") is None:
-        yield "seal.mode: pkcs11 needs an extra: in the checkout, run pip install '.[pkcs11]'"
+        yield f"seal.mode: pkcs11 needs python-pkcs11; {advise_extra('pkcs11')}"
     if seal.secret_file is not None:
         try:
             if not lookup.is_file(seal.secret_file):

@@ -4,6 +4,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from shlex import quote
 
+from qkms.installation import advise_extra
 from qkms.sites import format_analysis
 from qkms_node.cli.init_steps import Step, explain_algorithm, finish, number_steps, start_nodes
 from qkms_node.setup.bootstrap import OPERATOR, ClusterSpec
@@ -47,7 +48,7 @@ def _list_notes(path: Path, topology: TopologyFile) -> Iterator[str]:
         from qkms_qkd.topology.evaluation import find_keyless_fibres, find_topology_warnings
     except ModuleNotFoundError:
         yield from explain_unused_links(topology)
-        yield "the links' figures were not checked, because that needs the extra: pip install '.[kme]'"
+        yield f"the links' figures were not checked; for that, {advise_extra('kme')}"
         return
     yield from find_topology_warnings(topology)
     for kmes in find_keyless_fibres(topology):

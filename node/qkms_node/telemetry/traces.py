@@ -14,6 +14,8 @@ from contextlib import contextmanager
 from importlib import import_module
 from typing import Any, Protocol
 
+from qkms.installation import advise_extra
+
 _TRACEPARENT = re.compile(r"00-([0-9a-f]{32})-([0-9a-f]{16})-[0-9a-f]{2}")
 EXPORT_WAIT_MS = 2_000
 TRACE_ID_BYTES = 16
@@ -71,8 +73,7 @@ def require_tracing() -> None:
         import_module("opentelemetry.exporter.otlp.proto.grpc.trace_exporter")
     except ImportError as error:
         raise TracingUnavailable(
-            "tracing is configured, but OpenTelemetry is not installed; "
-            "in the checkout, run pip install '.[tracing]'"
+            f"tracing is configured, but OpenTelemetry is not installed; {advise_extra('tracing')}"
         ) from error
 
 

@@ -46,8 +46,10 @@ def qkms_chaos() -> NoReturn:
 
 
 def missing_extra(program: str, extra: str, error: ModuleNotFoundError) -> str:
-    """Explains how to install the extra. Names the source, because `qkms` on a package index is not ours."""
-    return f"{program} needs the package {error.name}: in the checkout, run pip install '.[{extra}]'"
+    """Explains how to install the extra."""
+    from qkms.installation import advise_extra  # not at the top, where Ctrl-C is not yet handled
+
+    return f"{program} needs the package {error.name}; {advise_extra(extra)}"
 
 
 def _refuse_secret_arguments() -> None:

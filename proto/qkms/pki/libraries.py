@@ -3,6 +3,8 @@
 import re
 from importlib import import_module
 
+from qkms.installation import format_install_command
+
 _FIRST_RELEASES = {"grpcio": ("grpc", "1.86.1"), "cryptography": ("cryptography", "49")}
 """By package: its module, and the release that is needed. Older ones report a closed socket, or a TypeError."""
 
@@ -16,11 +18,11 @@ def explain_outdated(*packages: str) -> str:
         installed = import_module(module).__version__
         if _parse(installed) < _parse(first):
             found.append(f"{package} {installed}")
-            needed.append(f"'{package}>={first}'")
+            needed.append(f"{package}>={first}")
     if not found:
         return ""
     # Each release of pyOpenSSL has an upper bound on cryptography.
-    command = f"pip install -U {' '.join(needed)} 'pyopenssl<27'"
+    command = format_install_command("-U", *needed, "pyopenssl<27")
     return f"{' and '.join(found)} cannot use ML-DSA certificates: {command}"
 
 

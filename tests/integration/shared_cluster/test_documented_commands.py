@@ -114,7 +114,6 @@ ENDS = {
 ASK_FOR_SHARES = ("qkms backup verify", "qkms backup restore", "qkms recovery open")
 # Phrases that begin with a program's name but are not commands.
 PROSE = {
-    "qkms examples/chart --namespace",  # the name of the release in `helm install`
     "qkms development CA",
     "qkms supports only Linux",
     "qkms and gRPC need for their deadlines",

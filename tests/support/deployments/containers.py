@@ -152,4 +152,5 @@ def _copy(words: Sequence[str], context: Path, stages: Mapping[str, Image], imag
                 above / source.removeprefix("/"), place, symlinks=True, ignore=unfinished, dirs_exist_ok=True
             )
         else:
-            shutil.copy(above / source, place)
+            for path in list(above.glob(source)) or [above / source]:
+                shutil.copy(path, place)

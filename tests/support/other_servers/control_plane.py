@@ -5,12 +5,11 @@ import os
 import subprocess
 from pathlib import Path
 
-from deployments.installed_programs import find_command
+from deployments.installed_wheel import install_release
 from other_servers.api_server import TOKEN, ApiServer
 from other_servers.other_programs import program
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import patient
-from runbooks.documented_commands import ROOT
 
 CONTROLLERS = "replicaset,disruption,serviceaccount,garbagecollector,persistentvolume-binder,pvc-protection"
 
@@ -31,7 +30,7 @@ class ControlPlane:
             "clusters": [{"name": "test", "cluster": cluster}],
         }
         config.write_text(json.dumps(content))
-        programs = (find_command("qkms-node"), program("helm"), program("kubectl"))
+        programs = (install_release() / "bin/qkms-node", program("helm"), program("kubectl"))
         path = ":".join([*(str(Path(each).parent) for each in programs), os.environ["PATH"]])
         self.environment = {"PATH": path, "HOME": str(folder), "KUBECONFIG": str(config)}
         common = [f"--kubeconfig={config}", "--leader-elect=false", "--secure-port=0"]
@@ -40,7 +39,7 @@ class ControlPlane:
             Process("controllers", controllers, folder / "controllers.log"),
             Process("scheduler", [program("kube-scheduler"), *common], folder / "scheduler.log"),
         ]
-        (folder / "examples").symlink_to(ROOT / "examples")
+        (folder / "examples").symlink_to(install_release() / "share/qkms/examples")
 
     def start(self):
         self._api.etcd.start()

@@ -55,7 +55,7 @@ def by_hand(block: str, config: str = "node.toml") -> str:
 
     The caller stops the node. `test_deploy_path.py` types the pages' commands on an installed node.
     """
-    start = r"sudo (systemctl (re)?start qkms-node@|examples/systemd/install-node )\S+"
+    start = r"sudo (systemctl (re)?start qkms-node@|\S*examples/systemd/install-node )\S+"
     block = re.sub(r"sudo systemctl stop .*\n?", "", block)
     block = re.sub(start, f"qkms-node serve --config {config}", block)
     block = re.sub(r"/etc/qkms/[\w-]+/node\.toml", config, block)

@@ -129,7 +129,9 @@ def bench_api_command(
     progress = Console(stderr=True)
     peer = installed() if PEER in settings.targets else None
     if peer is None and PEER in settings.targets:
-        progress.print("no comparison: it needs `vault` or `bao` on PATH; `make others` installs Vault")
+        progress.print(
+            "no comparison: it needs `vault` or `bao` on PATH; in a checkout, `make others` installs Vault"
+        )
     try:
         with tempfile.TemporaryDirectory(prefix="qkms-bench-") as folder:
             single, cluster = bench_api(Path(folder), settings, peer, progress.print)

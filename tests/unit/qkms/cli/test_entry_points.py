@@ -52,9 +52,12 @@ def test_a_second_kme_refuses_a_folder_in_use(tmp_path: Path) -> None:
     assert [path.name for path in (tmp_path / "data").iterdir()] == ["lock"]
 
 
-def test_missing_extra_is_installed_from_the_source() -> None:
+def test_missing_extra_is_not_installed_by_the_name_qkms() -> None:
     message = entry_points.missing_extra("qkms-node", "node", ModuleNotFoundError(name="msgspec"))
-    assert message == "qkms-node needs the package msgspec: in the checkout, run pip install '.[node]'"
+    problem, _, command = message.partition(" with: ")
+    assert problem == "qkms-node needs the package msgspec; install the extra `node`"
+    assert "'msgspec>=" in command
+    assert "qkms" not in command.replace(sys.executable, "")
 
 
 def test_unexpected_errors_show_only_their_type_and_location(capsys: pytest.CaptureFixture[str]) -> None:

@@ -79,7 +79,7 @@ def commands_of(group: click.Group, *path: str) -> Iterator[tuple[tuple[str, ...
 )
 def test_every_command_and_group_accepts_the_common_options(program: click.Group, common: set[str]) -> None:
     for path, command in [((), program), *commands_of(program)]:
-        if path == ("dev",):  # starts a cluster instead of calling one
+        if path in (("dev",), ("docs",)):  # these call no cluster
             continue
         assert common <= {name for option in command.params for name in option.opts}, path
 

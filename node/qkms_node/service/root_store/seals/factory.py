@@ -16,6 +16,7 @@ from qkms.fs.passphrases import (
 )
 from qkms.fs.permissions import describe_exposure
 from qkms.fs.redaction import describe_secret_file
+from qkms.installation import advise_extra
 from qkms_node.config.sections import SealSection
 from qkms_node.service.root_store.seals.keyfile import KeyFileSeal
 from qkms_node.service.root_store.seals.passphrase import PassphraseSeal
@@ -129,9 +130,7 @@ class SealFactory:
         try:
             from qkms_node.service.root_store.seals.hsm import TokenSeal
         except ImportError as error:
-            raise SealError(
-                "[seal] mode pkcs11 needs an extra: in the checkout, run pip install '.[pkcs11]'"
-            ) from error
+            raise SealError(f"[seal] mode pkcs11 needs python-pkcs11; {advise_extra('pkcs11')}") from error
         section = self._section
         assert section.module is not None
         return TokenSeal(

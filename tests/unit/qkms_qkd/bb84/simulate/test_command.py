@@ -98,7 +98,7 @@ def test_a_plot_without_matplotlib_says_what_to_install(
 ) -> None:
     monkeypatch.setitem(sys.modules, "matplotlib.figure", None)
     assert run_command([*NO_KEY, "--plot", str(tmp_path / "link.png")]) == 2
-    assert "pip install '.[plot]'" in capsys.readouterr().err
+    assert "install the extra `plot`" in capsys.readouterr().err
     assert PlottingUnavailable.code == "PLOTTING_UNAVAILABLE"
 
 

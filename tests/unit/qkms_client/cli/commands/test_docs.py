@@ -1,0 +1,83 @@
+"""`qkms docs` shows what messages cite, and helps with what it does not know."""
+
+import re
+from functools import cache
+
+import pytest
+from click.testing import CliRunner
+
+from qkms_client.cli import manual
+from qkms_client.cli.main import main
+from runbooks.documented_commands import ROOT, SOURCES
+
+PAGE = "# Title\n## `a.b`, c\n```sh\n# comment\n```\n### Part\none\n## Part\ntwo\n"
+
+
+def docs(*words, status=0):
+    done = CliRunner().invoke(main, ["docs", *words], env={"QKMS_PROFILE": "/missing.toml"})
+    assert done.exit_code == status, done.output
+    return done.stderr if status else done.stdout
+
+
+def test_the_list_has_each_page_with_its_title():
+    listed = dict(line.split(maxsplit=1) for line in docs().splitlines())
+    assert listed["docs/operate/deploy.md"] == "Deploying a cluster"
+    assert {ROOT / name for name in listed} == {*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")}
+
+
+@pytest.mark.parametrize("name", ["README.md", "docs/node.toml", "examples/chart/values.yaml"])
+def test_a_file_is_printed_unchanged(name):
+    assert docs(name) == (ROOT / name).read_text()
+    assert docs("--path", name) == f"{ROOT / name}\n"
+
+
+@pytest.mark.parametrize(
+    "cited", ["(docs/operate/deploy.md#ports).", "../operate/deploy.md#ports", "deploy#ports"]
+)
+def test_a_section_is_found_as_messages_and_links_cite_it(cited):
+    assert re.findall(r"^#.*", docs(cited), re.MULTILINE) == ["## Ports"]
+
+
+def test_a_section_has_its_code_and_subsections():
+    assert manual.find_section(PAGE, "ab-c") == "## `a.b`, c\n```sh\n# comment\n```\n### Part\none\n"
+    assert manual.find_section(PAGE, "part_1") == "## Part\ntwo\n"
+
+
+def test_every_section_that_a_program_or_an_alert_cites_is_found():
+    sources = [path for top in SOURCES for path in (ROOT / top).rglob("*.py")]
+    text = "".join(path.read_text() for path in (*sources, ROOT / "examples/monitoring/alerts.yml"))
+    cited = set(re.findall(r"(docs/[\w/.-]+)#([\w-]+)", text))
+    assert len(cited) > 20
+    show = cache(docs)
+    assert [(page, anchor) for page, anchor in cited if not manual.find_section(show(page), anchor)] == []
+
+
+def test_a_search_needs_all_words_and_puts_the_headings_of_guides_first():
+    pages = {
+        "docs/releases/old": "# Open ports",
+        "docs/a": "# A\nThe [ports](link) are open.\n## B\nIt supports opening.\n## C\nports",
+        "docs/b": "# Open ports",
+    }
+    assert manual.search(pages, ["PORT", "open"]) == [
+        ("docs/b#open-ports", "Open ports"),
+        ("docs/a#a", "The ports are open."),
+        ("docs/releases/old#open-ports", "Open ports"),
+    ]
+    assert "docs/operate/deploy.md#systemd\n" in docs("/etc/qkms/node-1", "seal.key")
+
+
+@pytest.mark.parametrize(
+    ("words", "status", "offered"),
+    [
+        (["docs/operate/deplyo"], 2, "docs/operate/deploy.md"),
+        (["deplyo"], 1, "docs/operate/deploy.md"),
+        (["deploy.md#prots"], 2, "docs/operate/deploy.md#ports"),
+        (["kubernetes.md"], 2, "docs/integrations/kubernetes.md\n  docs/operate/kubernetes.md"),
+        (["--path", "examples/charts"], 2, "examples/chart"),
+        (["--path", ""], 2, "empty"),
+        (["docs/../pyproject.toml"], 2, "this release has no"),
+        (["docs/pictures/console-map.png"], 2, "is not text"),
+    ],
+)
+def test_an_unknown_page_gets_the_nearest_names(words, status, offered):
+    assert offered in docs(*words, status=status)
