@@ -1,7 +1,6 @@
 """Keys of the cluster as private keys of `cryptography`, for its X.509 builders, PyJWT and other libraries."""
 
 from collections.abc import Callable
-from hashlib import shake_256
 from typing import Any, NoReturn, Self
 
 from cryptography import x509
@@ -22,6 +21,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from qkms.crypto.limits import MAX_DATA_BYTES
 from qkms_client import batch
 from qkms_client import errors as e
+from qkms_client.formats.digests import compute_mu
 from qkms_client.formats.jwk import load_public_key
 from qkms_client.sync.client import Client
 from qkms_client.types import Key, PublicKey, VersionState
@@ -249,14 +249,8 @@ class _Ed25519Key(PrivateKey, ed25519.Ed25519PrivateKey):
 class _MlDsaKey(PrivateKey):
     def sign(self, data: Octets, context: Octets | None = None) -> bytes:
         context = bytes(context or b"")
-        if len(context) > 255:
-            raise ValueError(f"context is {len(context)} bytes, the limit is 255")
-        # FIPS 204, algorithms 2 and 7.
-        mu = shake_256(shake_256(self._public.public_bytes_raw()).digest(64) + bytes([0, len(context)]) + context)
-        mu.update(data)
-        return self._sign(
-            mu.digest(64), lambda signature: self._public.verify(signature, data, context), digested=True
-        )
+        mu = compute_mu(self._public.public_bytes_raw(), context, [data])
+        return self._sign(mu, lambda signature: self._public.verify(signature, data, context), digested=True)
 
     def sign_mu(self, mu: Octets) -> bytes:
         return self._sign(bytes(mu), lambda signature: self._public.verify_mu(signature, mu), digested=True)

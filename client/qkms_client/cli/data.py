@@ -24,7 +24,6 @@ _ANOTHER_PAIR = re.compile(r"[,;&\s][\w./:-]+=")
 _FIELDS = {
     "plaintext": (MAX_DATA_BYTES, "use qkms encrypt-file, which takes any size"),
     "ciphertext": (MAX_CIPHERTEXT_BYTES, "use qkms decrypt-file or rewrap-file for the output of encrypt-file"),
-    "message": (MAX_DATA_BYTES, "give its digest with --digested"),
     "data": (MAX_DATA_BYTES, "give its hash instead"),
 }
 _TEXT_GROWTH = 8
@@ -37,7 +36,7 @@ def open_input(source: str) -> AbstractContextManager[BinaryIO]:
         try:
             return Path(source).open("rb")
         except (OSError, ValueError) as error:
-            raise _unreadable(source, error) from None
+            raise refuse_unreadable(source, error) from None
     if ctx := click.get_current_context(silent=True):
         if ctx.meta.get(_STDIN_USED):
             raise click.UsageError("only one input can come from stdin (-); name a file for the others")
@@ -57,12 +56,12 @@ def read_data(source: str, *, encoded: bool, field: str = "") -> bytes:
             data = read_bounded(file, limit * _TEXT_GROWTH if encoded and field else limit)
         except InputTooLarge as error:
             if not field:
-                raise _unreadable(source, error) from None
+                raise refuse_unreadable(source, error) from None
             problem = f"{describe_input(source)} is larger than the limit of {limit} bytes; {remedy}"
             code = "PLAINTEXT_TOO_LARGE" if field == "plaintext" else "INVALID_FIELD"
             raise convert_refusal(FieldRefused(field, problem, code, limit=str(limit))) from None
         except OSError as error:
-            raise _unreadable(source, error) from None
+            raise refuse_unreadable(source, error) from None
     if not encoded:
         return data
     try:
@@ -129,6 +128,7 @@ def pairs(values: tuple[str, ...], option: str) -> dict[str, str]:
     return mapping
 
 
-def _unreadable(source: str, error: OSError | ValueError) -> click.UsageError:
+def refuse_unreadable(source: str, error: OSError | ValueError) -> click.UsageError:
+    """Returns the error for an input that cannot be opened or read."""
     why = error.strerror if isinstance(error, OSError) else "not a valid file name"
     return click.UsageError(f"cannot read {describe_input(source)}: {why}")

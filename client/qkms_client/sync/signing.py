@@ -36,7 +36,8 @@ class SigningCalls(Runner):
             version: Signs with this version or not at all. Use it for a message that names its version, such as a
                 JWT with its `kid`.
             digested: The message is already a digest: the hash for ECDSA and RSA, or mu for ML-DSA. This allows
-                messages of any length.
+                messages of any length. Mu (FIPS 204) includes the public key: a plain SHA-512 has the same length,
+                but no other library accepts its signature. The keys of `key_objects` compute mu for you.
             context: Up to 255 bytes that the signature is bound to, for ML-DSA and SLH-DSA.
             p1363: An ECDSA signature has the form r || s instead of DER.
             hash_algorithm: "sha256", "sha384" or "sha512", for ECDSA and for RSA_2048, RSA_3072 and RSA_4096. The
@@ -84,7 +85,8 @@ class SigningCalls(Runner):
             signature: The result of `sign`, or its bytes.
             version: The version that produced the bytes. A whole result already names it.
             digested: The message is already a digest: the hash for ECDSA and RSA, or mu for ML-DSA. This allows
-                messages of any length.
+                messages of any length. Mu (FIPS 204) includes the public key: a plain SHA-512 has the same length,
+                but no other library accepts its signature. The keys of `key_objects` compute mu for you.
             context: Up to 255 bytes that the signature is bound to, for ML-DSA and SLH-DSA.
             p1363: An ECDSA signature has the form r || s instead of DER.
             hash_algorithm: "sha256", "sha384" or "sha512", for ECDSA and for RSA_2048, RSA_3072 and RSA_4096. The

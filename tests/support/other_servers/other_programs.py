@@ -22,3 +22,8 @@ def program(name: str) -> str:
     if found is None:
         pytest.skip(OPTIONAL + name)
     return found
+
+
+def modern_openssl() -> str:
+    """The path of an OpenSSL that has ML-DSA, which the system's may lack; skips the test if there is none."""
+    return program(str(FOLDER / "openssl"))

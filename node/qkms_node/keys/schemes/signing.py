@@ -173,6 +173,12 @@ class MlDsa(SignatureScheme):
 
     def check(self, message: bytes, manner: SignatureOptions) -> None:
         """Also refuses a context together with the digest mu, which already includes it."""
+        if manner.digested and len(message) != MU_BYTES:
+            raise InputRefused(
+                "digest",
+                f"has {len(message)} bytes, but ML-DSA takes the {MU_BYTES} bytes of mu (FIPS 204), and no plain "
+                "hash such as SHA-512; give the whole file to qkms sign or qkms verify, without --digested",
+            )
         super().check(message, manner)
         if manner.digested and manner.context:
             raise InputRefused("context", "is already part of the digest mu; send a context only with a message")

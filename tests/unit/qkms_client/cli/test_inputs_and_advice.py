@@ -29,7 +29,6 @@ def test_reading_stops_just_past_the_limit():
     [
         ("encrypt k --in /dev/zero", failure.REFUSED, "use qkms encrypt-file"),
         ("decrypt k --base64 --in /dev/zero", failure.REFUSED, "use qkms decrypt-file"),
-        ("sign k --in /dev/zero", failure.REFUSED, "--digested"),
         ("mac k --in /dev/zero", failure.REFUSED, "limit of 65536 bytes"),
         ("cert list /dev/zero", failure.USAGE, "has more than"),
         ("status --profile /dev/zero", failure.USAGE, "has more than"),

@@ -1,11 +1,13 @@
 """`qkms sign`, `verify`, `mac`, `verify-mac`: signatures and MACs for files and pipes."""
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, TypeVar
 
 import click
 
 from qkms_client.cli import options
+from qkms_client.cli.commands.signing.messages import Message, read_pieces, shorten
 from qkms_client.cli.data import read_data, refuse_binary_on_terminal, text, write_result
 from qkms_client.cli.failure import UNTRUSTED
 from qkms_client.cli.options import Settings
@@ -47,7 +49,8 @@ def signature_options(command: Command) -> Command:
         click.option(
             "--digested",
             is_flag=True,
-            help="The input is a raw digest: SHA-256, SHA-384 for P-384, SHA-512 for P-521, mu for ML-DSA.",
+            help="The input is a raw digest: SHA-256, SHA-384 for P-384, or SHA-512 for P-521. For ML-DSA, it is "
+            "mu of FIPS 204, which includes the public key and is not a plain hash.",
         ),
     ):
         command = option(command)
@@ -85,11 +88,14 @@ def sign(
     salt_length: int | None,
     consistency: Consistency | None,
 ) -> None:
-    """Sign up to 64 KiB, or the digest of a longer message.
+    """Sign a file or stdin.
 
     Signs with the key's primary version and shows its number on stderr: keep it, `qkms verify` needs it. The
     signature has the standard format of the algorithm, so any library can verify it with the key from
     `qkms public-key`.
+
+    With ML-DSA, ECDSA and RSA, the input may have any size. Over 64 KiB, it is hashed on this machine, which needs
+    the permission crypto.public_key too. Ed25519 and SLH-DSA take at most 64 KiB.
 
     \b
     Examples:
@@ -99,16 +105,18 @@ def sign(
       openssl dgst -sha256 -binary big.iso | qkms sign images --digested --base64
     """
     refuse_binary_on_terminal(target, encoded=encoded, json=settings.json)
-    message = read_data(source, encoded=False, field="message")
-    context = signature_context.encode()
+    pieces = click.get_current_context().with_resource(read_pieces(source))
+    start = Message(next(pieces), digested, signature_context.encode(), version)
     with Outputs() as outputs, settings.crypto_client() as client:
         out = outputs.open(target, encoded=encoded)
+        fetch_public_key = partial(client.get_public_key, key, version=version, consistency=consistency)
+        message = shorten(source, start, pieces, hash_algorithm, fetch_public_key)
         result = client.sign(
             key,
-            message,
-            version=version,
-            digested=digested,
-            context=context,
+            message.data,
+            version=message.version,
+            digested=message.digested,
+            context=message.context,
             p1363=p1363,
             hash_algorithm=hash_algorithm,
             padding=padding,
@@ -149,22 +157,25 @@ def verify(
 ) -> None:
     """Verify a signature.
 
-    The exit code is 0 if the signature is valid, 6 if not.
+    The exit code is 0 if the signature is valid, 6 if not. The input may be as large as for `qkms sign`.
 
     \b
     Example:
       qkms verify releases --in app.tar --signature app.sig --version 1
     """
-    message = read_data(source, encoded=False, field="message")
+    pieces = click.get_current_context().with_resource(read_pieces(source))
+    start = Message(next(pieces), digested, signature_context.encode(), version)
     given = read_data(signature, encoded=encoded)
     with settings.crypto_client() as client:
+        fetch_public_key = partial(client.get_public_key, key, version=version, consistency=consistency)
+        message = shorten(source, start, pieces, hash_algorithm, fetch_public_key)
         result = client.verify(
             key,
-            message,
+            message.data,
             given,
-            version=version,
-            digested=digested,
-            context=signature_context.encode(),
+            version=message.version,
+            digested=message.digested,
+            context=message.context,
             p1363=p1363,
             hash_algorithm=hash_algorithm,
             padding=padding,

@@ -3,6 +3,7 @@
 import base64
 import json
 import stat
+import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,6 +16,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from cryptography.hazmat.primitives.serialization import load_der_public_key, load_pem_public_key
 from structlog.testing import capture_logs
 
+from other_servers.other_programs import modern_openssl
 from qkms_client.cli import failure
 from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
@@ -77,6 +79,51 @@ def test_a_file_is_signed_verified_and_its_public_key_written(qkms: Line, tmp_pa
     raw = qkms("public-key", key, "--raw", "--out", tmp_path / "k.der")
     assert raw.stderr == "version 2\n"
     assert load_der_public_key((tmp_path / "k.der").read_bytes()) != public
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("algorithm", "options", "of_openssl"),
+    [
+        ("ml_dsa_44", "", ""),
+        ("ml_dsa_65", "--signature-context releases", "-pkeyopt context-string:releases"),
+        ("ml_dsa_87", "", ""),
+        ("ecdsa_p256_sha256", "--hash-algorithm sha512", "-digest sha512"),
+        ("ecdsa_p384_sha384", "", "-digest sha384"),
+        ("ecdsa_p521_sha512", "", "-digest sha512"),
+        ("rsa_2048", "--padding pkcs1v15", "-digest sha256"),
+        ("rsa_3072_pss_sha256", "", "-digest sha256 -pkeyopt rsa_padding_mode:pss"),
+    ],
+)
+def test_openssl_verifies_the_signature_of_a_large_file(
+    qkms, tmp_path, monkeypatch, algorithm, options, of_openssl
+):
+    monkeypatch.chdir(tmp_path)
+    key = qkms.key(algorithm)
+    qkms("public-key", key, "--out", "key.pem")
+    for size in (2**16, 2**16 + 1, 2**20, 2**21 + 1):
+        content = (MESSAGE * 10_000)[:size]
+        Path("file").write_bytes(content)
+        assert qkms("sign", key, "--in", "file", "--out", f"{size}.sig", *options.split()).exit_code == 0
+        command = f"pkeyutl -verify -rawin -pubin -inkey key.pem -in file -sigfile {size}.sig {of_openssl}"
+        subprocess.run([modern_openssl(), *command.split()], check=True)
+    qkms("keys", "rotate", key)
+    verifying = ("verify", key, "--signature", f"{size}.sig", "--version", "1", *options.split())
+    assert qkms(*verifying, data=content).exit_code == failure.DONE
+    assert qkms(*verifying, data=content[:-1]).exit_code == failure.UNTRUSTED
+
+
+@pytest.mark.parametrize(
+    ("algorithm", "options", "advice"),
+    [
+        ("ed25519", "--in /dev/zero", "use an ML-DSA, ECDSA or RSA key"),
+        ("ml_dsa_65", "--in /dev/zero --digested", "omit --digested"),
+        ("ml_dsa_65", "--digested", "without --digested"),
+    ],
+)
+def test_an_input_that_cannot_be_signed_gets_advice_that_works(qkms, algorithm, options, advice):
+    refused = qkms("sign", qkms.key(algorithm), *options.split(), data=bytes(32))
+    assert (refused.exit_code, advice in refused.stderr) == (failure.REFUSED, True), refused.stderr
 
 
 def test_signing_options_reach_the_node(qkms: Line, tmp_path: Path) -> None:
