@@ -23,6 +23,7 @@ REPLACED = (
     ("async for ", "for "),
     ("async with ", "with "),
     ("await ", ""),
+    ("Awaitable[T]", "T"),
     ("anext(", "next("),
     ("aclosing", "closing"),
     ("StopAsyncIteration", "StopIteration"),

@@ -5,9 +5,21 @@ from itertools import chain
 from typing import Any
 
 import sqlalchemy as sa
+from sqlalchemy import event
 from sqlalchemy.exc import InvalidRequestError
+from sqlalchemy.orm import Mapper
 
 from qkms_client.sqlalchemy.columns import EncryptedString, EncryptedType, Stored, find_encrypted
+
+_ATTRIBUTES = "qkms_attributes"
+"""This entry of a column's `info` has its names in the ORM, which a statement on the bare table lacks."""
+
+
+@event.listens_for(Mapper, "after_mapper_constructed")
+def _note_attributes(mapper: Mapper[Any], _: type) -> None:
+    for name, column in mapper.columns.items():
+        if isinstance(column, sa.Column) and name != column.key and find_encrypted(column.type):
+            column.info.setdefault(_ATTRIBUTES, []).append(name)
 
 
 def check_assignments(statement: Any, dialect: sa.Dialect) -> None:
@@ -59,6 +71,7 @@ def _find_column(table: Any, target: Any) -> Any:
     found = [each for each in table.c if name in (each.name, each.key)]
     found += [each for each in table.c if each.name.lower() == name.lower()]  # SQLite ignores the case
     found += [mapper.columns[name]] if mapper and name in mapper.columns else []
+    found += [each for each in table.c if name in getattr(each, "info", {}).get(_ATTRIBUTES, ())]
     return next(iter(found), None if isinstance(target, str) else target)
 
 

@@ -1,5 +1,6 @@
 """Moves the values of a column to its name and the primary versions of its keys, while the service runs."""
 
+import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
@@ -21,6 +22,8 @@ MAX_FAILURES = 1_000
 
 _MAX_LIKELY_VERSION = 0xFFFF
 """Tells ciphertexts from binary plaintexts that begin with the same byte."""
+_HEX_OF_CELL = "x(b1[0-9a-f]{62})?010000([0-9a-f]{2}){74,}"
+"""After a backslash, this is what PostgreSQL makes of a cell that is written to a text column."""
 
 RowKey = tuple[Any, ...]
 Page = dict[RowKey, Any]
@@ -102,7 +105,7 @@ def reencrypt(
             if former != cells:
                 values |= _read_former(former, page, values)
             if from_plaintext:
-                values |= _read_plaintexts(kind, page, values)
+                values |= _read_plaintexts(kind, page, values, _build_mending(target, engine.dialect))
             readable = {key: value for key, value in values.items() if isinstance(value, bytes)}
             problems = {key: _describe(value) for key, value in values.items() if not isinstance(value, bytes)}
             for key, cell in zip(readable, cells.encrypt_all(list(readable.values())), strict=True):
@@ -221,7 +224,7 @@ def _read_former(former: Cells, page: Page, values: Values) -> Values:
     }
 
 
-def _read_plaintexts(kind: EncryptedType[Any], page: Page, values: Values) -> Values:
+def _read_plaintexts(kind: EncryptedType[Any], page: Page, values: Values, mending: str) -> Values:
     """Leaves out what may be a ciphertext of another key or name, which must not be encrypted twice."""
     found: Values = {}
     for key in (key for key, value in values.items() if isinstance(value, e.QkmsError)):
@@ -230,6 +233,11 @@ def _read_plaintexts(kind: EncryptedType[Any], page: Page, values: Values) -> Va
             found[key] = e.InvalidField("the value is neither text nor bytes; convert it in SQL first")
         elif is_cell(data) and read_version(data) <= _MAX_LIKELY_VERSION and not _is_text(data):
             continue
+        elif re.fullmatch(rf"\\{_HEX_OF_CELL}".encode(), data):
+            found[key] = e.InvalidField(
+                "the value is a ciphertext that became hexadecimal text, because it was written before the column "
+                f"was binary; mend all such rows, and then call reencrypt again: {mending}"
+            )
         elif isinstance(kind, EncryptedString) and not _is_text(data):
             found[key] = e.InvalidField(
                 "the value is neither encrypted nor text in UTF-8; correct it in SQL first"
@@ -239,6 +247,18 @@ def _read_plaintexts(kind: EncryptedType[Any], page: Page, values: Values) -> Va
         else:
             found[key] = data
     return found
+
+
+def _build_mending(column: sa.Column[Any], dialect: sa.Dialect) -> str:
+    """Returns PostgreSQL's statement that turns the hexadecimal text of cells back into cells."""
+    table = dialect.identifier_preparer.format_table(column.table)
+    name = dialect.identifier_preparer.quote(column.name)
+    text = f"encode(substr({name}, 2), 'escape')"
+    # It spells the backslash as a number, and so can be copied from the repr of the result.
+    return (
+        f"UPDATE {table} SET {name} = decode(substr({text}, 2), 'hex') "  # noqa: S608
+        f"WHERE substr({name}, 1, 1) = decode('5c', 'hex') AND {text} ~ '^{_HEX_OF_CELL}$'"
+    )
 
 
 def _is_text(data: bytes) -> bool:

@@ -26,6 +26,7 @@ from qkms_client.sqlalchemy import (
 )
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
+from sdk_rigs.adapter_guides import load_guide
 
 EMAILS = ["ada@example.com", "ève@example.com", "", None, "bob@example.com"]
 ADA = EMAILS[0]
@@ -306,7 +307,8 @@ def test_rows_that_the_primary_key_does_not_tell_apart_are_not_taken_for_done(db
 
 
 @pytest.mark.filterwarnings("ignore:Additional column names")
-def test_an_upsert_never_sends_a_plaintext_whatever_it_calls_the_column(db, kms, engine, caplog):
+@pytest.mark.parametrize("is_bare", [False, True])
+def test_an_upsert_never_sends_a_plaintext_whatever_it_calls_the_column(db, kms, engine, caplog, is_bare):
     class Base(orm.DeclarativeBase):
         pass
 
@@ -317,7 +319,8 @@ def test_an_upsert_never_sends_a_plaintext_whatever_it_calls_the_column(db, kms,
 
     table = db.fill(User.__table__, ["old"])
     caplog.set_level(logging.INFO, "sqlalchemy.engine")
-    insert = (sqlite if engine.name == "sqlite" else postgresql).insert(User).values(id=1, contact="inserted")
+    insert = (sqlite if engine.name == "sqlite" else postgresql).insert(table if is_bare else User)
+    insert = insert.values({table.c.id: 1, table.c.email: "inserted"})
 
     def upsert(target, value):
         db.run(insert.on_conflict_do_update(index_elements=["id"], set_={target: value}))
@@ -350,3 +353,35 @@ def test_a_rate_limit_only_slows_down_statements_with_many_values(engine, monkey
             assert len(connection.scalars(sa.select(table.c.id).where(email.in_(values))).all()) == len(values)
         kms.rotate_key(key)
         assert reencrypt(engine, email) == Reencryption(len(values), 0, {})
+
+
+@pytest.mark.parametrize("create_engine", ["postgresql"], indirect=True)
+@pytest.mark.parametrize("is_indexed", [False, True])
+def test_a_cell_that_became_text_is_not_encrypted_again(db, kms, engine, is_indexed):
+    plain = [ADA, "", "\\x0100"]
+    db.fill(db.define(kind=sa.Text()), plain)
+    table = db.define(kind=None if is_indexed else EncryptedString(kms, db.key))
+    db.run(table.insert(), [{"email": "early"}, {"email": ""}])
+    db.make_binary()
+    result = reencrypt(engine, table.c.email, from_plaintext=True)
+    assert (result.rewritten, result.remaining, set(result.failed)) == (3, 2, {(4,), (5,)})
+    db.run(result.failed[4,].partition("again: ")[2])
+    assert reencrypt(engine, table.c.email, from_plaintext=True) == Reencryption(0, 0, {})
+    assert db.read(table) == [*plain, "early", ""]
+
+
+@pytest.mark.parametrize("create_engine", ["postgresql"], indirect=True)
+def test_the_guides_migration_encrypts_a_column(db, kms, engine, tmp_path):
+    kms.create_key("users")
+    kms.create_key("users-index", algorithm="HMAC_SHA256", allow_older_versions=True)
+    db.fill(db.define(kind=sa.Text(), unique=True))
+    guide = load_guide("columns.md", kms, tmp_path)
+    for _ in range(2):  # An interrupted migration runs again.
+        with engine.connect() as connection:
+            context = MigrationContext.configure(connection)
+            with Operations.context(context), context.begin_transaction():
+                guide["upgrade"]()
+    user = guide["User"]
+    assert [row.email for row in db.run(sa.select(user.email).order_by(user.id))] == EMAILS
+    with pytest.raises(IntegrityError):
+        db.run(sa.insert(user).values(email=ADA))

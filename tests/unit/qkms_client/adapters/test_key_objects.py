@@ -159,13 +159,22 @@ def test_superseded_version_does_not_sign_without_the_setting(kms):
         key.sign(b"message")
 
 
-def test_signature_by_other_material_is_never_returned(kms, monkeypatch):
-    key = load_private_key(kms, create_key(kms, "ED25519"))
-    other = create_key(kms, "ED25519")
+@pytest.mark.parametrize(
+    ("algorithm", "method", "arguments"),
+    [
+        ("ED25519", "sign", ()),
+        ("ECDSA_P256_SHA256", "sign", (ec.ECDSA(SHA256()),)),
+        ("RSA_2048", "sign", (PKCS1v15(), SHA256())),
+        *((f"ML_DSA_{size}", method, ()) for size in (44, 65, 87) for method in ("sign", "sign_mu")),
+    ],
+)
+def test_signature_by_other_material_is_never_returned(kms, monkeypatch, algorithm, method, arguments):
+    key = load_private_key(kms, create_key(kms, algorithm))
+    other = create_key(kms, algorithm)
     sign = kms.sign
     monkeypatch.setattr(kms, "sign", lambda name, *rest, **options: sign(other, *rest, **options))
     with pytest.raises(e.VersionConflict, match="load it again"):
-        key.sign(b"message")
+        getattr(key, method)(bytes(64), *arguments)
 
 
 @pytest.mark.parametrize(
