@@ -13,7 +13,6 @@ For encrypted OpenSSH keys, if the package bcrypt is not installed, the error sa
 import base64
 import binascii
 import re
-from contextlib import suppress
 from importlib.util import find_spec
 
 from cryptography.hazmat.primitives.serialization import (
@@ -27,7 +26,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from qkms.crypto import der
-from qkms.crypto.unreadable import UNREADABLE
+from qkms.crypto.unreadable import UNREADABLE, explain_expanded_key
 from qkms.errors import InvalidInput
 from qkms.fs.passphrases import (
     list_candidates,
@@ -49,6 +48,10 @@ _PKCS12_IN_BER = bytes.fromhex("308002010330")  # of indefinite length, as NSS a
 _KEY_BAG = re.compile(re.escape(bytes.fromhex("060b2a864886f70d010c0a01")) + b"[\x01\x02]")
 """The object identifiers of keyBag and pkcs8ShroudedKeyBag (RFC 7292, 4.2). Usual programs leave them in clear."""
 _OPENSSH_IN_CLEAR = b"openssh-key-v1\0\0\0\0\4none"
+
+
+class _FormUnsupported(PrivateKeyInvalid):
+    """The passphrase is right, but the decrypted key cannot be read."""
 
 
 @checked
@@ -82,8 +85,12 @@ def to_pkcs8(data: Octets, passphrase: Octets | None = None) -> bytes:
         raise PrivateKeyInvalid("the private key is encrypted, and no passphrase was given")
     *earlier, last = dict.fromkeys([*list_candidates(bytes(passphrase)), bytes(passphrase)])
     for candidate in earlier:
-        with suppress(PrivateKeyInvalid):
+        try:
             return _convert(data, candidate)
+        except _FormUnsupported:
+            raise
+        except PrivateKeyInvalid:
+            continue
     return _convert(data, last)
 
 
@@ -150,8 +157,10 @@ def _load(data: bytes, passphrase: bytes | None) -> bytes:
     try:
         # The node checks RSA's numbers.
         key = load(data, passphrase, unsafe_skip_rsa_key_validation=True)
-    except UNREADABLE:
+    except UNREADABLE as error:
         # Not chained: the library's message may quote the key.
+        if passphrase and (problem := explain_expanded_key(error, is_encrypted=True)):
+            raise _FormUnsupported(f"the private key {problem}") from None
         reason = "it is damaged, or its algorithm is not supported in this format"
         if b"EC PRIVATE KEY" in data or _tags(data) == [der.INTEGER, der.OCTET_STRING]:
             reason += f"; if it has explicit curve parameters, convert them to a named curve: {NAMING}"

@@ -13,7 +13,7 @@ import grpc.aio
 import httpx
 import pytest
 from cryptography import x509
-from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
+from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, mldsa, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from basics.eventually import eventually
@@ -288,12 +288,22 @@ async def test_key_works_wherever_tls_permits(site, generate, kind):
     await expect_refusal(site, svid, f"{kind}, which the TLS library of gRPC cannot verify", at_once=True)
 
 
+@pytest.mark.parametrize("size", [65, 87])
+async def test_the_larger_ml_dsa_keys_connect(site, size):
+    svid = site.ca.issue(WORKLOAD, key=getattr(mldsa, f"MLDSA{size}PrivateKey").generate())
+    for listener in ("rpc", "crypto"):
+        assert await site.call(svid, listener) == "ok", listener
+    async with AsyncClient(site.profile(svid)) as client:
+        await client.get_key("cards")
+
+
 async def test_sdk_tells_why_a_certificate_is_refused(site):
     servers = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH])
     unusual = ed448.Ed448PrivateKey.generate()
     site.trust(site.ca.pem + ForeignCa("unusual", key=unusual).pem)
     for svid, reason in (
         (site.ca.issue(WORKLOAD, key=unusual), "its key is Ed448"),
+        (site.ca.issue(WORKLOAD, key=mldsa.MLDSA44PrivateKey.generate()), "its key is ML-DSA-44"),
         (site.ca.issue(WORKLOAD, key=ec.generate_private_key(ec.SECP256K1())), "on the curve secp256k1"),
         (site.ca.issue(WORKLOAD, extensions=[servers]), "lacks client authentication"),
         (ForeignCa("unusual", key=unusual).issue(WORKLOAD), "its CA has an Ed448 key"),
