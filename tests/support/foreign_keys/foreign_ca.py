@@ -6,7 +6,7 @@ from uuid import uuid4
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from qkms.pki.chains import to_pem
@@ -68,5 +68,5 @@ class ForeignCa:
             builder = builder.add_extension(extension, critical=True)
         builder = builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), False)
         issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(self.key.public_key())
-        is_edwards = isinstance(self.key, ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey)
-        return builder.add_extension(issuer, False).sign(self.key, None if is_edwards else hashes.SHA256())
+        takes_hash = isinstance(self.key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey)
+        return builder.add_extension(issuer, False).sign(self.key, hashes.SHA256() if takes_hash else None)

@@ -76,6 +76,17 @@ def test_a_key_that_allows_no_leases_is_used_through_the_cluster(server: MemoryS
         kms.leased_key("absent").encrypt(b"x")
 
 
+def test_a_renewal_ends_encryption_with_a_superseded_version(kms):
+    kms.update_key("cards", max_staleness=timedelta(hours=1))  # so that no pause of this test ends the lease
+    cards = kms.leased_key("cards")
+    assert cards.encrypt(b"x").version == 1
+    kms.rotate_key("cards")
+    assert cards.encrypt(b"x").version == 1
+    [lease] = cards._leases._list_leases()
+    cards._renew([(lease, (2, 0))], time.monotonic())
+    assert cards.encrypt(b"x").version == 2
+
+
 @pytest.mark.parametrize("ending", ["disable", "rotate"])
 def test_leases_follow_the_key_within_its_staleness(server: MemoryServer, kms: Client, ending: str) -> None:
     kms.update_key("cards", max_staleness=timedelta(milliseconds=200))

@@ -3,17 +3,17 @@
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
-from functools import cache
 from pathlib import Path
 from typing import Any
 
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from foreign_keys.signing_keys import KEYS, key
 from qkms_client.errors import SessionNotAuthenticated
 from qkms_client.profile import Profile
 from qkms_client.sessions.authentication import Authenticator, principal_of
@@ -24,22 +24,7 @@ NAME = "spiffe://corp.example/payments"
 STATEMENT = b"what both ends agreed on"
 NOW = datetime.now(UTC)
 DAY = timedelta(days=1)
-KEYS: dict[str, Any] = {
-    "P-256": lambda: ec.generate_private_key(ec.SECP256R1()),
-    "P-384": lambda: ec.generate_private_key(ec.SECP384R1()),
-    "P-521": lambda: ec.generate_private_key(ec.SECP521R1()),
-    "secp256k1": lambda: ec.generate_private_key(ec.SECP256K1()),
-    "brainpool": lambda: ec.generate_private_key(ec.BrainpoolP256R1()),
-    "RSA": lambda: rsa.generate_private_key(65537, 2048),
-    "Ed25519": ed25519.Ed25519PrivateKey.generate,
-    "Ed448": ed448.Ed448PrivateKey.generate,
-}
 EC_PARAMETERS = b"-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n"
-
-
-@cache
-def key(kind: str, number: int = 0) -> Any:
-    return KEYS[kind]()
 
 
 def uri(name: str = NAME) -> x509.SubjectAlternativeName:
@@ -71,7 +56,7 @@ class Issued:
         builder = builder.not_valid_before(NOW - 60 * DAY).not_valid_after(ends)
         for extension in (*([x509.BasicConstraints(ca=True, path_length=None)] if ca else []), *extensions):
             builder = builder.add_extension(extension, critical=isinstance(extension, x509.BasicConstraints))
-        plain = isinstance(signer.key, ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey)
+        plain = not isinstance(signer.key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey)
         self.certificate = builder.sign(signer.key, None if plain else hashes.SHA256())
         self.pem = self.certificate.public_bytes(Encoding.PEM)
 
@@ -86,7 +71,7 @@ def authenticator(folder: Path, ca: bytes, certificate: bytes, private_key: byte
     return Authenticator(Profile({"node-1": "127.0.0.1:1"}, *files), required=True)
 
 
-@pytest.mark.parametrize("issuer", ["P-256", "RSA", "Ed25519"])
+@pytest.mark.parametrize("issuer", ["P-256", "RSA", "Ed25519", "ML-DSA-65"])
 @pytest.mark.parametrize("kind", KEYS)
 def test_every_key_type_signs_and_verifies_proofs(tmp_path: Path, kind: str, issuer: str) -> None:
     root = Issued(["root"], issuer, ca=True)
