@@ -68,12 +68,16 @@ def start_production(shell):
 
 
 @pytest.mark.skipif(not shutil.which("jq"), reason="the runbook needs jq")
-def test_the_runbook_saves_the_keys_of_a_cluster_that_went_back(tmp_path):
+@pytest.mark.parametrize("has_new_shares", [pytest.param(False, marks=pytest.mark.soak), True])
+def test_the_runbook_saves_the_keys_of_a_cluster_that_went_back(tmp_path, has_new_shares):
     with closing(Shell(tmp_path, Path(sys.executable).parent)) as shell:
         start_production(shell)
         shell.stop("example")
         shell.run("cp -a example snapshot")
         shell.run(SERVE, "example")
+        if has_new_shares:
+            old = re.search(r"set (\w+):", shell.run("qkms recovery show"))[1]
+            shell.run(f"qkms recovery init --replace {old} --shares 2 --threshold 2 --out-dir shares")
         create_keys(tmp_path / "example", "letters", "missed")
         shell.run("echo -n secret | qkms encrypt letters > letter\nqkms keys disable shared")
         wait_for_key_counts(tmp_path / "backups", 3)

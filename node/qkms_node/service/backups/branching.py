@@ -165,12 +165,18 @@ class Branching:
             own_series = list_own_series(state)
             branch = read_branch(state)
             revision = state.revision
+            history = state.history_id
+        marks = set(branch.marks)
+
+        def is_related(series: Series, place: Place) -> bool:
+            # The other branch may have replaced the shares. A common mark tells it from an unrelated cluster.
+            return series in own_series or (series.history == history and not marks.isdisjoint(place.marks))
 
         def select() -> _Files:
             return {
                 path: (series, place)
                 for path, (series, place) in self._files.items()
-                if series in own_series and (place.revision > revision or not branch.has(place))
+                if is_related(series, place) and (place.revision > revision or not branch.has(place))
             }
 
         return await asyncio.to_thread(select)
