@@ -4,6 +4,7 @@ import pytest
 from click.testing import CliRunner
 
 from qkms.pki.authority import Authority
+from qkms_client.cli.main import main
 from qkms_node.cli.init import command
 
 
@@ -14,6 +15,13 @@ def test_the_old_ca_is_never_trusted_in_silence(tmp_path, is_complete):
     Authority.create(new, "example CA 2", old)
     if is_complete:
         (new / "bundle.pem").rename(new / "retired.pem")
-    done = CliRunner().invoke(command, f"--ca {new} --for-restore --node n=127.0.0.1 --dir {tmp_path}/restored")
+    done = CliRunner().invoke(command, f"--ca {new} --for-restore --node n=127.0.0.122 --dir {tmp_path}/restored")
     assert (old in (tmp_path / "restored/n/ca.pem").read_bytes()) != is_complete
     assert ("rename the file to retired.pem" in done.output) != is_complete
+
+    profile = tmp_path / "restored/operator/profile.toml"
+    done = CliRunner().invoke(
+        main, f"cert issue service shop --ca {new} --profile {profile} --dir {tmp_path}/shop"
+    )
+    assert (old in (tmp_path / "shop/ca.pem").read_bytes()) != is_complete
+    assert ("rename the file to retired.pem" in done.stderr) != is_complete
