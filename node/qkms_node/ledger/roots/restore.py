@@ -22,7 +22,7 @@ from qkms_node.ledger.commands import FinishRestore, Outcome, RestorePart
 from qkms_node.ledger.history.records import HistoryCause
 from qkms_node.ledger.history.rules import start_history
 from qkms_node.ledger.keys.internal import count_keys
-from qkms_node.ledger.members.cluster_version import RELEASE_0_4, RESTORES, cluster_version
+from qkms_node.ledger.members.cluster_version import RELEASE_0_4, RELEASE_0_8, RESTORES, cluster_version
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.roots import exposure
 from qkms_node.ledger.roots.path import drop_path
@@ -63,7 +63,7 @@ _IN_USE = frozenset({EpochState.ACTIVE, EpochState.RETIRED})
 
 
 def require_empty(state: State) -> None:
-    """Refuses with CLUSTER_NOT_EMPTY if the cluster has keys or sessions, or has had keys."""
+    """Refuses with CLUSTER_NOT_EMPTY if the cluster has keys or sessions, or has had keys or a restore."""
     keys = count_keys(state)
     held = state.sae_keys.counts["epoch"].total()
     if keys or state.sessions or state.tombstones or held:
@@ -72,6 +72,14 @@ def require_empty(state: State) -> None:
             f"this cluster has {keys} keys, {len(state.sessions)} sessions and {held} SAE keys, which "
             "a backup would replace; restore into a new cluster",
             key_count=keys,
+        )
+    # A revoked operator could restore a backup without keys, and so end the wait that keeps it from adding a node.
+    if cluster_version(state) >= RELEASE_0_8 and any(record.finished for record in state.restores.values()):
+        raise Refusal(
+            "CLUSTER_NOT_EMPTY",
+            "a backup without keys has been restored into this cluster already, and whoever did that may still "
+            "have access; restore into a new cluster",
+            key_count=0,
         )
 
 

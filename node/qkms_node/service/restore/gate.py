@@ -1,7 +1,10 @@
-"""Keeps services waiting while a new cluster awaits its restore.
+"""Keeps callers waiting while a new cluster awaits its restore.
 
-An empty cluster would refuse them for good, which ends watches, leases and token renewals, or it would let them
-create keys and sessions, which a restore refuses to replace.
+An empty cluster would refuse services for good, which ends watches, leases and token renewals, or it would let
+them create keys and sessions, which a restore refuses to replace.
+
+It also knows no revocations, so an operator's certificate may be that of an intruder. A restore keeps the
+cluster's members, sites and revocations, among other tables (`KEPT_TABLES`). So nobody may change those before it.
 """
 
 from qkms_node.config.node import Config
@@ -10,6 +13,27 @@ from qkms_node.service.ledger.store import LedgerStore
 
 RETRY_AFTER_S = 0.5
 AWAITING = "the cluster serves no keys until a backup is restored (qkms backup restore; see cluster.await_restore)"
+
+SERVED_BEFORE_RESTORE = frozenset(
+    {
+        # These change nothing. Backup and RenewCertificate are missing, because their results would last.
+        *(f"ClusterService/Get{each}" for each in ("Status", "Topology", "Recovery")),
+        *(f"ClusterService/List{each}" for each in ("Members", "Endpoints")),
+        *(f"CertificateService/List{each}" for each in ("Certificates", "Revocations")),
+        *(f"QkdService/List{each}" for each in ("Links", "LinkAlarms", "LinkSamples")),
+        *(f"AuditService/{each}" for each in ("QueryAudit", "VerifyAudit", "GetAuditHead", "ListAnchors")),
+        "metrics/read",
+        # The restore needs these.
+        *(f"ClusterService/{each}" for each in ("Unseal", "Approve", "PrepareRestore", "RestoreBackup")),
+        # This takes a secret from the node's own disk.
+        "CertificateService/RecoverAdministrator",
+    }
+)
+
+
+def refuse_before_restore() -> QkmsError:
+    """Returns an error with a code that clients of every release retry."""
+    return QkmsError("ROOT_NOT_READY", f"{AWAITING}, and accepts no other change before that", RETRY_AFTER_S)
 
 
 class RestoreGate:
@@ -29,9 +53,9 @@ class RestoreGate:
         return self._is_closed
 
     def require_open(self) -> None:
-        """Raises QkmsError with a code that clients of every release retry."""
+        """Raises QkmsError while the restore is awaited."""
         if self.is_closed:
-            raise QkmsError("ROOT_NOT_READY", AWAITING, RETRY_AFTER_S)
+            raise refuse_before_restore()
 
     def list_warnings(self) -> list[str]:
         """For the node's status."""

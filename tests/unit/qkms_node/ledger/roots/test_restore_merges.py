@@ -59,3 +59,10 @@ def test_lost_node_cannot_pass_for_the_new_one_with_its_id(keeps_its_files):
     restore(source, target, target.time_ms)
     assert not find_revocation(target.state, new)
     assert keeps_its_files or find_revocation(target.state, lost)
+
+
+@pytest.mark.parametrize(("version", "code"), [(15, ""), (16, "CLUSTER_NOT_EMPTY")])
+def test_no_restore_follows_one_without_keys_whose_tokens_it_would_keep(version, code):
+    target = begin(version, "own")
+    restore(begin(8, "planted"), target, target.time_ms)
+    assert target.do(c.RestorePart("second", 0, (), {})).code == code

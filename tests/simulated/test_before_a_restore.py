@@ -1,0 +1,65 @@
+"""A cluster that awaits its restore knows no revocations, so it lets no operator leave anything behind."""
+
+import asyncio
+import io
+
+import pytest
+from msgspec.structs import replace
+
+from qkms_chaos.simulation.cluster.configuration import OPERATOR, PASSPHRASE
+from qkms_chaos.simulation.cluster.episodes.disasters import _lose
+from qkms_client import CertificateSelector, errors
+from qkms_node.config.sections import AccessSection, Rule
+from simulations.directed import simulated, wait_for_root
+
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
+REVOKED = type(OPERATOR)("operator", "revoked")
+
+
+@pytest.mark.parametrize("has_approvers", [False, True])
+def test_a_revoked_operator_changes_nothing_and_leaves_no_request_to_approve(has_approvers):
+    approvers = []
+
+    def configure(config):
+        return replace(config, access=AccessSection(rules=(Rule(("*",), ("*",)),), approvers=tuple(approvers)))
+
+    @simulated(policy="pqc_only", spares=1, seal="typed passphrase", configure=configure)
+    async def run(sim):
+        await sim.operator.create_key("payments")
+        await sim.connect(REVOKED).status()
+        await sim.operator.revoke_certificates(CertificateSelector(principal=REVOKED.uri))
+        await sim.operator.save_backup((file := io.BytesIO()).write, passphrase=PASSPHRASE, argon2_memory_kib=8192)
+        for host in sim.hosts.values():
+            _lose(host)
+        sim.truth.lose_cluster()
+        bob = type(OPERATOR)("operator", "bob")
+        approvers.extend([OPERATOR.uri, bob.uri] * has_approvers)
+        sim.install_initial(await_restore=True)
+        sim.operator = sim.connect(OPERATOR)
+        approvals = []
+        sim.operator.wait_for_approvals(
+            lambda name: approvals.append(asyncio.ensure_future(sim.connect(bob).approve(name)))
+        )
+        await wait_for_root(sim)
+
+        revoked = sim.connect(REVOKED, ["node-1"])
+        known = await revoked.get_topology()
+        for call in (
+            revoked.add_member("node-4", "node-4:9101", "node-4:9201", timeout=1),
+            revoked.remove_member("node-3", timeout=1),
+            revoked.set_topology(known.declared, expected_revision=known.revision, timeout=1),
+            revoked.revoke_certificates(CertificateSelector(principal=bob.uri), timeout=1),
+            revoked.init_recovery(3, 2, timeout=1),
+            revoked.save_backup(io.BytesIO().write, passphrase=PASSPHRASE, argon2_memory_kib=8192, timeout=1),
+            revoked.seal("node-1", timeout=1),
+        ):
+            with pytest.raises(errors.RootNotReady, match="until a backup is restored"):
+                await call
+
+        await sim.operator.restore_backup(file, "node-1", passphrase=PASSPHRASE)
+        with pytest.raises(errors.QkmsError, match="revoked on"):
+            await revoked.list_members()
+        await sim.operator.add_member("node-4", "node-4:9101", "node-4:9201")
+
+    run()
