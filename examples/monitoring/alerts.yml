@@ -22,6 +22,14 @@ groups:
           summary: "{{ $labels.job }}: the nodes differ in their history or leader, so clients may get different keys"
           runbook: "qkms status; docs/operate/troubleshooting.md#troubleshooting"
 
+      - alert: QkmsApproversDiffer
+        expr: count by (job) (count_values by (job) ("approvers", qkms_approvers_checksum)) > 1
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: the nodes disagree on the approvers, so one operator might act alone"
+          runbook: "qkms status; docs/operate/approvals.md#name-the-approvers"
+
       - alert: QkmsEpochWithoutHolder
         expr: max by (job, epoch) (qkms_root_epoch_held) == 0
         for: 1m

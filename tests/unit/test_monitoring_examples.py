@@ -31,6 +31,8 @@ HEALTHY: dict[str, float] = {
     f"up{{{OTHER}}}": 1,
     f"qkms_history_id{{{AT}}}": 1_798_000_000_000_000,
     f"qkms_history_id{{{OTHER}}}": 1_798_000_000_000_000,
+    f"qkms_approvers_checksum{{{AT}}}": 123_456_789,
+    f"qkms_approvers_checksum{{{OTHER}}}": 123_456_789,
     f'qkms_raft_role{{{AT}, role="leader"}}': 1,
     f'qkms_root_epoch_held{{{AT}, epoch="1"}}': 1,
     f'qkms_root_epoch_held{{{OTHER}, epoch="1"}}': 0,
@@ -62,6 +64,7 @@ HEALTHY: dict[str, float] = {
 }
 FAULTS: dict[str, tuple[str, float]] = {
     "QkmsTwoHistories": (f"qkms_history_id{{{AT}}}", 0),
+    "QkmsApproversDiffer": (f"qkms_approvers_checksum{{{AT}}}", 0),
     "QkmsEpochWithoutHolder": (f'qkms_root_epoch_held{{{AT}, epoch="1"}}', 0),
     "QkmsWarning": (f'qkms_finding{{{AT}, code="root-overdue", severity="warning"}}', 1),
     "QkmsNoLeader": (f"qkms_raft_leader_known{{{AT}}}", 0),

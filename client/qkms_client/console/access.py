@@ -142,6 +142,8 @@ def _draw_configured(groups: Mapping[ConfiguredAccess | None, Sequence[str]]) ->
         ]
         if access.admins:
             rows.append(("access.admin", access.admins, "manage access and revoke certificates, despite any deny"))
+        if access.approvers:
+            rows.append(("access.approvers", access.approvers, "approve the sensitive calls of others"))
         listing(("rule", "principals", "effect"), rows, "None.")
         if access.foreign_principals:
             ui.label(f"Other CAs may name these principals: {', '.join(access.foreign_principals)}")

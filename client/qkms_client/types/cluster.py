@@ -189,11 +189,13 @@ class ConfiguredAccess:
     """The access that a node's configuration gives, in addition to roles and grants.
 
     `admins`: who may always manage access. `foreign_principals`: whom other CAs than the cluster's may name.
+    `approvers`: who may approve a sensitive call; nodes before 0.8.0 do not tell.
     """
 
     rules: tuple[ConfiguredRule, ...]
     admins: tuple[str, ...]
     foreign_principals: tuple[str, ...]
+    approvers: tuple[str, ...] = ()
 
 
 @frozen

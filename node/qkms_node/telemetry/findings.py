@@ -1,5 +1,6 @@
 """Metrics of a node's findings, and of what Prometheus needs to compare the nodes as `qkms status` does."""
 
+import zlib
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -28,7 +29,8 @@ class Summary:
 class FindingState(Collector):
     """Collects the findings when scraped."""
 
-    def __init__(self, read: Callable[[], Summary]) -> None:
+    def __init__(self, read: Callable[[], Summary], approvers: Sequence[str] = ()) -> None:
+        self._approvers = zlib.crc32(" ".join(sorted(set(approvers))).encode())
         self._read = read
 
     def collect(self) -> Iterator[Metric]:
@@ -47,3 +49,4 @@ class FindingState(Collector):
             held.add_metric((str(epoch),), is_held)
         yield held
         yield gauge("qkms_history_id", "The ledger's history; 0 until a restore or continue-alone.", seen.history)
+        yield gauge("qkms_approvers_checksum", "A checksum of access.approvers; 0 without any.", self._approvers)

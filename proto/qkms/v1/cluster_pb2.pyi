@@ -979,6 +979,7 @@ class ConfiguredAccess(_message.Message):
     RULES_FIELD_NUMBER: _builtins.int
     ADMINS_FIELD_NUMBER: _builtins.int
     FOREIGN_PRINCIPALS_FIELD_NUMBER: _builtins.int
+    APPROVERS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def rules(self) -> _containers.RepeatedCompositeFieldContainer[Global___ConfiguredRule]:
         """`[[access.rules]]`, in order."""
@@ -991,16 +992,21 @@ class ConfiguredAccess(_message.Message):
     def foreign_principals(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Patterns of the principals that other CAs may name: foreign trust domains, and a listener's `client_ca`."""
 
+    @_builtins.property
+    def approvers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """`access.approvers`. Nodes before 0.8.0 leave it empty."""
+
     def __init__(
         self,
         *,
         rules: _abc.Iterable[Global___ConfiguredRule] | None = ...,
         admins: _abc.Iterable[_builtins.str] | None = ...,
         foreign_principals: _abc.Iterable[_builtins.str] | None = ...,
+        approvers: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["admins", b"admins", "foreign_principals", b"foreign_principals", "rules", b"rules"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["admins", b"admins", "approvers", b"approvers", "foreign_principals", b"foreign_principals", "rules", b"rules"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -6,7 +6,7 @@ from qkms_node.config.node import Config
 
 
 def describe_access(config: Config) -> pb.ConfiguredAccess:
-    """Returns the configured rules and administrators, and the principals that other CAs may issue."""
+    """Returns the configured rules, administrators and approvers, and the principals that other CAs may issue."""
     foreign = [f"spiffe://{domain.name}/*" for domain in config.tls.trust_domains]
     for name, section in (*config.listener_sections, ("metrics", config.metrics)):
         if section is not None and section.client_ca is not None:
@@ -16,4 +16,6 @@ def describe_access(config: Config) -> pb.ConfiguredAccess:
         pb.ConfiguredRule(principals=r.principals, actions=r.actions, keys=r.keys, allow=r.effect == "allow")
         for r in config.access.rules
     )
-    return pb.ConfiguredAccess(rules=rules, admins=config.access.admin, foreign_principals=foreign)
+    return pb.ConfiguredAccess(
+        rules=rules, admins=config.access.admin, foreign_principals=foreign, approvers=config.access.approvers
+    )

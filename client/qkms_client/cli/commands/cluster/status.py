@@ -152,7 +152,7 @@ def _print_text(verdict: Verdict, responses: Responses | None) -> None:
         print_lines(f"keys for encryptors: {keys}")
     if rows is not None:
         click.echo(f"\n{rows}")
-    for line in _list_partners(responses or {}):
+    for line in (*_list_approvers(responses or {}), *_list_partners(responses or {})):
         print_lines(line)
     if verdict.findings or verdict.ignored:
         click.echo()
@@ -160,6 +160,18 @@ def _print_text(verdict: Verdict, responses: Responses | None) -> None:
         print_lines(_describe(finding), *([f"  what to do: {finding.advice}"] if finding.advice else []))
     if verdict.ignored:
         print_lines(f"ignored: {', '.join(dict.fromkeys(finding.name for finding in verdict.ignored))}")
+
+
+def _list_approvers(responses: Responses) -> Iterator[str]:
+    """Yields a line for each set of approvers. It names its nodes unless all that have responded report it."""
+    groups: dict[str, list[str]] = {}
+    for node, status in responses.items():
+        if isinstance(status, NodeStatus):
+            names = status.configured_access.approvers if status.configured_access else ()
+            groups.setdefault(", ".join(sorted(set(names))), []).append(node)
+    for approvers, nodes in groups.items():
+        if approvers:
+            yield f"approvers: {approvers}" + (f" (on {', '.join(nodes)})" if len(groups) > 1 else "")
 
 
 def _list_partners(responses: Responses) -> Iterator[str]:
