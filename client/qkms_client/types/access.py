@@ -111,7 +111,10 @@ class Tenant:
 
 @frozen
 class Grant:
-    """Permissions that `grantor` delegates to `grantee` until `expire_time`."""
+    """Permissions that `grantor` delegates to `grantee` until `expire_time`.
+
+    `approver` is the second person who has agreed that the grant replaces its grantee's approvals, or is empty.
+    """
 
     name: str
     grantor: str
@@ -124,6 +127,7 @@ class Grant:
     revision: int
     replayed: bool = field(default=False, compare=False)
     header: Header | None = field(default=None, compare=False, repr=False)
+    approver: str = ""
 
 
 @frozen

@@ -29,6 +29,7 @@ class Request(msgspec.Struct, frozen=True):
     `forget`: the ledger does not remember the outcome, so a retry is applied
     again. Needs cluster version 6. `owned`: the conditions on which the caller
     was authorized (`access.ownership`). Needs cluster version 9.
+    `approval`: who has approved the call, as the metadata of its audit record.
     """
 
     request_id: str
@@ -36,6 +37,7 @@ class Request(msgspec.Struct, frozen=True):
     principal: str
     forget: Annotated[bool | msgspec.UnsetType, Since(6)] = msgspec.UNSET
     owned: Annotated[tuple[Ownership, ...] | msgspec.UnsetType, Since(9)] = msgspec.UNSET
+    approval: Annotated[dict[str, str] | msgspec.UnsetType, Since(16)] = msgspec.UNSET
 
 
 class Command(msgspec.Struct, frozen=True, tag_field="t", forbid_unknown_fields=True):

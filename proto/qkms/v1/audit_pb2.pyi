@@ -178,7 +178,9 @@ class AuditRecord(_message.Message):
 
     @_builtins.property
     def metadata(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
-        """What the caller says about the origin of the call: the `requestMetadata` of AWS KMS."""
+        """What the caller says about the origin of the call: the `requestMetadata` of AWS KMS.
+        If a second person has approved it: the `approver`, and the `approval` id or the `grant`.
+        """
 
     def __init__(
         self,

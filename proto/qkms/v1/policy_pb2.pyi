@@ -518,6 +518,7 @@ class Grant(_message.Message):
     CREATE_TIME_FIELD_NUMBER: _builtins.int
     EXPIRE_TIME_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
+    APPROVER_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """grants/{grant_id}, a UUID"""
     grantor: _builtins.str
@@ -525,6 +526,8 @@ class Grant(_message.Message):
     grantee: _builtins.str
     """The principal that receives the permissions."""
     revision: _builtins.int
+    approver: _builtins.str
+    """The second person who has agreed that the grant replaces its grantee's approvals, for up to a day; or empty."""
     @_builtins.property
     def actions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Actions on keys, without wildcards."""
@@ -553,10 +556,11 @@ class Grant(_message.Message):
         create_time: _timestamp_pb2.Timestamp | None = ...,
         expire_time: _timestamp_pb2.Timestamp | None = ...,
         revision: _builtins.int = ...,
+        approver: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "expire_time", b"expire_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["actions", b"actions", "context_keys", b"context_keys", "create_time", b"create_time", "expire_time", b"expire_time", "grantee", b"grantee", "grantor", b"grantor", "keys", b"keys", "name", b"name", "revision", b"revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actions", b"actions", "approver", b"approver", "context_keys", b"context_keys", "create_time", b"create_time", "expire_time", b"expire_time", "grantee", b"grantee", "grantor", b"grantor", "keys", b"keys", "name", b"name", "revision", b"revision"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -53,6 +53,7 @@ grant = MessageOf(
     GrantRecord,
     name=lambda record: f"grants/{record.grant_id}",
     keys=lambda record: [f"keys/{each}" for each in record.keys],
+    approver=lambda record: record.approver.principal if record.approver else "",
 )
 
 

@@ -85,6 +85,7 @@ def record_effect(state: State, command: AnyCommand) -> None:
         resource=resource_of(command),
         request_id=request.request_id if request else "",
         detail=build_detail(command) if cluster_version(state) >= RECOVERY else None,
+        metadata=request.approval if request and request.approval else None,
     )
 
 
@@ -203,6 +204,7 @@ def _add(
     resource: str,
     request_id: str,
     detail: dict[str, Any] | None = None,
+    metadata: dict[str, str] | None = None,
 ) -> None:
     fields: dict[str, Any] = {
         "revision": state.revision + 1,
@@ -215,6 +217,8 @@ def _add(
     }
     if detail is not None:
         fields["detail"] = detail
+    if metadata is not None:
+        fields["metadata"] = dict(sorted(metadata.items()))
     line, head = append(Head(state.audit_length, state.audit_head), fields)
     state.audit.append(line)
     state.audit_length = head.length

@@ -134,7 +134,7 @@ class DeleteTenant(Mutation, frozen=True, tag="delete_tenant"):
 
 
 class CreateGrant(Mutation, frozen=True, tag="create_grant"):
-    """Delegates some of the caller's permissions to `grantee` for `ttl_ms`."""
+    """Delegates some of the caller's permissions to `grantee` for `ttl_ms`. `approver` is as in GrantRecord."""
 
     grant_id: str
     grantee: str
@@ -142,6 +142,7 @@ class CreateGrant(Mutation, frozen=True, tag="create_grant"):
     keys: tuple[str, ...]
     context_keys: tuple[str, ...]
     ttl_ms: int
+    approver: Annotated[CertificateId | UnsetType, Since(16)] = UNSET
 
     FACTS = Facts(since=1, room=Room.REQUEST, restore=Restore.UNDONE, safeguard=Safeguard.NONE, detail=())
 

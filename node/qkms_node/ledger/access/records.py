@@ -71,7 +71,11 @@ class TenantRecord(Record, frozen=True):
 
 
 class GrantRecord(Record, frozen=True):
-    """Permissions that `grantor` delegates to `grantee` until `expire_ms`; no wildcards."""
+    """Permissions that `grantor` delegates to `grantee` until `expire_ms`; no wildcards.
+
+    Attributes:
+        approver: The certificate of the second person who has agreed that the grant replaces later approvals.
+    """
 
     grant_id: str
     grantor: str
@@ -82,6 +86,7 @@ class GrantRecord(Record, frozen=True):
     create_ms: int
     expire_ms: int
     revision: int
+    approver: CertificateId | UnsetType = UNSET
 
 
 class TokenOptions(Record, frozen=True):

@@ -204,6 +204,7 @@ def create_grant(state: State, command: CreateGrant) -> Outcome:
         state.time_ms,
         state.time_ms + command.ttl_ms,
         state.revision + 1,
+        command.approver,
     )
     state.grants[record.grant_id] = record
     state.schedule(record.expire_ms, EXPIRE_GRANT, record.grant_id)

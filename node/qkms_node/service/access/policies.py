@@ -19,6 +19,7 @@ from qkms_node.access.key_warnings import check_capitals, list_capitalized
 from qkms_node.access.platform import confine
 from qkms_node.access.policy import Call, Explanation
 from qkms_node.access.witnesses import confine_witness
+from qkms_node.audit.trail import trail
 from qkms_node.errors import QkmsError
 from qkms_node.ledger.access.quotas import sessions_of
 from qkms_node.ledger.access.records import GrantRecord, PolicyRecord, RoleRecord, TenantRecord
@@ -108,6 +109,8 @@ class Access:
                         principal=grantor,
                         action=action,
                     )
+        if (call := trail.get()) is not None and call.task_approver:
+            command = replace(command, approver=call.task_approver)
         return await self._proposer.execute(command)
 
     async def revoke_grant(self, command: RevokeGrant) -> Outcome:

@@ -160,7 +160,11 @@ def list_tenants(settings: Settings) -> None:
 @options.request_id
 @options.common
 def create_grant(settings: Settings, grantee: str, ttl: float, request_id: UUID | None, **given: Any) -> None:
-    """Grant permissions on keys to GRANTEE, a principal."""
+    """Grant permissions on keys to GRANTEE, a principal.
+
+    In a cluster with approvers, name yourself to get one approval for a whole task, such as rewrapping many files.
+    That works for up to a day, and never for destroying or exporting keys (docs/operate/approvals.md).
+    """
     # A retried request must name the same grant.
     request_id = request_id or uuid4()
     given["grant_id"] = given["grant_id"] or request_id
@@ -236,6 +240,7 @@ def _show_grants(settings: Settings, grants: list[Grant], *, single: bool = Fals
     if settings.json:
         print_json(grants[0] if single else grants)
         return
+    has_approvers = any(each.approver for each in grants)
     rows = [
         (
             g.name.removeprefix("grants/"),
@@ -244,10 +249,12 @@ def _show_grants(settings: Settings, grants: list[Grant], *, single: bool = Fals
             ",".join(g.actions),
             ",".join(key.removeprefix("keys/") for key in g.keys),
             g.expire_time,
+            *([g.approver] if has_approvers else []),
         )
         for g in grants
     ]
-    click.echo(table(("grant", "grantor", "grantee", "actions", "keys", "expires"), rows))
+    columns = ("grant", "grantor", "grantee", "actions", "keys", "expires")
+    click.echo(table((*columns, "approver") if has_approvers else columns, rows))
 
 
 def _done(settings: Settings, what: str, name: str) -> None:
