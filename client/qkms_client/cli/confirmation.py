@@ -4,6 +4,7 @@ import sys
 
 import click
 
+from qkms.approvals import describe_wait
 from qkms.printable import escape_controls
 from qkms_client.cli.output import warn
 
@@ -23,4 +24,4 @@ def confirm(consequence: str, advice: str) -> None:
 
 def ask_for_approval(approval_id: str) -> None:
     """Tells the user that the command waits for a second person."""
-    click.echo(f"waiting for a second person to run: qkms approve {escape_controls(approval_id)}", err=True)
+    click.echo(describe_wait(escape_controls(approval_id)), err=True)

@@ -9,6 +9,7 @@ from nicegui import ui
 from nicegui.elements.mixins.disableable_element import DisableableElement
 
 from qkms_client.aio.client import AsyncClient
+from qkms_client.console.approvals import run_in_dialog
 from qkms_client.console.layout import action_button, open_dialog, problem
 from qkms_client.console.live import follow, is_transient
 from qkms_client.console.monitor import Monitor
@@ -119,7 +120,7 @@ def confirm(monitor: Monitor, change: Change, what: str, done: Callable[[], obje
             element.disable()
         error_label.set_text("")
         try:
-            await change.run(request_id=request_id)
+            await run_in_dialog(dialog, waiting, partial(change.run, request_id=request_id))
         except (QkmsError, ValueError) as error:
             again = isinstance(error, QkmsError) and is_transient(error)
             may_have_happened |= isinstance(error, QkmsError) and error.category is Category.UNANSWERED
@@ -139,6 +140,7 @@ def confirm(monitor: Monitor, change: Change, what: str, done: Callable[[], obje
         follow(lambda: f"Request {request_id}", lambda text: ui.label(text).classes("text-caption opacity-70"))
         warning = "Writes have stopped: this cannot succeed until the cluster has a quorum again."
         follow(lambda: monitor.writes_stopped, lambda stopped: problem(warning) if stopped else None)
+        waiting = ui.label().classes("w-full qk-wrap").props('aria-live="polite"')
         error_label = problem("")
         with ui.row().classes("w-full justify-end"):
             ui.button("Cancel", on_click=dialog.close).props("flat no-caps")

@@ -7,6 +7,7 @@ from functools import partial
 
 from nicegui import ui
 
+from qkms_client.console.approvals import run_in_dialog
 from qkms_client.console.layout import action_button, open_dialog
 from qkms_client.console.monitor import Monitor
 from qkms_client.errors import QkmsError
@@ -63,7 +64,7 @@ def _open_encryption(monitor: Monitor, key: Key) -> None:
     async def show(call: Callable[[], Awaitable[str]]) -> None:
         result.classes(remove="text-negative").set_text("Waiting for the cluster…")
         try:
-            result.set_text(await call())
+            result.set_text(await run_in_dialog(dialog, result, call))
         except (QkmsError, ValueError) as error:
             result.classes("text-negative").set_text(str(error))
 

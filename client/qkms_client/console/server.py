@@ -10,7 +10,7 @@ from fastapi import FastAPI
 from nicegui import ui
 
 from qkms_client.aio.client import AsyncClient
-from qkms_client.console import access, audit, cluster, key_list, keys, links, overview
+from qkms_client.console import access, approvals, audit, cluster, key_list, keys, links, overview
 from qkms_client.console.gate import Gate
 from qkms_client.console.monitor import Monitor
 from qkms_client.profile import Profile
@@ -28,6 +28,7 @@ async def serve(profile: Profile, port: int, open_browser: bool, announce: Calla
         async with AsyncClient(profile) as client:
             if profile.login is not None:  # it names the nodes to poll
                 await client.login()
+            client.wait_for_approvals(approvals.announce)
             monitor = Monitor(client)
             app = FastAPI(docs_url=None, redoc_url=None, openapi_url=None)
             for page in (overview, links, key_list, keys, access, audit, cluster):
