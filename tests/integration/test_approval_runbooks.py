@@ -22,6 +22,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 PAGE = "operate/approvals.md"
 NODES = ("west-1", "east-1", "cloud-1")
+INIT = "qkms-node init --topology witness.toml --approver alice --approver bob --approver carol"
 ID = re.compile(r"(?<=approve )[\w-]+/[0-9a-f]{16}")
 
 
@@ -59,6 +60,10 @@ class TwoTerminals(Shell):
         assert all(effect in shown for shown in self.read), self.read
         return output
 
+    def require_shown(self, page, *headings):
+        self._outputs = [each.replace("spiffe://witness/", "spiffe://example/") for each in self._outputs]
+        super().require_shown(page, *headings)
+
     def start(self, parent):
         unhurried.slow_elections(self.folder / parent)
         for node in NODES:
@@ -75,8 +80,8 @@ def shell(tmp_path):
     with closing(TwoTerminals(tmp_path)) as shell:
         text = edit_example("witness").decode().replace("127.0.0.1", shell.localize("10.0.0.1"))
         (tmp_path / "witness.toml").write_text(text)
-        init, setting, issue = read_blocks(PAGE, "Name the approvers")
-        shell.run(init)
+        setting, status = read_runbook("approvals", "Name the approvers")
+        shell.run(INIT)
         written = (tmp_path / "witness/cloud-1/node.toml").read_text()
         assert all(name in written for name in re.findall(r'"(.*?)"', setting))
         profile = tmp_path / "witness/operator/profile.toml"
@@ -84,21 +89,31 @@ def shell(tmp_path):
         shell.run(f"export QKMS_PROFILE={profile}")
         shell.run("qkms-kme serve --network witness.toml --dir witness/kmes")
         shell.start("witness")
-        shell.run(issue)
+        assert "no valid certificate of the approver spiffe://witness/operator/bob" in shell.run(status)
+        for name in ("alice", "bob", "carol"):
+            shell.run("".join(read_runbook("approvals", "Give each person a certificate")).replace("alice", name))
+        shell.wait_until(status, "certificate of the approver", 0)
+        shell.run(read_blocks(PAGE, "Review earlier access")[0])
         yield shell
 
 
 def test_daily_work_and_emergencies(shell):
-    shell.run_approved("qkms keys create payments\nqkms keys rotate payments", "a key")
+    shell.run_approved("qkms keys create payments", "a key")
+    shell.run_approved("mkdir archive && qkms encrypt-file payments witness.toml --out archive/a.age", "a key")
+    shell.run_approved("cp archive/a.age archive/b.age && qkms keys rotate payments", "a key")
+    shell.run_approved(read_runbook("approvals", "One approval for a whole task")[0], "NO FURTHER APPROVAL")
+    assert "operator/bob" in shell.run("qkms grant list")
     shell.run_approved("echo secret | qkms encrypt payments > encrypted", "plaintext: 7 bytes, not shown")
     shell.run_approved(read_blocks(PAGE, "Ask and approve")[0], "DESTROY")
-    shell.require_shown(PAGE, "Ask and approve")
+    shell.require_shown(PAGE, "Give each person a certificate", "Name the approvers")
+    shell.require_shown(PAGE, "Ask and approve", "One approval for a whole task")
     shell.run_approved("mkdir safe && qkms recovery init --out-dir safe --node west-1", "EVERY KEY")
     keep_the_shares(shell)
 
     stolen = "".join(read_runbook("revocation", "A stolen administrator certificate"))
     shell.run_approved(stolen, 'belongs to: "spiffe://witness/operator/operator"')
     shell.run_approved("qkms cert revoke --principal spiffe://witness/operator/carol", "carol")
+    shell.wait_until("qkms status", "no valid certificate of the approver .*carol")
     shell.run_approved(
         "".join(read_runbook("seals", "Seal and unseal a node")).replace("node-2", "east-1"), "seal"
     )
@@ -116,7 +131,7 @@ def test_daily_work_and_emergencies(shell):
     assert "secret\n" in shell.run_approved("qkms decrypt payments < encrypted", "plaintext")
 
     shell.stop("witness/east-1")
-    shell.run(f"{read_blocks(PAGE, 'Name the approvers')[0].strip()} --ca witness/ca --for-restore --dir restored")
+    shell.run(f"{INIT} --ca witness/ca --for-restore --dir restored")
     shell.start("restored")
     shares = " ".join(f"--share-file {path}" for path in sorted((shell.folder / "safe").iterdir())[:3])
     assert "has none" not in shell.run_approved(f"qkms backup restore keys.backup {shares}", "from a backup")

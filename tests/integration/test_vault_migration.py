@@ -18,11 +18,15 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_public_key
 
 from differential.run import vault_server
+from one_node.local_node import ALICE
+from one_node.two_people import APPROVERS, CAROL, DAVE, write_profile
 from other_servers.other_programs import QUIET, program
 from protocols.frontend_node import frontend_node
 from protocols.vault_backups import text
-from qkms_client import VersionFormat
+from qkms.pki.development import Identity
+from qkms_client import AsyncClient, VersionFormat
 from qkms_dev.cluster.waits import patient
+from qkms_node.config.sections import Rule
 from qkms_node.service.work import process
 
 pytestmark = pytest.mark.slow
@@ -178,22 +182,62 @@ async def test_byok_export_and_import_in_both_directions(vault, node):
             assert await source(f"export/{export}/{name}", "GET") == await target(f"export/{export}/{name}", "GET")
 
 
-async def test_commands_of_the_page(server, vault, node, tmp_path):
-    profile = node.node.profile()
-    (tmp_path / "profile.toml").write_text(
-        f'ca = "{profile.ca}"\ncertificate = "{profile.certificate}"\nprivate_key = "{profile.private_key}"\n'
-        f'timeout_s = {patient(15)}\n[endpoints]\nnode-1 = "{node.node.address}"\n'
-    )
-    (tmp_path / "other-wrapping-key.pem").write_text((await vault("wrapping_key", "GET"))["public_key"])
-    common = {
-        "PATH": os.pathsep.join(
-            (str(Path(sys.executable).parent), str(Path(program("vault")).parent), os.environ["PATH"])
-        ),
-        "HOME": str(tmp_path),
+async def run_approving(node, script, options):
+    """Runs a script while Dave approves all that it asks for. Returns its output."""
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+    shell = await asyncio.create_subprocess_exec("bash", "-eo", "pipefail", "-c", script, **pipes, **options)
+    output = ""
+    async for line in shell.stdout:
+        output += line.decode()
+        if line.startswith(b"waiting for a second person"):
+            async with AsyncClient(node.node.profile(DAVE)) as dave:
+                await dave.approve(line.decode().split()[-1])
+    assert await shell.wait() == 0, (script, output)
+    return output
+
+
+def read_page():
+    return map(textwrap.dedent, re.findall(r"```bash\n(.*?) *```", PAGE.read_text(), re.DOTALL))
+
+
+def describe_shell(server, node, folder):
+    """Returns the variables of a shell in which the page's commands reach both servers."""
+    programs = Path(sys.executable).parent, Path(program("vault")).parent, os.environ["PATH"]
+    return {
+        "PATH": os.pathsep.join(map(str, programs)),
+        "HOME": str(folder),
         **QUIET,
         "QKMS_PROFILE": "profile.toml",
+        "OLD_ADDR": server["base_url"].removesuffix("/v1/"),
+        "OLD_TOKEN": "root",
+        "NEW_ADDR": node.url("vault", ""),
+        "NEW_CACERT": str(node.node.profile().ca),
     }
-    of_vault = {"VAULT_ADDR": server["base_url"].removesuffix("/v1/"), "VAULT_TOKEN": "root"}
+
+
+async def test_with_approvers_a_service_moves_a_mount_for_three_approvals(server, tmp_path):
+    names, *steps, admit, switch, dismiss, _, _ = read_page()
+    script = f"""{names.replace("prod", "guarded")}
+        old secrets enable -path=$mount transit; old write -f $mount/keys/tokens type=ed25519
+        old write -field=ciphertext $mount/encrypt/orders plaintext={DATA} > stored
+        {re.sub("qkms cert issue .*", "", admit)} ({switch}{"".join(steps)}); {dismiss}
+    """.replace("spiffe://example", "spiffe://qkms.dev")
+    async with frontend_node(tmp_path, (Rule(APPROVERS, ("*",)),), approvers=APPROVERS) as node:
+        write_profile(tmp_path / "profile.toml", node.node, CAROL)
+        write_profile(tmp_path / "mover/profile.toml", node.node, Identity("service", "mover"))
+        output = await run_approving(
+            node, script, {"cwd": tmp_path, "env": describe_shell(server, node, tmp_path)}
+        )
+    assert output.count("qkms approve") == 3
+    assert "2 keys are the same" in output
+    assert (tmp_path / "stored").read_text().startswith("vault:v2:")
+
+
+async def test_commands_of_the_page(server, vault, node, tmp_path):
+    profile = node.node.profile()
+    write_profile(tmp_path / "profile.toml", node.node, ALICE)
+    (tmp_path / "other-wrapping-key.pem").write_text((await vault("wrapping_key", "GET"))["public_key"])
+    common = describe_shell(server, node, tmp_path)
     of_node = {"VAULT_ADDR": node.url("vault", ""), "VAULT_TOKEN": node.token, "VAULT_CACERT": str(profile.ca)}
 
     async def run(script, target):
@@ -202,13 +246,10 @@ async def test_commands_of_the_page(server, vault, node, tmp_path):
         assert done.returncode == 0, (script, done.stderr)
         return done.stdout + done.stderr
 
-    blocks = map(textwrap.dedent, re.findall(r"```bash\n(.*?) *```", PAGE.read_text(), re.DOTALL))
-    names, no_upsert, move, compare, rotate, rewrap, retire, wrapped_import, byok_export = blocks
-    sides = {"OLD": {"VAULT_CACERT": "", **of_vault}, "NEW": of_node}
-    both = {name.replace("VAULT", side): value for side, each in sides.items() for name, value in each.items()}
+    names, no_upsert, move, compare, rotate, rewrap, retire, *_, wrapped_import, byok_export = read_page()
 
     async def step(script):
-        return await run(names + script, both)
+        return await run(names + script, {"NEW_TOKEN": node.token})
 
     async def encrypt(side, key):
         return await step(f"{side} write -field=ciphertext $mount/encrypt/{key} plaintext={DATA}")

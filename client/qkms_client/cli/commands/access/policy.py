@@ -29,7 +29,7 @@ def policy() -> None:
     Examples:
       qkms policy create billing --allow crypto.encrypt --allow crypto.decrypt --allow keys.get --key 'pay.*'
       qkms policy create kmip --allow 'keys.*' --deny keys.make_exportable --deny keys.purge \\
-        --key 'kmip-*' --own-keys
+        --deny keys.enable --key 'kmip-*' --own-keys
       qkms policy create strict --file strict.toml
       qkms role create payments --policy billing --principal 'spiffe://qkms.dev/service/payments'
       qkms policy explain spiffe://qkms.dev/service/payments crypto.encrypt pay.cards
