@@ -147,6 +147,7 @@ def image() -> Iterator[Image]:
         yield build(build_release() / "Containerfile", build_release(), Path(folder))
 
 
+@pytest.mark.soak  # its last stage is that of the release's image
 def test_a_checkout_builds_an_image_too():
     if reason := missing():
         pytest.skip(reason)
@@ -343,7 +344,7 @@ def test_the_manifests_run_the_image_as_a_cluster(cluster):
     assert run(pods["qkms-2"].probe("livenessProbe")).returncode == 1
     cluster.operate("keys", "rotate", "orders")
     with pytest.raises(AssertionError, match="lacks the backups of qkms-1,"):
-        cluster.follow("copy-backups copy")
+        cluster.follow("helm install", "copy-backups")
     wait_for_renewal(pods["qkms-1"].locate("data") / "node" / "node.pem")  # the Secret's older one stays unused
     assert not cluster.find_secrets()
 
@@ -375,7 +376,7 @@ def test_a_restore_has_the_key_that_the_first_node_missed(cluster):
         cluster.start(name)
     for name in NODES:
         cluster.wait(name, "livenessProbe")
-    cluster.follow("copy-backups copy")
+    cluster.follow("helm install", "copy-backups")
     shares = b"".join(path.read_bytes() for path in cluster.folder.glob("recovery-*-[123].txt"))
     cluster.operate("backup", "restore", "copy", data=shares)
     assert cluster.operate("decrypt", "late", data=ciphertext) == b"kept"

@@ -28,7 +28,7 @@ def docs(words: tuple[str, ...], as_path: bool) -> None:
     root = find_shared_folder()
     paths = [*lookup.list_tree(root / "docs"), *lookup.list_folder(root, "*.md")]
     if not paths:
-        raise click.ClickException(f"the manual is missing from {root}; install qkms again, from its wheel")
+        raise click.ClickException(f"the manual is missing from {root}; install the wheel again")
     files = {path.relative_to(root).as_posix(): path for path in (*paths, *lookup.list_tree(root / "examples"))}
     query = " ".join(words).strip()
     cited, _, anchor = query.lstrip("(").rstrip(").,;:").partition("#")
