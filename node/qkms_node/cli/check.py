@@ -37,6 +37,7 @@ from qkms_node.cli.mount_checks import find_folder_warnings, find_unit_warnings
 from qkms_node.cli.options import BAD_INPUT, NodeCommand, config_errors, config_option, open_layout, read_config
 from qkms_node.cli.start_checks import find_lost_edit, find_start_errors, find_start_warnings
 from qkms_node.cli.unit import become_owner
+from qkms_node.config.approvers import find_impossible_approvers
 from qkms_node.config.disk_secrets import check_secret_files
 from qkms_node.config.encryptor_checks import find_idle_patterns
 from qkms_node.config.kme_checks import find_kme_errors, find_kme_warnings
@@ -165,6 +166,7 @@ def warnings(config: Config, placed: Config | None = None) -> Iterator[str]:
     yield from find_folder_warnings(config)
     yield from find_start_warnings(placed or config)
     yield from check_configured(config.access.rules, config.access.admin)
+    yield from find_impossible_approvers(config)
     yield from find_bundle_warnings(config.tls, config.access.admin)
     yield from find_kme_warnings(config)
     yield from find_site_warnings(config)
