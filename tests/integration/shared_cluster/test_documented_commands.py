@@ -67,6 +67,7 @@ ONLY_PARSED = {
     "qkms cluster replace": "waits for a machine that joins: test_member_runbooks.py",
     "qkms console": "runs until Ctrl-C: test_console.py",
     "qkms dev": "runs until Ctrl-C",
+    "qkms docs": "prints prose, which would be taken for commands: commands/test_docs.py",
     "qkms issuer ": "makes the nodes fetch keys from another host: test_issuers.py",
     "qkms keys watch": "runs until Ctrl-C",
     "qkms audit query calls --follow": "runs until Ctrl-C: test_audit_budget.py",
