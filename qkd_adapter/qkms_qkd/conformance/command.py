@@ -14,6 +14,7 @@ from qkms.cli.parameters import DiskPath, Duration
 from qkms.cli.program import ServerCommand
 from qkms_qkd.cli import fail
 from qkms_qkd.conformance.etsi014_table import ETSI014_CASES
+from qkms_qkd.conformance.needs import judge_needs, list_needs
 from qkms_qkd.conformance.runner import Case, Harness, Outcome, Party, Verdict, run
 from qkms_qkd.conformance.skip_table import SKIP_CASES
 from qkms_qkd.http.identity import normal_identity
@@ -21,6 +22,11 @@ from qkms_qkd.http.tls import TlsFiles, TlsFilesError
 
 TABLES: dict[str, Sequence[Case]] = {"skip": SKIP_CASES, "etsi014": ETSI014_CASES}
 _IDENTITY_FORMS = "dns:NAME, ip:ADDRESS, cn:NAME, a URI, or sha256:FINGERPRINT"
+_CONCLUSIONS = {
+    True: "qkms will work with these KMEs.",
+    False: "qkms will NOT work with these KMEs: it needs keys of 256 bits in both directions.",
+    None: "It is unknown whether qkms will work, because not both directions could be tested.",
+}
 _Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
 
@@ -71,8 +77,9 @@ def conformance_command(
     timeout: float,
     as_json: bool,
 ) -> None:
-    """Test whether the KME at URL (https://host:port) conforms to its protocol.
+    """Test whether the KME at URL (https://host:port) conforms to its protocol, and whether qkms will work.
 
+    qkms needs keys in both directions. To test that, give --peer-url, --peer-certificate and --peer-private-key.
     The test draws and discards a few dozen keys of the link.
 
     Exit status: 0 when nothing deviates, 1 when a case deviates or gets no response, 2 for an invalid option.
@@ -94,12 +101,13 @@ def conformance_command(
         timeout,
     )
     try:
+        needs = asyncio.run(run(list_needs(protocol), harness))  # first, while a small store still has keys
         verdicts = asyncio.run(_run(TABLES[protocol], harness))
     except TlsFilesError as error:
         fail(error)
     counts = Counter(verdict.outcome for verdict in verdicts)
-    print((_format_json if as_json else _format_text)(url, protocol, verdicts, counts))
-    if counts["deviates"] or counts["unknown"]:
+    print((_format_json if as_json else _format_text)(url, protocol, verdicts, counts, needs))
+    if any(each.outcome in ("deviates", "unknown") for each in (*verdicts, *needs)):
         raise click.exceptions.Exit(FAILED)
 
 
@@ -110,21 +118,35 @@ async def _run(cases: Sequence[Case], harness: Harness) -> list[Verdict]:
         await harness.close()
 
 
-def _format_json(url: str, protocol: str, verdicts: list[Verdict], counts: Counter[Outcome]) -> str:
+def _format_json(
+    url: str, protocol: str, verdicts: list[Verdict], counts: Counter[Outcome], needs: list[Verdict]
+) -> str:
     report = {
         "url": url,
         "protocol": protocol,
         "counts": {outcome: counts[outcome] for outcome in get_args(Outcome)},
         "cases": verdicts,
+        "needs": needs,
+        "qkms_works": judge_needs(needs),
     }
     return msgspec.json.format(msgspec.json.encode(report), indent=2).decode()
 
 
-def _format_text(url: str, protocol: str, verdicts: list[Verdict], counts: Counter[Outcome]) -> str:
-    lines = [
+def _format_text(
+    url: str, protocol: str, verdicts: list[Verdict], counts: Counter[Outcome], needs: list[Verdict]
+) -> str:
+    total = ", ".join(f"{counts[outcome]} {outcome}" for outcome in get_args(Outcome))
+    conclusion = _CONCLUSIONS[judge_needs(needs)]
+    if judge_needs(needs) and any(each.outcome == "differs" for each in needs):
+        conclusion += " First see to each of its needs above that differs."
+    return "\n".join(
+        [*_format_cases(verdicts), f"{protocol} at {url}: {total}", "", *_format_cases(needs), conclusion]
+    )
+
+
+def _format_cases(verdicts: list[Verdict]) -> list[str]:
+    return [
         f"{verdict.outcome:9} {verdict.clause:15} {verdict.requirement}"
         + (f"\n{'':26}{verdict.reason}" if verdict.reason else "")
         for verdict in verdicts
     ]
-    total = ", ".join(f"{counts[outcome]} {outcome}" for outcome in get_args(Outcome))
-    return "\n".join([*lines, f"{protocol} at {url}: {total}"])

@@ -90,9 +90,11 @@ class Harness:
         self, method: str, path: str, query: Mapping[str, str] | None = None, body: object = None
     ) -> HttpResponse:
         """The response to a request of `peer`. Raises NotRunError without its certificate."""
-        return await self._request(
-            _require(self.peer, "--peer-url and the peer's certificate"), method, path, query, body
-        )
+        return await self._request(self.require_peer(), method, path, query, body)
+
+    def require_peer(self) -> Party:
+        """Returns `peer`. Raises NotRunError without its certificate."""
+        return _require(self.peer, "--peer-url and the peer's certificate")
 
     async def as_bystander(
         self, method: str, path: str, query: Mapping[str, str] | None = None, body: object = None

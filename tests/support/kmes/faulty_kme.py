@@ -33,6 +33,7 @@ DEVIATIONS = (
     "silence",
     "hang_up",
     "terse",
+    "only_master",
 )
 
 
@@ -94,6 +95,8 @@ class FaultyKme:
                 return web.Response(text=page, content_type="text/html")
             case "error_500":
                 return web.json_response({"detail": "internal error"}, status=500)
+            case "only_master" if "/dec_keys" in request.path or "/key/" in request.path:
+                return web.json_response({"message": "this SAE is the master"}, status=401)
             case "silence":
                 await asyncio.Event().wait()
             case "hang_up":

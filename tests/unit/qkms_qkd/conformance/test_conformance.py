@@ -1,5 +1,6 @@
 """The conformance tables: the simulated KME conforms to both protocols, and a faulty KME is detected."""
 
+import asyncio
 import json
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
@@ -76,6 +77,8 @@ def test_the_simulated_kme_conforms_case_by_case(
         "not run": 0,
         "differs": 0,
     }
+    assert report["qkms_works"] is True
+    assert [each["outcome"] for each in report["needs"][:4]] == ["conforms"] * 4
     assert status == 0
 
 
@@ -83,7 +86,8 @@ def test_cases_without_their_party_are_not_run_and_not_counted_as_conforming(net
     done = qkms_kme(*arguments(network, "skip", others=False))
     assert (done.returncode, done.stderr) == (0, "")
     assert "needs --peer-url and the peer's certificate" in done.stdout
-    assert done.stdout.rstrip().endswith("0 deviates, 0 unknown, 4 not run, 0 differs")
+    assert "0 deviates, 0 unknown, 4 not run, 0 differs\n" in done.stdout
+    assert "It is unknown whether qkms will work" in done.stdout
 
 
 def test_a_kme_that_gives_no_response_is_unknown_not_conforming(
@@ -132,6 +136,24 @@ async def lying(network: KmeNetwork, protocol: str, deviation: str) -> AsyncIter
         yield f"https://127.0.0.1:{port}"
     finally:
         await runner.cleanup()
+
+
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+@pytest.mark.parametrize(
+    ("deviation", "outcomes"),
+    [
+        ("only_master", ["conforms", "deviates"]),
+        ("wrong_key", ["deviates"] * 2),
+        ("wrong_length", ["deviates"] * 2),
+    ],
+)
+async def test_a_pair_that_qkms_cannot_use_fails(network, capsys, monkeypatch, protocol, deviation, outcomes):
+    monkeypatch.setitem(TABLES, protocol, ())
+    async with lying(network, protocol, deviation) as place:
+        status = await asyncio.to_thread(run_command, [*arguments(network, protocol)[:-1], place, "--json"])
+    report = json.loads(capsys.readouterr().out)
+    assert (status, report["qkms_works"]) == (1, False)
+    assert [each["outcome"] for each in report["needs"][:2]] == outcomes
 
 
 def party(sae: str, place: str, leaf: Leaf) -> Party:
