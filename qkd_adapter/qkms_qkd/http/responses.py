@@ -24,6 +24,8 @@ _EXHAUSTED = re.compile(
     r"|not available|unavailable key|than available|exceeds the (generated|available|stored)"
 )
 _NOT_FOUND = re.compile(r"not found|unknown key|no such key|(does|do) not exist")
+_KEY_GONE = re.compile(r"\bkeys?\b.*\b(expired|not found|not exist)|(expired|unknown|no such) keys?\b")
+_CREDENTIALS = re.compile(r"certificate|token|licen[cs]e|(api|access|private|public) key|key stream")
 _MESSAGES = ("message", "detail", "error", "description", "reason")
 _NONE: Mapping[int, LinkErrorCode] = MappingProxyType({})
 
@@ -77,13 +79,8 @@ def decode_response(
 def refusal(kme: str, response: HttpResponse, bare: Mapping[int, LinkErrorCode] = _NONE) -> LinkError:
     """The LinkError for a response other than 200. `bare` maps a status without a reason to its error code."""
     body = _refusal_fields(response)
-    if response.status in (401, 403) and (body is None or not _EXHAUSTED.search(_normalize(body[0]))):
-        return LinkError(
-            kme,
-            "KME_UNAUTHORIZED",
-            f"returned HTTP {response.status}: it does not accept us as a party to this request; check which "
-            "SAE it maps our certificate to, and that the key was drawn for that SAE",
-        )
+    if response.status in (401, 403):
+        return _explain_denial(kme, response.status, body[0] if body else "")
     if body is None and b"certificate" in response.body:
         return LinkError(
             kme,
@@ -112,6 +109,21 @@ def refusal(kme: str, response: HttpResponse, bare: Mapping[int, LinkErrorCode] 
     if response.status in (400, 422):
         return LinkError(kme, "KME_REFUSED", f"returned HTTP {response.status}: {message}")
     return LinkError(kme, "KME_BAD_ANSWER", f"returned HTTP {response.status}: {message}")
+
+
+def _explain_denial(kme: str, status: int, message: str) -> LinkError:
+    """Some KMEs also answer 401 or 403 for an empty store or an expired key, which only their message tells."""
+    words = _normalize(message)
+    if _KEY_GONE.search(words) and not _CREDENTIALS.search(words):
+        return LinkError(kme, "KEY_NOT_FOUND", f"returned HTTP {status}: {message}")
+    if _EXHAUSTED.search(words):
+        return LinkError(kme, "STORE_EXHAUSTED", f"returned HTTP {status}: {message}")
+    return LinkError(
+        kme,
+        "KME_UNAUTHORIZED",
+        f"returned HTTP {status}: {message or 'it does not accept us as a party to this request'}; check which "
+        "SAE it maps our certificate to, and that the key was drawn for that SAE",
+    )
 
 
 def _refusal_fields(response: HttpResponse) -> tuple[str, LinkErrorCode | None] | None:

@@ -122,7 +122,10 @@ def require_root(name: str, root: RootRecord, demands: Requirements) -> None:
             "rotate the root (qkms root rotate) once it is lower"
         )
         if root.qber == QBER_UNREPORTED:
-            remedy = "set up or repair the telemetry of each link first, because a new root would fail too"
+            remedy = (
+                "rotate the root (qkms root rotate) once qkms links shows each link up, with a QBER at one end; "
+                "a source of telemetry that has failed counts for a day, or until qkms links reset-baseline"
+            )
         raise _qber_too_high(
             name,
             demands,

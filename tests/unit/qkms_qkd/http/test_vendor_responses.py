@@ -9,7 +9,7 @@ import pytest
 
 from qkms_qkd.errors import LinkError
 from qkms_qkd.etsi014.reading import MAX_COUNT, read_drawn, read_keys, read_status
-from qkms_qkd.http.responses import HttpResponse
+from qkms_qkd.http.responses import HttpResponse, refusal
 from qkms_qkd.link import LinkStatus
 from qkms_qkd.skip.reading import read_new_key
 from qkms_qkd.skip.reading import read_status as read_capabilities
@@ -107,6 +107,24 @@ def test_other_refusals_of_a_draw_do_not_count_as_an_empty_store(code: int, text
     with pytest.raises(LinkError) as caught:
         read_drawn("kme-x", answer({"message": text}, code), 1, 256)
     assert caught.value.code == expected
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("Key with ID 550e8400-e29b-41d4-a716-446655440000 has expired", "KEY_NOT_FOUND"),
+        ("EXPIRED_KEY", "KEY_NOT_FOUND"),
+        ("No access to this key: the certificate has expired", "KME_UNAUTHORIZED"),
+        ("API key expired", "KME_UNAUTHORIZED"),
+        ("This SAE is suspended", "KME_UNAUTHORIZED"),
+    ],
+)
+def test_a_403_is_judged_by_its_reason_and_quotes_it(text, expected):
+    error = refusal("kme-x", answer({"message": f"{text}\x1b[2J\n{'!' * 5000}"}, 403))
+    assert error.code == expected
+    assert text in error.message
+    assert error.message.isprintable()
+    assert len(error.message) < 400
 
 
 def test_skip_refusals_are_recognised_by_the_same_wording() -> None:
