@@ -6,6 +6,7 @@ from functools import partial
 import pytest
 from msgspec.structs import replace
 
+from qkd_rigs.learnt_links import learnt_links as learnt_links
 from qkms_chaos.simulation.cluster.plan import Plan
 from qkms_chaos.simulation.cluster.qkd.network import QkdPlan
 from qkms_chaos.simulation.cluster.qkd.site import DEAD, EXHAUSTED, REDELIVER, WRONG_KEY

@@ -5,6 +5,7 @@ import time
 
 import pytest
 
+from qkd_rigs.learnt_links import learnt_links as learnt_links
 from qkms_chaos.simulation.cluster.configuration import get_member
 from qkms_chaos.simulation.cluster.qkd.defects import NO_QBER
 from qkms_chaos.simulation.cluster.qkd.network import HEARTBEAT_S

@@ -10,6 +10,7 @@ from uuid import uuid4
 import pytest
 from msgspec.structs import replace
 
+from qkd_rigs.learnt_links import learnt_links as learnt_links
 from qkms.pki.development import Identity
 from qkms_chaos.simulation.cluster.configuration import OPERATOR, PASSPHRASE
 from qkms_chaos.simulation.cluster.pki import open_pki

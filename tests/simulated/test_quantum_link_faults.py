@@ -7,6 +7,7 @@ from uuid import uuid4
 import pytest
 from msgspec.structs import replace
 
+from qkd_rigs.learnt_links import learnt_links as learnt_links
 from qkms_chaos.simulation.cluster.qkd.network import HEARTBEAT_S, QkdPlan
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client.errors import EpochConflict, StoreExhausted

@@ -7,6 +7,7 @@ from dataclasses import replace as replace_field
 import pytest
 from msgspec.structs import replace
 
+from qkd_rigs.learnt_links import learnt_links as learnt_links
 from qkms_chaos.simulation.cluster.qkd.defects import DRAWS_FAIL, LATE_KEYS, NO_QBER, NOISY_CUT, ZERO_QBER
 from qkms_chaos.simulation.cluster.qkd.network import QkdPlan
 from qkms_chaos.simulation.cluster.sites import Sites

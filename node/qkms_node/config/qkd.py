@@ -30,10 +30,12 @@ class AlarmsSection(Section, frozen=True):
     """QBER above which the alarm is major. It is critical above `qkd.max_qber`."""
     qber_slack: Fraction = 0.005
     """How far the QBER must fall below a threshold before the alarm is lowered or cleared."""
-    qber_rise_warning: Fraction = 0.01
-    """Rise of the QBER over the baseline that causes a warning."""
-    qber_rise_major: Fraction = 0.015
-    """Rise of the QBER over the baseline that causes a major alarm."""
+    qber_rise_warning: Fraction | None = None
+    """Rise of the QBER over the baseline that causes a warning. Default: two thirds of the major rise, or 0.01 if
+    you have set that one."""
+    qber_rise_major: Fraction | None = None
+    """Rise of the QBER over the baseline that causes a major alarm. Default: four times the link's noise, but from
+    0.015 to 0.028."""
     qber_rise_slack: Fraction = 0.004
     """How far the rise must fall below a threshold before the alarm is lowered or cleared."""
     qber_baseline: Fraction | None = None
@@ -53,6 +55,18 @@ class AlarmsSection(Section, frozen=True):
     """Number of samples in a row, `qkd.poll_ms` apart, that raise an alarm. One suffices for QBER alarms."""
     clear_after: SampleCount = 3
     """Number of samples in a row that lower or clear an alarm."""
+
+    def choose_rises(self, noise: float) -> tuple[float, float]:
+        """Returns the rises that cause a warning and a major alarm on a link with this noise.
+
+        The cap keeps an eavesdropper from teaching the node more noise. A tap of 15% adds about 0.035.
+        """
+        major = self.qber_rise_major
+        warning = 0.01
+        if major is None:
+            major = min(max(0.015, 4 * noise), 0.028)
+            warning *= major / 0.015
+        return warning if self.qber_rise_warning is None else self.qber_rise_warning, major
 
 
 class SourceFields(Section, frozen=True):
@@ -227,7 +241,8 @@ def check_qkd(path: Path, qkd: QkdSection) -> None:
             raise ConfigError(f"{path}: qkd.prefetch.low: must not be greater than high")
         if all(kme.protocol == "files" for kme in qkd.sources):
             raise ConfigError(f"{path}: qkd.prefetch: is not needed with protocol files; remove it")
-    alarms = qkd.alarms
+    warning, major = qkd.alarms.choose_rises(noise=0.0)
+    alarms = msgspec.structs.replace(qkd.alarms, qber_rise_warning=warning, qber_rise_major=major)
     for less, more in (("qber_rise_warning", "qber_rise_major"), ("store_minor", "store_warning")):
         if getattr(alarms, less) > getattr(alarms, more):
             raise ConfigError(f"{path}: qkd.alarms.{less}: must not be greater than {more}")

@@ -57,13 +57,13 @@ def read_figure(layout: Layout, figure: Figure, document: bytes, now_s: float) -
 def explain_doubt(layout: Layout, qber: float) -> str:
     """Why a QBER may have been read in the wrong unit; empty if it is plausible.
 
-    No link has more than 50%, so a fraction that is read as a percentage always gives less than 0.5%. Few real
-    links are that good. The opposite mistake needs no warning, because it stops the link.
+    No link makes keys above 11%, so a fraction that is read as a percentage gives at most 0.11%. The best real
+    links show about twice that. The opposite mistake needs no warning, because it stops the link.
     """
-    if layout.qber_unit != "percent" or not 0 < qber <= 0.005:
+    if layout.qber_unit != "percent" or not 0 < qber <= 0.0012:
         return ""
     return (
-        'a QBER below 0.5% is implausible; if the device reports fractions, qber_unit = "percent" reads an '
+        'a QBER below 0.12% is implausible; if the device reports fractions, qber_unit = "percent" reads an '
         "eavesdropper's 25% as 0.25%"
     )
 

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from qkms_qkd.telemetry.documents import MAX_METRIC_CHARACTERS, TelemetryError
-from qkms_qkd.telemetry.figures import Layout, read_figure
+from qkms_qkd.telemetry.figures import Layout, explain_doubt, read_figure
 
 NOW_S = 1_800_000_000
 LINKS = [{"id": "a/b", "qber": "2.5", "state": "ACTIVE"}, {"id": 7, "qber": 9, "state": "OFF"}, "other"]
@@ -98,3 +98,8 @@ def test_a_figure_is_as_old_as_its_time(time, reason):
 
 def test_json_may_begin_with_a_byte_order_mark():
     assert read_figure(Layout("json", {"qber": "/q"}), "qber", '{"q": 0.02}'.encode("utf-8-sig"), NOW_S) == 0.02
+
+
+@pytest.mark.parametrize(("shown", "is_doubted"), [(0.003, True), (0.11, True), (0.28, False), (1.5, False)])
+def test_only_the_fractions_of_a_working_link_are_doubted_as_percentages(shown, is_doubted):
+    assert bool(explain_doubt(Layout("json", {}, qber_unit="percent"), shown / 100)) is is_doubted

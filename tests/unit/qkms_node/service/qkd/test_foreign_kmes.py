@@ -1,8 +1,10 @@
 """A node's links at a KME without our extensions, from node.toml to the RPC: telemetry, and errors of the KME."""
 
 import asyncio
+import re
 import shutil
 import ssl
+import subprocess
 import threading
 import time
 from contextlib import AsyncExitStack
@@ -15,7 +17,11 @@ from aiohttp import web
 from basics.sample_files import NODE_TOML
 from kmes.certificates import TestAuthority
 from kmes.scripted_kme import container, scripted_kme
+from other_servers.other_programs import program
+from qkd_rigs.learnt_links import learnt_links as learnt_links
 from qkms.v1 import qkd_pb2
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.waits import patient
 from qkms_node.api.convert import link_messages
 from qkms_node.assembly.links import make_links
 from qkms_node.config.fields import ConfigError
@@ -25,6 +31,7 @@ from qkms_node.service.qkd.monitoring.monitor import collect_metrics
 from qkms_node.telemetry.files import earliest_expiry
 from qkms_qkd.errors import LinkError
 from qkms_qkd.http.client import MAX_RESPONSE_BYTES
+from runbooks.documented_commands import ROOT
 
 SINGLE = 'kme_id = "kme-1"\nkme_url = "https://127.0.0.1:9301"\n'
 STATUS = {"key_size": 256, "stored_key_count": 900}
@@ -316,3 +323,39 @@ async def test_a_released_node_can_read_a_history_with_new_alarms(site):
     history = decode_history(stored)
     assert history.steps == site.links.monitor.steps
     assert [len(link.raised) for link in history.links.values()] == [2]
+
+
+SNMPD = """createUser qkms SHA-256 AUTH-PASSWORD AES PRIV-PASSWORD
+rouser qkms priv
+override .1.3.6.1.4.1.32473.1.1.0 integer 287
+"""
+
+
+@pytest.mark.slow
+async def test_the_manuals_snmp_exporter_supplies_the_qber(site):
+    page = (ROOT / "docs/qkd/attach-kme.md").read_text().partition("### Read the QBER over SNMP")[2]
+    device_port, port = free_ports(2)
+    page = page.replace("kms-a.example:161", f"127.0.0.1:{device_port}").replace(":9116", f":{port}")
+    modules, source, *_ = re.findall(r"```\w+\n(.*?)```", page, re.DOTALL)
+    [options] = re.findall(r"`(--config.file .*?)`", page)
+    (site.folder / "snmp.yml").write_text(modules)
+    (site.folder / "snmpd.conf").write_text(SNMPD)
+
+    def start(path, arguments):
+        state = {"SNMP_PERSISTENT_DIR": str(site.folder / "state"), "MIBS": ""}
+        process = subprocess.Popen([program(path), *arguments.split()], cwd=site.folder, env=state)
+        site.stack.enter_context(process)
+        site.stack.callback(process.kill)
+        return process
+
+    device = start("/usr/sbin/snmpd", f"-f -Lo -I -smux -C -c snmpd.conf udp:127.0.0.1:{device_port}")
+    start(str(ROOT / ".tools/bin/snmp_exporter"), options)
+    link = await site.start(source)
+    async with asyncio.timeout(patient(20)):
+        while link.error or not link.qber:
+            await asyncio.sleep(0.1)
+            link = await site.poll()
+    assert link.qber == pytest.approx(0.0287)
+    device.kill()
+    device.wait()
+    assert "QBER_UNKNOWN" in (await site.poll()).error

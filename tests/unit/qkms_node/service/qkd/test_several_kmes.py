@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from basics.eventually import eventually
+from qkd_rigs.learnt_links import learnt_links as learnt_links
 from qkd_rigs.monitored_link import OLD, Store
 from qkms_node.api.convert import link_messages
 from qkms_node.config.qkd import AlarmsSection

@@ -11,6 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from qkd_rigs.learnt_links import learnt_links as learnt_links
 from qkms_node.config.qkd import AlarmsSection
 from qkms_node.ledger.roots.records import AlarmKind, AlarmSeverity
 from qkms_node.service.qkd.monitoring.alarms import Alarm
@@ -74,7 +75,7 @@ class Watched:
 
 
 def with_baseline(**settings: object) -> Watched:
-    """Returns a link with a known baseline."""
+    """Returns a quiet link that has been learnt."""
     watched = Watched(**settings)
     assert watched.see_all([BASELINE] * 10) == []
     assert watched.monitor.view("peer").baseline == pytest.approx(BASELINE)
@@ -92,7 +93,7 @@ def test_a_rise_alarm_is_raised_by_one_sample_and_cleared_by_three() -> None:
 
 def test_a_value_that_fluctuates_around_a_threshold_raises_one_alarm() -> None:
     link = with_baseline()
-    threshold = BASELINE + link.alarms.qber_rise_major
+    threshold = BASELINE + 0.015
     assert link.see_all([threshold + 0.001, threshold - 0.001] * 50) == [(RISE, MAJOR)]
 
 
