@@ -22,7 +22,7 @@ from rich.progress import Progress
 from rich.table import Table
 
 from qkms_chaos.bench.measure.figures import Latencies, latencies_of
-from qkms_chaos.bench.measure.machine import describe, memory
+from qkms_chaos.bench.measure.machine import cpu_s, describe, memory
 from qkms_chaos.bench.records.frames import FrameCost, measure_frames
 from qkms_client import AsyncClient, load_profile
 from qkms_dev.cluster.driver import Cluster
@@ -64,6 +64,8 @@ class KeysResult:
 
     Attributes:
         bytes_per_key: The growth of a node's resident memory per key.
+        start_cpu_s: The CPU time of a restart after all changes.
+        empty_start_cpu_s: The same before the keys were created.
         buffered_bytes: The largest size of the changes that waited for one node's backup folder.
         unwritten_s: The longest time that a change waited for it.
     """
@@ -73,6 +75,8 @@ class KeysResult:
     mutations_per_s: float = 0.0
     bytes_per_key: float = 0.0
     start_s: float = 0.0
+    start_cpu_s: float = 0.0
+    empty_start_cpu_s: float = 0.0
     rewrapped_per_s: float = 0.0
     buffered_bytes: float = 0.0
     unwritten_s: float = 0.0
@@ -127,10 +131,11 @@ def bench_keys(folder: Path, keys: int, progress: Progress) -> KeysResult:
             world.observer.wait_root(1)
             world.operator.init_recovery(3, 2)
             world.payments.create_key(PROBE)
+            _, result.empty_start_cpu_s = _restart(world)
             empty = _resident(cluster)
             asyncio.run(_measure_with_backups(world, result, progress, metrics))
             result.bytes_per_key = (_resident(cluster) - empty) / keys
-            result.start_s = _restart(world)
+            result.start_s, result.start_cpu_s = _restart(world)
     return result
 
 
@@ -262,15 +267,15 @@ def _new_epoch(world: World) -> float:
     return time.monotonic() - begun
 
 
-def _restart(world: World) -> float:
-    """Seconds from the start of a node's process until it agrees with the others."""
+def _restart(world: World) -> tuple[float, float]:
+    """Returns the seconds from the start of a node's process until it agrees with the others, and its CPU time."""
     follower = world.others(world.observer.wait_leader())[0]
     process = world.cluster.nodes[follower]
     process.terminate()
     begun = time.monotonic()
     world.cluster.start_members([follower], START_TIMEOUT_S)
     world.observer.wait_agreement(timeout_s=START_TIMEOUT_S)
-    return time.monotonic() - begun
+    return time.monotonic() - begun, cpu_s(world.cluster.nodes[follower].pid)
 
 
 def _resident(cluster: Cluster) -> int:
@@ -292,6 +297,10 @@ def _show(console: Console, result: KeysResult) -> None:
         f"{result.keys:,} keys of {VERSIONS} versions; {result.mutations_per_s:,.0f} mutations/s; "
         f"{result.bytes_per_key:,.0f} bytes of a node's memory for each key; "
         f"a node starts in {result.start_s:.1f} s; {result.rewrapped_per_s:,.0f} versions rewrapped/s"
+    )
+    console.print(
+        f"that start takes {result.start_cpu_s:.1f} s of CPU time, "
+        f"and {result.empty_start_cpu_s:.1f} s without the keys"
     )
     titles = ("while", "seconds", "calls", "p50 ms", "p99 ms", "max ms", "encrypt p50", "p99", "max")
     table = Table(*titles)
