@@ -5,6 +5,10 @@ import tomllib
 from importlib.metadata import version
 from pathlib import Path
 
+import pytest
+
+from qkms_client.testing import MemoryServer
+
 ROOT = Path(__file__).parents[2]
 
 
@@ -12,3 +16,14 @@ def test_the_changelog_begins_with_this_version() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     newest = re.findall(r"^## (\S+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)[0]
     assert newest == project["version"] == version("qkms")
+
+
+@pytest.mark.node
+def test_a_running_node_reports_its_own_release_after_another_is_installed(tmp_path, monkeypatch):
+    running = version("qkms")
+    with MemoryServer() as server, server.client("operator") as kms:
+        (tmp_path / "qkms-99.0.dist-info").mkdir()
+        (tmp_path / "qkms-99.0.dist-info/METADATA").write_text("Name: qkms\nVersion: 99.0\n")
+        monkeypatch.syspath_prepend(tmp_path)
+        assert version("qkms") == "99.0"
+        assert kms.status().version == running

@@ -3,7 +3,6 @@
 import asyncio
 import time
 from collections.abc import Callable
-from importlib.metadata import version
 
 from msgspec.structs import replace
 
@@ -20,6 +19,7 @@ from qkms_node.ledger.commands import AnyCommand, ClientCommand
 from qkms_node.ledger.members.cluster_version import RELEASE_0_8, cluster_version
 from qkms_node.ledger.state import State
 from qkms_node.ledger.store.known_encodings import check_encoding
+from qkms_node.release import RELEASE
 from qkms_node.service.audit.anchoring import FOLDER as AUDIT_FOLDER
 from qkms_node.service.audit.audit_key import FILE_NAME as AUDIT_KEY_FILE
 from qkms_node.service.audit.logs import build_logs
@@ -85,7 +85,7 @@ class Foundation:
         self.metrics.collect_from(
             NodeState(
                 config.node.id,
-                version("qkms"),
+                RELEASE,
                 self.replica,
                 self.store.view,
                 self.roots.mode,

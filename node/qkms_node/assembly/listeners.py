@@ -6,7 +6,6 @@
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from importlib.metadata import version
 
 import structlog
 
@@ -34,6 +33,7 @@ from qkms_node.frontends.vault.system import NodeStatus
 from qkms_node.frontends.xks.api import XksApi
 from qkms_node.frontends.xks.credentials import Credentials
 from qkms_node.frontends.xks.ping import Ping
+from qkms_node.release import RELEASE
 from qkms_node.service.audit.archiving import Archiver
 from qkms_node.service.audit.retention import Retention
 from qkms_node.service.cluster.roster import Roster
@@ -146,7 +146,7 @@ class Listeners:
         if name == "vault":
             return VaultApi(api, self._read_vault_status)
         if name == "xks" and xks is not None:
-            return XksApi(api, Credentials(xks.credentials_file), xks.prefix, version("qkms"), xks.check_callers)
+            return XksApi(api, Credentials(xks.credentials_file), xks.prefix, RELEASE, xks.check_callers)
         if name == "xks_ping":
             return Ping(api.xks.is_serving)
         if name == "probes":

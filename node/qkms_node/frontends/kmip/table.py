@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable
 from functools import partial
-from importlib.metadata import version
 
 from qkms_node.frontends.declarations import Declaration
 from qkms_node.frontends.kmip import (
@@ -21,12 +20,13 @@ from qkms_node.frontends.kmip.enumerations import QueryFunction
 from qkms_node.frontends.kmip.names import Operation, Tag, Version
 from qkms_node.frontends.kmip.operations import Payload, Request, Served, serve
 from qkms_node.frontends.kmip.ttlv import Item, Type, structure
+from qkms_node.release import RELEASE
 
 VERSIONS = ((2, 1), (2, 0), (1, 4), (1, 3), (1, 2), (1, 1), (1, 0))
 PROFILES = {(1, 3): (0x56, 0x5E, 0x60, 0x6C), (1, 4): (0x7A, 0x82, 0x84, 0x90)}
 """Baseline with TLS 1.2, Symmetric and Asymmetric Key Lifecycle, Opaque Managed Object Store."""
 
-_VENDOR = f"qkms {version('qkms')}"
+_VENDOR = f"qkms {RELEASE}"
 _LACKING = (Tag.STREAMING_CAPABILITY, Tag.ASYNCHRONOUS_CAPABILITY, Tag.ATTESTATION_CAPABILITY)
 _BATCHES = {Tag.BATCH_UNDO_CAPABILITY: False, Tag.BATCH_CONTINUE_CAPABILITY: True}
 _LAST_OPERATION = {

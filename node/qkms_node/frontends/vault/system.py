@@ -7,8 +7,6 @@ import re
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import cache
-from importlib.metadata import version
 from typing import Any
 
 from qkms_node.errors import InvalidField
@@ -17,6 +15,7 @@ from qkms_node.frontends.http import Request, Response
 from qkms_node.frontends.vault import fields
 from qkms_node.frontends.vault.responses import Envelope, encode_errors, encode_json
 from qkms_node.frontends.vault.routes import LIST, READ, Route, VaultRequest
+from qkms_node.release import RELEASE
 
 VAULT_VERSION = "2.0.1"
 """The release of Vault whose API this follows. Clients choose their features by it."""
@@ -163,7 +162,6 @@ def _describe(node: NodeStatus) -> dict[str, Any]:
     return {"sealed": node.sealed, "version": _report_version(), **cluster}
 
 
-@cache
 def _report_version() -> str:
     """A semantic version; that of qkms is its build metadata, which comparisons ignore."""
-    return f"{VAULT_VERSION}+qkms.{version('qkms').partition('+')[0]}"
+    return f"{VAULT_VERSION}+qkms.{RELEASE.partition('+')[0]}"
