@@ -36,6 +36,7 @@ def test_every_kind_of_work_is_measured(tmp_path, monkeypatch):
         assert set(row) == {TRANSIT, CRYPTO, *([PEER] if peer else [])}
         assert {cell.cost.group for cell in row.values()} == {HYBRID_GROUP}
     assert "RotateKey, one at a time" in cluster
+    assert set(cluster["new keys through transit, 16 at a time"]) == {"qkms", *([PEER] if peer else [])}
     for row in (single | cluster).values():
         for name, cell in row.items():
             assert min(cell.cost.per_s, cell.cost.p99_ms) > 0

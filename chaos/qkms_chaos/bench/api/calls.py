@@ -8,10 +8,14 @@ import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
+from datetime import timedelta
 from pathlib import Path
 
 from qkms.crypto.ciphertext import Cipher
+from qkms.tls import client_context
+from qkms_chaos.bench.api.servers import SERVICE
 from qkms_chaos.bench.measure.figures import Cost, latencies_of
+from qkms_chaos.bench.measure.load import Endpoint
 from qkms_chaos.bench.measure.machine import cpu_s, memory
 from qkms_client import AsyncClient, Grade, Profile, QkmsError, load_profile
 from qkms_client.batch import Item
@@ -33,12 +37,13 @@ class Target:
 
 
 class Calls:
-    """Calls of one service to running nodes. `pids`: of all nodes."""
+    """Calls of one service to running nodes. `transit` is the leader's, and has the pids of all nodes."""
 
-    def __init__(self, plain: Target, direct: Target, pids: Sequence[int], keys: Sequence[str]) -> None:
+    def __init__(self, plain: Target, direct: Target, transit: Endpoint, token: str, keys: Sequence[str]) -> None:
         self._plain = plain
         self._direct = direct
-        self._pids = pids
+        self.transit = transit
+        self.token = token
         self._keys = keys
         self.runner = asyncio.Runner()
         """One event loop for all loads: grpcio reports an error if a late event finds its loop closed."""
@@ -73,7 +78,7 @@ class Calls:
             versions[caller] = rotated.version.version
             return 1
 
-        return self._measured(AsyncClient(self._plain.profile), one, outstanding, seconds, self._pids)
+        return self._measured(AsyncClient(self._plain.profile), one, outstanding, seconds, self.transit.pids)
 
     def _encrypt(self, client: AsyncClient, plaintext: bytes, outstanding: int, seconds: float) -> Cost:
         async def one(client: AsyncClient, _: int) -> int:
@@ -121,7 +126,10 @@ def calls_to_a_cluster(folder: Path, keys: Sequence[str]) -> Iterator[Calls]:
     # Only the last node has this listener: clients use it wherever there is one.
     plain, *_, direct = layout.nodes
     crypto = f"{HOST}:{free_ports(1)[0]}"
-    listener = {node: {"rpc": {"crypto_listen": crypto if node == direct else None}} for node in layout.nodes}
+    listener = {
+        node: {"rpc": {"crypto_listen": crypto if node == direct else None}, "log": {"served_calls": False}}
+        for node in layout.nodes
+    }
     with Cluster(layout, None, listener) as cluster:
         cluster.prepare()
         cluster.start_members([*cluster.kmes, *cluster.nodes])
@@ -136,6 +144,9 @@ def calls_to_a_cluster(folder: Path, keys: Sequence[str]) -> Iterator[Calls]:
                 return Target(cluster.member(node).pid, only)
 
             pids = [cluster.member(node).pid for node in cluster.nodes]
-            calls = Calls(target(plain), target(direct), pids, keys)
+            port = layout.node_ports[world.observer.wait_leader()].vault
+            transit = Endpoint(f"{HOST}:{port}", client_context([cluster.authority.issue(SERVICE).ca]), pids)
+            token = world.operator.create_token(SERVICE.uri, ttl=timedelta(days=1)).token
+            calls = Calls(target(plain), target(direct), transit, token, keys)
             with calls.runner:
                 yield calls

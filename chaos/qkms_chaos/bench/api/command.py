@@ -8,7 +8,7 @@ import math
 import os
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from dataclasses import asdict, dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -22,6 +22,7 @@ from qkms.cli.parameters import DiskPath, Duration
 from qkms_chaos.bench.api.audit import AUDIT, audit_loads
 from qkms_chaos.bench.api.calls import calls_to_a_cluster
 from qkms_chaos.bench.api.programs import PROGRAMS, bench_programs, format_programs
+from qkms_chaos.bench.api.replicated import create_keys, stay_idle
 from qkms_chaos.bench.api.sdk import SDK, sdk_loads
 from qkms_chaos.bench.api.servers import CRYPTO, PEER, TARGETS, TRANSIT, Target, single_node, transit_target
 from qkms_chaos.bench.api.steps import OURS, Loads
@@ -114,7 +115,7 @@ def bench_api_command(
     profile: Path | None,
 ) -> None:
     """Measure server CPU time per call at the transit API and the crypto port of one node, next to Vault or
-    OpenBao if one is installed. The part `cluster` measures the SDK's calls and RotateKey on three nodes.
+    OpenBao if one is installed. The part `cluster` measures three nodes, next to three such servers.
     The part `sdk` measures client and server together, next to hvac, aiohttp and Tink.
     The part `audit` measures queries of a small and a large audit log.
     The part `programs` measures the start of the SDK and of `qkms encrypt`, next to hvac and `vault`.
@@ -164,9 +165,9 @@ def bench_api(
         wrk.find()
     single: Rows = {}
     with ExitStack() as stack:
-        keys = {name: key.in_vault for name, key in KEYS.items()} | {name: {} for name in ROTATED_KEYS}
-        vault = stack.enter_context(Vault(peer, folder / "peer", keys)) if peer else None
+        keys = {name: key.in_vault for name, key in KEYS.items()}
         if set(settings.parts) & {*WORK, SDK}:
+            vault = stack.enter_context(Vault(peer, folder / "peer", keys)) if peer else None
             with single_node(folder / "node") as ours:
                 theirs = {PEER: transit_target(vault.endpoint, vault.token)} if vault else {}
                 targets = {
@@ -183,7 +184,7 @@ def bench_api(
                         single |= _measure(loads, settings.repetitions, progress)
         if AUDIT in settings.parts:
             single |= _measure_audit(folder / AUDIT, settings, progress)
-        return single, _measure_cluster(folder, settings, vault, progress) if CLUSTER in settings.parts else {}
+    return single, _measure_cluster(folder, settings, peer, progress) if CLUSTER in settings.parts else {}
 
 
 def _single_node_loads(targets: Mapping[str, Target], settings: Settings) -> Loads:
@@ -213,10 +214,19 @@ def _measure_audit(folder: Path, settings: Settings, progress: Callable[[object]
 
 
 def _measure_cluster(
-    folder: Path, settings: Settings, vault: Vault | None, progress: Callable[[object], object]
+    folder: Path, settings: Settings, peer: Path | None, progress: Callable[[object], object]
 ) -> Rows:
     seconds = settings.seconds
-    with calls_to_a_cluster(folder / "cluster", ROTATED_KEYS) as calls:
+    with (
+        Vault(peer, folder / "peers", {name: {} for name in ROTATED_KEYS}, 3) if peer else nullcontext() as vault,
+        calls_to_a_cluster(folder / "cluster", ROTATED_KEYS) as calls,
+    ):
+        sides = {PEER: (vault.endpoint, vault.token)} if vault else {}
+        sides[OURS] = calls.transit, calls.token
+        idle: Loads = {
+            "an idle second": {name: partial(stay_idle, side[0], seconds) for name, side in sides.items()}
+        }
+        rows = _measure(idle, settings.repetitions, progress)
         loads: Loads = {
             "Encrypt, 64 at a time": {OURS: partial(calls.single, DATA, OUTSTANDING, seconds)},
             "64 at a time over one stream": {OURS: partial(calls.stream, DATA, OUTSTANDING, seconds)},
@@ -228,7 +238,11 @@ def _measure_cluster(
         ):
             loads[title] = {PEER: partial(vault.rotate, keys, seconds)} if vault else {}
             loads[title][OURS] = partial(calls.rotate, len(keys), seconds)
-        return _measure(loads, settings.repetitions, progress)
+        for connections in (16, 1):
+            loads[f"new keys through transit, {connections} at a time"] = {
+                name: partial(create_keys, *side, connections, seconds) for name, side in sides.items()
+            }
+        return rows | _measure(loads, settings.repetitions, progress)
 
 
 def _measure(loads: Loads, repetitions: int, progress: Callable[[object], object]) -> Rows:

@@ -28,6 +28,7 @@ CALLS_PER_TASK = 10
 ROWS = 500
 
 SINGLE = "one encryption"
+NEW_CLIENT = "one encryption with a new client"
 ENCRYPTIONS = f"batch of {BATCH_ITEMS} encryptions"
 DECRYPTIONS = f"batch of {BATCH_ITEMS} decryptions"
 DERIVED_KEYS = f"batch of {BATCH_ITEMS} derived keys"
@@ -35,11 +36,14 @@ CONCURRENT = f"{TASKS} async tasks"
 LEASED = "encryption with a leased key"
 COLUMN = "insert and read an encrypted column"
 INDEXED = "insert into an indexed column"
+ORM_ROWS = {"insert and read one object of the ORM": 1, "insert and read 100 objects of the ORM": 100}
 ITEMS = {
     SINGLE: 1,
+    NEW_CLIENT: 1,
     **dict.fromkeys((ENCRYPTIONS, DECRYPTIONS, DERIVED_KEYS), BATCH_ITEMS),
     CONCURRENT: TASKS * CALLS_PER_TASK,
     **dict.fromkeys((LEASED, COLUMN, INDEXED), ROWS),
+    **ORM_ROWS,
 }
 """How many items one step of each row has."""
 
@@ -81,8 +85,13 @@ def _use_sdk(stack: ExitStack, runner: asyncio.Runner, profile: Profile) -> _Ste
             if isinstance(result, QkmsError):
                 raise CallsRefused(f"an item of a batch failed: {result}")
 
+    def call_once() -> None:
+        with Client(profile) as new:
+            new.encrypt("aes", DATA)
+
     steps: _Steps = {
         SINGLE: lambda: kms.encrypt("aes", DATA),
+        NEW_CLIENT: call_once,
         ENCRYPTIONS: lambda: send(batch.encrypt("aes", DATA) for _ in _RECORDS),
         DECRYPTIONS: lambda: send(batch.decrypt("aes", ciphertext) for _ in _RECORDS),
         DERIVED_KEYS: lambda: send(batch.derive_key("aes", {"record": each}) for each in _RECORDS),
@@ -93,17 +102,26 @@ def _use_sdk(stack: ExitStack, runner: asyncio.Runner, profile: Profile) -> _Ste
         column = partial(import_module("qkms_client.sqlalchemy").EncryptedBytes, kms, "leased")
         steps[COLUMN] = _use_table(stack, "ours", column(), reads=True)
         steps[INDEXED] = _use_table(stack, "ours_indexed", column(index_key="index"), reads=False)
+        steps |= _use_orm(stack, "our_objects", column())
     return steps
 
 
-def _use_hvac(stack: ExitStack, vault: Vault) -> _Steps:
+def _connect_hvac(stack: ExitStack, vault: Vault) -> Any:
     variables = vault.client_variables
     session = stack.enter_context(import_module("requests").Session())
     session.trust_env = False  # a proxy must not get these calls
     session.verify = variables["VAULT_CACERT"]
-    client = import_module("hvac").Client(variables["VAULT_ADDR"], vault.token, session=session)
+    return import_module("hvac").Client(variables["VAULT_ADDR"], vault.token, session=session)
+
+
+def _use_hvac(stack: ExitStack, vault: Vault) -> _Steps:
+    client = _connect_hvac(stack, vault)
     transit = client.secrets.transit
     ciphertext = transit.encrypt_data("aes", _encode(DATA))["data"]["ciphertext"]
+
+    def call_once() -> None:
+        with ExitStack() as own:
+            _connect_hvac(own, vault).secrets.transit.encrypt_data("aes", _encode(DATA))
 
     def decrypt() -> list[bytes]:
         response = transit.decrypt_data("aes", batch_input=[{"ciphertext": ciphertext} for _ in _RECORDS])
@@ -117,6 +135,7 @@ def _use_hvac(stack: ExitStack, vault: Vault) -> _Steps:
 
     return {
         SINGLE: lambda: transit.encrypt_data("aes", _encode(DATA)),
+        NEW_CLIENT: call_once,
         ENCRYPTIONS: lambda: transit.encrypt_data(
             "aes", batch_input=[{"plaintext": _encode(DATA)} for _ in _RECORDS]
         ),
@@ -173,7 +192,7 @@ def _use_tink(stack: ExitStack) -> _Steps:
 
     steps[COLUMN] = _use_table(stack, "theirs", Encrypted(), reads=True)
     steps[INDEXED] = _use_table(stack, "theirs_indexed", Indexed(), reads=False)
-    return steps
+    return steps | _use_orm(stack, "their_objects", Encrypted())
 
 
 def _use_table(stack: ExitStack, name: str, column_type: Any, *, reads: bool) -> Callable[[], None]:
@@ -193,6 +212,33 @@ def _use_table(stack: ExitStack, name: str, column_type: Any, *, reads: bool) ->
                 connection.execute(table.select()).all()
 
     return step
+
+
+def _use_orm(stack: ExitStack, name: str, column_type: Any) -> _Steps:
+    """Returns steps that add objects to a session, load them again from SQLite in memory, and then roll back."""
+    import sqlalchemy as sa
+    from sqlalchemy import orm
+
+    class Base(orm.DeclarativeBase):
+        pass
+
+    class Row(Base):
+        __tablename__ = name
+        id = orm.mapped_column(sa.Integer, primary_key=True)
+        value = orm.mapped_column(column_type)
+
+    engine = sa.create_engine("sqlite://")
+    stack.callback(engine.dispose)
+    Base.metadata.create_all(engine)
+
+    def step(count: int) -> None:
+        with orm.Session(engine) as session:
+            session.add_all(Row(id=number, value=DATA) for number in range(count))
+            session.flush()
+            session.expunge_all()
+            session.scalars(sa.select(Row)).all()
+
+    return {title: partial(step, count) for title, count in ORM_ROWS.items()}
 
 
 async def _call_in_tasks(call: Callable[[], Awaitable[object]]) -> None:

@@ -1,4 +1,4 @@
-"""One server of the installed OpenBao or Vault with its transit engine, to compare the cost of calls.
+"""The installed OpenBao or Vault with its transit engine, to compare the cost of calls.
 
 It has raft storage, TLS, a token and a file audit device. It does less than a node of qkms: its root token
 needs no policy, and its audit log is not synced.
@@ -8,9 +8,9 @@ import json
 import shutil
 import ssl
 from collections.abc import Mapping, Sequence
+from functools import partial
 from itertools import repeat
 from pathlib import Path
-from types import TracebackType
 from typing import Any
 
 import httpx
@@ -22,7 +22,7 @@ from qkms_chaos.bench.measure.load import Endpoint, measure, post
 from qkms_dev.cluster.network import HOST
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.process import Process
-from qkms_dev.cluster.waits import NotYet
+from qkms_dev.cluster.waits import NotYet, wait_for
 
 PROGRAMS = ("vault", "bao")
 TIMEOUT_S = 60.0
@@ -41,42 +41,49 @@ def installed() -> Path | None:
 
 
 class Vault:
-    """Context manager for a server in `folder`; leaving it ends the process. `keys`: parameters by name."""
+    """Context manager for servers in `folder`; leaving it ends them. `keys` has the parameters of each key.
 
-    def __init__(self, program: Path, folder: Path, keys: Mapping[str, Mapping[str, object]]) -> None:
-        data = folder / "data"
-        data.mkdir(parents=True)
+    Several servers form one Raft cluster, which the first one leads.
+    """
+
+    def __init__(
+        self, program: Path, folder: Path, keys: Mapping[str, Mapping[str, object]], servers: int = 1
+    ) -> None:
+        folder.mkdir(parents=True)
         self._folder = folder
         self._keys = keys
         self.token = ""
-        port, cluster_port = free_ports(2)
-        self._address = f"{HOST}:{port}"
         material = DevelopmentPki(folder / "pki").issue(Identity("node", "vault"))
         self._ca = material.ca
-        config = folder / "server.json"
-        config.write_text(json.dumps(_configuration(folder, material, self._address, f"{HOST}:{cluster_port}")))
-        self._server = Process(
-            program.name, [str(program), "server", "-config", str(config)], folder / "server.log", OFFLINE
-        )
+        self._servers: dict[str, Process] = {}
+        addresses = [f"{HOST}:{port}" for port in free_ports(2 * servers)]
+        self._address = addresses[0]
+        for number, address in enumerate(addresses[:servers]):
+            home = folder / f"server-{number}"
+            (home / "data").mkdir(parents=True)
+            config = home / "server.json"
+            config.write_text(json.dumps(_configuration(home, material, address, addresses[servers + number])))
+            command = [str(program), "server", "-config", str(config)]
+            self._servers[address] = Process(program.name, command, home / "server.log", OFFLINE)
 
     def __enter__(self) -> "Vault":
         try:
-            self._server.start()
+            for server in self._servers.values():
+                server.start()
             self._prepare()
         except BaseException:
-            self._server.kill()
+            self.__exit__()
             raise
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self._server.kill()
+    def __exit__(self, *_: object) -> None:
+        for server in self._servers.values():
+            server.kill()
 
     @property
     def endpoint(self) -> Endpoint:
-        """The listener, for the load generator."""
-        return Endpoint(self._address, client_context([self._ca]), [self._server.pid])
+        """The leader's listener and the processes of all servers, for the load generator."""
+        return Endpoint(self._address, client_context([self._ca]), [each.pid for each in self._servers.values()])
 
     @property
     def client_variables(self) -> dict[str, str]:
@@ -111,11 +118,23 @@ class Vault:
                 except (httpx.HTTPError, VaultFailed) as error:
                     raise NotYet(str(error)) from None
 
-            self._server.wait_ready(lambda: answers("sys/seal-status"))
+            def all_vote() -> None:
+                members = ask("GET", "sys/storage/raft/configuration")["data"]["config"]["servers"]
+                if sum(member["voter"] for member in members) < len(self._servers):
+                    raise NotYet("not every server votes")
+
+            leader = self._servers[self._address]
+            for address, server in self._servers.items():
+                server.wait_ready(partial(answers, f"https://{address}/v1/sys/seal-status"))
             made = ask("PUT", "sys/init", secret_shares=1, secret_threshold=1)
             ask("PUT", "sys/unseal", key=made["keys_base64"][0])
             self.token = client.headers["X-Vault-Token"] = made["root_token"]
-            self._server.wait_ready(lambda: answers("sys/health"))
+            leader.wait_ready(lambda: answers("sys/health"))
+            joining = {"leader_api_addr": f"https://{self._address}", "leader_ca_cert": self._ca.read_text()}
+            for address in list(self._servers)[1:]:
+                ask("POST", f"https://{address}/v1/sys/storage/raft/join", **joining)
+                ask("PUT", f"https://{address}/v1/sys/unseal", key=made["keys_base64"][0])
+            wait_for("all servers of the peer to vote", all_vote, TIMEOUT_S)
             ask("PUT", "sys/audit/file", type="file", options={"file_path": str(self._folder / "audit.log")})
             ask("POST", "sys/mounts/transit", type="transit")
             for key, parameters in self._keys.items():
@@ -124,7 +143,7 @@ class Vault:
 
 def _configuration(folder: Path, material: Material, address: str, cluster_address: str) -> dict[str, Any]:
     return {
-        "storage": {"raft": {"path": str(folder / "data"), "node_id": "one"}},
+        "storage": {"raft": {"path": str(folder / "data"), "node_id": folder.name}},
         "listener": {
             "tcp": {
                 "address": address,

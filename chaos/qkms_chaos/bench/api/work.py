@@ -104,6 +104,15 @@ WORK = {
         BATCH_ITEMS * (len(DATA) + 28),
         BATCH_ITEMS,
     ),
+    "batch-p256": Work(
+        f"batch of {BATCH_ITEMS} signatures, P-256",
+        "sign/p256",
+        {"batch_input": [{"input": _BASE64}] * BATCH_ITEMS},
+        "Batch",
+        pb.BatchRequest(calls=[pb.CryptoCall(sign=pb.SignRequest(name="keys/p256", message=DATA))] * BATCH_ITEMS),
+        BATCH_ITEMS * 64,
+        BATCH_ITEMS,
+    ),
     "batch-context": Work(
         f"batch of {BATCH_ITEMS}, new contexts",
         "encrypt/derived",
