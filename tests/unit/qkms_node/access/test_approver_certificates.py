@@ -1,14 +1,16 @@
 """A node warns before its approvers can no longer approve."""
 
 from datetime import UTC, datetime, timedelta
-from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from qkms_node.access.approver_certificates import check_approvers
-from qkms_node.config.approvers import find_impossible_approvers
+from qkms_node.cli.check import warnings
+from qkms_node.config.node import load
 from qkms_node.ledger.certificates.records import CertificateId, CertificateRecord, Source
 from qkms_node.ledger.state import State
+from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
 from qkms_node.telemetry.findings import FindingState, Summary
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
@@ -38,11 +40,12 @@ def test_an_approver_needs_a_certificate_that_lasts(days_left, ca, expected):
 @pytest.mark.parametrize(
     "name", ["witness/operator/bob", "example/operators/bob", "example/bob", "example/node/bob"]
 )
-def test_an_impossible_name_gets_a_suggestion(name):
-    access = SimpleNamespace(approvers=(BOB, f"spiffe://{name}"))
-    [warning] = find_impossible_approvers(
-        SimpleNamespace(access=access, tls=SimpleNamespace(trust_domain="example"))
-    )
+def test_check_warns_of_an_impossible_name(name, tmp_path):
+    bootstrap_cluster(tmp_path / "new", ClusterSpec("example", [InitialNode("node-1", "127.0.0.1")], "example"))
+    config = load(tmp_path / "new/node-1/node.toml")
+    config = replace(config, access=replace(config.access, approvers=(BOB, f"spiffe://{name}")))
+    # The later checks would try the node's ports.
+    warning = next(each for each in warnings(config) if each.startswith("access.approvers"))
     assert name in warning
     assert warning.endswith(f"did you mean {BOB}?")
 
