@@ -17,6 +17,7 @@ from qkms_client.verdict.members import (
     Condition,
     Responses,
     Survey,
+    awaits_restore,
     count_used_epochs,
     has_other_history,
     holds_root,
@@ -145,8 +146,8 @@ def check_signers(found: Survey, caller: Caller) -> Iterator[Finding]:
 
 def check_recovery(found: Survey, now: datetime, max_backup_age: timedelta | None) -> Iterator[Finding]:
     """Yields findings if the keys would not survive the loss of all nodes."""
-    if not found.reference.revision:
-        return  # without a ledger, a node knows of neither
+    if not found.reference.revision or awaits_restore(found.reference):
+        return  # without a ledger, or before its restore, a node knows of neither
     if not found.reference.recovery_set_id:
         message = "there is no recovery key, so no shares can recover the root or open a backup"
         yield build_finding("no-recovery-key", message)

@@ -157,6 +157,7 @@ def test_the_texts_of_a_node_get_their_name(name, monkeypatch):
 
 
 def test_a_cluster_that_awaits_its_restore_serves_no_keys():
-    verdict = judge(everywhere(three(), warnings=(AWAITING,)), NOW, CALLER)
+    verdict = judge(everywhere(three(), warnings=(AWAITING,), recovery_set_id=""), NOW, CALLER)
+    assert "no-recovery-key" not in {each.name for each in verdict.findings}
     assert (verdict.level, verdict.keys, verdict.writes) == (Level.CRITICAL, False, True)
     assert verdict.findings[0].message == "the cluster waits for its backup"
