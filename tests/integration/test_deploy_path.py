@@ -311,7 +311,7 @@ def test_the_runbooks_work_on_a_node_whose_secrets_are_credentials(site):
     require_shown(
         "operate/upgrade.md",
         "Rolling upgrade",
-        hosts.type(1, f"cd /opt/qkms/share/qkms\n{stop}\n{check}\n{install}"),
+        hosts.type(1, f"{stop}\n{check}\n{install}"),
     )
     require_shown(PAGE, "systemd", hosts.type(1, *read_blocks(PAGE, "systemd")))
 
