@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from qkms_chaos.simulation.cluster.configuration import OPERATOR, PASSPHRASE
 from qkms_chaos.simulation.cluster.episodes.disasters import _lose
 from qkms_client import CertificateSelector, errors
+from qkms_node.config.backup import BackupSection
 from qkms_node.config.sections import AccessSection, Rule
 from simulations.directed import simulated, wait_for_root
 
@@ -18,11 +19,12 @@ REVOKED = type(OPERATOR)("operator", "revoked")
 
 
 @pytest.mark.parametrize("has_approvers", [False, True])
-def test_a_revoked_operator_changes_nothing_and_leaves_no_request_to_approve(has_approvers):
+def test_a_revoked_operator_changes_nothing_and_leaves_no_request_to_approve(tmp_path, has_approvers):
     approvers = []
 
     def configure(config):
-        return replace(config, access=AccessSection(rules=(Rule(("*",), ("*",)),), approvers=tuple(approvers)))
+        access = AccessSection(rules=(Rule(("*",), ("*",)),), approvers=tuple(approvers))
+        return replace(config, access=access, backup=BackupSection(dir=tmp_path))
 
     @simulated(policy="pqc_only", spares=1, seal="typed passphrase", configure=configure)
     async def run(sim):
@@ -56,6 +58,7 @@ def test_a_revoked_operator_changes_nothing_and_leaves_no_request_to_approve(has
         ):
             with pytest.raises(errors.RootNotReady, match="until a backup is restored"):
                 await call
+        assert "awaits its restore" in (await revoked.status()).backup.failure
 
         await sim.operator.restore_backup(file, "node-1", passphrase=PASSPHRASE)
         with pytest.raises(errors.QkmsError, match="revoked on"):

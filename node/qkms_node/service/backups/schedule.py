@@ -36,6 +36,7 @@ from qkms_node.service.folder_identity import FolderUnknown
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.ledger.store import LedgerStore
+from qkms_node.service.restore.gate import RestoreGate
 from qkms_node.service.root_store.roots import RootStore
 
 log = structlog.get_logger(__name__)
@@ -83,6 +84,7 @@ class BackupSchedule:
         self._roots = roots
         self._freshness = freshness
         self._backup = backup
+        self._gate = RestoreGate(config, store)
         self._now_ms = now_ms
         self._folder = BackupFolder(section.dir, config.cluster.id, config.node)
         self._segments = SegmentFolder(self._folder, config.cluster.id, config.node.id)
@@ -202,7 +204,8 @@ class BackupSchedule:
         if self._read_series() != series:
             return 0
         if not series.recovery_set:
-            raise QkmsError("RECOVERY_CONFLICT", NO_RECOVERY_KEY)
+            reason = "the cluster awaits its restore" if self._gate.is_closed else NO_RECOVERY_KEY
+            raise QkmsError("RECOVERY_CONFLICT", reason)
         if await run_detached(self._folder.is_another_writing):
             return RETRY_S
         regular_s, extra_s = await self._find_time_left(series)
