@@ -65,6 +65,14 @@ def test_a_tap_right_after_the_start_is_found_and_the_alarm_names_its_threshold(
     assert gauge.view.refusal.cause.endswith("the threshold for a major alarm is 5.70%")
 
 
+def test_a_low_reading_during_a_tap_does_not_reopen_a_noisy_link():
+    gauge = Gauge(NOISY)
+    assert not gauge.stops_link(60)
+    assert gauge.stops_link_at(TAP)
+    assert all(gauge.stops_link_at(0.012) for _ in range(60))
+    assert [gauge.stops_link_at(0.01) for _ in range(3)] == [True, True, False]
+
+
 def test_nobody_can_teach_a_link_enough_noise_to_hide_a_tap():
     gauge = Gauge(0)
     for rise in (0, -0.02) * 100:
