@@ -6,9 +6,13 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
+from structlog.testing import capture_logs
 
 from qkms.fs.secret_folders import create_secret_folder
+from qkms_client.testing import MemoryServer
+from qkms_dev.cluster.waits import patient
 from runbooks.documented_commands import GROUPS
+from sdk_rigs.profile_files import write_profile
 
 INIT = "qkms-node init --cluster example --metrics " + " ".join(f"--node n{n}=127.0.0.{n}" for n in (1, 2, 3))
 
@@ -64,3 +68,16 @@ def test_a_folder_of_the_user_is_not_hidden():
     Path("notes").touch()
     create_secret_folder(Path(), exist_ok=True)
     assert list_added() == ["notes"]
+
+
+@pytest.mark.node
+@pytest.mark.slow
+def test_shares_in_the_users_own_folder(tmp_path_factory):
+    Path(".gitignore").write_text("*.log")
+    for name in ("own.log", "notes.txt"):
+        Path(name).touch()
+    with capture_logs(), MemoryServer(timeout_s=patient(15)) as server:
+        profile = write_profile(server.profile("operator"), tmp_path_factory.mktemp("profile") / "profile.toml")
+        run(f"qkms recovery init --out-dir . --profile {profile}")
+    assert len(list(Path().glob("recovery-*"))) == 5
+    assert list_added() == [".gitignore", "notes.txt"]
