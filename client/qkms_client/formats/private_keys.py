@@ -137,7 +137,7 @@ def _from_pkcs12(data: bytes, passphrase: bytes | None) -> bytes:
     except UNREADABLE:
         raise PrivateKeyInvalid(
             "cannot read the PKCS #12 file: the passphrase is wrong, or the file is damaged or uses an "
-            f"unsupported algorithm; in that case, extract the key first: {TAKING_OUT}"
+            f"unsupported algorithm, such as ML-DSA; in that case, extract the key first: {TAKING_OUT}"
         ) from None
     if key is None:
         raise PrivateKeyInvalid("the PKCS #12 file has no private key; export it again with its key")

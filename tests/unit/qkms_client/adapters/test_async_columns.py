@@ -47,6 +47,8 @@ async def test_no_call_blocks_the_event_loop(kms, monkeypatch, allow_leases):
             assert set(await session.scalars(sa.select(User.email))) == {"ada", "bob", "eve"}
             rows = await connection.stream(User.__table__.select())
             assert {row.email async for row in rows} == {"ada", "bob", "eve"}
+            both = await session.stream(sa.union_all(sa.select(User.email), sa.select(User.email)))
+            assert len(await both.all()) == 6
     finally:
         await engine.dispose()
     assert calls
