@@ -9,6 +9,12 @@ imagePullSecrets: []  # such as [{name: registry}]
 # The ids of the nodes. Each needs a Secret of that name. Changing this list does not change the cluster's members.
 nodes: [qkms-0, qkms-1, qkms-2]
 
+# Keeps each node on the machines of its site, and lets it reach its KMEs. If one node has an entry, all need one:
+#   west-1:
+#     nodeSelector: {topology.kubernetes.io/zone: west}
+#     egress: [{to: [{ipBlock: {cidr: 10.0.0.1/32}}], ports: [{port: 9301}]}]
+perNode: {}
+
 # The claim data-NODE of each node. An empty class means the default one.
 storage:
   storageClass: ""
@@ -44,6 +50,13 @@ scheduling:
 labels: {}
 podAnnotations: {}
 
+# For every node, in the format of a pod's env, volumes and volumeMounts.
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
+
+# Leaves out runAsUser, runAsGroup and fsGroup, for a platform that assigns them, such as OpenShift.
+platformAssignsUser: false
 # Set a field to null to leave it to the platform.
 podSecurityContext:
   runAsNonRoot: true
@@ -62,6 +75,8 @@ securityContext:
 # The Service `integrations`. A port answers once node.toml has its section. Set a port to null to close it.
 listeners:
   serviceType: ClusterIP
+  # For a NodePort or LoadBalancer. Local keeps the callers' addresses, which rules in extraIngress may need.
+  externalTrafficPolicy: ""
   annotations: {}
   ports:
     vault: 8200
@@ -70,11 +85,21 @@ listeners:
     etsi014: 9301
     skip: 9302
 
+# For the Prometheus Operator. The pods of Prometheus need the label qkms-metrics: "true".
+podMonitor:
+  enabled: false
+  labels: {}  # those by which your Prometheus selects monitors
+  interval: 15s
+  secret: prometheus  # has ca.pem, prometheus.pem and prometheus.key
+  domain: svc  # how the nodes' host names end, after ID.qkms.NAMESPACE
+
 networkPolicy:
+  # Set this to false if you write your own policies.
+  enabled: true
   # For logins, nodes may fetch the keys of issuers from any address, at the ports 443 and 6443. Set this to false if
   # you have no issuers, if all have --jwks, or if extraEgress names their addresses.
   allowIssuers: true
   # For callers outside Kubernetes, such as [{from: [{ipBlock: {cidr: 10.0.0.0/24}}], ports: [{port: 8443}]}].
   extraIngress: []
-  # For QKD devices, such as [{to: [{ipBlock: {cidr: 10.0.0.1/32}}], ports: [{port: 9301}]}].
+  # For every node, such as [{to: [{ipBlock: {cidr: 10.0.0.1/32}}], ports: [{port: 9301}]}].
   extraEgress: []

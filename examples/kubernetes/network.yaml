@@ -60,6 +60,13 @@ spec:
     ports:
     - {port: 53, protocol: UDP}
     - {port: 53, protocol: TCP}
+  - to:
+    - namespaceSelector:
+        matchLabels:
+          kubernetes.io/metadata.name: openshift-dns
+    ports:
+    - {port: 5353, protocol: UDP}
+    - {port: 5353, protocol: TCP}
 ---
 # For logins, nodes fetch the keys of an issuer: from the API server, or from a platform such as GitHub.
 apiVersion: networking.k8s.io/v1

@@ -47,11 +47,11 @@ spec:
   selector:
     app.kubernetes.io/name: qkms
   ports:
-  - {name: etsi014, port: 9301}
-  - {name: kmip, port: 5696}
-  - {name: skip, port: 9302}
-  - {name: vault, port: 8200}
-  - {name: xks, port: 8443}
+  - {name: "etsi014", port: 9301}
+  - {name: "kmip", port: 5696}
+  - {name: "skip", port: 9302}
+  - {name: "vault", port: 8200}
+  - {name: "xks", port: 8443}
 ---
 # Each node has a ReplicaSet of its own, because the pods of a StatefulSet would all get the same Secrets, and
 # Deployments would all restart at once.
@@ -63,6 +63,8 @@ metadata:
   labels:
     app.kubernetes.io/name: qkms
     qkms-node: "qkms-0"
+  annotations:
+    argocd.argoproj.io/sync-options: Prune=false  # Argo CD skips the check that no node is dropped
 spec:
   replicas: 1
   minReadySeconds: 35  # until caches of the name service have dropped the previous address
@@ -125,11 +127,11 @@ spec:
         - {name: enrol, containerPort: 9203}
         - {name: crypto, containerPort: 9204}
         - {name: metrics, containerPort: 9465}
-        - {name: etsi014, containerPort: 9301}
-        - {name: kmip, containerPort: 5696}
-        - {name: skip, containerPort: 9302}
-        - {name: vault, containerPort: 8200}
-        - {name: xks, containerPort: 8443}
+        - {name: "etsi014", containerPort: 9301}
+        - {name: "kmip", containerPort: 5696}
+        - {name: "skip", containerPort: 9302}
+        - {name: "vault", containerPort: 8200}
+        - {name: "xks", containerPort: 8443}
         lifecycle:
           preStop:
             sleep: {seconds: 5}  # until the Service `integrations` has stopped sending connections
@@ -178,6 +180,8 @@ metadata:
   labels:
     app.kubernetes.io/name: qkms
     qkms-node: "qkms-1"
+  annotations:
+    argocd.argoproj.io/sync-options: Prune=false  # Argo CD skips the check that no node is dropped
 spec:
   replicas: 1
   minReadySeconds: 35  # until caches of the name service have dropped the previous address
@@ -240,11 +244,11 @@ spec:
         - {name: enrol, containerPort: 9203}
         - {name: crypto, containerPort: 9204}
         - {name: metrics, containerPort: 9465}
-        - {name: etsi014, containerPort: 9301}
-        - {name: kmip, containerPort: 5696}
-        - {name: skip, containerPort: 9302}
-        - {name: vault, containerPort: 8200}
-        - {name: xks, containerPort: 8443}
+        - {name: "etsi014", containerPort: 9301}
+        - {name: "kmip", containerPort: 5696}
+        - {name: "skip", containerPort: 9302}
+        - {name: "vault", containerPort: 8200}
+        - {name: "xks", containerPort: 8443}
         lifecycle:
           preStop:
             sleep: {seconds: 5}  # until the Service `integrations` has stopped sending connections
@@ -293,6 +297,8 @@ metadata:
   labels:
     app.kubernetes.io/name: qkms
     qkms-node: "qkms-2"
+  annotations:
+    argocd.argoproj.io/sync-options: Prune=false  # Argo CD skips the check that no node is dropped
 spec:
   replicas: 1
   minReadySeconds: 35  # until caches of the name service have dropped the previous address
@@ -355,11 +361,11 @@ spec:
         - {name: enrol, containerPort: 9203}
         - {name: crypto, containerPort: 9204}
         - {name: metrics, containerPort: 9465}
-        - {name: etsi014, containerPort: 9301}
-        - {name: kmip, containerPort: 5696}
-        - {name: skip, containerPort: 9302}
-        - {name: vault, containerPort: 8200}
-        - {name: xks, containerPort: 8443}
+        - {name: "etsi014", containerPort: 9301}
+        - {name: "kmip", containerPort: 5696}
+        - {name: "skip", containerPort: 9302}
+        - {name: "vault", containerPort: 8200}
+        - {name: "xks", containerPort: 8443}
         lifecycle:
           preStop:
             sleep: {seconds: 5}  # until the Service `integrations` has stopped sending connections

@@ -24,6 +24,7 @@ from cryptography import x509
 from deployments.containers import Image, Mount, build, missing
 from deployments.installed_wheel import build_release, install_release
 from deployments.pods import Pod, connected
+from other_servers.other_programs import program
 from qkms.fs.atomic import write_durably
 from qkms.pki.authority import Authority
 from qkms.pki.chains import to_pem
@@ -43,6 +44,7 @@ PAGE = ROOT / "docs" / "operate" / "containers.md"
 KUBERNETES = PAGE.with_name("kubernetes.md")
 MIGRATION = ROOT / "docs" / "releases" / "0.4.0.md"
 NODES = ("qkms-0", "qkms-1", "qkms-2")
+ADDED = "qkms-3"
 FETCH = """
 import ssl, sys, urllib.request
 context = ssl.create_default_context(cafile=f"{sys.argv[2]}/ca.pem")
@@ -188,7 +190,7 @@ class Cluster:
         """Runs the pages' block with these words. `kubectl` only lists the nodes, and runs commands in them."""
         blocks = read_blocks(PAGE, KUBERNETES, MIGRATION)
         [block] = (each for each in blocks if all(word in each for word in words))
-        cases = f"*'get replicasets'*) echo {' '.join(NODES)} ;;\n"
+        cases = f"*'get replicasets'*) echo {' '.join(self.specs)} ;;\n"
         for name, pod in self.pods.items():
             inside = shlex.join(pod.inside("WORDS")).replace("WORDS", '"$@"')
             cases += f"*'exec replicaset/{name} '*) until [ $1 = -- ]; do shift; done; {inside} \"$@\" ;;\n"
@@ -230,11 +232,11 @@ class Cluster:
 @pytest.fixture
 def cluster(image, tmp_path):
     """After `init` and the page's sections for listeners; no pod runs yet."""
-    names = {name: f"{name}.qkms.qkms.svc" for name in NODES}
+    names = {name: f"{name}.qkms.qkms.svc" for name in (*NODES, ADDED)}
     for name in NODES:
         assert f"{pod_spec(name)['hostname']}.{pod_spec(name)['subdomain']}.qkms.svc" == names[name]
     names["qkms-0"] += " integrations.qkms.svc"
-    with connected(f"qkms-{os.getpid()}", (*NODES, "operator"), tmp_path, names) as network:
+    with connected(f"qkms-{os.getpid()}", (*names, "operator"), tmp_path, names) as network:
         made = Cluster(image, tmp_path, network)
         made.follow("init --kubernetes --cluster")
         made.follow("--host integrations")
@@ -349,14 +351,81 @@ def test_the_manifests_run_the_image_as_a_cluster(cluster):
     assert not cluster.find_secrets()
 
 
+def add_node(cluster):
+    """Follows the page. Commands that would use a forwarded port run at the loopback address of its pod."""
+    announce, join = (block for block in read_blocks(KUBERNETES) if ADDED in block)
+    said = run([*cluster.terminal, "bash", "-ec", f"{announce.splitlines()[0]} 2>&1"]).stdout
+    [fingerprint] = re.findall(r"--ca-fingerprint (\w+)", said)
+    [token] = re.findall(r"The token: (\S+)", said)
+    shell = ["env", "-C", cluster.folder, f"PATH={BIN}:{os.environ['PATH']}", f"FINGERPRINT={fingerprint}", "bash"]
+    require([*cluster.network.enter("qkms-0"), *shell, "-ec", f"echo {token} | {join}"])
+    example = cluster.folder / "example"
+    secret = yaml.safe_load((example / "kustomization.yaml").read_text())["secretGenerator"][-1]
+    assert {example / name for name in secret["files"]} == set(example.glob(f"{ADDED}/[!.]*"))
+
+    cluster.specs[ADDED] = json.loads(json.dumps(pod_spec("qkms-2")).replace("qkms-2", ADDED))
+    cluster.start(ADDED)
+    cluster.wait(ADDED)
+    forwarded = example / "operator/forwarded.toml"
+    forwarded.write_text(re.sub(r"qkms-[012] = .*", "", forwarded.read_text()).replace("19204", "9201"))
+    inside = cluster.network.enter(ADDED)
+    require([*inside, BIN / "qkms", "--profile", forwarded, "--timeout", "50", "cluster", "promote", ADDED])
+    for port in (8200, 5696):
+        require([*cluster.terminal, "bash", "-c", f": </dev/tcp/{cluster.network.addresses[ADDED]}/{port}"])
+
+
+def scrape_as_the_monitor(cluster):
+    """Gives Prometheus the pods' addresses and the settings of the chart's monitor, as its Operator would."""
+    values = f"--set=image=qkms,podMonitor.enabled=true,nodes={{{','.join(cluster.pods)}}}"
+    options = ("--namespace=qkms", "--show-only=templates/monitor.yaml", values)
+    monitor = yaml.safe_load(run([program("helm"), "template", ROOT / "examples/chart", *options]).stdout)
+    label = "__meta_kubernetes_pod_label_qkms_node"
+    pods = [
+        {"targets": [f"{cluster.network.addresses[pod]}:9465"], "labels": {label: pod}} for pod in cluster.pods
+    ]
+    files = {"ca_file": "ca.pem", "cert_file": "operator.pem", "key_file": "operator.key"}
+    jobs = [
+        {
+            "job_name": str(number),
+            "scheme": endpoint["scheme"],
+            "static_configs": pods,
+            "tls_config": files | {"server_name": endpoint["tlsConfig"]["serverName"]},
+            "relabel_configs": json.loads(json.dumps(endpoint["relabelings"]).replace("Label", "_label")),
+        }
+        for number, endpoint in enumerate(monitor["spec"]["podMetricsEndpoints"])
+    ]
+    config = cluster.folder / "example/operator/prometheus.yml"
+    config.write_text(json.dumps({"global": {"scrape_interval": "2s"}, "scrape_configs": jobs}))
+    options = (f"--config.file={config}", "--storage.tsdb.path=series", "--web.listen-address=127.0.0.1:9090")
+    server = Process(
+        "prometheus",
+        ["/usr/bin/env", *cluster.terminal, "prometheus", *options],
+        cluster.folder / "prometheus.log",
+    )
+
+    def check():
+        found = run([*cluster.terminal, "promtool", "query", "instant", "http://127.0.0.1:9090", "up"]).stdout
+        wanted = [f'up{{instance="{pod}", job="qkms/qkms"}} => 1' for pod in cluster.pods]
+        if sorted(line.partition(" @")[0] for line in found.splitlines()) != wanted:
+            raise NotYet(found)
+
+    server.start()
+    try:
+        server.wait_ready(check, timeout_s=40)
+    finally:
+        server.kill()
+
+
 @pytest.mark.cluster
-def test_a_restore_has_the_key_that_the_first_node_missed(cluster):
+def test_a_cluster_grows_and_its_restore_has_the_key_that_the_first_node_missed(cluster):
     for name in NODES:
         cluster.start(name)
     for name in NODES:
         cluster.wait(name)
     cluster.operate("keys", "create", "early")
     cluster.operate("recovery", "init", "--out-dir", ".")
+    add_node(cluster)
+    scrape_as_the_monitor(cluster)
 
     def check_backups():
         if not all(any(pod.locate("backups").glob("*.backup")) for pod in cluster.pods.values()):
@@ -367,14 +436,14 @@ def test_a_restore_has_the_key_that_the_first_node_missed(cluster):
     assert cluster.running["qkms-0"].terminate() == 0
     cluster.operate("keys", "create", "late")
     ciphertext = cluster.operate("encrypt", "late", data=b"kept")
-    for name in NODES:
+    for name in cluster.specs:
         cluster.running.pop(name).terminate()
         shutil.rmtree(cluster.pods[name].locate("data"))
 
     cluster.follow("--for-restore")
-    for name in NODES:
+    for name in cluster.specs:
         cluster.start(name)
-    for name in NODES:
+    for name in cluster.specs:
         cluster.wait(name, "livenessProbe")
     cluster.follow("helm install", "copy-backups")
     shares = b"".join(path.read_bytes() for path in cluster.folder.glob("recovery-*-[123].txt"))

@@ -2,6 +2,7 @@
 
 import base64
 import re
+import shutil
 import subprocess
 from functools import partial
 from itertools import count
@@ -20,6 +21,7 @@ from runbooks.walkthrough import read_blocks
 pytestmark = [pytest.mark.slow, pytest.mark.cluster]
 
 NODES = ["qkms-0", "qkms-1", "qkms-2"]
+PAGE = "operate/kubernetes.md"
 RESTART = "examples/kubernetes/restart-nodes"
 _numbers = count()
 
@@ -49,6 +51,7 @@ def test_the_manifests_are_those_of_the_chart_and_have_no_secret():
         ("image=", "image"),
         ("replicas=5", "replicas"),
         ("nodes={a,a}", "nodes"),
+        ("perNode.qkms-0.nodeSelector.pool=a", "qkms-1 has no entry"),
         ("labels.qkms-node=a", "qkms-node"),
         ("listeners.ports.vault=9101", "vault"),
         ("backups.existingClaims.qkms-7=claim", "qkms-7 is not one of the nodes"),
@@ -63,6 +66,18 @@ def test_a_wrong_value_is_refused(value, named):
 def test_a_node_continues_alone_with_the_values_of_its_cluster():
     rendered = index(render("--set", "nodes={qkms-2},backups.existingClaims.qkms-0=claim").stdout)
     assert [name for kind, name in rendered if kind in ("ReplicaSet", "PodDisruptionBudget")] == ["qkms-2"]
+
+
+def test_a_parent_chart_leaves_the_user_and_the_network_to_its_platform(tmp_path):
+    shutil.copytree(ROOT / "examples/chart", tmp_path / "charts/qkms")
+    (tmp_path / "Chart.yaml").write_text("{apiVersion: v2, name: parent, version: 1.0.0}")
+    (tmp_path / "values.yaml").write_text(
+        "qkms: {enabled: true, image: qkms, platformAssignsUser: true, networkPolicy: {enabled: false}}"
+    )
+    rendered = subprocess.check_output([program("helm"), "template", tmp_path], text=True)
+    assert "runAsNonRoot" in rendered
+    assert "65532" not in rendered
+    assert "NetworkPolicy" not in rendered
 
 
 def describe_machine(pool, number):
@@ -84,7 +99,7 @@ def plane(tmp_path_factory):
         made.start()
         made.create("Node", (describe_machine(pool, n) for pool in ("a", "b", "c", "none") for n in range(3)))
         volume = {"capacity": {"storage": "10Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/none"}}
-        made.create("PersistentVolume", ({"metadata": {"name": f"v{n}"}, "spec": volume} for n in range(60)))
+        made.create("PersistentVolume", ({"metadata": {"name": f"v{n}"}, "spec": volume} for n in range(90)))
         yield made
     finally:
         made.stop()
@@ -101,6 +116,11 @@ class Release:
         chart = f"$(qkms docs --path examples/chart) --values {self.namespace}/values.yaml --set image=qkms:1"
         chart = chart if verb in ("install", "upgrade") else ""
         return self.plane.type(f"helm {verb} qkms {chart} --namespace {self.namespace} {options}", status)
+
+    def follow(self, block):
+        """Types a block of the page, for this folder and namespace."""
+        block = re.sub(r"\bexample\b|(?<=--namespace )qkms", self.namespace, block)
+        return self.plane.type(block.replace("--values", "--set image=qkms:1 --values"))
 
     def get(self, kinds):
         return self.plane.get(kinds, self.namespace)
@@ -136,13 +156,46 @@ class Release:
         return script
 
 
+def init(plane, namespace, options):
+    """Returns the kubectl commands that `init` prints."""
+    nodes = "" if "--topology" in options else " ".join(f"--node {n}={n}.qkms.{namespace}.svc" for n in NODES)
+    steps = plane.type(f"qkms-node init --kubernetes {options} {nodes}")
+    return "\n".join(line for line in steps.splitlines() if "kubectl apply" in line)
+
+
 @pytest.fixture
 def release(plane):
     namespace = f"keys-{next(_numbers)}"
-    nodes = " ".join(f"--node {node}={node}.qkms.{namespace}.svc" for node in NODES)
-    steps = plane.type(f"qkms-node init --kubernetes --cluster {namespace} {nodes}")
-    plane.type(next(line for line in steps.splitlines() if "kubectl apply" in line))
+    plane.type(init(plane, namespace, f"--cluster {namespace}"))
     return Release(plane, namespace)
+
+
+def test_other_seal_keys_are_refused_until_the_secrets_are_deleted_for_a_restore(plane, release):
+    name = release.namespace
+    plane.type(init(plane, name, f"--ca {name}/ca"))
+    before = release.get("secrets")
+    for options in (f"--cluster {name} --dir staging", f"--ca {name}/ca --for-restore"):
+        apply = init(plane, name, options)
+        assert "immutable" in plane.type(apply, status=1)
+        assert release.get("secrets") == before
+    release.follow(read_blocks(PAGE, "Restore a backup")[0])
+    plane.type(apply)
+
+
+def test_each_node_runs_in_its_site_and_may_reach_its_kme(plane):
+    text = (ROOT / "examples/topologies/one-link.toml").read_text().replace("west", "b").replace("east", "c")
+    text = re.sub(r'(id = "(.*)"\n.*\naddress = ).*', r'\1"\2.qkms.one-link.svc"', text)
+    (plane.folder / "sites.toml").write_text(text)
+    plane.type(init(plane, "one-link", "--topology sites.toml"))
+    release = Release(plane, "one-link")
+    release.helm("install")
+    zones = {pod["spec"]["hostname"]: pod["spec"]["nodeName"][0] for pod in release.wait_scheduled()}
+    assert zones == {"b-1": "b", "b-2": "b", "c-1": "c"}
+    policies = (each["spec"] for each in release.get("networkpolicies"))
+    rules = {each["podSelector"]["matchLabels"].get("qkms-node"): each["egress"] for each in policies}
+    kme = [{"ipBlock": {"cidr": "127.0.0.1/32"}}]
+    for node, port in (("b-1", 9301), ("b-2", 9301), ("c-1", 9302)):
+        assert rules[node] == [{"to": kme, "ports": [{"port": port, "protocol": "TCP"}]}]
 
 
 @pytest.mark.parametrize(
@@ -170,6 +223,9 @@ def test_helm_stops_no_pod_and_keeps_the_data(release):
     release.helm("uninstall")
     assert release.list_ids("pvc,secrets") == kept
     release.helm("install")
+
+    release.follow("kubectl delete --kustomize example --wait=false")
+    release.follow("kubectl get namespace example --output 'jsonpath={.status.phase}' | grep Active")
 
 
 def test_a_secret_has_exactly_the_folder_of_its_node(release):
@@ -202,7 +258,14 @@ scheduling:
 labels: {team: my-team}
 podAnnotations: {note: my-note}
 podSecurityContext: {runAsUser: null}
-listeners: {serviceType: NodePort, annotations: {note: my-balancer}, ports: {kmip: null, vault: 8201}}
+extraEnv: [{name: NOTE, value: my-variable}]
+extraVolumes: [{name: extra, configMap: {name: my-files}}]
+extraVolumeMounts: [{name: extra, mountPath: /my-mount}]
+listeners:
+  serviceType: NodePort
+  externalTrafficPolicy: Local
+  annotations: {note: my-balancer}
+  ports: {kmip: null, vault: 8201, "on": 8202}
 networkPolicy:
   allowIssuers: false
   extraIngress: [{ports: [{port: my-ingress}]}]
@@ -221,6 +284,7 @@ def test_the_values_reach_the_api_server(release):
         "ReadWriteMany",
         "DoNotSchedule",
         "NodePort",
+        "externalTrafficPolicy: Local",
         "port: 8201",
     ]
     assert [each for each in wanted if each not in stored] == []
@@ -290,8 +354,8 @@ def test_the_manifests_of_0_6_0_move_to_the_chart_with_their_pods_volumes_and_se
     before = release.list_ids("pods,pvc,services")
     seal_keys = [each["data"]["seal.key"] for each in release.get("secrets")]
 
-    init, adopt = read_blocks("releases/0.7.0.md", "Move to the Helm chart")
-    plane.type(f"""{init} sed -i 's/^image:.*/image: qkms:1/' example/values.yaml""")
+    rewrite, adopt = read_blocks("releases/0.7.0.md", "Move to the Helm chart")
+    plane.type(f"""{rewrite} sed -i 's/^image:.*/image: qkms:1/' example/values.yaml""")
     prepare, helm, install = adopt.replace(RESTART, "").strip().partition("helm ")
     plane.type(prepare)
     plane.type(f"{helm}{install} --set storage.size=1Mi", status=1)
@@ -300,3 +364,9 @@ def test_the_manifests_of_0_6_0_move_to_the_chart_with_their_pods_volumes_and_se
     release.run_pods()
     assert before <= release.list_ids("pods,pvc,services")
     assert [each["data"]["seal.key"] for each in release.get("secrets")[:3]] == seal_keys
+
+    # kubectl still owns fields that a further node changes.
+    plane.type("sed -i '/^nodes:/s/]/, qkms-3]/' example/values.yaml")
+    plane.type(read_blocks(PAGE, "Add a node")[-1])
+    release.helm("rollback", "--force-conflicts", status=1)
+    assert len(release.list_ids("replicasets")) == 4

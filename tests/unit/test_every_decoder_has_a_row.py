@@ -90,6 +90,9 @@ ELSEWHERE = {
     },
     "addresses in a topology file: test_reading": {"qkms_qkd.topology.addresses"},
     "tables of a topology file: test_topology": {"qkms_node.setup.topology"},
+    "checked URLs of KMEs, and the profile that init wrote: test_kubernetes": {
+        *("qkms_node.setup.chart_values", "qkms_node.setup.kubernetes"),
+    },
     "certificates that OpenSSL has verified: test_tls": {"qkms.tls"},
     "certificates that a revocation names: test_cert_revoke_exactly": {"qkms.pki.hierarchy"},
     "certificates that grpcio has verified: test_weak_certificates": {"qkms_node.access.weak_certificates"},

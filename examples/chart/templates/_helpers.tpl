@@ -21,6 +21,7 @@ metadata:
   {{- include "qkms.metadata" .root | nindent 2 }}
   annotations:
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
 spec:
   accessModes: [{{ .values.accessMode | default "ReadWriteOnce" }}]
   {{- with .values.storageClass }}

@@ -9,6 +9,11 @@
 {{- if $dropped }}
   {{- fail (printf "nodes: this would stop %s. Give Helm your values file, or delete the ReplicaSets of removed nodes first" (join " and " $dropped)) }}
 {{- end }}
+{{- range .Values.nodes }}
+  {{- if and $.Values.perNode (not (hasKey $.Values.perNode .)) }}
+    {{- fail (printf "perNode: %s has no entry, so it could run outside its site; add one" .) }}
+  {{- end }}
+{{- end }}
 {{- /* A node that continues alone keeps the values of its whole cluster. */}}
 {{- range concat (keys .Values.backups.existingClaims) .Values.backups.detached }}
   {{- if and (gt (len $.Values.nodes) 1) (not (has . $.Values.nodes)) }}

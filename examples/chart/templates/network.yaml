@@ -1,3 +1,5 @@
+{{- /* After `--reuse-values`, the value may be missing. */ -}}
+{{- if dig "enabled" true .Values.networkPolicy -}}
 # Nodes talk to each other and to the name service. Pods of any namespace with the label qkms-client may call them,
 # and those with the label qkms-metrics may scrape them.
 apiVersion: networking.k8s.io/v1
@@ -57,6 +59,13 @@ spec:
     ports:
     - {port: 53, protocol: UDP}
     - {port: 53, protocol: TCP}
+  - to:
+    - namespaceSelector:
+        matchLabels:
+          kubernetes.io/metadata.name: openshift-dns
+    ports:
+    - {port: 5353, protocol: UDP}
+    - {port: 5353, protocol: TCP}
   {{- with .Values.networkPolicy.extraEgress }}
   {{- toYaml . | nindent 2 }}
   {{- end }}
@@ -77,4 +86,21 @@ spec:
   - ports:
     - {port: 443}
     - {port: 6443}  # the API server's own port, to which its Service leads
+{{- end }}
+{{- range $node := .Values.nodes }}
+{{- with dig $node "egress" list ($.Values.perNode | default dict) }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: egress-{{ $node }}
+  {{- include "qkms.metadata" $ | nindent 2 }}
+spec:
+  podSelector:
+    matchLabels:
+      qkms-node: {{ quote $node }}
+  policyTypes: [Egress]
+  egress: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
 {{- end }}

@@ -27,11 +27,14 @@ metadata:
   {{- end }}
 spec:
   type: {{ .Values.listeners.serviceType }}
+  {{- with .Values.listeners.externalTrafficPolicy }}
+  externalTrafficPolicy: {{ . }}
+  {{- end }}
   selector:
     app.kubernetes.io/name: qkms
   ports:
   {{- range $name, $port := .Values.listeners.ports }}
-  - {name: {{ $name }}, port: {{ $port }}}
+  - {name: {{ quote $name }}, port: {{ $port }}}
   {{- end }}
 {{- end }}
 {{- /* With fewer nodes, no pod could ever be evicted. */}}
@@ -50,6 +53,10 @@ spec:
     matchLabels:
       app.kubernetes.io/name: qkms
 {{- end }}
+{{- $podSecurity := .Values.podSecurityContext }}
+{{- if .Values.platformAssignsUser }}
+{{- $podSecurity = omit $podSecurity "runAsUser" "runAsGroup" "fsGroup" }}
+{{- end }}
 {{- $scheduling := .Values.scheduling }}
 {{- range $node := .Values.nodes }}
 {{- $hasBackups := not (has $node $.Values.backups.detached) }}
@@ -62,6 +69,8 @@ metadata:
   name: {{ quote $node }}
   {{- include "qkms.metadata" $ | nindent 2 }}
     qkms-node: {{ quote $node }}
+  annotations:
+    argocd.argoproj.io/sync-options: Prune=false  # Argo CD skips the check that no node is dropped
 spec:
   replicas: 1
   minReadySeconds: 35  # until caches of the name service have dropped the previous address
@@ -83,14 +92,14 @@ spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
       terminationGracePeriodSeconds: 35  # calls in progress get rpc.drain_ms, by default 5 s, at each listener
-      securityContext: {{- toYaml $.Values.podSecurityContext | nindent 8 }}
+      securityContext: {{- toYaml $podSecurity | nindent 8 }}
       {{- with $.Values.imagePullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 6 }}
       {{- end }}
       {{- with $scheduling.priorityClassName }}
       priorityClassName: {{ quote . }}
       {{- end }}
-      {{- with $scheduling.nodeSelector }}
+      {{- with merge (dict) (dig $node "nodeSelector" dict ($.Values.perNode | default dict)) ($scheduling.nodeSelector | default dict) }}
       nodeSelector: {{- toYaml . | nindent 8 }}
       {{- end }}
       {{- with $scheduling.tolerations }}
@@ -128,12 +137,18 @@ spec:
       {{- end }}
       - {name: secret, secret: {secretName: {{ quote $node }}, defaultMode: 0440}}
       - {name: listeners, secret: {secretName: listeners, optional: true, defaultMode: 0440}}
+      {{- with $.Values.extraVolumes }}
+      {{- toYaml . | nindent 6 }}
+      {{- end }}
       containers:
       - name: node
         image: {{ quote $.Values.image }}
         imagePullPolicy: {{ $.Values.imagePullPolicy }}
         # The volume gets only links to the secrets, so a copy of it opens nothing.
         args: [serve, --config, /var/lib/qkms/node/node.toml, --secrets, /etc/qkms, --probe-listen, "[::]:9466"]
+        {{- with $.Values.extraEnv }}
+        env: {{- toYaml . | nindent 8 }}
+        {{- end }}
         ports:
         - {name: raft, containerPort: 9101}
         - {name: rpc, containerPort: 9201}
@@ -141,7 +156,7 @@ spec:
         - {name: crypto, containerPort: 9204}
         - {name: metrics, containerPort: 9465}
         {{- range $name, $port := $.Values.listeners.ports }}
-        - {name: {{ $name }}, containerPort: {{ $port }}}
+        - {name: {{ quote $name }}, containerPort: {{ $port }}}
         {{- end }}
         lifecycle:
           preStop:
@@ -172,4 +187,7 @@ spec:
         {{- end }}
         - {name: secret, mountPath: /etc/qkms, readOnly: true}
         - {name: listeners, mountPath: /etc/qkms/listeners, readOnly: true}
+        {{- with $.Values.extraVolumeMounts }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
 {{- end }}

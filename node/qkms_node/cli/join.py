@@ -22,8 +22,10 @@ from qkms_node.setup.join import join, review_config
 from qkms_node.setup.join_config import JoinOptions
 from qkms_node.setup.join_inherit import Inherited, list_references
 from qkms_node.setup.join_input import JoinFailed
+from qkms_node.setup.kubernetes import PROFILE, add_joined_node
+from qkms_node.setup.pods import is_mounted
 
-_FROM_RECORD = "Default: the address in the member record."
+_FROM_RECORD = "Default: the address in the member record; for a pod of the Helm chart, every address."
 
 
 @click.command("join", cls=NodeCommand)
@@ -99,6 +101,9 @@ def command(
     if layout.unit is not None:
         print(f"{config} is ready: sudo systemctl restart {layout.unit}")
         return
+    if inherited and inherited.pod:
+        _finish_pod(config.parent, inherited.pod, options)
+        return
     install = f"{INSTALL_NODE} {config.parent}"
     print(f"In production, start it with its secrets off the data disk: {install}")
     print("The following command is only for a node that runs by hand.")
@@ -106,6 +111,23 @@ def command(
         print(f"Then: qkms-node check --config {config} && qkms-node serve --config {config}")
     else:
         print(f"{config} is ready: qkms-node serve --config {config}")
+
+
+def _finish_pod(home: Path, node_id: str, options: JoinOptions) -> None:
+    """Makes the folder ready to become a Secret, and prints what remains to do. Raises JoinFailed."""
+    if not (options.raft_listen and options.rpc_listen):
+        print(f"{node_id} has the host name of a pod, so it listens at every address of that pod.")
+    try:
+        is_listed = add_joined_node(home, node_id)
+    except OSError as error:
+        raise JoinFailed(f"{node_id} has joined, but its Secret or forwarded port is missing: {error}") from None
+    except ValueError:
+        raise JoinFailed(f"{home.parent / PROFILE} is malformed; correct it, and add {node_id} there") from None
+    if is_listed:
+        print(f"{node_id} is now in kustomization.yaml. Add it to values.yaml.")
+    else:
+        print(f"Give {home} a seal.key, and add the node to kustomization.yaml, values.yaml and {PROFILE}.")
+    print('Then continue with "Add a node" in docs/operate/kubernetes.md.')
 
 
 @contextmanager
@@ -156,9 +178,9 @@ def _describe(inherited: Inherited, config: Path) -> Iterator[str]:
             yield f"Start the node with its {secret} on file descriptor {seal['secret_fd']}."
         else:
             yield f"The node starts sealed. Give it its {secret}: qkms-node unseal --config {config}"
-    if inherited.needs:
+    if needs := [need for need in inherited.needs if not (inherited.pod and is_mounted(need.path, config.parent))]:
         yield "Supply these before the node starts; secrets and keys need mode 0600:"
-        yield from (f"  {need}  ({need.field})" for need in inherited.needs)
+        yield from (f"  {need}  ({need.field})" for need in needs)
 
 
 def _summarize(value: Any) -> str:

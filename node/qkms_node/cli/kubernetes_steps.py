@@ -7,7 +7,8 @@ from shlex import quote
 from qkms.installation import find_shared_folder
 from qkms_node.cli.init_steps import SAFE, Step
 from qkms_node.setup.bootstrap import ClusterSpec
-from qkms_node.setup.kubernetes import DEFAULT_NAMESPACE, PROFILE, VALUES, find_namespace
+from qkms_node.setup.chart_values import find_sites
+from qkms_node.setup.kubernetes import DEFAULT_NAMESPACE, NAMESPACE_FILE, PROFILE, VALUES, find_namespace
 
 
 def install_chart(folder: Path, spec: ClusterSpec, *, for_restore: bool) -> Iterator[Step]:
@@ -20,12 +21,15 @@ def install_chart(folder: Path, spec: ClusterSpec, *, for_restore: bool) -> Iter
         scripts = f"NAMESPACE={namespace} {scripts}"
     profile = quote(str(folder / PROFILE))
     values = quote(str(folder / VALUES))
-    when = "Once the old data volumes are deleted" if for_restore else "Within an hour"
+    when = "Once the old data volumes and Secrets are deleted" if for_restore else "Within an hour"
     waiting = "" if for_restore else " --wait --timeout 15m"
     yield f"Set your image and the storage class of the backups in {folder / VALUES}.", []
+    if find_sites(spec):
+        yield "Under perNode in that file, make each nodeSelector match the machines of the node's site.", []
     yield (
         f"{when}, create the Secrets and start the nodes:",
         [
+            f"kubectl apply --filename {quote(str(folder / NAMESPACE_FILE))}",
             f"kubectl apply --server-side --force-conflicts --kustomize {quote(str(folder))}",
             f"helm install qkms {chart} --namespace {namespace} --values {values}{waiting}",
         ],

@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 import tomli_w
 
+from qkms.addresses import split_address
 from qkms_node.config.inheritance import DATA_DIR, DUTIES, Inheritance
 from qkms_node.setup.join_inherit import Choices, Inherited, inherit
 from qkms_node.setup.join_input import JoinFailed, SharedConfig
@@ -84,10 +85,14 @@ def render_config(
         names_kmes=any(kme.name for kme in kmes),
     )
     inherited = inherit(inheritance, shared, choices)
+    raft, rpc = me.raft_address, me.rpc_address
+    if inherited.pod:
+        # A forwarded port ends at the loopback address, and the pod's name may still lead to its predecessor.
+        raft, rpc = (f"[::]:{split_address(address)[1]}" for address in (raft, rpc))
     own = {
         "node": {"id": me.id, "data_dir": DATA_DIR},
-        "raft": {"listen": me.raft_address},
-        "rpc": {"listen": me.rpc_address},
+        "raft": {"listen": raft},
+        "rpc": {"listen": rpc},
         "tls": {**NAMES, "trust_domain": trust_domain},
     }
     table: dict[str, Any] = {}

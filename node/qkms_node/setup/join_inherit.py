@@ -25,6 +25,7 @@ from qkms_node.config.sections import Member
 from qkms_node.setup.join_input import JoinFailed, SharedConfig
 from qkms_node.setup.join_listeners import Listeners, is_bound, is_wildcard, share_machine, split_listen
 from qkms_node.setup.join_overrides import Table, convert, is_path, put, take, walk
+from qkms_node.setup.pods import is_mounted, is_pod
 from qkms_qkd.topology.addresses import format_host, is_local
 
 KEY_FILE = {"mode": "keyfile", "key_file": "seal.key"}
@@ -51,9 +52,11 @@ class Inherited:
     """The inherited sections of a new node.
 
     `needs`: what the node lacks. `waiting`: by duty, sections that are left out until their `Need` is met.
+    `pod`: the node's id if it will run in a pod of the Helm chart, and not on this machine.
     """
 
     origin: str = ""
+    pod: str = ""
     settings: Table = field(default_factory=dict)
     needs: list[Need] = field(default_factory=list)
     waiting: dict[str, Table] = field(default_factory=dict)
@@ -91,13 +94,14 @@ def inherit(
     the duties whose files it lacks, but never with another seal mode. Raises JoinFailed.
     """
     me = shared.me
-    result = Inherited()
+    result = Inherited(pod=me.id if is_pod(me) else "")
     is_successor = inheritance is not None and inheritance.origin.id == inheritance.replaces
     if inheritance is not None:
         result.origin = inheritance.origin.id
         result.settings = _select(inheritance, me, choices, is_successor=is_successor)
         _move_paths(result.settings, inheritance, me)
-        result.warnings += _move_listeners(result.settings, inheritance, shared, choices, is_taken)
+        is_taken_there = (lambda _host, _port: False) if result.pod else is_taken
+        result.warnings += _move_listeners(result.settings, inheritance, shared, choices, is_taken_there)
     settings = result.settings
     settings.setdefault("seal", dict(KEY_FILE))
     _override(settings, choices, me)
@@ -223,7 +227,7 @@ def _postpone(result: Inherited, choices: Choices) -> Iterator[str]:
     """Leaves out each duty that would keep the node from starting."""
     for need in list(_find_needs(result.settings, choices.folder)):
         duty = next((duty for duty, name in DUTIES.items() if need.field.startswith(f"{name}.")), None)
-        if need.field in choices.overrides:
+        if need.field in choices.overrides or (result.pod and is_mounted(need.path, choices.folder)):
             continue
         if need.field == "seal.key_file":
             result.settings["seal"] = dict(KEY_FILE)

@@ -1,39 +1,43 @@
-"""Adds what the Helm chart needs to a new cluster (`qkms-node init --kubernetes`).
+"""Adds what the Helm chart needs to a new cluster (`qkms-node init --kubernetes`), and to a node that joins it.
 
 DIR/NODE/seal.key, bootstrap    complete the node's folder, which becomes its Secret
 DIR/kustomization.yaml          makes the Secrets from those folders, so `kubectl apply` always sends what
-DIR/namespace.yaml              they hold now. The CA and the operator's key are in no Secret
+                                they hold now. The CA and the operator's key are in no Secret
+DIR/namespace.yaml              is applied separately
 DIR/values.yaml                 the chart's values, which the operator completes
 DIR/operator/forwarded.toml     a profile for `kubectl port-forward`; the nodes' certificates name its address
 """
 
-import json
 import re
 import secrets
 import time
+import tomllib
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 
 import tomli_w
 
+from qkms.addresses import split_address
 from qkms.fs import lookup
 from qkms.fs.atomic import replace_durably
-from qkms.fs.secret_folders import GITIGNORE
+from qkms.pki.authority import create_passphrase
+from qkms.pki.intermediates import CaFiles
+from qkms_node.setup import kustomization
 from qkms_node.setup.bootstrap import OPERATOR, BootstrapFailed, ClusterSpec
+from qkms_node.setup.chart_values import render_per_node, render_values
+from qkms_node.setup.pods import HOST, LISTENERS
 from qkms_node.setup.secrets_folder import PERMIT
 from qkms_qkd.topology.addresses import RAFT_PORT
 
 DEFAULT_NAMESPACE = "qkms"
-DEFAULT_NODES = tuple(f"qkms-{number}=qkms-{number}.qkms.{DEFAULT_NAMESPACE}.svc" for number in range(3))
-BACKUP_DIR = Path("/mnt/backups")
+NAMESPACE_FILE = "namespace.yaml"
 PROFILE = Path(OPERATOR, "forwarded.toml")
 VALUES = "values.yaml"
 
 _LOOPBACK = "127.0.0.1"
 _FIRST_PORT = 19201
 _SEAL_KEY = "seal.key"
-_LABEL = r"[a-z0-9](?:[a-z0-9-]*[a-z0-9])?"
-_HOST = re.compile(rf"(?P<node>{_LABEL})\.qkms\.(?P<namespace>{_LABEL})\.svc(\..+)?")
 
 _NAMESPACE = """\
 apiVersion: v1
@@ -43,31 +47,22 @@ metadata:
   labels:
     pod-security.kubernetes.io/enforce: restricted
 """
-_KUSTOMIZATION = """\
-# Makes a Secret of each node's folder. If you add a file to a folder, list it here.
-apiVersion: kustomize.config.k8s.io/v1beta1
-kind: Kustomization
-namespace: "{namespace}"
-resources: [namespace.yaml]
-generatorOptions:
-  disableNameSuffixHash: true
-secretGenerator:
-"""
-_VALUES = """\
-# Give this file to every `helm install` and `helm upgrade`.
-# `qkms docs examples/chart/values.yaml` lists all values.
-image: ""  # such as registry.example/qkms:1
-nodes: {nodes}
-backups:
-  storageClass: ""  # storage that does not fail together with the nodes' data; empty for the default class
-"""
+
+
+def list_default_nodes(folder: Path) -> list[str]:
+    """Returns ID=HOST for each node that the folder lists, or else for three. Raises BootstrapFailed."""
+    try:
+        ids = list(kustomization.read_types(folder)) or ["qkms-0", "qkms-1", "qkms-2"]
+    except OSError as error:
+        raise BootstrapFailed(f"{error.filename}: {error.strerror}") from error
+    return [f"{node}={node}.qkms.{DEFAULT_NAMESPACE}.svc" for node in ids]
 
 
 def find_namespace(spec: ClusterSpec) -> str:
     """Returns the namespace in the nodes' host names. Raises BootstrapFailed if the chart cannot run the nodes."""
     namespaces = set()
     for node in spec.nodes:
-        host = _HOST.fullmatch(node.host)
+        host = HOST.fullmatch(node.host)
         if host is None or host["node"] != node.id or node.raft_port != RAFT_PORT:
             raise BootstrapFailed(
                 f"--kubernetes: no pod can be {node.id} at {node.address()}; give each node an id of a-z 0-9 -, "
@@ -75,7 +70,7 @@ def find_namespace(spec: ClusterSpec) -> str:
             )
         if node.witness:
             raise BootstrapFailed(f"--kubernetes: the chart runs no witness; make {node.id} an ordinary node")
-        if node.id == "listeners":
+        if node.id == LISTENERS:
             raise BootstrapFailed("--kubernetes: listeners is the Secret that all nodes get; choose another id")
         namespaces.add(host["namespace"])
     if len(namespaces) > 1:
@@ -93,7 +88,7 @@ def adapt_to_pods(spec: ClusterSpec, folder: Path, *, for_restore: bool) -> Clus
     Raises BootstrapFailed, OSError.
     """
     namespace = find_namespace(spec)
-    earlier = folder / "namespace.yaml"
+    earlier = folder / NAMESPACE_FILE
     if lookup.exists(earlier) and not re.search(rf'name: "?{namespace}"?$', earlier.read_text(), re.MULTILINE):
         raise BootstrapFailed(
             f"--kubernetes: {earlier} names another namespace than {namespace}; give the --node options of your "
@@ -109,7 +104,32 @@ def adapt_to_pods(spec: ClusterSpec, folder: Path, *, for_restore: bool) -> Clus
     return replace(spec, files=files, extra_hosts=(_LOOPBACK,))
 
 
-def write_files(folder: Path, spec: ClusterSpec, *, renews: bool) -> None:
+def choose_secret_types(folder: Path, spec: ClusterSpec, *, for_restore: bool) -> dict[str, str]:
+    """Returns the type of each node's Secret, which stays as long as its seal key does. Raises OSError."""
+    previous = kustomization.read_types(folder)
+    return {
+        node.id: previous.get(node.id, kustomization.DEFAULT_TYPE)
+        if lookup.exists(folder / node.id / _SEAL_KEY) and not for_restore
+        else kustomization.create_type()
+        for node in spec.nodes
+    }
+
+
+def review_values(folder: Path, spec: ClusterSpec) -> Iterator[str]:
+    """Yields warnings if the values of an earlier `init` may not fit these nodes. Raises OSError."""
+    values = folder / VALUES
+    if not lookup.exists(values):
+        return
+    if dropped := sorted(kustomization.read_types(folder).keys() - {node.id for node in spec.nodes}):
+        yield (
+            f"WARNING: this leaves out {' and '.join(dropped)}. Run this command again with all nodes, or correct "
+            f"`nodes` in {values}: a node with its old volume prevents a restore."
+        )
+    if (per_node := render_per_node(spec)) and b"perNode" not in values.read_bytes():
+        yield f"WARNING: {values} does not bind the nodes to their sites and KMEs. Add this:\n{per_node}"
+
+
+def write_files(folder: Path, spec: ClusterSpec, types: Mapping[str, str], *, renews: bool) -> None:
     """Writes the files beside the nodes' folders, and keeps existing values. Raises OSError."""
     namespace = find_namespace(spec)
     ids = [node.id for node in spec.nodes]
@@ -122,17 +142,29 @@ def write_files(folder: Path, spec: ClusterSpec, *, renews: bool) -> None:
         "endpoints": {node: f"{_LOOPBACK}:{port}" for port, node in enumerate(ids, _FIRST_PORT)},
     }
     replace_durably(folder / PROFILE, tomli_w.dumps(profile).encode())
-    generators = "".join(_describe_secret(folder / node) for node in ids)
-    replace_durably(
-        folder / "kustomization.yaml", (_KUSTOMIZATION.format(namespace=namespace) + generators).encode()
-    )
-    replace_durably(folder / "namespace.yaml", _NAMESPACE.format(namespace=namespace).encode())
+    kustomization.write(folder, namespace, types)
+    replace_durably(folder / NAMESPACE_FILE, _NAMESPACE.format(namespace=namespace).encode())
     if not lookup.exists(folder / VALUES):
-        replace_durably(folder / VALUES, _VALUES.format(nodes=json.dumps(ids)).encode())
+        replace_durably(folder / VALUES, render_values(spec).encode())
 
 
-def _describe_secret(home: Path) -> str:
-    """Also lists the certificates that a company's CA has yet to supply, so that kubectl fails without them."""
-    names = {path.name for path in home.iterdir() if path.suffix != ".csr"} | {"ca.pem", "node.pem"}
-    names.discard(GITIGNORE)
-    return f'- name: "{home.name}"\n  files:\n' + "".join(f"  - {home.name}/{name}\n" for name in sorted(names))
+def add_joined_node(home: Path, node_id: str) -> bool:
+    """Completes the folder of a node that has joined, and lists it for kubectl and for forwarded ports.
+
+    Returns False, and changes nothing, unless `home` is DIR/NODE. Raises OSError, and ValueError if the profile
+    is malformed.
+    """
+    if home.name != node_id or not kustomization.read_types(home.parent):
+        return False
+    if not lookup.exists(home / _SEAL_KEY):
+        replace_durably(home / _SEAL_KEY, secrets.token_bytes(32), 0o600)
+    if not lookup.exists(passphrase := CaFiles.beside(home / "node.key").passphrase):
+        create_passphrase(passphrase)
+    kustomization.add(home)
+    if lookup.exists(path := home.parent / PROFILE):
+        profile = tomllib.loads(path.read_text())
+        endpoints = profile.setdefault("endpoints", {})
+        port = max((split_address(address)[1] + 1 for address in endpoints.values()), default=_FIRST_PORT)
+        endpoints.setdefault(node_id, f"{_LOOPBACK}:{port}")
+        replace_durably(path, tomli_w.dumps(profile).encode())
+    return True

@@ -1,15 +1,20 @@
 """`qkms-node init --kubernetes` writes complete Secrets, and never replaces the seal keys of running nodes."""
 
+import re
+import subprocess
 from pathlib import Path
 
 import pytest
 import yaml
 from click.testing import CliRunner
 
+from qkms_client.cli.main import main as qkms
 from qkms_client.profile import load_profile
 from qkms_node.cli.main import main
 from qkms_node.config.node import load
 from qkms_node.pki.csr import hosts_of
+from qkms_node.setup.kubernetes import add_joined_node
+from runbooks.documented_commands import ROOT
 
 
 @pytest.fixture(autouse=True)
@@ -58,6 +63,55 @@ def test_only_a_restore_replaces_the_seal_keys():
     assert "copy-backups" in init("--ca qkms/ca --for-restore")
     assert read_all("seal.key").isdisjoint(keys)
     assert Path("qkms/values.yaml").read_text() == "image: mine"
+
+
+def list_types():
+    return [
+        each["type"] for each in yaml.safe_load(Path("qkms/kustomization.yaml").read_text())["secretGenerator"]
+    ]
+
+
+def test_a_secret_of_0_7_0_keeps_its_type_as_long_as_its_seal_key():
+    init()
+    path = Path("qkms/kustomization.yaml")
+    path.write_text(re.sub(r"  type: .*\n", "", path.read_text()))
+    Path("qkms/qkms-2/seal.key").unlink()
+    init("--ca qkms/ca")
+    assert [each == "Opaque" for each in list_types()] == [True, True, False]
+
+
+def test_a_node_joins_a_reformatted_kustomization_and_is_part_of_a_restore():
+    init()
+    path = Path("qkms/kustomization.yaml")
+    path.write_text(yaml.safe_dump(yaml.safe_load(path.read_text()) | {"sortOptions": {"order": "fifo"}}))
+    Path("qkms/qkms-3").mkdir()
+    Path("qkms/qkms-3/node.toml").touch()
+    assert add_joined_node(Path("qkms/qkms-3"), "qkms-3")
+    types = list_types()
+    assert len(set(types)) == 4
+    assert "WARNING" not in init("--ca qkms/ca")
+    assert list_types() == types
+    assert "each of the 4 nodes" in init("--ca qkms/ca --for-restore")
+    assert "qkms-2 and qkms-3" in init("--ca qkms/ca --for-restore --node qkms-0=qkms-0.qkms.qkms.svc")
+
+
+def test_earlier_values_get_advice_for_their_sites():
+    init()
+    said = init("--ca qkms/ca " + " ".join(f"--kme qkms-{n}=https://kme-{n}.example" for n in range(3)))
+    assert len(set(re.findall(r"zone: .*", said))) == 3
+    assert said.count('- {"ports": [{"port": 443}]}') == 3
+
+
+def test_ports_are_forwarded_for_an_issued_profile(tmp_path):
+    init()
+    issue = "--profile qkms/operator/forwarded.toml --timeout 0.1 cert issue operator alice --ca qkms/ca"
+    assert CliRunner().invoke(qkms, issue.split()).exit_code == 0
+    Path("kubectl").symlink_to("/bin/true")
+    command = [ROOT / "examples/kubernetes/forward-ports", "alice/profile.toml"]
+    with subprocess.Popen(command, env={"PATH": f"{tmp_path}:/usr/bin:/bin"}, stdout=subprocess.PIPE) as script:
+        lines = [script.stdout.readline() for _ in range(3)]
+        script.terminate()
+    assert lines[2] == b"Forwarding 127.0.0.1:19203 to qkms-2\n"
 
 
 def test_a_restore_does_not_aim_at_another_namespace():
