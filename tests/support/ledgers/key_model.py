@@ -25,6 +25,7 @@ class Version:
     activated: bool = False
     deactivated: bool = False
     destroy_ms: int = 0
+    grace_ms: int = 0
     confirmed: set[str] = field(default_factory=set)
 
 
@@ -176,7 +177,7 @@ class Key:
             version.state = "COMPROMISED"
         return ""
 
-    def destroy(self, number: int, grace_ms: int, now_ms: int) -> str:
+    def destroy(self, number: int, grace_ms: int, now_ms: int, *, is_chosen: bool = False) -> str:
         version = self.numbered(number)
         if version is None:
             return "VERSION_NOT_FOUND"
@@ -185,11 +186,12 @@ class Key:
         if self.protected:
             return "DELETION_PROTECTED"
         if version.state == "DESTROY_SCHEDULED":
-            return ""
+            return "ILLEGAL_TRANSITION" if is_chosen and grace_ms != version.grace_ms else ""
         if version.state not in {"DEACTIVATED", "SUSPENDED", "COMPROMISED"}:
             return "ILLEGAL_TRANSITION"
         version.state = "DESTROY_SCHEDULED"
         version.destroy_ms = now_ms + grace_ms
+        version.grace_ms = grace_ms
         return ""
 
     def restore(self, number: int) -> str:

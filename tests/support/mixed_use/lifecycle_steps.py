@@ -173,7 +173,9 @@ async def destroy(walk):
     if key.primary > 1 and walk.chance(0.6):
         number = walk.rng.randrange(1, key.primary)
     grace_ms = DEFAULT_GRACE_MS if grace_ms is None else grace_ms
-    refusals = walk.deny(caller, key.name, "keys.destroy") or key.destroy(number, grace_ms, walk.now_ms)
+    refusals = walk.deny(caller, key.name, "keys.destroy") or key.destroy(
+        number, grace_ms, walk.now_ms, is_chosen=grace is not None
+    )
     await walk.expect(caller.sdk.destroy_version(key.name, number, grace=grace), refusals)
     probe = partial(cancel_destruction, walk, key, number) if walk.chance(0.4) else partial(compare, walk, key)
     walk.add_bound(key.numbered(number).destroy_ms, probe, ERASING_MS)

@@ -97,6 +97,7 @@ async def trim(walk):
     for version in trimmed:
         if version.state not in ENDED:
             version.state = "DESTROY_SCHEDULED"
+            version.grace_ms = DEFAULT_GRACE_MS
             version.destroy_ms = walk.now_ms + DEFAULT_GRACE_MS
     walk.add_bound(walk.now_ms + DEFAULT_GRACE_MS, partial(compare, walk, key), ERASING_MS)
     await compare(walk, key)
