@@ -23,9 +23,9 @@ from qkms_qkd.http.tls import TlsFiles, TlsFilesError
 TABLES: dict[str, Sequence[Case]] = {"skip": SKIP_CASES, "etsi014": ETSI014_CASES}
 _IDENTITY_FORMS = "dns:NAME, ip:ADDRESS, cn:NAME, a URI, or sha256:FINGERPRINT"
 _CONCLUSIONS = {
-    True: "qkms will work with these KMEs.",
-    False: "qkms will NOT work with these KMEs: it needs keys of 256 bits in both directions.",
-    None: "It is unknown whether qkms will work, because not both directions could be tested.",
+    True: "A cluster will work with these KMEs.",
+    False: "A cluster will NOT work with these KMEs: it needs keys of 256 bits in both directions.",
+    None: "It is unknown whether a cluster will work, because not both directions could be tested.",
 }
 _Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 

@@ -87,7 +87,7 @@ def test_cases_without_their_party_are_not_run_and_not_counted_as_conforming(net
     assert (done.returncode, done.stderr) == (0, "")
     assert "needs --peer-url and the peer's certificate" in done.stdout
     assert "0 deviates, 0 unknown, 4 not run, 0 differs\n" in done.stdout
-    assert "It is unknown whether qkms will work" in done.stdout
+    assert "It is unknown whether a cluster will work" in done.stdout
 
 
 def test_a_kme_that_gives_no_response_is_unknown_not_conforming(
