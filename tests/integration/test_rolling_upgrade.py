@@ -55,6 +55,7 @@ class Release:
         command = [self.python, LOAD, profile]
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as load:
             try:
+                assert load.stdout.readline() == "running\n"
                 yield
                 output, _ = load.communicate("", timeout=patient(60))
             finally:

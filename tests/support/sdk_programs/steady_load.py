@@ -1,7 +1,8 @@
 """Uses a cluster until standard input ends, then prints `{"done": …, "errors": […]}`. Argument: a client profile.
 
 It runs with the SDK of any release. Every call must succeed: the SDK is to hide the restart of a node. At the
-end, every acknowledged version must exist and every ciphertext must decrypt.
+end, every acknowledged version must exist and every ciphertext must decrypt. It prints `running` after its first
+round of calls.
 """
 
 import json
@@ -35,6 +36,8 @@ def main() -> None:
             except (QkmsError, AssertionError) as error:
                 errors.append(f"{name}: {error!r}")
             done += 1
+            if done == 1:
+                print("running", flush=True)
         errors += [
             f"{name}: lost a version" for name in primaries if kms.get_key(name).primary_version != primaries[name]
         ]
