@@ -43,7 +43,7 @@ PAST_FAULTS: dict[str, PastFault] = {
             Edit(f"{NODE}/consensus/raft/proposals.py", "if proposal.is_abandoned():", "if False:"),
             Edit(
                 f"{CLIENT}/transport/failures/retry.py",
-                "return isinstance(error, e.RequestIdReused)",
+                "return isinstance(error, e.RequestIdReused | e.KeyDeleted | e.AlgorithmUnsuitable)",
                 "return not isinstance(error, e.PermissionDenied)",
             ),
         ),
