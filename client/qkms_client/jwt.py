@@ -5,7 +5,7 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
-from qkms.installation import advise_extra
+from qkms.fs.installation import advise_extra
 from qkms_client.errors import AlgorithmUnsuitable, InvalidField, VersionConflict
 from qkms_client.key_objects import PrivateKey, load_private_key
 from qkms_client.sync.client import Client

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from qkms.cli.parameters import STREAM
-from qkms.installation import advise_extra
+from qkms.fs.installation import advise_extra
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure

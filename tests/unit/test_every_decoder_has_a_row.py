@@ -58,7 +58,7 @@ ELSEWHERE = {
     "RSA keys of KMIP: test_rsa_formats": {"qkms_node.keys.encodings.rsa_formats"},
     "form fields of the console: test_console": {"qkms_client.console.audit", "qkms_client.console.key_tools"},
     "durations as options: test_durations": {"qkms.cli.parameters", "qkms_client.cli.periods"},
-    "what pip recorded of the installation: test_installation": {"qkms.installation"},
+    "what pip recorded of the installation: test_installation": {"qkms.fs.installation"},
     "numbers of an already decoded key: test_rsa_soundness": {"qkms_node.keys.encodings.rsa_soundness"},
     "used by `qkms_node.keys.encodings.forms`, which has rows; also test_der": {"qkms.crypto.der"},
     "used by `qkms_client.codec.decode`, which has rows": {"qkms_client.codec.mapping"},

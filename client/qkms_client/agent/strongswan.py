@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, TypeVar
 
-from qkms.installation import advise_extra
+from qkms.fs.installation import advise_extra
 from qkms_client.agent.rotation import AgreedKey
 from qkms_client.agent.target import Target, TargetFailed
 

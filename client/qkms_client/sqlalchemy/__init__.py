@@ -6,7 +6,7 @@ try:
     from qkms_client.sqlalchemy.columns import EncryptedBytes, EncryptedString, blind_index, render_item
     from qkms_client.sqlalchemy.rotation import Reencryption, reencrypt
 except ModuleNotFoundError as error:
-    from qkms.installation import advise_extra
+    from qkms.fs.installation import advise_extra
 
     raise ImportError(
         f"qkms_client.sqlalchemy needs the package {error.name}; {advise_extra('sqlalchemy')}"

@@ -12,7 +12,7 @@ cluster. `cut` takes its quorum away. Needs the extra `qkms[testing]`.
 try:
     from qkms_client.testing.server import MemoryServer
 except ModuleNotFoundError as error:
-    from qkms.installation import advise_extra
+    from qkms.fs.installation import advise_extra
 
     raise ImportError(f"qkms_client.testing needs the package {error.name}; {advise_extra('testing')}") from error
 

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from shlex import quote
 
-from qkms.installation import find_shared_folder
+from qkms.fs.installation import find_shared_folder
 from qkms.pki import classical
 from qkms.pki.algorithms import CAPABLE_TLS, PAGE
 from qkms_node.setup.bootstrap import METRICS_OFFSET, OPERATOR, PROMETHEUS, ClusterSpec, find_classical_ca

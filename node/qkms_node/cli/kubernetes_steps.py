@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from shlex import quote
 
-from qkms.installation import find_shared_folder
+from qkms.fs.installation import find_shared_folder
 from qkms_node.cli.init_steps import SAFE, Step
 from qkms_node.setup.bootstrap import ClusterSpec
 from qkms_node.setup.chart_values import find_sites

@@ -6,9 +6,9 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from qkms.fs import lookup
+from qkms.fs.installation import advise_extra
 from qkms.fs.permissions import describe_exposure
 from qkms.fs.redaction import describe_secret_file
-from qkms.installation import advise_extra
 from qkms_node.cli.foreign_files import find_foreign_files
 from qkms_node.config.fields import ConfigError
 from qkms_node.config.layout import Layout, locate_record

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from shlex import quote
 
-from qkms.installation import advise_extra
+from qkms.fs.installation import advise_extra
 from qkms.sites import format_analysis
 from qkms_node.cli.init_steps import Step, explain_algorithm, finish, number_steps, start_nodes
 from qkms_node.setup.bootstrap import OPERATOR, ClusterSpec

@@ -47,7 +47,7 @@ def qkms_chaos() -> NoReturn:
 
 def missing_extra(program: str, extra: str, error: ModuleNotFoundError) -> str:
     """Explains how to install the extra."""
-    from qkms.installation import advise_extra  # not at the top, where Ctrl-C is not yet handled
+    from qkms.fs.installation import advise_extra  # not at the top, where Ctrl-C is not yet handled
 
     return f"{program} needs the package {error.name}; {advise_extra(extra)}"
 

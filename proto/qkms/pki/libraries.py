@@ -3,7 +3,7 @@
 import re
 from importlib import import_module
 
-from qkms.installation import format_install_command
+from qkms.fs.installation import format_install_command
 
 _FIRST_RELEASES = {"grpcio": ("grpc", "1.86.1"), "cryptography": ("cryptography", "49")}
 """By package: its module, and the release that is needed. Older ones report a closed socket, or a TypeError."""

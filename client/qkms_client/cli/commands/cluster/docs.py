@@ -6,7 +6,7 @@ from pathlib import Path
 import click
 
 from qkms.fs import lookup
-from qkms.installation import find_shared_folder
+from qkms.fs.installation import find_shared_folder
 from qkms_client.cli import manual
 
 

@@ -10,13 +10,13 @@ from qkms.errors import InvalidInput
 from qkms.fs import lookup
 from qkms.fs.blocking import read_descriptor
 from qkms.fs.bounded import read_file
+from qkms.fs.installation import advise_extra
 from qkms.fs.passphrases import (
     MAX_SEAL_INPUT_BYTES,
     list_unseal_attempts,
 )
 from qkms.fs.permissions import describe_exposure
 from qkms.fs.redaction import describe_secret_file
-from qkms.installation import advise_extra
 from qkms_node.config.sections import SealSection
 from qkms_node.service.root_store.seals.keyfile import KeyFileSeal
 from qkms_node.service.root_store.seals.passphrase import PassphraseSeal

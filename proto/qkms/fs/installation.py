@@ -13,7 +13,7 @@ from urllib.parse import unquote
 
 from qkms.fs import lookup
 
-_PACKAGE = Path(__file__).parent
+_PACKAGE = Path(__file__).parents[1]
 
 
 def find_shared_folder() -> Path:
