@@ -40,6 +40,8 @@ class FaultyClock:
             "FAKETIME_TIMESTAMP_FILE": str(file),
             "FAKETIME_CACHE_DURATION": "1",
             "DONT_FAKE_MONOTONIC": "1",
+            # Otherwise timed waits end at once, and so threads spin while they wait for the GIL.
+            "FAKETIME_FORCE_MONOTONIC_FIX": "0",
         }
 
     def set(self, offset_s: float) -> None:
