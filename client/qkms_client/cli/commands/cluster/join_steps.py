@@ -10,6 +10,11 @@ from qkms_client.types import Grade, Member, MemberRole, NodeStatus, Replacement
 
 def list_join_steps(client: Client, member: Member, statuses: Sequence[NodeStatus]) -> Iterator[str]:
     """Yields what the printed `qkms-node join` needs besides, and what follows it."""
+    newest = max(statuses, key=lambda status: status.revision, default=None)
+    if newest is not None and any(each.id == member.id and each.joined for each in newest.members):
+        yield f"{member.id} is already a member, so the command only gives it a new key and certificate."
+        yield f"Use its present folder as --dir. Under systemd, use sudo and --dir /etc/qkms/{member.id}."
+        return
     yield from _list_root_steps(client, member, statuses)
     if member.role is MemberRole.LEARNER:
         yield f"To make it a voter once it runs: qkms cluster promote {member.id}"

@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 
 import click
+from click.core import ParameterSource
 
 from qkms.cli.parameters import STREAM, DiskPath
 from qkms.pki.authority import AuthorityUnusable
@@ -91,6 +92,9 @@ def replace(
         raise click.UsageError("--ca-passphrase-file needs --ca")
     if place["host"] and (place["raft_address"] and place["rpc_address"]):
         raise click.UsageError("--host has no effect beside both addresses; remove it")
+    has_host_option = click.get_current_context().get_parameter_source("host") is ParameterSource.COMMANDLINE
+    if has_host_option and old == new and not (place["host"] or place["raft_address"] or place["rpc_address"]):
+        warn(f"--host is empty, perhaps because a variable is not set, so {new} keeps its present addresses")
     if ca is not None:
         _check_ca(ca, ca_passphrase_file)
     effects().retry_advice = "go on as said above"

@@ -103,3 +103,19 @@ def test_add_shows_the_token_if_the_wait_is_interrupted(qkms: Line, monkeypatch:
     assert interrupted.exit_code == 9
     assert "The token: node-7." in interrupted.stdout
     assert "the token above is valid" in interrupted.stderr
+
+
+def test_a_member_that_is_added_again_is_told_to_keep_its_folder(qkms: Line) -> None:
+    member = json.loads(qkms("members", "--json").stdout)[0]
+    where = ("--raft-address", member["raft_address"], "--rpc-address", member["rpc_address"])
+    again = qkms("add", member["id"], *where, "--sae-id", member["sae_id"], "--no-wait")
+    assert "Use its present folder" in again.stderr
+    new = qkms("add", "node-8", *ADD, "--no-wait")
+    qkms("remove", "node-8")
+    assert "qkms cluster promote node-8" in new.stderr
+
+
+def test_a_replacement_warns_that_an_empty_host_keeps_the_addresses(qkms: Line) -> None:
+    replace = ("replace", "memory-1", "memory-1", "--dry-run")
+    assert "--host is empty" in qkms(*replace, "--host", "").stderr
+    assert "--host is empty" not in qkms(*replace).stderr
