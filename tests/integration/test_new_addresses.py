@@ -73,6 +73,7 @@ def test_all_addresses_change_at_once(shell):
     shell.renumber(shell.folder / "example/operator/profile.toml")
     assert shell.run("qkms decrypt payments < encrypted") == "secret\n"
     shell.wait_until_shown("qkms status", *SECTION)
+    assert "address-unrecorded" in shell.run("qkms status")
 
     cluster = SimpleNamespace(shell=shell, folder=shell.folder)
     for node in NODES:
@@ -91,6 +92,7 @@ def test_all_addresses_change_at_once(shell):
     shell.run("qkms keys rotate payments")
     shell.wait_until("qkms status", r"can take 1 node failure|^(west|east)-1 .*QKD\+PQC", 3)
     assert shell.run("qkms decrypt payments < encrypted") == "secret\n"
+    assert "address-unrecorded" not in shell.run("qkms status")
     members = json.loads(shell.run("qkms cluster members --json"))
     assert {member["id"]: member["rpc_address"] for member in members} == {
         node: shell.localize(f"10.0.1.{number}:9201") for node, number in NODES.items()

@@ -14,6 +14,7 @@ from qkms_node.assembly.unusable_files import list_unusable_files
 from qkms_node.config.disk_secrets import check_secret_files
 from qkms_node.config.node import Config
 from qkms_node.config.safeguards import check_safeguards
+from qkms_node.config.sections import Member
 from qkms_node.ledger.sites.topology import get_declaration
 from qkms_node.ledger.state import State, voters
 from qkms_node.service.cluster.certificates import Certificates
@@ -50,9 +51,9 @@ class Conditions:
         foreign = tuple(f"spiffe://{domain.name}/" for domain in self._config.tls.trust_domains)
         yield from check_holders(self._rules.reserved_holders, foreign)
         with self._store.view() as state:
-            witnesses = check_witnesses(state)
+            members = check_witnesses(state) + check_addresses(state, self._config.me)
             issuers = list(state.issuers)
-        yield from witnesses
+        yield from members
         yield from check_classical_parts(self._config, issuers, set(self._list_groups()))
 
     def _list_groups(self) -> Iterator[tuple[str, str]]:
@@ -81,3 +82,16 @@ def check_witnesses(state: State) -> list[Report]:
         return []
     text = f"of {len(voting)} voters, {len(witnesses)} are witnesses ({', '.join(witnesses)})"
     return [Report("too-many-witnesses", f"{text}, so the ledger's time depends on their clocks")]
+
+
+def check_addresses(state: State, me: Member) -> list[Report]:
+    """Reports a node that has moved, while the other members still call it at its recorded addresses."""
+    record = state.members.get(me.id)
+    if record is None or len(state.members) == 1:
+        return []
+    recorded = f"{record.raft_address} and {record.rpc_address}"
+    configured = f"{me.raft_address} and {me.rpc_address}"
+    if recorded == configured:
+        return []
+    text = f"node.toml gives this node the addresses {configured}, but the cluster has recorded {recorded}"
+    return [Report("address-unrecorded", text)]

@@ -156,6 +156,8 @@ def warnings(config: Config, placed: Config | None = None) -> Iterator[str]:
             f"add it with `qkms cert renew FILE --ca FOLDER --host {host}`, or ask your company's CA. If the node "
             "has moved, see docs/operate/members.md#change-all-addresses"
         )
+    for name in sorted(config.raft.dial.keys() - {member.id for member in config.cluster.members}):
+        yield f"raft.dial: {name} is not in cluster.members; unless that node joined later, correct its id"
     if not config.access.admin:
         yield NO_ADMINISTRATOR
     for report in check_secret_files(config, is_new=not lookup.is_visible(config.node.data_dir / ROOT_STORE)):

@@ -92,6 +92,13 @@ def test_what_may_be_intended_is_a_warning(home: Path) -> None:
     assert ["does not name kms.example.org" in w for w in warnings(config)] == [True]
 
 
+def test_a_mistyped_id_in_raft_dial_is_a_warning(home: Path) -> None:
+    path = home / "node.toml"
+    dial = f'[raft.dial]\n{load(path).node.id} = "127.0.0.1:1"\nndoe-2 = "127.0.0.1:2"\n'
+    path.write_text(f"{path.read_text()}\n{dial}")
+    assert [warning.split()[:2] for warning in warnings(load(path))] == [["raft.dial:", "ndoe-2"]]
+
+
 def test_the_advice_for_a_new_host_works(home: Path) -> None:
     before = load(home / "node.toml")
     config = changed(home, f'rpc_address = "{before.me.rpc_address}"', 'rpc_address = "kms.example.org:9201"')

@@ -16,13 +16,13 @@ from qkms.pki.development import DevelopmentPki, is_development_ca
 from qkms_client import AsyncClient
 from qkms_dev.cluster.config import overlay_file
 from qkms_node.access.rule_warnings import RuleWarnings
-from qkms_node.assembly.conditions import check_holders, check_witnesses
+from qkms_node.assembly.conditions import check_addresses, check_holders, check_witnesses
 from qkms_node.cli.main import main
 from qkms_node.config import disk_secrets
 from qkms_node.config.disk_secrets import check_secret_files
 from qkms_node.config.node import load
 from qkms_node.config.safeguards import check_safeguards
-from qkms_node.config.sections import Rule
+from qkms_node.config.sections import Member, Rule
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.access.records import RuleRecord
 from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
@@ -170,6 +170,12 @@ def test_reserved_permissions_of_others_are_reported_until_denied():
 @pytest.mark.parametrize(("nodes", "witnesses", "reports"), [("ab", "w", 0), ("a", "w", 1), ("ab", "vw", 1)])
 def test_witnesses_must_be_a_minority(nodes, witnesses, reports):
     assert len(check_witnesses(found(*nodes, witnesses=witnesses).state)) == reports
+
+
+@pytest.mark.parametrize(("nodes", "rpc", "reports"), [("ab", "a:2", 0), ("ab", "new:2", 1), ("a", "new:2", 0)])
+def test_a_new_address_must_be_recorded_if_other_members_use_it(nodes, rpc, reports):
+    me = Member(id="a", raft_address="a:1", rpc_address=rpc, sae_id="a")
+    assert len(check_addresses(found(*nodes).state, me)) == reports
 
 
 async def list_codes(node):
