@@ -8,12 +8,15 @@ import click
 from qkms.fs import lookup
 from qkms.fs.installation import find_shared_folder
 from qkms_client.cli import manual
+from qkms_client.cli.options import shared_option
+from qkms_client.cli.output import print_json
 
 
 @click.command()
 @click.argument("words", nargs=-1, metavar="[PAGE | WORDS...]")
 @click.option("--path", "as_path", is_flag=True, help="Print where a page, or a file of examples/, is installed.")
-def docs(words: tuple[str, ...], as_path: bool) -> None:
+@shared_option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+def docs(words: tuple[str, ...], as_path: bool, as_json: bool) -> None:
     """Read or search the manual of this release.
 
     Give a page as messages cite it, or words to search for. Without arguments, it lists the pages. It needs
@@ -33,16 +36,25 @@ def docs(words: tuple[str, ...], as_path: bool) -> None:
     query = " ".join(words).strip()
     cited, _, anchor = query.lstrip("(").rstrip(").,;:").partition("#")
     is_known = re.search(r"[/#.]", query) and manual.match_names(cited, list(files))
+    result: object
     if as_path:
-        click.echo(files[_choose(cited, list(files))] if words else root)
+        text = str(files[_choose(cited, list(files))] if words else root)
+        result = {"path": text}
     elif is_known or re.fullmatch(r"(docs|examples)/\S*|\S+\.md", cited):
         name = _choose(cited, list(files))
-        click.echo_via_pager(_read(name, files[name], anchor).rstrip())
+        text = _read(name, files[name], anchor).rstrip()
+        result = {"page": name, "text": text}
     else:
         pages = {
             name: path.read_text("utf-8") for name, path in files.items() if path in paths and path.suffix == ".md"
         }
-        click.echo_via_pager(_search(pages, query) if query else _list_pages(pages))
+        text, result = _search(pages, query) if query else _list_pages(pages)
+    if as_json:
+        print_json(result)
+    elif as_path:
+        click.echo(text)
+    else:
+        click.echo_via_pager(text)
 
 
 def _choose(cited: str, names: list[str]) -> str:
@@ -68,13 +80,15 @@ def _read(name: str, path: Path, anchor: str) -> str:
     return section
 
 
-def _search(pages: dict[str, str], query: str) -> str:
+def _search(pages: dict[str, str], query: str) -> tuple[str, list[dict[str, str]]]:
     if not (found := manual.search(pages, query.split())):
         nearest = manual.list_nearest(query, list(pages)) or ["docs/README.md"]
         raise click.ClickException("\n  ".join([f"no section has {query!r}; try other words, or:", *nearest]))
-    return "\n".join(f"{citation}\n    {line}" for citation, line in found)
+    text = "\n".join(f"{citation}\n    {line}" for citation, line in found)
+    return text, [{"section": citation, "line": line} for citation, line in found]
 
 
-def _list_pages(pages: dict[str, str]) -> str:
+def _list_pages(pages: dict[str, str]) -> tuple[str, list[dict[str, str]]]:
+    rows = [{"page": name, "title": manual.split_sections(page)[0].title} for name, page in pages.items()]
     width = max(map(len, pages))
-    return "\n".join(f"{name:{width}}  {manual.split_sections(page)[0].title}" for name, page in pages.items())
+    return "\n".join(f"{row['page']:{width}}  {row['title']}" for row in rows), rows

@@ -1,5 +1,6 @@
 """`qkms docs` shows what messages cite, and helps with what it does not know."""
 
+import json
 import re
 from functools import cache
 
@@ -81,3 +82,55 @@ def test_a_search_needs_all_words_and_puts_the_headings_of_guides_first():
 )
 def test_an_unknown_page_gets_the_nearest_names(words, status, offered):
     assert offered in docs(*words, status=status)
+
+
+def test_json_is_printed_if_the_option_is_before_or_after_the_command():
+    page = "docs/operate/deploy.md"
+    listed = CliRunner().invoke(main, ["--json", "docs"]).stdout
+    assert {"page": page, "title": "Deploying a cluster"} in json.loads(listed)
+    assert {"section": f"{page}#ports", "line": "Ports"} in json.loads(docs("--json", "ports"))
+    assert json.loads(docs("--json", page)) == {"page": page, "text": docs(page).rstrip()}
+    assert json.loads(docs("--json", "--path", page)) == {"path": str(ROOT / page)}
+
+
+@pytest.mark.parametrize(
+    ("term", "guide"),
+    [
+        ("dual control", "operate/approvals"),
+        ("four eyes", "operate/approvals"),
+        ("control groups", "operate/approvals"),
+        ("rollback", "operate/upgrade"),
+        ("key rotation", "develop/keys"),
+        ("key deletion", "develop/keys"),
+        ("envelope encryption", "develop/local-encryption"),
+        ("encryption context", "develop/sdk"),
+        ("crypto shredding", "develop/erasure"),
+        ("field level encryption", "develop/columns"),
+        ("RBAC", "operate/access"),
+        ("ACL", "operate/access"),
+        ("key policy", "operate/access"),
+        ("multi-tenancy", "operate/access"),
+        ("audit trail", "operate/audit"),
+        ("CloudTrail", "operate/audit"),
+        ("HSM", "operate/seals"),
+        ("auto-unseal", "integrations/vault"),
+        ("BYOK", "integrations/byok"),
+        ("OIDC", "operate/logins"),
+        ("workload identity", "operate/logins"),
+        ("rate limit", "operate/limits"),
+        ("multi-region", "operate/sites"),
+        ("high availability", "operate/sites"),
+        ("failover", "operate/standby"),
+        ("DR replication", "operate/standby"),
+        ("air-gapped", "start/install"),
+        ("alerting", "operate/monitoring"),
+        ("mTLS", "operate/listeners"),
+        ("clock skew", "operate/clocks"),
+        ("hardware requirements", "operate/capacity"),
+        ("encryption at rest", "integrations/kubernetes"),
+        ("Docker", "operate/containers"),
+    ],
+)
+def test_a_term_of_the_field_finds_its_guide_among_the_first_three(term, guide):
+    found = json.loads(docs("--json", term))
+    assert f"docs/{guide}.md" in [each["section"].partition("#")[0] for each in found[:3]]
