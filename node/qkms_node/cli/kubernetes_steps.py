@@ -8,7 +8,8 @@ from qkms.fs.installation import find_shared_folder
 from qkms_node.cli.init_steps import SAFE, Step
 from qkms_node.setup.bootstrap import ClusterSpec
 from qkms_node.setup.chart_values import find_sites
-from qkms_node.setup.kubernetes import DEFAULT_NAMESPACE, NAMESPACE_FILE, PROFILE, VALUES, find_namespace
+from qkms_node.setup.kubernetes import DEFAULT_NAMESPACE, PROFILE, VALUES, find_namespace
+from qkms_node.setup.kustomization import NAMESPACE_FILE
 
 
 def install_chart(folder: Path, spec: ClusterSpec, *, for_restore: bool) -> Iterator[Step]:

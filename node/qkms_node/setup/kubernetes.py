@@ -26,12 +26,12 @@ from qkms.pki.intermediates import CaFiles
 from qkms_node.setup import kustomization
 from qkms_node.setup.bootstrap import OPERATOR, BootstrapFailed, ClusterSpec
 from qkms_node.setup.chart_values import render_per_node, render_values
+from qkms_node.setup.kustomization import NAMESPACE_FILE
 from qkms_node.setup.pods import HOST, LISTENERS
 from qkms_node.setup.secrets_folder import PERMIT
 from qkms_qkd.topology.addresses import RAFT_PORT
 
 DEFAULT_NAMESPACE = "qkms"
-NAMESPACE_FILE = "namespace.yaml"
 PROFILE = Path(OPERATOR, "forwarded.toml")
 VALUES = "values.yaml"
 
@@ -105,18 +105,27 @@ def adapt_to_pods(spec: ClusterSpec, folder: Path, *, for_restore: bool) -> Clus
 
 
 def choose_secret_types(folder: Path, spec: ClusterSpec, *, for_restore: bool) -> dict[str, str]:
-    """Returns the type of each node's Secret, which stays as long as its seal key does. Raises OSError."""
+    """Returns the type of each node's Secret, which stays as long as its seal key does. Raises OSError.
+
+    A Secret of 0.7.0 also stays Opaque in a restore.
+    """
     previous = kustomization.read_types(folder)
-    return {
-        node.id: previous.get(node.id, kustomization.DEFAULT_TYPE)
-        if lookup.exists(folder / node.id / _SEAL_KEY) and not for_restore
-        else kustomization.create_type()
-        for node in spec.nodes
-    }
+    types = {}
+    for node in spec.nodes:
+        kind = previous.get(node.id, kustomization.DEFAULT_TYPE)
+        may_stay = not for_restore or kind == kustomization.DEFAULT_TYPE
+        has_seal_key = lookup.exists(folder / node.id / _SEAL_KEY)
+        types[node.id] = kind if has_seal_key and may_stay else kustomization.create_type()
+    return types
 
 
-def review_values(folder: Path, spec: ClusterSpec) -> Iterator[str]:
-    """Yields warnings if the values of an earlier `init` may not fit these nodes. Raises OSError."""
+def review_earlier_files(folder: Path, spec: ClusterSpec) -> Iterator[str]:
+    """Yields warnings if the files of an earlier `init` are unsafe, or may not fit these nodes. Raises OSError."""
+    if kustomization.lists_namespace(folder):
+        yield (
+            f"WARNING: `kubectl delete --kustomize {folder}` would delete the namespace, with all data and "
+            "backups. See docs/releases/advisories.md#another-init-could-replace-a-clusters-secrets"
+        )
     values = folder / VALUES
     if not lookup.exists(values):
         return
@@ -125,7 +134,7 @@ def review_values(folder: Path, spec: ClusterSpec) -> Iterator[str]:
             f"WARNING: this leaves out {' and '.join(dropped)}. Run this command again with all nodes, or correct "
             f"`nodes` in {values}: a node with its old volume prevents a restore."
         )
-    if (per_node := render_per_node(spec)) and b"perNode" not in values.read_bytes():
+    if (per_node := render_per_node(spec)) and not re.search(rb"(?m)^[^#\n]*perNode", values.read_bytes()):
         yield f"WARNING: {values} does not bind the nodes to their sites and KMEs. Add this:\n{per_node}"
 
 

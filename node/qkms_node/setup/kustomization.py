@@ -2,9 +2,11 @@
 
 A Secret gets a random type whenever its node gets a new seal key. Kubernetes never changes the type of a Secret,
 so it refuses the folder of another `init`, but accepts edits of this one.
-The Secrets of 0.7.0 have the type Opaque.
 
 The namespace is not among the resources, because `kubectl delete --kustomize` would delete it with all its claims.
+
+A file of 0.7.0 has neither guard, and only its owner adds them. Their restore scripts expect the type Opaque to
+stay, and a tool that prunes would delete a namespace that is no longer listed.
 """
 
 import re
@@ -20,6 +22,7 @@ from qkms_node.setup.pods import LABEL
 
 NAME = "kustomization.yaml"
 DEFAULT_TYPE = "Opaque"
+NAMESPACE_FILE = "namespace.yaml"
 
 _HEAD = """\
 # Makes a Secret of each node's folder. If you add a file to a folder, list it here.
@@ -27,7 +30,7 @@ _HEAD = """\
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: "{namespace}"
-generatorOptions:
+{resources}generatorOptions:
   disableNameSuffixHash: true
 secretGenerator:
 """
@@ -44,7 +47,7 @@ def create_type() -> str:
 def read_types(folder: Path) -> dict[str, str]:
     """Returns the type of each listed node's Secret, or nothing if there is no file. Raises OSError."""
     types = {}
-    if generators := _GENERATORS.search(re.sub(r"#.*", "", _read(folder))):
+    if generators := _GENERATORS.search(_read_without_comments(folder)):
         for entry in generators[0].split(f"\n{generators['indent']}-"):
             if node := re.search(rf"({LABEL})/node\.toml", entry):
                 stated = re.search(r"""\btype: *["']?([\w./-]+)""", entry)
@@ -52,10 +55,16 @@ def read_types(folder: Path) -> dict[str, str]:
     return types
 
 
+def lists_namespace(folder: Path) -> bool:
+    """Returns whether the namespace is among the file's resources. Raises OSError."""
+    return NAMESPACE_FILE in _read_without_comments(folder)
+
+
 def write(folder: Path, namespace: str, types: Mapping[str, str]) -> None:
     """Replaces the file with one for the nodes in `types`. Raises OSError."""
     entries = "".join(_describe_secret(folder / node, kind) for node, kind in types.items())
-    replace_durably(folder / NAME, (_HEAD.format(namespace=namespace) + entries).encode())
+    resources = f"resources: [{NAMESPACE_FILE}]\n" if lists_namespace(folder) else ""
+    replace_durably(folder / NAME, (_HEAD.format(namespace=namespace, resources=resources) + entries).encode())
 
 
 def add(home: Path) -> None:
@@ -69,6 +78,10 @@ def add(home: Path) -> None:
 
 def _read(folder: Path) -> str:
     return (folder / NAME).read_text(errors="replace").rstrip() + "\n" if lookup.exists(folder / NAME) else ""
+
+
+def _read_without_comments(folder: Path) -> str:
+    return re.sub(r"#.*", "", _read(folder))
 
 
 def _describe_secret(home: Path, kind: str) -> str:

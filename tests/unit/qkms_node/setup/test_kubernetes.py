@@ -80,6 +80,17 @@ def test_a_secret_of_0_7_0_keeps_its_type_as_long_as_its_seal_key():
     assert [each == "Opaque" for each in list_types()] == [True, True, False]
 
 
+@pytest.mark.parametrize("option", ["", "--for-restore"])
+def test_a_folder_of_0_7_0_keeps_its_namespace_and_types(option):
+    init()
+    path = Path("qkms/kustomization.yaml")
+    assert "resources" not in yaml.safe_load(path.read_text())
+    path.write_text("resources: [namespace.yaml]\n" + re.sub(r"  type: .*\n", "", path.read_text()))
+    assert "would delete the namespace" in init(f"--ca qkms/ca {option}")
+    assert yaml.safe_load(path.read_text())["resources"] == ["namespace.yaml"]
+    assert list_types() == ["Opaque"] * 3
+
+
 def test_a_node_joins_a_reformatted_kustomization_and_is_part_of_a_restore():
     init()
     path = Path("qkms/kustomization.yaml")
@@ -97,6 +108,7 @@ def test_a_node_joins_a_reformatted_kustomization_and_is_part_of_a_restore():
 
 def test_earlier_values_get_advice_for_their_sites():
     init()
+    Path("qkms/values.yaml").write_text("image: mine  # perNode comes later")
     said = init("--ca qkms/ca " + " ".join(f"--kme qkms-{n}=https://kme-{n}.example" for n in range(3)))
     assert len(set(re.findall(r"zone: .*", said))) == 3
     assert said.count('- {"ports": [{"port": 443}]}') == 3
