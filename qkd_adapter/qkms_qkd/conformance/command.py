@@ -83,6 +83,7 @@ def conformance_command(
     The test draws and discards a few dozen keys of the link.
 
     Exit status: 0 when nothing deviates, 1 when a case deviates or gets no response, 2 for an invalid option.
+    Only the protocol's cases count for it. To learn whether qkms will work, a script reads qkms_works from --json.
     """
     for address in (url, peer_url or url):
         if not address.startswith("https://"):
@@ -107,7 +108,7 @@ def conformance_command(
         fail(error)
     counts = Counter(verdict.outcome for verdict in verdicts)
     print((_format_json if as_json else _format_text)(url, protocol, verdicts, counts, needs))
-    if any(each.outcome in ("deviates", "unknown") for each in (*verdicts, *needs)):
+    if counts["deviates"] or counts["unknown"]:
         raise click.exceptions.Exit(FAILED)
 
 
@@ -140,7 +141,7 @@ def _format_text(
     if judge_needs(needs) and any(each.outcome == "differs" for each in needs):
         conclusion += " First see to each of its needs above that differs."
     return "\n".join(
-        [*_format_cases(verdicts), f"{protocol} at {url}: {total}", "", *_format_cases(needs), conclusion]
+        [*_format_cases(verdicts), "", *_format_cases(needs), "", conclusion, f"{protocol} at {url}: {total}"]
     )
 
 

@@ -24,8 +24,8 @@ _EXHAUSTED = re.compile(
     r"|not available|unavailable key|than available|exceeds the (generated|available|stored)"
 )
 _NOT_FOUND = re.compile(r"not found|unknown key|no such key|(does|do) not exist")
-_KEY_GONE = re.compile(r"\bkeys?\b.*\b(expired|not found|not exist)|(expired|unknown|no such) keys?\b")
-_CREDENTIALS = re.compile(r"certificate|token|licen[cs]e|(api|access|private|public) key|key stream")
+_KEY_GONE = re.compile(r"\bkeys?\b[^:,;]*\b(expired|not found|not exist)|(expired|unknown) keys?\b")
+_CREDENTIALS = re.compile(r"certificate|token|session|licen[cs]e|(api|access|private|public).key|key stream")
 _MESSAGES = ("message", "detail", "error", "description", "reason")
 _NONE: Mapping[int, LinkErrorCode] = MappingProxyType({})
 
@@ -114,10 +114,10 @@ def refusal(kme: str, response: HttpResponse, bare: Mapping[int, LinkErrorCode] 
 def _explain_denial(kme: str, status: int, message: str) -> LinkError:
     """Some KMEs also answer 401 or 403 for an empty store or an expired key, which only their message tells."""
     words = _normalize(message)
-    if _KEY_GONE.search(words) and not _CREDENTIALS.search(words):
-        return LinkError(kme, "KEY_NOT_FOUND", f"returned HTTP {status}: {message}")
     if _EXHAUSTED.search(words):
         return LinkError(kme, "STORE_EXHAUSTED", f"returned HTTP {status}: {message}")
+    if _KEY_GONE.search(words) and not _CREDENTIALS.search(words):
+        return LinkError(kme, "KEY_NOT_FOUND", f"returned HTTP {status}: {message}")
     return LinkError(
         kme,
         "KME_UNAUTHORIZED",

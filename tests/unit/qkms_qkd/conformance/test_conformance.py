@@ -86,7 +86,7 @@ def test_cases_without_their_party_are_not_run_and_not_counted_as_conforming(net
     done = qkms_kme(*arguments(network, "skip", others=False))
     assert (done.returncode, done.stderr) == (0, "")
     assert "needs --peer-url and the peer's certificate" in done.stdout
-    assert "0 deviates, 0 unknown, 4 not run, 0 differs\n" in done.stdout
+    assert done.stdout.rstrip().endswith("0 deviates, 0 unknown, 4 not run, 0 differs")
     assert "It is unknown whether a cluster will work" in done.stdout
 
 
@@ -147,12 +147,12 @@ async def lying(network: KmeNetwork, protocol: str, deviation: str) -> AsyncIter
         ("wrong_length", ["deviates"] * 2),
     ],
 )
-async def test_a_pair_that_qkms_cannot_use_fails(network, capsys, monkeypatch, protocol, deviation, outcomes):
+async def test_a_pair_that_qkms_cannot_use_is_named(network, capsys, monkeypatch, protocol, deviation, outcomes):
     monkeypatch.setitem(TABLES, protocol, ())
     async with lying(network, protocol, deviation) as place:
         status = await asyncio.to_thread(run_command, [*arguments(network, protocol)[:-1], place, "--json"])
     report = json.loads(capsys.readouterr().out)
-    assert (status, report["qkms_works"]) == (1, False)
+    assert (status, report["qkms_works"]) == (0, False)
     assert [each["outcome"] for each in report["needs"][:2]] == outcomes
 
 

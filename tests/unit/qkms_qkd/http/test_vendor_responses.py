@@ -116,6 +116,9 @@ def test_other_refusals_of_a_draw_do_not_count_as_an_empty_store(code: int, text
         ("EXPIRED_KEY", "KEY_NOT_FOUND"),
         ("No access to this key: the certificate has expired", "KME_UNAUTHORIZED"),
         ("API key expired", "KME_UNAUTHORIZED"),
+        ("API-key expired", "KME_UNAUTHORIZED"),
+        ("Key request denied: SAE not found", "KME_UNAUTHORIZED"),
+        ("key store empty, requested keys not found", "STORE_EXHAUSTED"),
         ("This SAE is suspended", "KME_UNAUTHORIZED"),
     ],
 )
