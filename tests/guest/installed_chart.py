@@ -5,6 +5,7 @@ other suites, because the emulated CPU needs many minutes.
 """
 
 import os
+import re
 import subprocess
 import time
 import tomllib
@@ -75,14 +76,15 @@ class Admin:
         path.write_text(yaml.safe_dump(yaml.safe_load(path.read_text()) | values))
 
     def adapt_to_guest(self):
-        """After `init`: raises the timeouts, and sets the guest's clock, so that new certificates are valid."""
+        """Raises the timeouts in new folders, and sets the guest's clock, so that new certificates are valid."""
         for path in self.folder.glob("example/qkms-?/node.toml"):
             config = tomllib.loads(path.read_text())
             config["raft"] |= SLOW_RAFT
-            config["root"]["confirm_timeout_ms"] = 120_000
+            config.setdefault("root", {})["confirm_timeout_ms"] = 120_000
             path.write_text(tomli_w.dumps(config))
         profile = self.folder / "example/operator/forwarded.toml"
-        profile.write_text(f"timeout_s = 180\nattempt_timeout_s = 60\n{profile.read_text()}")
+        timeouts = {"timeout_s": 180, "attempt_timeout_s": 60}
+        profile.write_text(tomli_w.dumps(tomllib.loads(profile.read_text()) | timeouts))
         self.type(f'{RIG} guest <<<"date -s @$(date +%s)"')
 
     def list_pods(self, field):
@@ -102,7 +104,7 @@ def admin(tmp_path_factory):
     (made.folder / "safe").mkdir()
     try:
         made.rig("up", str(ROOT / "var/kubelet"))
-        made.rig("volumes", *(f"volume-{number}" for number in range(12)))
+        made.rig("volumes", *(f"volume-{number}" for number in range(13)))
         yield made
     finally:
         if made.forwarding.running:
@@ -115,7 +117,7 @@ def test_install(admin):
     output = admin.type(init)
     admin.adapt_to_guest()
     admin.set_values(
-        image="localhost/qkms:1", scheduling={"separateMachines": False}, resources={"requests": {"cpu": "250m"}}
+        image="localhost/qkms:1", scheduling={"separateMachines": False}, resources={"requests": {"cpu": "100m"}}
     )
     output += admin.type(install)
     admin.forwarding.start()
@@ -140,6 +142,30 @@ def test_lose_a_volume(admin):
     assert admin.type(ask) != before
 
 
+def test_add_a_node(admin):
+    announce, join, start = read_blocks(PAGE, "Add a node")
+    add, forward = announce.strip().splitlines()
+    printed = admin.type(add)
+    [fingerprint] = re.findall(r"--ca-fingerprint (\S+)", printed)
+    [token] = re.findall(r"The token: (\S+)", printed)
+    admin.type(f"""
+        {forward}
+        trap "kill $!" EXIT
+        until ss --listening --numeric --tcp | grep -q 127.0.0.1:9203; do sleep 1; done
+        FINGERPRINT={fingerprint}
+        echo {token} | {join.strip()}
+    """)
+    admin.adapt_to_guest()
+    admin.set_values(nodes=[f"qkms-{number}" for number in range(4)])
+    admin.type(start)
+    admin.forwarding.terminate()
+    admin.forwarding.start()
+    admin.wait_until("qkms cluster members --node qkms-3")
+    admin.wait_until("qkms cluster promote qkms-3")
+    admin.wait_until("qkms status --check")
+    admin.wait_until("kubectl exec -n qkms replicaset/qkms-3 -- ls /mnt/backups | grep 'qkms-3.*backup$'")
+
+
 def test_restore_a_key_that_the_first_node_missed(admin):
     admin.type("kubectl delete replicaset qkms-0 -n qkms --cascade=foreground")
     admin.keep_message("second")
@@ -149,6 +175,7 @@ def test_restore_a_key_that_the_first_node_missed(admin):
     output = admin.type(start)
     output += admin.type("".join(f"cat safe/*-[123].txt | {line}\n" for line in restore.splitlines()))
     require_shown(PAGE, "Restore a backup", output)
+    assert "qkms-3" in admin.type("qkms cluster members")
     admin.require_message("first")
     admin.require_message("second")
     admin.wait_until("qkms status --check")
