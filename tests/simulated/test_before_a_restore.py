@@ -66,3 +66,24 @@ def test_a_revoked_operator_changes_nothing_and_leaves_no_request_to_approve(tmp
         await sim.operator.add_member("node-4", "node-4:9101", "node-4:9201")
 
     run()
+
+
+def test_the_report_names_a_duty_that_the_new_nodes_lack(tmp_path):
+    sections = {"backup": BackupSection(dir=tmp_path)}
+
+    @simulated(policy="pqc_only", configure=lambda config: replace(config, **sections))
+    async def run(sim):
+        await sim.operator.create_key("payments")
+        await asyncio.sleep(10)  # virtual time, in which the nodes record their settings
+        await sim.operator.save_backup((file := io.BytesIO()).write, passphrase=PASSPHRASE, argon2_memory_kib=8192)
+        for host in sim.hosts.values():
+            _lose(host)
+        sim.truth.lose_cluster()
+        sections["backup"] = None
+        sim.install_initial(await_restore=True)
+        sim.operator = sim.connect(OPERATOR)
+        await wait_for_root(sim)
+        result = await sim.operator.restore_backup(file, "node-1", passphrase=PASSPHRASE)
+        assert any("that node-1 lacks: backup;" in each for each in result.report.warnings)
+
+    run()

@@ -107,7 +107,7 @@ def inherit(
     _override(settings, choices, me)
     if not is_successor:
         result.warnings += _postpone(result, choices)
-    result.needs = list(_find_needs(settings, choices.folder))
+    result.needs = list(find_needs(settings, choices.folder))
     result.warnings += _review(settings, inheritance, me, choices)
     return result
 
@@ -225,7 +225,7 @@ def _override(settings: Table, choices: Choices, me: Member) -> None:
 
 def _postpone(result: Inherited, choices: Choices) -> Iterator[str]:
     """Leaves out each duty that would keep the node from starting."""
-    for need in list(_find_needs(result.settings, choices.folder)):
+    for need in list(find_needs(result.settings, choices.folder)):
         duty = next((duty for duty, name in DUTIES.items() if need.field.startswith(f"{name}.")), None)
         if need.field in choices.overrides or (result.pod and is_mounted(need.path, choices.folder)):
             continue
@@ -237,7 +237,8 @@ def _postpone(result: Inherited, choices: Choices) -> Iterator[str]:
             result.waiting_needs.setdefault(duty, []).append(need)
 
 
-def _find_needs(settings: Table, folder: Path) -> Iterator[Need]:
+def find_needs(settings: Table, folder: Path) -> Iterator[Need]:
+    """Yields what the settings name, and a node in `folder` lacks."""
     for name, table, key, kind in walk(settings):
         if not is_path(kind):
             if isinstance(table[key], str) and HIDDEN in table[key]:

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from qkms.durations import describe_duration
 from qkms.v1 import cluster_pb2 as pb
 from qkms_node.access.guard import Guard
-from qkms_node.config.inheritance import APPROVALS
+from qkms_node.config.inheritance import APPROVALS, DUTIES, list_duties, select_inherited
 from qkms_node.config.node import Config
 from qkms_node.ledger.access.tokens import expiry_after
 from qkms_node.ledger.certificates.matching import find_revocation, format_name
@@ -217,6 +217,12 @@ def _list_warnings(draft: Draft, header: pb.BackupHeader, target: Target, end_ms
         yield (
             "the backup's cluster had access.approvers, and this one has none, so one operator's certificate gets "
             "every key; set it in every node.toml (docs/operate/approvals.md)"
+        )
+    former = {duty for each in backup.member_settings.values() for duty in each.duties if duty in DUTIES}
+    if config.cluster.await_restore and (lacking := former.difference(list_duties(select_inherited(config)))):
+        yield (
+            f"the backup's nodes had settings that {config.node.id} lacks: {', '.join(sorted(lacking))}; "
+            "add those that you still need to each node.toml"
         )
     guard = Guard(config.access.rules, config.access.admin, lambda: nullcontext(backup))
     if not guard.allows(target.principal, "backup.restore"):

@@ -1,0 +1,77 @@
+"""`qkms-node init --inherit` gives a restored cluster the protections and listeners of the lost one."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from qkd_rigs.topologies import edit_example
+from qkms_dev.cluster.config import overlay_file
+from qkms_node.cli.main import main
+from qkms_node.config.node import load
+
+RESTORE = "--ca witness/ca --for-restore --inherit node.toml --dir new"
+
+
+def init(options, *, succeeds=True):
+    done = CliRunner().invoke(main, f"init {options}", catch_exceptions=False)
+    assert (done.exit_code == 0) == succeeds, done.output
+    return done.output
+
+
+def edit(**sections):
+    overlay_file(Path("node.toml"), {"node": sections}, "node")
+
+
+@pytest.fixture(autouse=True)
+def lost_cluster(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for name, network in (("old", "10.0.0"), ("new", "10.0.1")):
+        addresses = {f"nodes.{i}.address": f"{network}.{i + 1}" for i in range(3)}
+        Path(f"{name}.toml").write_bytes(edit_example("witness", addresses))
+    init("--topology old.toml --ca-algorithm ml-dsa-65 --metrics --backup-dir old --approver a --approver b")
+    shutil.copy("witness/west-1/node.toml", ".")
+
+
+def test_every_node_gets_the_settings_at_its_own_address():
+    edit(integrations={"kmip": {"listen": "10.0.0.1:5696"}}, qkd={"min_store": 77})
+    assert "supply" not in init(f"{RESTORE} --topology new.toml")
+    lost, east, witness = (
+        load(Path(home, "node.toml")) for home in ("witness/west-1", "new/east-1", "new/cloud-1")
+    )
+    assert east.access == witness.access == lost.access
+    assert (east.integrations.kmip.listen, east.backup) == ("10.0.1.2:5696", lost.backup)
+    assert (east.qkd.min_store, [kme.kme_id for kme in east.kmes]) == (77, ["kme-east"])
+    assert (witness.metrics.tls_listen, witness.metrics.client_ca.name) == ("10.0.1.3:9465", "classical-ca.pem")
+    assert (witness.integrations.kmip, witness.backup, witness.qkd) == (None, None, None)
+
+
+def test_options_take_precedence():
+    edit(backup={"keep": 5}, access={"rules": [{"principals": ["x"], "actions": ["keys.get"], "keys": ["*"]}]})
+    init(f"{RESTORE} --node n=10.0.1.1 --backup-dir other --approver c --approver d --metrics")
+    new = load(Path("new/n/node.toml"))
+    assert (new.backup.dir.name, new.backup.keep, new.root.policy) == ("other", 5, "pqc_only")
+    assert [name[-1] for name in new.access.approvers] == ["c", "d"]
+    assert [rule.principals for rule in new.access.rules] == [("x",), ("external:metrics/prometheus",)]
+
+
+def test_a_missing_file_is_named():
+    edit(integrations={"kmip": {"listen": "10.0.0.1:5696", "client_ca": "array.pem"}})
+    edit(seal={"mode": "passphrase", "secret_file": "seal.secret"})
+    said = init(f"{RESTORE} --topology new.toml")
+    assert "new/east-1/array.pem (integrations.kmip.client_ca)" in said
+    assert "new/east-1/seal.secret (seal.secret_file)" in said
+
+
+@pytest.mark.parametrize(
+    ("file", "problem"),
+    [
+        ("witness/cloud-1/node.toml", "a witness"),
+        ("node.toml", "trust domain witness"),
+        ("none.toml", "none.toml"),
+    ],
+)
+def test_an_unfit_file_is_refused(file, problem):
+    assert problem in init(f"--node n=10.0.1.1 --dir new --inherit {file}", succeeds=False)
+    assert not Path("new").exists()
