@@ -70,6 +70,7 @@ def replace_nodes(cluster, backups):
     """Starts new nodes as the runbook says, and returns its last commands: the dry run and the restore."""
     shell = cluster.shell
     home = cluster.folder
+    shutil.copy(home / "example/node-1/node.toml", home / "example")
     for node in NODES:
         shutil.rmtree(home / "example" / node)
     runbook = "".join(read_blocks(PAGE, "Restore a cluster"))
@@ -77,8 +78,6 @@ def replace_nodes(cluster, backups):
         runbook.replace("/mnt/backups", str(backups))
     )
     shell.run(f"{by_hand(pack)}\n{unpack}\n{init}")
-    unhurried.slow_elections(home / "example")
-    configure(cluster)
     assert "scp -r example/node-$n " in copy
     for node in NODES:
         shutil.copytree(home / "example" / node, home / f"machine-{node}" / node)
