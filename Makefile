@@ -41,7 +41,7 @@ export UV_PYTHON_DOWNLOADS := never
 export PYTHONDONTWRITEBYTECODE :=
 
 .DEFAULT_GOAL := help
-.PHONY: help demo up unit test test-all test-slow test-guest test-kubelet test-tools manifests lint docs reference coverage chaos soak fuzz bench-consensus bench-snapshots \
+.PHONY: help demo up unit test test-all test-slow test-life test-guest test-kubelet test-tools manifests lint docs reference coverage chaos soak fuzz bench-consensus bench-snapshots \
 	bench-api bench-services bench-logins bench-keys bench-pulses diagrams pictures stubs protos go sync-client check-types check-source check-stubs dist packages wireguard toxiproxy h2spec others compiler softhsm tunnels
 
 help: ## show the targets
@@ -65,6 +65,9 @@ test-all: test ## run `test`, then `test-slow`
 
 test-slow: .venv/.collected ## run the slow tests, and list the ten slowest; tests that need a missing tool are skipped
 	$(TESTS) -m "slow and not soak" --durations=10 $(if $(DEADLINE),$(AS_IN_CI))
+
+test-life: .venv/.synced ## take one cluster with every protection through the runbooks; needs root and test-tools
+	QKMS_NO_SKIPS=1 $(RUN) pytest --exitfirst --verbose --durations=0 tests/life/whole_manual.py
 
 test-guest: dist ## follow the deployment guide in an emulated Debian with systemd; needs root on Debian
 	@$(MAKE) --no-print-directory packages PACKAGES="$(GUEST_PACKAGES)"

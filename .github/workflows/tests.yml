@@ -47,7 +47,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test-all, chaos]
+        target: [test-all, test-life, chaos]
     steps:
       - uses: actions/checkout@v5
         with:

@@ -4,8 +4,7 @@ import json
 import os
 import re
 import signal
-from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import ExitStack, closing
+from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
@@ -15,51 +14,18 @@ from qkd_rigs.topologies import edit_example
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import patient
 from real_clusters import unhurried
+from runbooks.two_terminals import TwoTerminals
 from runbooks.typed_joins import replace_while_joining
-from runbooks.walkthrough import Shell, by_hand, read_blocks
+from runbooks.walkthrough import by_hand, read_blocks
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 PAGE = "operate/approvals.md"
 NODES = ("west-1", "east-1", "cloud-1")
 INIT = "qkms-node init --topology witness.toml --approver alice --approver bob --approver carol"
-ID = re.compile(r"(?<=approve )[\w-]+/[0-9a-f]{16}")
 
 
-class TwoTerminals(Shell):
-    """Bob answers each id that a command prints. `read` has what he was shown."""
-
-    def __init__(self, folder):
-        super().__init__(folder, BIN)
-        self.answer = "y\n"
-        self.read = []
-        self._screens = 0
-
-    def _execute(self, line, at, typed):
-        self._screens += 1
-        screen = self.folder / f"screen-{self._screens}"
-        screen.touch()
-        answered = set()
-        with ExitStack() as stack:
-            terminal = ThreadPoolExecutor()
-            stack.callback(terminal.shutdown, wait=False)  # after a failure, the command may wait for long
-            running = terminal.submit(super()._execute, f"({line}\n) 2>&1 | tee {screen}", at, typed)
-            while not wait([running], timeout=0.1).done:
-                for asked in set(ID.findall(screen.read_text())) - answered:
-                    answered.add(asked)
-                    approve = ID.sub(asked, read_blocks(PAGE, "Ask and approve")[1])
-                    self.read.append(super()._execute(approve, ".", self.answer).stdout)
-                    assert f"{asked} is " in self.read[-1]
-        return running.result()
-
-    def run_approved(self, block, effect, **options):
-        """Runs commands that need an approval for this effect, and for no other."""
-        self.read.clear()
-        output = self.run(block, **options)
-        assert self.read
-        assert all(effect in shown for shown in self.read), self.read
-        return output
-
+class WitnessTerminals(TwoTerminals):
     def require_shown(self, page, *headings):
         self._outputs = [each.replace("spiffe://witness/", "spiffe://example/") for each in self._outputs]
         super().require_shown(page, *headings)
@@ -77,7 +43,7 @@ def read_runbook(page, heading):
 
 @pytest.fixture
 def shell(tmp_path):
-    with closing(TwoTerminals(tmp_path)) as shell:
+    with closing(WitnessTerminals(tmp_path, BIN)) as shell:
         text = edit_example("witness").decode().replace("127.0.0.1", shell.localize("10.0.0.1"))
         (tmp_path / "witness.toml").write_text(text)
         setting, status = read_runbook("approvals", "Name the approvers")

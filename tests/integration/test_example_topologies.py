@@ -19,6 +19,7 @@ from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, wait_for
 from qkms_qkd.topology import parse_topology
 from qkms_qkd.topology.examples import NAMES
+from runbooks.typed_vendor import VENDOR_NETWORK, certify_vendors_kmes, request, sign
 from runbooks.walkthrough import Shell, read_blocks
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
@@ -101,15 +102,6 @@ def test_declared_relay_carries_the_root(shell):
     assert {tuple(hop["declared_relays"]) for hop in path if hop["qkd_key_id"]} == {("kme-middle-w",)}
 
 
-def sign(shell, ca, request, certificate):
-    signer = f"-CA {ca}.pem -CAkey {ca}.key"
-    shell.run(f"openssl x509 -req -in {request} {signer} -copy_extensions copy -out {certificate}")
-
-
-def request(shell, name, options):
-    shell.run(f"openssl req -newkey rsa:2048 -nodes -subj /CN={name} -keyout {name}.key {options}")
-
-
 def test_company_ca_signs_the_requests_of_nodes_and_kmes(shell):
     def sign_requests():
         request(shell, "company", "-x509 -addext keyUsage=keyCertSign -out company.pem")
@@ -120,30 +112,12 @@ def test_company_ca_signs_the_requests_of_nodes_and_kmes(shell):
     follow_init(shell, edit_example("one-link").decode(), "--company-ca", sign_requests)
 
 
-VENDOR_NETWORK = """
-data_dir = "vendor/{site}"
-trust_domain = "vendor.example"
-tls = { ca = "vendor.pem", certificate = "{site}.pem", private_key = "{site}.key" }
-sites = [
-  { id = "KMS_A", listen = "10.0.0.1:9301", link_listen = "10.0.0.1:9401", saes = ["SAE_0", "SAE_1"] },
-  { id = "KMS_B", listen = "10.0.0.1:9302", link_listen = "10.0.0.1:9402", saes = ["SAE_2"] },
-]
-links = [{ sites = ["KMS_A", "KMS_B"], length_km = 20, pulse_rate_hz = 1e8 }]
-"""
 OLD_KME = """
 import runpy
 from qkms import tls
 tls._OPTIONS |= tls.SSL.OP_NO_TLSv1_3
 runpy.run_module("qkms_qkd.kme", run_name="__main__")
 """
-
-
-def certify_vendors_kmes(shell):
-    request(shell, "vendor", "-x509 -addext keyUsage=keyCertSign -out vendor.pem")
-    for kme in ("KMS_A", "KMS_B"):
-        names = shell.localize(f"IP:10.0.0.1,URI:spiffe://vendor.example/kme/{kme}")
-        request(shell, kme, f"-addext subjectAltName={names} -out request")
-        sign(shell, "vendor", "request", f"{kme}.pem")
 
 
 def test_an_ml_dsa_cluster_gets_its_root_from_kmes_without_any_post_quantum_tls(shell):

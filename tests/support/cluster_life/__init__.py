@@ -1,0 +1,1 @@
+"""One cluster with every recommended protection, its stages from the manual, and the check after each."""
