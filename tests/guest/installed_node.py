@@ -111,7 +111,7 @@ def test_the_node_starts_without_its_backup_mount_and_with_one_that_refuses_root
     guest.run(f"systemctl restart {UNIT}")
     wait_for_status(guest, "backup-failing.*sudo -u qkms touch")
     guest.run(r"printf '[bucket]\ntype = alias\nremote = /srv\n' > /etc/qkms/rclone.conf")
-    type_block(guest, read_blocks("operate/backup.md", "Back up to a bucket")[1])
+    type_block(guest, read_blocks("reference/backups.md", "Mount a bucket")[1])
     assert "Permission denied" in guest.run("stat /mnt/backups", status=1)
     wait_for_status(guest, "^OK")
     guest.run(f"systemctl restart {UNIT}; {QKMS} keys rotate first")

@@ -128,6 +128,7 @@ def test_a_scheduled_check_only_warns_of_backups_from_before_a_new_ca(run, saved
     save_under(successor, "second.backup")
     assert "first.backup is not from the present CA" in check("ca-2", "--max-age=7h", code=0).stderr
     check("ca-2")
+    run("backup", "check", f"{tmp_path}/first.backup", f"--ca={tmp_path}/ca-2/bundle.pem")
     save_under(first, "forged.backup")
     assert "forged.backup: FAILED" in check("ca-2", "--max-age=7h").stdout
 

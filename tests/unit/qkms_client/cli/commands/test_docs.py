@@ -96,6 +96,11 @@ def test_json_is_printed_if_the_option_is_before_or_after_the_command():
 @pytest.mark.parametrize(
     ("term", "guide"),
     [
+        ("split brain", "operate/recovery"),
+        ("disaster recovery", "operate/recovery"),
+        ("quorum loss", "operate/recovery"),
+        ("snapshot", "operate/backup"),
+        ("Shamir", "operate/backup"),
         ("dual control", "operate/approvals"),
         ("four eyes", "operate/approvals"),
         ("control groups", "operate/approvals"),
