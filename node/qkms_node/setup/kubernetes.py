@@ -91,8 +91,8 @@ def adapt_to_pods(spec: ClusterSpec, folder: Path, *, for_restore: bool) -> Clus
     earlier = folder / NAMESPACE_FILE
     if lookup.exists(earlier) and not re.search(rf'name: "?{namespace}"?$', earlier.read_text(), re.MULTILINE):
         raise BootstrapFailed(
-            f"--kubernetes: {earlier} names another namespace than {namespace}; give the --node options of your "
-            "first init, or another --dir"
+            f"--kubernetes: {earlier} names another namespace than {namespace}; give --node for each present "
+            "node, or another --dir"
         )
     is_new = not for_restore and not any(lookup.exists(folder / node.id) for node in spec.nodes)
     permit = f"{int(time.time()) if is_new else 0}\n".encode()
