@@ -175,6 +175,7 @@ def test_restore_a_key_that_the_first_node_missed(admin):
     output = admin.type(start)
     output += admin.type("".join(f"cat safe/*-[123].txt | {line}\n" for line in restore.splitlines()))
     require_shown(PAGE, "Restore a backup", output)
+    assert "has no node" not in output
     assert "qkms-3" in admin.type("qkms cluster members")
     admin.require_message("first")
     admin.require_message("second")

@@ -222,6 +222,8 @@ def test_helm_stops_no_pod_and_keeps_the_data(release):
 
     release.helm("uninstall")
     assert release.list_ids("pvc,secrets") == kept
+    copy = f"NAMESPACE={release.namespace} examples/kubernetes/copy-backups copy"
+    assert re.findall(r"the claim backups-(\S+) has no node", release.plane.type(copy, status=1)) == NODES
     release.helm("install")
 
     release.follow("kubectl delete --kustomize example --wait=false")

@@ -124,7 +124,8 @@ def _finish_pod(home: Path, node_id: str, options: JoinOptions) -> None:
     except ValueError:
         raise JoinFailed(f"{home.parent / PROFILE} is malformed; correct it, and add {node_id} there") from None
     if is_listed:
-        print(f"{node_id} is now in kustomization.yaml. Add it to values.yaml.")
+        print(f"{node_id} is now in kustomization.yaml. List any file that you supply later there too.")
+        print(f"Add {node_id} to values.yaml.")
     else:
         print(f"Give {home} a seal.key, and add the node to kustomization.yaml, values.yaml and {PROFILE}.")
     print('Then continue with "Add a node" in docs/operate/kubernetes.md.')

@@ -131,8 +131,9 @@ def review_earlier_files(folder: Path, spec: ClusterSpec) -> Iterator[str]:
         return
     if dropped := sorted(kustomization.read_types(folder).keys() - {node.id for node in spec.nodes}):
         yield (
-            f"WARNING: this leaves out {' and '.join(dropped)}. Run this command again with all nodes, or correct "
-            f"`nodes` in {values}: a node with its old volume prevents a restore."
+            f"WARNING: this leaves out {' and '.join(dropped)}. Run this command again with all nodes, because a "
+            "restore needs the backups of every member, and fails while one runs with its old volume. If you have "
+            f"removed those nodes from the cluster, correct `nodes` in {values} instead."
         )
     if (per_node := render_per_node(spec)) and not re.search(rb"(?m)^[^#\n]*perNode", values.read_bytes()):
         yield f"WARNING: {values} does not bind the nodes to their sites and KMEs. Add this:\n{per_node}"

@@ -26,7 +26,7 @@ NAMESPACE_FILE = "namespace.yaml"
 
 _HEAD = """\
 # Makes a Secret of each node's folder. If you add a file to a folder, list it here.
-# Keep the types: they make Kubernetes refuse to replace the Secrets of another cluster.
+# Keep the types: any but Opaque makes Kubernetes refuse to replace the Secrets of another cluster.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: "{namespace}"

@@ -15,6 +15,7 @@ from qkms_node.setup.bootstrap import BootstrapFailed, ClusterSpec
 from qkms_node.setup.join_inherit import KME_FIELDS, Choices, Inherited, find_needs, inherit
 from qkms_node.setup.join_input import JoinFailed, SharedConfig
 from qkms_node.setup.join_overrides import take
+from qkms_node.setup.pods import is_mounted
 
 
 class LostSettings:
@@ -56,7 +57,7 @@ class LostSettings:
             notes += [
                 f"Before {node} starts, supply {need} ({need.field})."
                 for need in find_needs(each.settings, self._folder / node)
-                if need.field != "backup.dir"
+                if need.field != "backup.dir" and not (each.pod and is_mounted(need.path, self._folder / node))
             ]
         return notes
 

@@ -2,6 +2,7 @@
 
 import re
 import subprocess
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -63,6 +64,19 @@ def test_only_a_restore_replaces_the_seal_keys():
     assert "copy-backups" in init("--ca qkms/ca --for-restore")
     assert read_all("seal.key").isdisjoint(keys)
     assert Path("qkms/values.yaml").read_text() == "image: mine"
+
+
+def test_a_restore_inherits_the_approvers_and_the_listeners_that_the_chart_mounts():
+    init("--approver alice --approver bob")
+    [sections] = re.findall(r"```toml\n(.*?)```", (ROOT / "docs/operate/kubernetes.md").read_text(), re.DOTALL)
+    path = Path("qkms/qkms-0/node.toml")
+    path.write_text(f"{path.read_text()}\n{sections[sections.index('[integrations') :]}")
+    assert "supply" not in init(f"--ca qkms/ca --for-restore --inherit {path}")
+    before, after = (
+        tomllib.loads(Path("qkms", each, "node.toml").read_text()) for each in ("qkms-0.old", "qkms-2")
+    )
+    assert after["integrations"] == before["integrations"]
+    assert after["access"]["approvers"] == before["access"]["approvers"]
 
 
 def list_types():
