@@ -32,10 +32,6 @@ FORMAT = 1
 SUFFIX = ".signature"
 MAX_BYTES = 1024 * 1024
 MAX_CERTIFICATES = 32
-OTHER_CA = (
-    "its signer's certificate is not from this CA: it is forged, or was made under another CA. If you have "
-    "replaced the CA, run `qkms backup check --ca` with the new CA's retired.pem or bundle.pem"
-)
 _READ_BYTES = 1024 * 1024
 
 
@@ -134,7 +130,10 @@ def verify_signer(signature: Signature, trusted: Sequence[x509.Certificate], nod
         above = [ca for ca in issuers if ca not in reached and _is_issued_by(path[-1], ca, at)]
         reached.update(above)
         paths.extend([*path, ca] for ca in above)
-    raise BackupRejected(OTHER_CA)
+    raise BackupRejected(
+        "its signer's certificate is not from this CA: it is forged, or was made under another CA. If you have "
+        "replaced the CA, run `qkms backup check --ca` with the new CA's retired.pem or bundle.pem"
+    )
 
 
 def _is_issued_by(certificate: x509.Certificate, ca: x509.Certificate, at: datetime) -> bool:

@@ -104,7 +104,7 @@ def _certify_approvers(cluster):
 
 
 def _add_listeners(cluster):
-    """The program `legacy` uses Vault's API and KMIP."""
+    """The program `legacy` uses Vault's API and KMIP. A second certificate with its name is revoked."""
     vault, admit = cluster.read("post-quantum", "Admit classical programs")
     principal = {"spiffe://example/service/mongodb": "external:kmip/legacy"}
     kmip, _, permit, *_ = cluster.read("integrations/kmip", "Setup", principal)
@@ -115,6 +115,8 @@ def _add_listeners(cluster):
         cluster.type_at(node, *cluster.read("deploy", "systemd", {"node-1": node}))
         cluster.shell.wait_until("qkms status", "can take 1 node failure")
     cluster.shell.run(admit + permit)
+    cluster.shell.run(f"mkdir thieves\n{split_commands(admit)[0]} --dir thieves/legacy")
+    cluster.shell.run("qkms cert revoke thieves/legacy/legacy.pem")
 
 
 def _add_service(cluster):

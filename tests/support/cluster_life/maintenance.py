@@ -66,6 +66,12 @@ def replace_ca(cluster):
     shell.run("rm safe/ca/ca.key")
     cluster.follow("certificates", "Retire the old CA")
     cluster.excluded = dict.fromkeys(cluster.excluded, "UNAVAILABLE")  # their handshakes fail now
+    cluster.retired_ca = (cluster.folder / "safe/ca/retired.pem").read_text()
+
+    # From here on, only a revocation keeps this operator out.
+    shell.run("qkms cert issue operator mallory --ca safe/ca")
+    cluster.steal("mallory", "mallory/mallory.pem", "mallory/mallory.key")
+    shell.run("qkms cert revoke mallory/mallory.pem")
 
 
 def run_replacement(cluster, line, node, number):

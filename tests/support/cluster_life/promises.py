@@ -39,16 +39,24 @@ def check(cluster):
         assert all(map(has_ml_dsa_key, x509.load_pem_x509_certificates(chain.read_bytes())))
     _check_backups(cluster)
     _check_grades(cluster)
+    _check_watch(cluster)
     _require_ok(cluster)
 
 
 def encrypt_more(cluster, node):
-    """Adds a ciphertext of the primary version to those that must always decrypt."""
+    """Adds a ciphertext of each key's primary version to those that must always decrypt."""
     plaintext = f"record {len(cluster.ciphertexts)}".encode()
     with _connect(cluster, node, GRPC_PORTS[0], "shop") as channel:
-        request = crypto_pb2.EncryptRequest(name=f"keys/{KEY}", plaintext=plaintext)
-        response = crypto_pb2_grpc.CryptoServiceStub(channel).Encrypt(request, timeout=patient(10))
-    cluster.ciphertexts[plaintext] = response.ciphertext
+        for key in (KEY, LEASED):
+            request = crypto_pb2.EncryptRequest(name=f"keys/{key}", plaintext=plaintext)
+            response = crypto_pb2_grpc.CryptoServiceStub(channel).Encrypt(request, timeout=patient(10))
+            cluster.ciphertexts[key, plaintext] = response.ciphertext
+
+
+def _check_watch(cluster):
+    key = f"watched-{len(cluster.ciphertexts)}"
+    cluster.shell.run(f"qkms --profile shop/profile.toml keys create {key}")
+    cluster.service.wait_for_event("KEY_CREATED", f"keys/{key}")
 
 
 def _require_ok(cluster):
@@ -71,16 +79,16 @@ def _connect(cluster, node, port, owner):
 
 
 def _check_keys(cluster, node, port):
-    def decrypt(owner, ciphertext):
+    def decrypt(owner, key, ciphertext):
         with _connect(cluster, node, port, owner) as channel:
-            request = crypto_pb2.DecryptRequest(name=f"keys/{KEY}", ciphertext=ciphertext)
+            request = crypto_pb2.DecryptRequest(name=f"keys/{key}", ciphertext=ciphertext)
             return crypto_pb2_grpc.CryptoServiceStub(channel).Decrypt(request, timeout=patient(10)).plaintext
 
-    for plaintext, ciphertext in cluster.ciphertexts.items():
-        assert decrypt("shop", ciphertext) == plaintext
+    for (key, plaintext), ciphertext in cluster.ciphertexts.items():
+        assert decrypt("shop", key, ciphertext) == plaintext
     for owner, refusal in {"alice": "qkms approve", **cluster.excluded}.items():
         with pytest.raises(grpc.RpcError, match=refusal):  # noqa: PT012
-            decrypt(owner, ciphertext)
+            decrypt(owner, key, ciphertext)
             pytest.fail(f"{owner} can decrypt at port {port} of {node}")
 
 
@@ -93,21 +101,28 @@ def _call_https(cluster, node, owner, path, body=None):
 
 
 def _check_vault(cluster, node):
-    def call(operation, body):
-        return _call_https(cluster, node, "legacy", f"8200/v1/transit/{operation}/first", body).json()["data"]
+    def call(operation, body, owner="legacy"):
+        return _call_https(cluster, node, owner, f"8200/v1/transit/{operation}/first", body).json()["data"]
 
     plaintext = base64.b64encode(b"through Vault").decode()
     cluster.transit.append(call("encrypt", {"plaintext": plaintext})["ciphertext"])
     for ciphertext in cluster.transit:
         assert call("decrypt", {"ciphertext": ciphertext})["plaintext"] == plaintext
+    with pytest.raises(httpx.HTTPError):
+        call("decrypt", {"ciphertext": ciphertext}, "thieves/legacy")
 
 
 def _check_kmip(cluster, node):
-    files = map(str, (*_locate_pair(cluster, "legacy"), cluster.folder / "legacy/ca.pem"))
-    with ProxyKmipClient(cluster.address(node), 5696, *files, config_file=os.devnull) as kmip:
+    def connect(owner):
+        files = map(str, (*_locate_pair(cluster, owner), cluster.folder / "legacy/ca.pem"))
+        return ProxyKmipClient(cluster.address(node), 5696, *files, config_file=os.devnull)
+
+    with connect("legacy") as kmip:
         created = kmip.create(enums.CryptographicAlgorithm.AES, 256)
         cluster.objects[created] = kmip.get(created).value
         assert {each: kmip.get(each).value for each in cluster.objects} == cluster.objects
+    with pytest.raises(Exception, match="revoked"), connect("thieves/legacy") as thief:
+        thief.get(created)
 
 
 def _check_backups(cluster):
@@ -117,7 +132,7 @@ def _check_backups(cluster):
         """A new root, CA or set of shares gets its full backup only after some seconds."""
         try:
             for node in cluster.serving:
-                report = cluster.type_at(node, *cluster.read("backup", "Check a folder", {"node-1": node}))
+                report = _check_folder(cluster, node)
             [newest] = re.findall(r"(?s): current\n.*?restore from: /mnt/backups/(\S+)", report)
             shell.run(f"qkms backup verify {cluster.backups / newest}", typed=cluster.shares)
         except AssertionError as error:
@@ -125,8 +140,20 @@ def _check_backups(cluster):
 
     wait_for("a scheduled backup that the shares open", open_scheduled, 30)
     shell.run("mkdir -p var && rm -f var/keys.backup*")
-    cluster.follow("backup", "Save a backup")
+    shell.run_approved("".join(cluster.read("backup", "Save a backup")), "backup")
     cluster.follow("backup", "Check a backup", typed=cluster.shares)
+    if cluster.old_shares:
+        with pytest.raises(AssertionError, match=r"\bset\b"):
+            shell.run("qkms backup verify var/keys.backup", typed=cluster.old_shares)
+
+
+def _check_folder(cluster, node):
+    names = {"node-1": node}
+    if cluster.retired_ca:
+        (cluster.locate_home(node) / "retired.pem").write_text(cluster.retired_ca)
+        cluster.type_at(node, "sudo install -m 644 retired.pem /etc/qkms")
+        names["node-1/ca.pem"] = "retired.pem"
+    return cluster.type_at(node, *cluster.read("backup", "Check a folder", names))
 
 
 def _check_grades(cluster):

@@ -16,11 +16,13 @@ class ProtectedCluster:
     Attributes:
         nodes: The number of each member's host, by id. Host N has the address 10.0.0.N.
         names: What this cluster has in place of the pages' example names.
-        ciphertexts: All that `shop` has encrypted, by plaintext.
+        ciphertexts: All that `shop` has encrypted, by key and plaintext.
         transit: The ciphertexts from Vault's API.
         objects: The keys that a KMIP client has created, by id.
         excluded: The folders of the certificates that must not work, each with a pattern for its refusal.
         shares: Three of the present recovery shares, as their holders would type them.
+        old_shares: The same of the set before them.
+        retired_ca: The content of retired.pem, once the CA has been replaced.
     """
 
     def __init__(self, shell, hosts, memory, cleanup):
@@ -37,6 +39,8 @@ class ProtectedCluster:
         self.objects = {}
         self.excluded = {}
         self.shares = ""
+        self.old_shares = ""
+        self.retired_ca = ""
 
     @property
     def serving(self):
@@ -80,6 +84,7 @@ class ProtectedCluster:
         """Gives the new shares to their holders, and keeps no copy."""
         files = sorted((self.folder / folder).glob("recovery-*.txt"))
         assert len(files) == 5
+        self.old_shares = self.shares
         self.shares = "".join(file.read_text() for file in files[:3])
         for file in files:
             file.unlink()

@@ -14,8 +14,7 @@ from qkms.durations import describe_duration
 from qkms.errors import BackupRejected
 from qkms.fs import lookup
 from qkms.fs.pem import PemSource, read_pem
-from qkms.pki.authority import is_successor
-from qkms.pki.backup_signature import OTHER_CA, read_signature, verify_content, verify_signer
+from qkms.pki.backup_signature import read_signature, verify_content, verify_signer
 from qkms_client.cli import options
 from qkms_client.cli.backup_choice import advise_access, describe_rivals, find_segments, find_signature
 from qkms_client.cli.commands.backups.folder_report import CheckedHistory, describe_history, judge_history
@@ -85,8 +84,7 @@ def check(
     signed: `qkms backup restore --dry-run` authenticates them.
 
     The exit code is 6 if a backup fails or has no signature, if a restore would lack changes because of damage or
-    a gap, or if --max-age is exceeded. With --max-age, a folder's backups from before a replacement of the CA
-    only cause a warning, unless a restore would choose one of them.
+    a gap, or if --max-age is exceeded.
 
     \b
     Examples:
@@ -97,12 +95,11 @@ def check(
     if signature_file is not None and len(files) > 1:
         raise click.UsageError("--signature belongs to one backup; check them one by one")
     trusted = load_cas(settings, ca_file)
-    results = [check_file(file, signature_file, trusted) for file in files]
-    if max_age and any(map(is_successor, trusted)):
-        for path in paths:
-            _excuse_earlier_ca(path, results)
-    if not settings.json:
-        print_lines(*map(_describe, results))
+    results = []
+    for file in files:
+        results.append(result := check_file(file, signature_file, trusted))
+        if not settings.json:
+            print_lines(_describe(result))
     failures = []
     for path in paths:
         if lookup.is_dir(path):
@@ -112,9 +109,6 @@ def check(
             end_time = next((x.info.create_time for x in results if x.info and x.file == str(path)), None)
         if max_age and end_time and (age_s := (datetime.now(UTC) - end_time).total_seconds()) > max_age:
             failures.append(f"{path} ends {describe_duration(int(age_s))} ago; see `qkms status`, and the mount")
-    for result in results:
-        if result.intact and result.problem and result.history and result.history.is_current:
-            failures.append(f"a restore would choose {result.file}, but {result.problem}")
     if settings.json:
         print_json(results)
     for failure in failures:
@@ -143,21 +137,6 @@ def check_file(file: Path, signature_file: Path | None, trusted: list[x509.Certi
     except OSError as error:
         return Checked(str(file), False, problem=_describe_unreadable(error, file))
     return Checked(str(file), True, signer, info=info)
-
-
-def _excuse_earlier_ca(folder: Path, results: list[Checked]) -> None:
-    """Marks undamaged backups of another CA as intact, if they are older than the folder's first verified one.
-
-    Otherwise a scheduled check would fail until retention has deleted them, and for ever after a restore.
-    """
-    inside = {place: each for place, each in enumerate(results) if Path(each.file).parent == folder}
-    verified = [each.info.create_time for each in inside.values() if each.info and each.info.create_time]
-    for place, result in inside.items():
-        if verified and result.problem == OTHER_CA:
-            unverified = check_file(Path(result.file), None, [])
-            if unverified.info and unverified.info.create_time and unverified.info.create_time < min(verified):
-                results[place] = replace(unverified, problem=OTHER_CA)
-                warn(f"{result.file} is not from the present CA; verify its signer with --ca retired.pem")
 
 
 def _check_folder(folder: Path, results: list[Checked], *, is_quiet: bool) -> tuple[list[str], datetime | None]:

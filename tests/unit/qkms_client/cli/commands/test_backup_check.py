@@ -17,8 +17,6 @@ from one_node.operator_commands import qkms as qkms
 from one_node.operator_commands import server as server
 from qkms.crypto.labels import BACKUP_SIGNATURE, lp
 from qkms.errors import BackupRejected
-from qkms.pki.algorithms import ML_DSA
-from qkms.pki.authority import Authority, Subject, create_successor
 from qkms.pki.backup_signature import Signer, locate_signature, parse_signature, verify_content, verify_signer
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms_client.cli import failure
@@ -106,31 +104,6 @@ def test_only_a_node_under_the_ca_can_sign(run, saved, server, tmp_path):
     alone = CliRunner().invoke(main, ["backup", "check", str(saved)], env={"QKMS_PROFILE": "", "HOME": "/none"})
     assert (alone.exit_code, "signer not verified" in alone.stdout) == (0, True)
     assert "a forgery would pass" in alone.stderr
-
-
-def test_a_scheduled_check_only_warns_of_backups_from_before_a_new_ca(run, saved, tmp_path):
-    first = Authority.create(tmp_path / "ca", "example CA")
-    successor = create_successor(tmp_path / "ca-2", first.certificate_pem, ML_DSA)
-
-    def save_under(authority, name):
-        run("keys", "rotate", "payments")
-        run("backup", "save", str(file := tmp_path / name))
-        signer = Signer(*authority.issue(Subject("spiffe://example/node/memory-1", "memory-1"), timedelta(days=1)))
-        data = file.read_bytes()
-        locate_signature(file).write_bytes(signer.sign(hashlib.sha256(data).digest(), len(data)))
-
-    def check(ca, *options, code=failure.UNTRUSTED):
-        return run("backup", "check", str(tmp_path), f"--ca={tmp_path / ca}/ca.pem", *options, code=code)
-
-    save_under(first, "first.backup")
-    check("ca", "--max-age=7h")  # this CA has replaced none
-    check("ca-2", "--max-age=7h")  # no backup is from this CA yet
-    save_under(successor, "second.backup")
-    assert "first.backup is not from the present CA" in check("ca-2", "--max-age=7h", code=0).stderr
-    check("ca-2")
-    run("backup", "check", f"{tmp_path}/first.backup", f"--ca={tmp_path}/ca-2/bundle.pem")
-    save_under(first, "forged.backup")
-    assert "forged.backup: FAILED" in check("ca-2", "--max-age=7h").stdout
 
 
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="needs openssl")
