@@ -1,17 +1,22 @@
 """Gives a new cluster the settings of a lost node (`qkms-node init --inherit`), which no restore brings back.
 
 Each new node gets what a replacement of that node would get, such as approvers, access rules, listeners and the
-seal. Members, KMEs, partners and the root policy differ by site, and never come from that file.
+seal. Members, KMEs, partners and the root policy differ by site, and never come from that file. The notes
+name each setting that is lost in this way.
 """
 
+from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
+from qkms_node.access.guard import Guard
 from qkms_node.config.fields import ConfigError
 from qkms_node.config.inheritance import Inheritance, Origin, select_inherited, select_shared
+from qkms_node.config.layout import CONFIG_NAME
 from qkms_node.config.node import Config, decode
 from qkms_node.config.sections import ClusterSection, Member
-from qkms_node.setup.bootstrap import BootstrapFailed, ClusterSpec
+from qkms_node.setup.bootstrap import OPERATOR, BootstrapFailed, ClusterSpec
 from qkms_node.setup.join_inherit import KME_FIELDS, Choices, Inherited, find_needs, inherit
 from qkms_node.setup.join_input import JoinFailed, SharedConfig
 from qkms_node.setup.join_overrides import take
@@ -39,6 +44,11 @@ class LostSettings:
         """Returns the cluster with the inherited settings."""
         shared = select_shared(self._lost)
         shared["root"].pop("policy", None)
+        # `init` departs from these defaults, so they must be stated even if the lost node has kept them.
+        shared["access"] = {"admin": [], "rules": []} | shared["access"]
+        shared["audit"]["max_bytes"] = self._lost.audit.max_bytes
+        shared["log"] = {"served_calls": self._lost.log.served_calls}
+        shared["tls"] = {"refuse_weak_certificates": self._lost.tls.refuse_weak_certificates}
         inherited = {}
         for node, each in self._nodes.items():
             merged = {name: fields | each.settings.get(name, {}) for name, fields in shared.items() if fields}
@@ -50,8 +60,7 @@ class LostSettings:
         notes = [
             f"The nodes have the settings of {self._lost.node.id}, such as its approvers, listeners and seal."
         ]
-        if self._lost.partners:
-            notes.append("No node has inherited [[partners]]; copy that section to the nodes at those links.")
+        notes += self._review_successor()
         for node, each in self._nodes.items():
             notes += [f"Check {node}: {warning}." for warning in each.warnings]
             notes += [
@@ -61,12 +70,34 @@ class LostSettings:
             ]
         return notes
 
+    def _review_successor(self) -> Iterator[str]:
+        """Compares the written file of the lost node, or else of the first that serves keys, with the old one."""
+        old = self._lost.node.id
+        serving = [member.id for member in self._spec.members if not member.witness]
+        path = self._folder / (old if old in serving else serving[0]) / CONFIG_NAME
+        new = decode(path, path)
+        before = _list_settings(self._lost)
+        after = _list_settings(new)
+        if changed := [name for name, value in before.items() if after.get(name) != value]:
+            yield (
+                f"WARNING: {path} lacks or changes these settings of {old}: {', '.join(changed)}. Unless you "
+                "intend that, copy them to each node that needs them."
+            )
+        for name in ("backup.dir", "audit.archive_dir"):
+            if name in after and name not in changed:
+                yield f"{name} is {after[name]}. For a rehearsal, it must differ from that of production."
+        operator = f"spiffe://{self._spec.trust_domain}/operator/{OPERATOR}"
+        if not Guard(new.access.rules, new.access.admin).allows(operator, "backup.restore"):
+            yield f"WARNING: the inherited [access] does not allow {operator} backup.restore; add such a rule."
+
     def _adapt(self, member: Member) -> Inherited:
         spec = self._spec
         old = self._lost.me
         settings = select_inherited(self._lost)
         tuning = {name: value for name, value in settings.pop("qkd", {}).items() if name not in KME_FIELDS}
         take(settings, "rpc.crypto_listen")
+        if member.witness:
+            take(settings, "audit.archive_dir")  # its site may lack that mount
         result = inherit(
             Inheritance(Origin(old.id, old.raft_address, old.rpc_address), settings, replaces=old.id),
             SharedConfig({}, ClusterSection(id=spec.cluster, members=spec.members), member),
@@ -76,6 +107,23 @@ class LostSettings:
         if spec.kmes or "qkd" in spec.settings.get(member.id, {}):
             result.settings["qkd"] = tuning
         return result
+
+
+def _list_settings(config: Config) -> dict[str, Any]:
+    """Returns the settings by dotted name, without those that name the node or its addresses."""
+    found = dict(_flatten(select_shared(config))) | dict(_flatten(select_inherited(config)))
+    found["root.policy"] = config.root.policy
+    return {name: value for name, value in found.items() if not name.endswith("listen")}
+
+
+def _flatten(table: dict[Any, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
+    for name, value in table.items():
+        if name == "kmes":
+            yield from _flatten(dict(enumerate(value)), f"{prefix}{name}.")
+        elif isinstance(value, dict):
+            yield from _flatten(value, f"{prefix}{name}.")
+        else:
+            yield f"{prefix}{name}", value
 
 
 def _check(lost: Config, path: Path, spec: ClusterSpec) -> None:

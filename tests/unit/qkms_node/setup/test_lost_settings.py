@@ -1,5 +1,6 @@
 """`qkms-node init --inherit` gives a restored cluster the protections and listeners of the lost one."""
 
+import re
 import shutil
 from pathlib import Path
 
@@ -36,7 +37,9 @@ def lost_cluster(tmp_path, monkeypatch):
 
 def test_every_node_gets_the_settings_at_its_own_address():
     edit(integrations={"kmip": {"listen": "10.0.0.1:5696"}}, qkd={"min_store": 77})
-    assert "supply" not in init(f"{RESTORE} --topology new.toml")
+    said = init(f"{RESTORE} --topology new.toml")
+    assert "supply" not in said
+    assert "WARNING" not in said
     lost, east, witness = (
         load(Path(home, "node.toml")) for home in ("witness/west-1", "new/east-1", "new/cloud-1")
     )
@@ -54,6 +57,29 @@ def test_options_take_precedence():
     assert (new.backup.dir.name, new.backup.keep, new.root.policy) == ("other", 5, "pqc_only")
     assert [name[-1] for name in new.access.approvers] == ["c", "d"]
     assert [rule.principals for rule in new.access.rules] == [("x",), ("external:metrics/prometheus",)]
+
+
+def test_a_default_of_the_lost_node_stays():
+    edit(access={"rules": [], "admin": []}, audit={"max_bytes": 0}, log={"served_calls": True})
+    edit(tls={"refuse_weak_certificates": False})
+    assert "does not allow" in init(f"{RESTORE} --topology new.toml")
+    new = load(Path("new/east-1/node.toml"))
+    assert (new.access.rules, new.access.admin, new.audit.max_bytes) == ((), (), 0)
+    assert (new.log.served_calls, new.tls.refuse_weak_certificates) == (True, False)
+
+
+def test_each_setting_that_is_not_inherited_is_named():
+    kme = {"kme_id": "kme-west", "kme_url": "https://127.0.0.1:9301", "require_hybrid": True}
+    edit(root={"policy": "prefer_qkd"}, qkd={"kmes": [kme], "max_stock_age_ms": 7_200_000})
+    [names] = re.findall(r"settings of west-1: (.*)\. Unless", init(f"{RESTORE} --topology new.toml"))
+    assert set(names.split(", ")) == {"root.policy", "qkd.kmes.0.require_hybrid", "qkd.max_stock_age_ms"}
+
+
+def test_a_listener_for_encryptors_keeps_its_settings():
+    Path("new.toml").write_bytes(edit_example("witness", {"encryptors": [{"sites": ["west", "east"], "saes": ["a", "b"]}]}))
+    edit(northbound={"saes": ["a"], "etsi014": {"listen": "10.0.0.1:9401", "require_hybrid": True}})
+    init(f"{RESTORE} --topology new.toml")
+    assert load(Path("new/west-1/node.toml")).northbound.etsi014.require_hybrid
 
 
 def test_a_missing_file_is_named():
