@@ -37,6 +37,7 @@ def check(cluster):
         assert "qkms_raft" in _call_https(cluster, node, "prometheus", "9465/metrics").text
         chain = cluster.hosts.locate_data(cluster.nodes[node]) / node / "node.pem"
         assert all(map(has_ml_dsa_key, x509.load_pem_x509_certificates(chain.read_bytes())))
+    _check_administrator(cluster)
     _check_backups(cluster)
     _check_grades(cluster)
     _check_watch(cluster)
@@ -51,6 +52,12 @@ def encrypt_more(cluster, node):
             request = crypto_pb2.EncryptRequest(name=f"keys/{key}", plaintext=plaintext)
             response = crypto_pb2_grpc.CryptoServiceStub(channel).Encrypt(request, timeout=patient(10))
             cluster.ciphertexts[key, plaintext] = response.ciphertext
+
+
+def _check_administrator(cluster):
+    """Even the administrator decrypts only with an approval."""
+    encrypt = f"echo text | qkms --profile shop/profile.toml encrypt {KEY}"
+    cluster.shell.run_approved(f"{encrypt} | qkms decrypt {KEY}", "decrypt")
 
 
 def _check_watch(cluster):
@@ -140,7 +147,7 @@ def _check_backups(cluster):
 
     wait_for("a scheduled backup that the shares open", open_scheduled, 30)
     shell.run("mkdir -p var && rm -f var/keys.backup*")
-    shell.run_approved("".join(cluster.read("backup", "Save a backup")), "backup")
+    cluster.follow("backup", "Save a backup")
     cluster.follow("backup", "Check a backup", typed=cluster.shares)
     if cluster.old_shares:
         with pytest.raises(AssertionError, match=r"\bset\b"):
