@@ -40,6 +40,7 @@ def test_shares_are_shown_once_and_verified_from_files_or_stdin(qkms: Line, tmp_
     again = qkms("recovery", "init", code=failure.REFUSED)
     assert "RECOVERY_CONFLICT" in again.stderr
     assert "qkmsr1-" not in again.output
+    assert "shares were written" not in again.stderr
     assert "more than --shares" in qkms("recovery", "init", "--threshold", "9", code=failure.USAGE).stderr
 
 
