@@ -81,7 +81,11 @@ def finish(
     """`ca`: its folder; None for a company's. `restore`: the arguments of the commands that restore a backup."""
     profile = quote(str(folder / OPERATOR / "profile.toml"))
     if restore:
-        yield "Restore the backup:", [f"qkms --profile {profile} {arguments}" for arguments in restore]
+        instruction = "Restore the backup:"
+        if spec.list_site_profiles() and not _is_trial(spec):
+            instruction = "Restore the backup. Do that in one of the sites, with its profile:"
+            profile = quote(str(folder / OPERATOR / "profile-SITE.toml"))
+        yield instruction, [f"qkms --profile {profile} {arguments}" for arguments in restore]
     else:
         create = f"qkms keys create first{key_options} --timeout 2m"
         commands = [f"export QKMS_PROFILE={profile}", create, *["qkms root show"] * _is_trial(spec)]

@@ -96,8 +96,6 @@ class LostSettings:
         settings = select_inherited(self._lost)
         tuning = {name: value for name, value in settings.pop("qkd", {}).items() if name not in KME_FIELDS}
         take(settings, "rpc.crypto_listen")
-        if member.witness:
-            take(settings, "audit.archive_dir")  # its site may lack that mount
         result = inherit(
             Inheritance(Origin(old.id, old.raft_address, old.rpc_address), settings, replaces=old.id),
             SharedConfig({}, ClusterSection(id=spec.cluster, members=spec.members), member),

@@ -37,13 +37,16 @@ def lost_cluster(tmp_path, monkeypatch):
 
 def test_every_node_gets_the_settings_at_its_own_address():
     edit(integrations={"kmip": {"listen": "10.0.0.1:5696"}}, qkd={"min_store": 77})
+    edit(audit={"archive_dir": str(Path.cwd())})
     said = init(f"{RESTORE} --topology new.toml")
     assert "supply" not in said
     assert "WARNING" not in said
+    assert "profile-SITE.toml backup restore" in said
     lost, east, witness = (
         load(Path(home, "node.toml")) for home in ("witness/west-1", "new/east-1", "new/cloud-1")
     )
     assert east.access == witness.access == lost.access
+    assert witness.audit.archive_dir == Path.cwd()
     assert (east.integrations.kmip.listen, east.backup) == ("10.0.1.2:5696", lost.backup)
     assert (east.qkd.min_store, [kme.kme_id for kme in east.kmes]) == (77, ["kme-east"])
     assert (witness.metrics.tls_listen, witness.metrics.client_ca.name) == ("10.0.1.3:9465", "classical-ca.pem")
@@ -76,7 +79,9 @@ def test_each_setting_that_is_not_inherited_is_named():
 
 
 def test_a_listener_for_encryptors_keeps_its_settings():
-    Path("new.toml").write_bytes(edit_example("witness", {"encryptors": [{"sites": ["west", "east"], "saes": ["a", "b"]}]}))
+    Path("new.toml").write_bytes(
+        edit_example("witness", {"encryptors": [{"sites": ["west", "east"], "saes": ["a", "b"]}]})
+    )
     edit(northbound={"saes": ["a"], "etsi014": {"listen": "10.0.0.1:9401", "require_hybrid": True}})
     init(f"{RESTORE} --topology new.toml")
     assert load(Path("new/west-1/node.toml")).northbound.etsi014.require_hybrid
