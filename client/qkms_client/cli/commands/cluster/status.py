@@ -152,8 +152,10 @@ def _print_text(verdict: Verdict, responses: Responses | None) -> None:
         print_lines(f"keys for encryptors: {keys}")
     if rows is not None:
         click.echo(f"\n{rows}")
-    for line in (*_list_approvers(responses or {}), *_list_partners(responses or {})):
+    for line in _list_partners(responses or {}):
         print_lines(line)
+    if approvers := list(_list_approvers(responses or {})):
+        print_lines("", *approvers)  # scripts read the table up to an empty line
     if verdict.findings or verdict.ignored:
         click.echo()
     for finding in verdict.findings:
