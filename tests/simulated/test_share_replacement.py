@@ -213,9 +213,6 @@ async def test_during_an_upgrade_the_shares_are_replaced_without_a_wait(sim, mon
     operator = Operator(sim)
     assert not (await operator.init()).warning
     assert "again after the upgrade" in (await operator.init(progress=pytest.fail)).warning
-    monkeypatch.setattr("qkms_node.service.cluster.exposure_report.RELEASE_0_8", SUPPORTED + 1)
-    await asyncio.sleep(1)
-    assert "once every member runs 0.8.0" in "".join((await sim.operator.status("node-1")).warnings)
 
 
 @simulated(policy="pqc_only", seal="peers")

@@ -11,7 +11,6 @@ from qkms.findings import Report, report_all
 from qkms_node.access.guard import Guard
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
-from qkms_node.ledger.members.cluster_version import RELEASE_0_8, cluster_version
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.roots import exposure
 from qkms_node.ledger.roots.protection_grade import find_protection_grade
@@ -117,8 +116,6 @@ def list_warnings(state: State) -> list[Report]:
             f"{recovery.set_id} (expose_roots in the audit log); upgrade that client, and {remedy}",
         )
     if exposure.has_used_secret(state):
-        if cluster_version(state) < RELEASE_0_8:
-            remedy += " once every member runs 0.8.0"
         return report_all(
             "recovery-secret-known",
             f"the secret of recovery set {recovery.set_id} may be known outside the cluster, after a restore, a "
