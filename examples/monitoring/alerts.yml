@@ -174,7 +174,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: the node cannot write its audit log"
-          runbook: "qkms audit head; docs/operate/audit.md#audit"
+          runbook: "qkms audit head; docs/operate/audit.md#if-the-log-fails"
 
       - alert: QkmsLogDropped
         expr: increase(qkms_log_lines_dropped_total[10m]) > 0
