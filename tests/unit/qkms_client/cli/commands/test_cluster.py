@@ -82,6 +82,14 @@ async def test_a_node_is_not_added_while_nobody_could_sign_its_certificate(tmp_p
     assert (refused.exit_code, "no node can sign a certificate for node-5" in refused.output) == (2, True)
 
 
+async def test_an_empty_line_ends_the_status_table_before_the_approvers(tmp_path: Path) -> None:
+    approvers = ("spiffe://example/operator/a", "spiffe://example/operator/b")
+    async with local_node(tmp_path / "node", approvers=approvers) as node:
+        profile = write_profile(node.profile(), tmp_path / "profile.toml")
+        shown = await asyncio.to_thread(CliRunner().invoke, main, ["status", "--profile", str(profile)])
+    assert f"\n\napprovers: {', '.join(approvers)}\n" in shown.stdout
+
+
 ADD = ("--raft-address", "127.0.0.1:5", "--rpc-address", "127.0.0.1:6", "--server", "127.0.0.1:7")
 
 
