@@ -10,6 +10,7 @@ from qkms_chaos.simulation.cluster.configuration import OPERATOR, PASSPHRASE
 from qkms_chaos.simulation.cluster.episodes.disasters import _lose
 from qkms_client import CertificateSelector, errors
 from qkms_node.config.backup import BackupSection
+from qkms_node.config.partners import PartnerSection
 from qkms_node.config.sections import AccessSection, Rule
 from simulations.directed import simulated, wait_for_root
 
@@ -69,7 +70,8 @@ def test_a_revoked_operator_changes_nothing_and_leaves_no_request_to_approve(tmp
 
 
 def test_the_report_names_a_duty_that_the_new_nodes_lack(tmp_path):
-    sections = {"backup": BackupSection(dir=tmp_path)}
+    bank = PartnerSection(id="bank", sae_id="theirs", local_sae_id="ours", kme_id="k", kme_url="https://127.0.0.1")
+    sections = {"backup": BackupSection(dir=tmp_path), "partners": (bank,)}
 
     @simulated(policy="pqc_only", configure=lambda config: replace(config, **sections))
     async def run(sim):
@@ -79,11 +81,11 @@ def test_the_report_names_a_duty_that_the_new_nodes_lack(tmp_path):
         for host in sim.hosts.values():
             _lose(host)
         sim.truth.lose_cluster()
-        sections["backup"] = None
+        sections.update(backup=None, partners=())
         sim.install_initial(await_restore=True)
         sim.operator = sim.connect(OPERATOR)
         await wait_for_root(sim)
         result = await sim.operator.restore_backup(file, "node-1", passphrase=PASSPHRASE)
-        assert any("that node-1 lacks: backup;" in each for each in result.report.warnings)
+        assert any("that node-1 lacks: backup, partners;" in each for each in result.report.warnings)
 
     run()

@@ -12,7 +12,7 @@ from typing import Any
 
 from qkms_node.access.guard import Guard
 from qkms_node.config.fields import ConfigError
-from qkms_node.config.inheritance import Inheritance, Origin, select_inherited, select_shared
+from qkms_node.config.inheritance import Inheritance, Origin, list_duties, select_inherited, select_shared
 from qkms_node.config.layout import CONFIG_NAME
 from qkms_node.config.node import Config, decode
 from qkms_node.config.sections import ClusterSection, Member
@@ -58,7 +58,8 @@ class LostSettings:
     def list_notes(self) -> list[str]:
         """Says what the operator has to check or supply. Call it once the nodes' folders are written."""
         notes = [
-            f"The nodes have the settings of {self._lost.node.id}, such as its approvers, listeners and seal."
+            f"The nodes have the settings of {self._lost.node.id}, such as its approvers, listeners and seal.",
+            "If the other lost nodes had partners or KME settings of their own, copy those by hand.",
         ]
         notes += self._review_successor()
         for node, each in self._nodes.items():
@@ -78,10 +79,22 @@ class LostSettings:
         new = decode(path, path)
         before = _list_settings(self._lost)
         after = _list_settings(new)
+        before.pop("backup.dir", None)  # it differs only if --backup-dir asks for that
         if changed := [name for name, value in before.items() if after.get(name) != value]:
             yield (
                 f"WARNING: {path} lacks or changes these settings of {old}: {', '.join(changed)}. Unless you "
                 "intend that, copy them to each node that needs them."
+            )
+        had = list_duties(select_inherited(self._lost))
+        if added := [duty for duty in list_duties(select_inherited(new)) if duty not in had]:
+            yield (
+                f"WARNING: {path} switches on what {old} did not have: {', '.join(added)}. Unless you intend "
+                "that, remove it from each node."
+            )
+        if "northbound.saes" in changed:
+            yield (
+                f"WARNING: the encryptors differ from those of {old}, whose listeners the nodes inherit. If "
+                "northbound.etsi014 or northbound.skip has client_names, update that list on each node."
             )
         for name in ("backup.dir", "audit.archive_dir"):
             if name in after and name not in changed:

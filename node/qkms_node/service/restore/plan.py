@@ -219,7 +219,7 @@ def _list_warnings(draft: Draft, header: pb.BackupHeader, target: Target, end_ms
             "every key; set it in every node.toml (docs/operate/approvals.md)"
         )
     former = {duty for each in backup.member_settings.values() for duty in each.duties if duty in DUTIES}
-    former -= {"kme", "partners"}  # only the nodes at a link have these
+    former.discard("kme")  # only the nodes at a link have one, and the root's grade shows its loss
     if config.cluster.await_restore and (lacking := former.difference(list_duties(select_inherited(config)))):
         yield (
             f"the backup's nodes had settings that {config.node.id} lacks: {', '.join(sorted(lacking))}; "

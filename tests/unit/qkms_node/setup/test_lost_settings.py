@@ -83,8 +83,14 @@ def test_a_listener_for_encryptors_keeps_its_settings():
         edit_example("witness", {"encryptors": [{"sites": ["west", "east"], "saes": ["a", "b"]}]})
     )
     edit(northbound={"saes": ["a"], "etsi014": {"listen": "10.0.0.1:9401", "require_hybrid": True}})
-    init(f"{RESTORE} --topology new.toml")
+    said = init(f"{RESTORE} --topology new.toml")
     assert load(Path("new/west-1/node.toml")).northbound.etsi014.require_hybrid
+    assert "what west-1 did not have: skip." in said
+    assert "client_names, update that list" in said
+
+
+def test_a_rehearsal_is_not_told_to_copy_the_backup_folder():
+    assert "WARNING" not in init(f"{RESTORE} --topology new.toml --backup-dir rehearsal")
 
 
 def test_a_missing_file_is_named():
