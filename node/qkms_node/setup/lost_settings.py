@@ -16,7 +16,7 @@ from qkms_node.config.inheritance import Inheritance, Origin, list_duties, selec
 from qkms_node.config.layout import CONFIG_NAME
 from qkms_node.config.node import Config, decode
 from qkms_node.config.sections import ClusterSection, Member
-from qkms_node.setup.bootstrap import OPERATOR, BootstrapFailed, ClusterSpec
+from qkms_node.setup.bootstrap import BootstrapFailed, ClusterSpec, build_operator_uri
 from qkms_node.setup.join_inherit import KME_FIELDS, Choices, Inherited, find_needs, inherit
 from qkms_node.setup.join_input import JoinFailed, SharedConfig
 from qkms_node.setup.join_overrides import take
@@ -99,7 +99,7 @@ class LostSettings:
         for name in ("backup.dir", "audit.archive_dir"):
             if name in after and name not in changed:
                 yield f"{name} is {after[name]}. For a rehearsal, it must differ from that of production."
-        operator = f"spiffe://{self._spec.trust_domain}/operator/{OPERATOR}"
+        operator = build_operator_uri(self._spec.trust_domain)
         if not Guard(new.access.rules, new.access.admin).allows(operator, "backup.restore"):
             yield f"WARNING: the inherited [access] does not allow {operator} backup.restore; add such a rule."
 
