@@ -17,6 +17,8 @@ from qkms_node.consensus.model.messages import Claim
 from qkms_node.service.cluster import backup, losses
 from qkms_node.service.cluster.supersession import Supersession
 from qkms_node.service.cluster.supersession_files import Mark, load_mark, save_mark
+from qkms_node.service.root_epochs.voter import Voter
+from qkms_node.service.root_store.roots import FILE_NAME
 from simulations.directed import simulated
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
@@ -93,6 +95,26 @@ async def test_the_old_side_stops_for_good_and_the_survivor_names_it(sim, plan):
             await sim.connect(OPERATOR, OLD).encrypt("shared", b"", timeout=1)
     everywhere = sim.connect(OPERATOR)
     assert (await everywhere.encrypt("shared", b"")).header.node_id == "node-3"
+
+
+@pytest.mark.parametrize(
+    "plan", [{"sites": Sites.parse(sites, "west-east")} for sites in ("west:1,2 east:3", "west:1 east:2,3")]
+)
+@simulated()
+async def test_the_old_side_stops_even_if_the_survivor_never_confirmed_its_root(sim, plan, monkeypatch):
+    survivor = sim.hosts["node-3"]
+    monkeypatch.setattr(Voter, "_confirm", lambda *_: asyncio.sleep(0.1))
+    with survivor.keep_down():
+        survivor.kill()
+        survivor.disk.go_back(
+            {name: data for name, data in survivor.disk.image().items() if FILE_NAME not in name}
+        )
+    assert await sim.wait_until(lambda: survivor.node and survivor.node.base.roots.open_epochs())
+    with sim.hosts["node-1"].node.base.store.view() as state:
+        assert not any("node-3" in root.confirmed for root in state.roots.values())
+    with ExitStack() as down:
+        await give_up(sim, down)
+    assert await sim.wait_until(lambda: list_stopped(sim) == set(OLD), 2)
 
 
 @simulated(policy="pqc_only")
@@ -177,7 +199,7 @@ async def test_the_old_side_is_kept_under_a_history_after_the_survivors(sim):
 
 
 @simulated(sites=Sites.parse("a:1 b:2 w:3!", "a-b"), spares=1)
-async def test_only_a_member_that_has_held_a_root_is_believed(sim):
+async def test_only_a_member_that_may_hold_a_root_is_believed(sim):
     fence = sim.hosts["node-1"].node.base.supersession
 
     async def hear(peer):

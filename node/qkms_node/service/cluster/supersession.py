@@ -9,7 +9,7 @@ believes a claim stores it in a file, the mark, and from then on neither votes n
 claim to its own peers. Its data stays intact, and `qkms-node keep-history` overrules the claim. A restored cluster
 stops its predecessor in the same way.
 
-A false claim would stop the cluster. So a node believes only a member that has held a root, which could do worse
+A false claim would stop the cluster. So a node believes only a member that may hold a root, which could do worse
 anyway.
 """
 
@@ -100,7 +100,7 @@ class Supersession(Fence):
         probably a trial restore.
         """
         with self._store.view() as state:
-            if not _has_held_a_root(state, peer):
+            if not _may_hold_a_root(state, peer):
                 return
             is_newer = claim.history > max(state.history_id, self.mark.claim.history if self.mark else 0)
         if peer == claim.survivor:
@@ -204,11 +204,9 @@ def _make_claim(state: State, node_id: str) -> Claim | None:
     return Claim(newest.history_id, newest.start_ms, newest.cause is HistoryCause.BACKUP_RESTORED, node_id)
 
 
-def _has_held_a_root(state: State, peer: str) -> bool:
-    """Whether a member has confirmed any root.
+def _may_hold_a_root(state: State, peer: str) -> bool:
+    """Whether a member has registered the keys with which it receives roots.
 
-    An old epoch counts too, because this side may have rotated its root while the survivor was cut off.
+    Its confirmation of a root is not required. That is only its own word, and this side may never have heard it.
     """
-    if peer not in state.members or peer in get_declaration(state).witnesses:
-        return False
-    return any(peer in root.confirmed for root in state.roots.values())
+    return peer in state.members and peer in state.nodes and peer not in get_declaration(state).witnesses

@@ -11,6 +11,7 @@ from qkms_node.consensus.model.messages import Claim
 from qkms_node.ledger.history.records import HistoryCause, HistoryRecord
 from qkms_node.ledger.members.cluster_version import SUPPORTED
 from qkms_node.ledger.members.records import MemberRecord, MemberRole
+from qkms_node.ledger.roots.records import NodeRecord
 from qkms_node.ledger.store.snapshot import snapshot
 from qkms_node.service.cluster.supersession import Supersession
 from qkms_node.service.cluster.supersession_files import load_mark, locate_rehearsal_mark
@@ -24,6 +25,7 @@ IN_2100_MS = 4_102_444_800_000
 def start(folder, histories, members=NODES):
     """Returns the fence of node-1. `histories` has the cause of each history, by id. Node-2 has held a root."""
     state = seeded().state
+    state.nodes["node-2"] = NodeRecord("node-2", b"m", b"x")
     for node in members:
         state.members[node] = MemberRecord(node, f"{node}:7000", f"{node}:7001", node, MemberRole.VOTER)
     for history_id, cause in histories.items():
