@@ -87,6 +87,24 @@ async def test_a_member_that_was_away_too_long_gets_a_snapshot_and_restarts_from
     assert count_events(sim, away, "consensus.snapshot_installed") == installed + 1
 
 
+@pytest.mark.parametrize("plan", [{"round_trip_ms": ms} for ms in (40, 60, 90)])
+@simulated(policy="pqc_only", snapshot_after_entries=1, eager_snapshots=True)
+async def test_a_member_catches_up_although_snapshots_are_due_during_its_transfer(sim, plan):
+    proposals = Proposals(sim)
+    away = sim.hosts[list_followers(sim)[0]]
+    installed = count_events(sim, away, "consensus.snapshot_installed")
+    with away.keep_down():
+        away.kill()
+        await asyncio.gather(*(proposals.propose(sim.leader, f"missed-{n}") for n in range(300)))
+        await asyncio.sleep(2)
+    assert await sim.wait_until(lambda: away.name in read_status(sim.leader).connected)
+    await asyncio.sleep(0.3)
+    for n in range(40):
+        assert await proposals.propose(sim.leader, f"meanwhile-{n}") == "OK"
+    await proposals.check()
+    assert count_events(sim, away, "consensus.snapshot_installed") == installed + 1
+
+
 @simulated(policy="pqc_only")
 async def test_a_transfer_of_leadership_fails_no_proposal(sim):
     proposals = Proposals(sim)

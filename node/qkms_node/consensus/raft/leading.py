@@ -151,6 +151,8 @@ class Leading:
             self._snapshots.stop(peer)
             progress.match = max(progress.match, min(message.index, self._core.commit_index))
             progress.restart(progress.match + 1)
+            # The logs match here. During a probe, the postponed snapshot could drop the entries that follow.
+            progress.mode = Mode.STREAM
             self._core.acknowledged(peer, progress.match)
         elif not self._snapshots.answered(peer, message):
             progress.restart(progress.next)

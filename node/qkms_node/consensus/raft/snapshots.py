@@ -130,10 +130,12 @@ class Snapshots:
         limits = self._core.limits
         entries = self._application.entries_since_snapshot
         size = self._application.bytes_since_snapshot
-        if self._store.newest is not None and size < self._store.newest.size * SHARE:
+        # A follower that is receiving a snapshot needs the log behind it, or it must start again with the next
+        # one. So wait for it at least while that log is cheaper to send than a snapshot, but not forever.
+        share = 1 if self._sending.active else SHARE
+        if self._store.newest is not None and size < self._store.newest.size * share:
             return False  # otherwise small changes would cause a large state to be rewritten
         growth = max(entries / limits.snapshot_after_entries, size / limits.snapshot_after_bytes)
-        # A follower that is receiving a snapshot needs the log behind it: wait for it, up to a limit.
         return growth >= (4 if self._sending.active else 1)
 
     def on_chunk(self, peer: str, message: SnapshotChunk) -> None:
