@@ -15,7 +15,7 @@ from qkms_node.config.disk_secrets import check_secret_files
 from qkms_node.config.node import Config
 from qkms_node.config.safeguards import check_safeguards
 from qkms_node.config.sections import Member
-from qkms_node.ledger.sites.topology import get_declaration
+from qkms_node.ledger.sites.topology import get_declaration, read_topology
 from qkms_node.ledger.state import State, voters
 from qkms_node.service.cluster.certificates import Certificates
 from qkms_node.service.ledger.store import LedgerStore
@@ -51,7 +51,7 @@ class Conditions:
         foreign = tuple(f"spiffe://{domain.name}/" for domain in self._config.tls.trust_domains)
         yield from check_holders(self._rules.reserved_holders, foreign)
         with self._store.view() as state:
-            members = check_witnesses(state) + check_addresses(state, self._config.me)
+            members = check_witnesses(state) + check_site_votes(state) + check_addresses(state, self._config.me)
             issuers = list(state.issuers)
         yield from members
         yield from check_classical_parts(self._config, issuers, set(self._list_groups()))
@@ -82,6 +82,21 @@ def check_witnesses(state: State) -> list[Report]:
         return []
     text = f"of {len(voting)} voters, {len(witnesses)} are witnesses ({', '.join(witnesses)})"
     return [Report("too-many-witnesses", f"{text}, so the ledger's time depends on their clocks")]
+
+
+def check_site_votes(state: State) -> list[Report]:
+    """Reports each site whose loss would stop writes, although a witness is there to prevent that."""
+    voting = voters(state)
+    topology = read_topology(state)
+    if voting.isdisjoint(topology.witnesses) or topology.count_sites(topology.custodians) < 2:
+        return []
+    found = []
+    for site, members in topology.sites.items():
+        local = sorted(voting.intersection(members))
+        if 2 * len(local) >= len(voting):
+            text = f"site {site} has {len(local)} of the {len(voting)} voters ({', '.join(local)})"
+            found.append(Report("sites-unbalanced", f"{text}, so writes stop if it fails, despite the witness"))
+    return found
 
 
 def check_addresses(state: State, me: Member) -> list[Report]:

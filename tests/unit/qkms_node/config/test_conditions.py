@@ -10,13 +10,13 @@ from click.testing import CliRunner
 
 from foreign_keys.issuers import signing_sections
 from ledgers.ledger_world import LedgerWorld, request
-from ledgers.sites_world import found
+from ledgers.sites_world import declare, found
 from one_node.local_node import local_node
 from qkms.pki.development import DevelopmentPki, is_development_ca
 from qkms_client import AsyncClient
 from qkms_dev.cluster.config import overlay_file
 from qkms_node.access.rule_warnings import RuleWarnings
-from qkms_node.assembly.conditions import check_addresses, check_holders, check_witnesses
+from qkms_node.assembly.conditions import check_addresses, check_holders, check_site_votes, check_witnesses
 from qkms_node.cli.main import main
 from qkms_node.config import disk_secrets
 from qkms_node.config.disk_secrets import check_secret_files
@@ -170,6 +170,23 @@ def test_reserved_permissions_of_others_are_reported_until_denied():
 @pytest.mark.parametrize(("nodes", "witnesses", "reports"), [("ab", "w", 0), ("a", "w", 1), ("ab", "vw", 1)])
 def test_witnesses_must_be_a_minority(nodes, witnesses, reports):
     assert len(check_witnesses(found(*nodes, witnesses=witnesses).state)) == reports
+
+
+@pytest.mark.parametrize(
+    ("nodes", "witnesses", "sites", "reported"),
+    [
+        ("ab", "w", {"east": "a", "west": "b"}, []),
+        ("abc", "w", {"east": "a c", "west": "b"}, ["site east has 2 of the 4 voters (a, c)"]),
+        ("abcd", "w", {"east": "a c", "west": "b d"}, []),
+        ("ab", "w", {"east": "a", "west": "b w"}, ["site west has 2 of the 3 voters (b, w)"]),
+        ("abc", "", {"east": "a c", "west": "b"}, []),
+        ("ab", "w", {"east": "a b"}, []),
+    ],
+)
+def test_a_witness_between_sites_must_outlast_each_of_them(nodes, witnesses, sites, reported):
+    world = found(*nodes, witnesses=witnesses)
+    assert world.do(declare(world, sites, witnesses=tuple(witnesses))).changed
+    assert [each.partition(", so")[0] for each in check_site_votes(world.state)] == reported
 
 
 @pytest.mark.parametrize(("nodes", "rpc", "reports"), [("ab", "a:2", 0), ("ab", "new:2", 1), ("a", "new:2", 0)])
