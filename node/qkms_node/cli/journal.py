@@ -31,7 +31,8 @@ A broken network or a firewall looks the same from here. For a drill, use `qkms-
 2. Run this on every survivor, and choose the one with the highest term, and among those the highest entry.
    A witness cannot be chosen. What only it and the lost nodes held is gone.
 3. Keep a copy of its data folder. Run this again with --yes, and start the node. It is
-   then a cluster of one, with all keys; its audit log shows the removal of the others.
+   then a cluster of one, and its audit log shows the removal of the others. If it lacks the root, it serves
+   keys only after `qkms recovery open`, which needs the recovery shares.
 4. Bring back each other node in a new folder: qkms cluster replace OLD NEW. For that, --yes adds a section
    [enrol] to this node's configuration if it has none."""
 
