@@ -67,7 +67,11 @@ def _check_watch(cluster):
 
 
 def _require_ok(cluster):
-    cluster.shell.wait_until("qkms status --check", r"^OK: .*can take 1 node failure")
+    command = "qkms status --check"
+    if "west-2" in cluster.nodes:  # `lose_site` needs a site with half of the voters
+        cluster.shell.wait_until("qkms status", r"sites-unbalanced.*site west has 2 of the 4 voters")
+        command += " --ignore sites-unbalanced"
+    cluster.shell.wait_until(command, r"^OK: .*can take 1 node failure")
 
 
 def _locate_pair(cluster, owner):
