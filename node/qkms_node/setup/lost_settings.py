@@ -85,11 +85,11 @@ class LostSettings:
                 f"WARNING: {path} lacks or changes these settings of {old}: {', '.join(changed)}. Unless you "
                 "intend that, copy them to each node that needs them."
             )
-        had = list_duties(select_inherited(self._lost))
+        had = {"backup", *list_duties(select_inherited(self._lost))}
         if added := [duty for duty in list_duties(select_inherited(new)) if duty not in had]:
             yield (
                 f"WARNING: {path} switches on what {old} did not have: {', '.join(added)}. Unless you intend "
-                "that, remove it from each node."
+                "that, remove it from the nodes that should not have it."
             )
         if "northbound.saes" in changed:
             yield (
