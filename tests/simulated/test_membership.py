@@ -106,6 +106,17 @@ async def test_the_leader_is_removed_without_a_failed_call_and_gets_no_new_root(
         assert len(staying) == 3
 
 
+@simulated(nodes=2, spares=2)
+async def test_a_removed_leader_hands_over_to_a_member_that_joined_after_it(sim):
+    for name in ("node-3", "node-4"):
+        await add_voter(sim, name)
+    await sim.operator.transfer_leadership("node-3")
+    assert await sim.wait_until(lambda: sim.hosts["node-3"].leads)
+    for name in ("node-1", "node-2", "node-3"):
+        await remove(sim, name)
+    assert list(read_status(sim.leader).configuration.voters) == ["node-4"]
+
+
 @simulated(policy="pqc_only", spares=3, snapshot_after_entries=50, keep_entries=10)
 async def test_members_are_replaced_one_by_one_under_load(sim):
     proposals = Proposals(sim)

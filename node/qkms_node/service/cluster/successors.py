@@ -9,6 +9,7 @@ from qkms_node.consensus.model.replica import ConsensusError, Replica, ReplicaSt
 from qkms_node.consensus.raft.leading import CAUGHT_UP_ENTRIES
 from qkms_node.ledger.members.cluster_version import SITES
 from qkms_node.ledger.roots.records import RootRecord
+from qkms_node.ledger.sites.topology import read_topology
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.ledger.store import LedgerStore
 
@@ -60,7 +61,8 @@ class Successors:
         """
         status = self._replica.status()
         with self._store.view() as state:
-            topology = self._members.topology(state)
+            # `Members` takes a removed leader for a node that is still joining, and would omit newer members.
+            topology = self._members.topology(state) if self._members.includes_me(state) else read_topology(state)
             root = state.roots.get(state.active_epoch)
         successors = [
             Successor(
