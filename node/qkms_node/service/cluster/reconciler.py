@@ -79,10 +79,14 @@ class Membership:
         status = self._replica.status()
         if handover is not None and await self._follow(handover, status, now_ms):
             return
-        if self._node_id not in wanted:
-            await self._hand_over(self._node_id, "")
-            return
-        await self._reconcile(list_changes(wanted, status, witnesses, may_mark=may_mark))
+        changes = list_changes(wanted, status, witnesses, may_mark=may_mark)
+        if self._node_id in wanted:
+            await self._reconcile(changes)
+        elif not await self._hand_over(self._node_id, ""):
+            # Its only successor may still wait for a promotion.
+            own_trouble = self.troubles
+            await self._reconcile([change for change in changes if change.kind != "remove"])
+            self.troubles |= own_trouble
 
     async def _follow(self, handover: HandoverRecord, status: ReplicaStatus, now_ms: int) -> bool:
         """Settles or carries out a request for another leader; returns True if this node no longer leads."""

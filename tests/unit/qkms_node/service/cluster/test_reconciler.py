@@ -176,6 +176,18 @@ async def test_a_removed_leader_transfers_leadership_only_to_an_able_successor(t
     assert "node-1" in leader.engine.configuration.voters, "its successor removes it"
 
 
+async def test_a_removed_leader_still_promotes_its_only_successor(tmp_path: Path) -> None:
+    leader = Leader(tmp_path)
+    await leader.passes(1)
+    await leader.do(c.AddMember, node_id="node-4", raft_address="node-4:1", rpc_address="node-4:2", sae_id="s")
+    await leader.proposer.execute(c.RegisterNode("node-4", b"m", b"x"))
+    await leader.do(c.PromoteMember, node_id="node-4")
+    for node in IDS[:3]:
+        await leader.do(c.RemoveMember, node_id=node)
+    await leader.passes(3)
+    assert leader.engine.offered == ["node-4"]
+
+
 async def test_a_request_for_another_leader_is_followed_until_it_expires(tmp_path: Path) -> None:
     leader = Leader(tmp_path)
     await leader.passes(1)
