@@ -44,7 +44,7 @@ class LastVoter(QkmsError):
 
 
 class NotFounded(Retryable):
-    """The cluster has just been bootstrapped and has not recorded its members yet; nothing was changed."""
+    """The cluster is new, and has not recorded its members or sites yet; nothing was changed."""
 
     default_reason = "NOT_FOUNDED"
     advice = "try again in a moment"
