@@ -52,7 +52,7 @@ class FaultBudget:
         is_settled = voters == set(cluster.truth.voters) and not any(cluster.hosts[v].is_newcomer for v in voters)
         # A third voter does not count if its promotion would be lost with this log.
         others = (cluster.hosts[name].node for name in voters - {host.name})
-        has_three = any(not node or len(node.base.replica.status().configuration.voters) > 2 for node in others)
+        has_three = any(node and len(node.base.replica.status().configuration.voters) > 2 for node in others)
         return is_settled and ((len(voters) > 2 and has_three) or host.name not in voters)
 
     @contextmanager
