@@ -59,11 +59,13 @@ class Membership:
         self._store = store
         self._proposer = proposer
         self.troubles: dict[str, str] = {}
+        self._logged: dict[str, str] = {}
         self.chosen_term = 0
 
     def reset(self) -> None:
         """Clears the state: this node does not lead."""
         self.troubles = {}
+        self._logged = {}
 
     async def step(self, now_ms: int) -> None:
         """Reads the member records and makes one change, if one is due."""
@@ -123,10 +125,11 @@ class Membership:
                 log.info("membership.changed", kind=change.kind, member=change.member)
                 break
         self.troubles = troubles
+        self._logged = dict(troubles)
 
     def _record_problem(self, troubles: dict[str, str], change: Change, problem: str) -> None:
         troubles[change.member] = problem
-        if self.troubles.get(change.member) != problem:
+        if self._logged.get(change.member) != problem:
             log.info("membership.waiting", kind=change.kind, member=change.member, problem=problem)
 
 

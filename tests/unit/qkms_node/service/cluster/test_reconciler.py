@@ -7,6 +7,7 @@ from pathlib import Path
 
 from hypothesis import given
 from hypothesis import strategies as st
+from structlog.testing import capture_logs
 
 from one_node.local_node import config as make_config
 from qkms.pki.development import DevelopmentPki, Identity
@@ -184,6 +185,12 @@ async def test_a_removed_leader_still_promotes_its_only_successor(tmp_path: Path
     await leader.do(c.PromoteMember, node_id="node-4")
     for node in IDS[:3]:
         await leader.do(c.RemoveMember, node_id=node)
+    leader.engine.lagging = {"node-4"}
+    with capture_logs() as logs:
+        await leader.passes(3)
+    assert [line["event"] for line in logs] == ["membership.waiting"]
+    assert set(leader.membership.troubles) == {"node-1", "node-4"}
+    leader.engine.lagging = set()
     await leader.passes(3)
     assert leader.engine.offered == ["node-4"]
 
