@@ -17,7 +17,7 @@ from qkms_node.ledger.commands import COMMANDS
 from qkms_node.ledger.members.cluster_version import SUPPORTED, required_version
 
 VECTORS = Path(__file__).parents[4] / "vectors"
-RELEASES = {"d45fc42": 11, "163f2b6": 12, "7989696": 13, "7e9d28c": 14, "e5bd220": 15}
+RELEASES = {"d45fc42": 11, "163f2b6": 12, "7989696": 13, "7e9d28c": 14, "e5bd220": 15, "e358c64": 16}
 """The cluster version of each recorded release. The commands of 0.2.0 have the same schemas as those of 0.3.0."""
 SCALARS = {
     inspect.NoneType: [None],
