@@ -28,6 +28,7 @@ from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.restore.preparation import Preparation
 from qkms_node.service.restore.upload import Upload, rejected
+from qkms_node.service.restore.witnesses import require_no_former_witness
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.shared_work import wait_shared
 
@@ -134,7 +135,7 @@ class Restore:
             if progress.pending or not (upload.is_complete and (part.last or part.prepared)):
                 return Restored(upload.offset, len(progress.pending))
             if not upload.is_checked:
-                await self._check_references()
+                await self._check_unprepared()
             await self._finish(request, progress)
             return self._result(upload.offset)
 
@@ -173,11 +174,19 @@ class Restore:
                 progress.upload.roots = {}
             progress.pending.popleft()
 
-    async def _check_references(self) -> None:
+    async def _check_unprepared(self) -> None:
+        """Checks a backup that an older client has sent without a preparation."""
         with self._store.view() as state:
             parts = [state.restore_parts[part] for part in sorted(state.restore_parts)]
-        if missing := await asyncio.to_thread(_find_missing, parts):
+            members = list(self._members.of(state).values())
+            topology = self._members.topology(state)
+        try:
+            backup = await asyncio.to_thread(assemble_backup, parts)
+        except SnapshotRejected:
+            return  # the ledger refuses it
+        if missing := await asyncio.to_thread(missing_record, backup):
             raise rejected(f"the backup lacks {missing}")
+        require_no_former_witness(backup, members, topology, self._config.node.id)
 
     async def _finish(self, request: Request, progress: _Progress) -> None:
         source = progress.upload.header.cluster_id
@@ -201,11 +210,3 @@ class Restore:
     def _result(self, next_offset: int) -> Restored:
         with self._store.view() as state:
             return Restored(next_offset, 0, count_keys(state), tuple(sorted(state.roots)))
-
-
-def _find_missing(parts: list[bytes]) -> str:
-    """Names a record that the backup refers to but lacks. Unreadable records are left for the ledger to refuse."""
-    try:
-        return missing_record(assemble_backup(parts))
-    except SnapshotRejected:
-        return ""

@@ -18,6 +18,7 @@ from qkms_node.ledger.certificates.revocations import add_revocation
 from qkms_node.ledger.keys.internal import count_keys
 from qkms_node.ledger.keys.records import VersionState
 from qkms_node.ledger.members.cluster_version import RECOVERY, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5
+from qkms_node.ledger.members.records import MemberRecord
 from qkms_node.ledger.roots.recovery import present_set
 from qkms_node.ledger.sites.topology import Topology
 from qkms_node.ledger.state import Refusal, State
@@ -52,6 +53,7 @@ class Target:
     certificates: tuple[CertificateId, ...]
     voters: tuple[str, ...]
     topology: Topology
+    members: tuple[MemberRecord, ...] = ()
 
 
 def plan_restore(

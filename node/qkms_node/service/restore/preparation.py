@@ -37,7 +37,6 @@ from qkms_node.ledger.keys.internal import count_keys
 from qkms_node.ledger.members.cluster_version import RECOVERY, cluster_version
 from qkms_node.ledger.roots.recovery import present_set
 from qkms_node.ledger.roots.restore import require_empty, require_restorable
-from qkms_node.ledger.sites.topology import read_topology
 from qkms_node.ledger.state import Refusal, State
 from qkms_node.ledger.store.references import missing_record
 from qkms_node.ledger.store.snapshot import SnapshotRejected, restore, snapshot
@@ -53,6 +52,7 @@ from qkms_node.service.restore.merger import Merger, find_position
 from qkms_node.service.restore.plan import Target, plan_restore, require_no_lockout
 from qkms_node.service.restore.replay.records import Mutation, Tail
 from qkms_node.service.restore.upload import Upload, conflict, read_snapshot_header, rejected
+from qkms_node.service.restore.witnesses import require_no_former_witness
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.shared_work import wait_shared
 
@@ -320,13 +320,18 @@ class Preparation:
             own = len(state.policies) + len(state.roles) + len(state.tenants) + len(state.issuers)
             members = filter(None, (find_member_certificate(state, node_id) for node_id in state.members))
             in_use = tuple(filter(None, (certificate, *(record.id for record in members))))
-            version = cluster_version(state)
-            recovery_set = present_set(state)
-            voters = Members(self._config).custodians(state)
-            topology = read_topology(state)
-            now_ms = self._now_ms()
+            roster = Members(self._config)
             target = Target(
-                self._config, pending.principal, now_ms, version, recovery_set, own, in_use, voters, topology
+                config=self._config,
+                principal=pending.principal,
+                now_ms=self._now_ms(),
+                version=cluster_version(state),
+                recovery_set=present_set(state),
+                access_records=own,
+                certificates=in_use,
+                voters=roster.custodians(state),
+                topology=roster.topology(state),
+                members=tuple(roster.of(state).values()),
             )
             try:
                 require_empty(state)
@@ -414,6 +419,7 @@ def _plan(
     report = plan_restore(draft, upload.header, target, frames, upload.digest.digest())
     try:
         require_restorable(backup, target.version, upload.epochs)
+        require_no_former_witness(backup, target.members, target.topology, target.config.node.id)
         require_no_lockout(backup, target)
     except Refusal as unfit:
         refusal = refusal or unfit

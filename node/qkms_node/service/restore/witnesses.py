@@ -1,0 +1,55 @@
+"""Keeps a restore from giving the root to the machine of a former witness, which nobody has trusted with it."""
+
+from collections.abc import Iterable
+from shlex import join
+
+from qkms_node.ledger.members.records import MemberRecord
+from qkms_node.ledger.sites.topology import Topology, read_topology
+from qkms_node.ledger.state import Refusal, State
+
+
+def require_no_former_witness(
+    backup: State, members: Iterable[MemberRecord], topology: Topology, recipient: str
+) -> None:
+    """Refuses if a member that holds roots has the id or the Raft address of one of the backup's witnesses.
+
+    `members` and `topology` are those of the new cluster. `recipient` is the node that has opened the backup.
+    """
+    lost = read_topology(backup)
+    witnesses = [each for each in backup.members.values() if each.node_id in lost.witnesses]
+    found = {
+        member.node_id: format_addition(member, lost, witness.node_id)
+        for member in members
+        for witness in witnesses
+        if member.node_id not in topology.witnesses
+        and (member.node_id == witness.node_id or member.raft_address == witness.raft_address)
+    }
+    if not found:
+        return
+    names = " and ".join(found)
+    commands = " and ".join(f"`{command}`" for command in found.values())
+    message = (
+        f"the root would go to {names}, whose id or address was that of a witness. Stop the new nodes, empty "
+        f"their data disks, and repeat the steps from `qkms-node init` without {names}, which must also leave "
+        f"your profile. After the restore, run {commands}. If such a machine may hold your keys now, give its "
+        "node another id and port instead"
+    )
+    if recipient in found:
+        message += (
+            f". This command has already sent the backup's roots to {recipient}; unless you trust its machine, "
+            "treat it as a compromised node (docs/operate/revocation.md)"
+        )
+    raise Refusal("BACKUP_REJECTED", message)
+
+
+def format_addition(member: MemberRecord, lost: Topology, lost_id: str) -> str:
+    """Returns the command that adds `member` in the place that the node `lost_id` had."""
+    words = ["qkms", "cluster", "add", member.node_id]
+    words += ["--raft-address", member.raft_address, "--rpc-address", member.rpc_address]
+    if lost.is_placed(lost_id):
+        words += ["--site", lost.site_of[lost_id]]
+    if lost_id in lost.witnesses:
+        words.append("--witness")
+    elif member.sae_id not in ("", member.node_id):
+        words += ["--sae-id", member.sae_id]
+    return join(words)
