@@ -8,7 +8,9 @@ from msgspec.structs import replace
 
 from qkms_chaos.simulation.cluster.configuration import OPERATOR, PASSPHRASE
 from qkms_chaos.simulation.cluster.episodes.disasters import _lose
+from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client import CertificateSelector, errors
+from qkms_client.flows.restore import Restoring
 from qkms_node.config.backup import BackupSection
 from qkms_node.config.partners import PartnerSection
 from qkms_node.config.sections import AccessSection, Rule
@@ -89,3 +91,26 @@ def test_the_report_names_a_duty_that_the_new_nodes_lack(tmp_path):
         assert any("that node-1 lacks: backup, partners;" in each for each in result.report.warnings)
 
     run()
+
+
+@pytest.mark.parametrize("is_prepared", [True, False])
+def test_a_former_witness_gets_no_root(is_prepared, monkeypatch):
+    """The first clients send a backup without preparing it."""
+    file = io.BytesIO()
+    if not is_prepared:
+        monkeypatch.setattr(Restoring, "upload", lambda *_: (step for step in ()))
+
+    @simulated(policy="pqc_only", sites=Sites.parse("a:1 b:2 w:3!"))
+    async def save(sim):
+        await sim.operator.create_key("payments")
+        await sim.operator.save_backup(file.write, passphrase=PASSPHRASE, argon2_memory_kib=8192)
+
+    @simulated(seed=1, policy="pqc_only")
+    async def restore(sim):
+        with pytest.raises(errors.QkmsError, match=r"would go to node-3.* --site w --witness`"):
+            await sim.operator.restore_backup(file, "node-1", passphrase=PASSPHRASE)
+        await asyncio.sleep(10)
+        assert len(sim.hosts["node-3"].node.base.roots.held()) == 1, "only the empty cluster's own root"
+
+    save()
+    restore()

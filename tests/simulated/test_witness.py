@@ -199,15 +199,15 @@ def test_a_restored_backup_reaches_every_site_but_not_the_witness():
         saved.append(await sim.operator.encrypt("payments", b"secret"))
         await sim.operator.save_backup(file.write, passphrase=secret, argon2_memory_kib=8 * 1024)
 
-    @simulated(seed=1, sites=Sites.parse("a:1,2 b:3 c:4 w:5!", links="a-b b-c"))
+    @simulated(seed=1, sites=Sites.parse("a:1,2 b:5 c:4 w:3!", links="a-b b-c"))
     async def restore(sim):
-        with pytest.raises(errors.RootNotReady, match="node-5 is a witness"):
-            await sim.operator.restore_backup(io.BytesIO(file.getvalue()), "node-5", passphrase=secret, timeout=3)
+        with pytest.raises(errors.RootNotReady, match="node-3 is a witness"):
+            await sim.operator.restore_backup(io.BytesIO(file.getvalue()), "node-3", passphrase=secret, timeout=3)
         await sim.operator.restore_backup(io.BytesIO(file.getvalue()), "node-1", passphrase=secret)
         await wait_for_root(sim, 2)
         for host in sim.holders:
             assert (await sim.connect(OPERATOR, [host.name]).decrypt("payments", saved[0])).plaintext == b"secret"
-        assert not sim.hosts["node-5"].node.base.roots.held()
+        assert not sim.hosts["node-3"].node.base.roots.held()
 
     save()
     restore()

@@ -20,6 +20,7 @@ from qkms_node.ledger.commands import FinishRestore, Request, RestorePart
 from qkms_node.ledger.keys.internal import count_keys
 from qkms_node.ledger.members.cluster_version import RECOVERY, cluster_version
 from qkms_node.ledger.roots.restore import assemble_backup, require_empty
+from qkms_node.ledger.state import Refusal
 from qkms_node.ledger.store.references import missing_record
 from qkms_node.ledger.store.snapshot import SnapshotRejected, read_members, read_witnesses, split
 from qkms_node.service.cluster.members import Members
@@ -186,7 +187,10 @@ class Restore:
             return  # the ledger refuses it
         if missing := await asyncio.to_thread(missing_record, backup):
             raise rejected(f"the backup lacks {missing}")
-        require_no_former_witness(backup, members, topology, self._config.node.id)
+        try:
+            require_no_former_witness(backup, members, topology, self._config.node.id)
+        except Refusal as refusal:
+            raise rejected(refusal.message) from None
 
     async def _finish(self, request: Request, progress: _Progress) -> None:
         source = progress.upload.header.cluster_id

@@ -12,7 +12,7 @@ from qkms_dev.cluster.config import overlay_file
 from qkms_node.cli.main import main
 from qkms_node.config.node import load
 
-RESTORE = "--ca witness/ca --for-restore --inherit node.toml --dir new"
+RESTORE = "--ca witness/ca --for-restore --new-operators-only --inherit node.toml --dir new"
 
 
 def init(options, *, succeeds=True):
@@ -51,6 +51,12 @@ def test_every_node_gets_the_settings_at_its_own_address():
     assert (east.qkd.min_store, [kme.kme_id for kme in east.kmes]) == (77, ["kme-east"])
     assert (witness.metrics.tls_listen, witness.metrics.client_ca.name) == ("10.0.1.3:9465", "classical-ca.pem")
     assert (witness.integrations.kmip, witness.backup, witness.qkd) == (None, None, None)
+
+
+def test_a_restore_that_admits_old_operators_gets_a_warning():
+    assert "a revoked operator" in init("--ca witness/ca --for-restore --topology new.toml --dir new")
+    assert load(Path("new/west-1/node.toml")).cluster.new_operators_since_ms is None
+    assert "add --for-restore" in init("--new-operators-only --node n=10.0.1.1", succeeds=False)
 
 
 def test_options_take_precedence():
