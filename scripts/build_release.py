@@ -7,6 +7,7 @@ import argparse
 import hashlib
 import os
 import re
+import shutil
 import subprocess
 import sys
 import tarfile
@@ -43,7 +44,7 @@ def build_packages(folder: Path, uv: str) -> None:
     # The image differs from that of a checkout only in the stage that fills /opt/qkms.
     last_stage = (ROOT / "examples/container/Containerfile").read_text().rpartition("\nFROM ")[2]
     (folder / "Containerfile").write_text(f"{BUILD_STAGE.format(base=last_stage.split()[0])}\nFROM {last_stage}")
-    _pack(ROOT / "examples/chart", "qkms", folder / f"qkms-chart-{VERSION}.tgz")
+    _pack_chart(folder / f"qkms-chart-{VERSION}.tgz")
 
 
 def build_release(folder: Path, uv: str, site: Path) -> None:
@@ -66,6 +67,16 @@ def _write_requirements(folder: Path, uv: str) -> None:
         f"./{path.name} \\\n    --hash=sha256:{_digest(path)}\n" for path in sorted(folder.glob("*.whl"))
     )
     (folder / "requirements.txt").write_text(REQUIREMENTS + own + WITHOUT_WHEEL.sub("", locked))
+
+
+def _pack_chart(target: Path) -> None:
+    """Gives the chart the version in its file's name, because a repository finds a chart by its own version."""
+    with TemporaryDirectory() as temporary:
+        chart = shutil.copytree(ROOT / "examples/chart", Path(temporary, "qkms"))
+        path = chart / "Chart.yaml"
+        versions = f'version: {VERSION}\nappVersion: "{VERSION}"'
+        path.write_text(re.sub(r"(?m)^version:.*", versions, path.read_text()))
+        _pack(chart, "qkms", target)
 
 
 def _pack(source: Path, name: str, target: Path) -> None:

@@ -25,7 +25,7 @@ jobs:
       - name: Require that the tag names the version in pyproject.toml
         run: ls "dist/qkms-${GITHUB_REF_NAME#v}-py3-none-any.whl"
       - run: make test
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: dist
           path: dist
@@ -37,15 +37,30 @@ jobs:
     permissions:
       contents: write
       packages: write
+      # These three are for the attestations.
+      id-token: write
+      attestations: write
+      artifact-metadata: write
     env:
       GH_TOKEN: ${{ github.token }}
       GH_REPO: ${{ github.repository }}
     steps:
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v8
         with:
           name: dist
       - run: sha256sum --check SHA256SUMS
+      # A published release may be immutable. This check comes first, so that its image is not replaced either.
+      - name: Create a draft of the tag's release, unless there is one
+        run: |
+          if ! is_draft=$(gh release view "$GITHUB_REF_NAME" --json isDraft --jq .isDraft); then
+            gh release create "$GITHUB_REF_NAME" --draft --verify-tag \
+              --notes "CHANGELOG.md lists the changes, and docs/start/install.md explains these files."
+          elif [ "$is_draft" != true ]; then
+            echo "::error::$GITHUB_REF_NAME is published already. Push a new version's tag, and let this workflow publish it."
+            exit 1
+          fi
       - name: Build the image from the release's files, and push it
+        id: image
         run: |
           image="ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}"
           docker build --file Containerfile --tag "$image" \
@@ -53,11 +68,19 @@ jobs:
           docker run --rm "$image" --version
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
           docker push "$image"
-      - name: Attach the files to the tag's release
+          pushed=$(docker inspect --format '{{index .RepoDigests 0}}' "$image")
+          printf 'name=%s\ndigest=%s\n' "${pushed%@*}" "${pushed#*@}" >>"$GITHUB_OUTPUT"
+      - name: Attest the image
+        uses: actions/attest@v4
+        with:
+          subject-name: ${{ steps.image.outputs.name }}
+          subject-digest: ${{ steps.image.outputs.digest }}
+          push-to-registry: true
+      - name: Attest the files
+        uses: actions/attest@v4
+        with:
+          subject-checksums: SHA256SUMS
+      - name: Attach the files to the draft, and publish it
         run: |
-          if gh release view "$GITHUB_REF_NAME" >/dev/null; then
-            gh release upload "$GITHUB_REF_NAME" ./*
-          else
-            gh release create "$GITHUB_REF_NAME" ./* --verify-tag \
-              --notes "CHANGELOG.md lists the changes, and docs/start/install.md explains these files."
-          fi
+          gh release upload "$GITHUB_REF_NAME" ./* --clobber
+          gh release edit "$GITHUB_REF_NAME" --draft=false
