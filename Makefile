@@ -28,7 +28,7 @@ PACKAGES := gcc libc6-dev softhsm2 iproute2 iputils-ping nftables faketime wireg
 	$(if $(shell command -v npm),,nodejs npm)
 # For the guests of test-guest and test-kubelet.
 GUEST_PACKAGES := mmdebstrap qemu-system-x86 qemu-utils swtpm e2fsprogs python3-pip
-OTHERS := vault cosign go-sops kubernetes-server kubernetes-client kubernetes-helm etcd mongodb
+OTHERS := vault cosign go-sops kubernetes-server kubernetes-client kubernetes-helm etcd mongodb rclone
 WITH_OTHERS := PATH="$$PATH:$(CURDIR)/.tools/others/bin"
 SOURCE := proto node qkd_adapter client chaos scripts examples
 PROTOS ?= build/protos

@@ -12,6 +12,7 @@ nodes: [qkms-0, qkms-1, qkms-2]
 # Keeps each node on the machines of its site, and lets it reach its KMEs. If one node has an entry, all need one:
 #   west-1:
 #     nodeSelector: {topology.kubernetes.io/zone: west}
+#     site: west  # the Service integrations-west leads to this node
 #     egress: [{to: [{ipBlock: {cidr: 10.0.0.1/32}}], ports: [{port: 9301}]}]
 perNode: {}
 
@@ -29,6 +30,17 @@ backups:
   existingClaims: {}
   # Nodes that run without their claim, because a pod cannot start while one of its volumes is unavailable.
   detached: []
+  # A CronJob for each node copies its backups out of Kubernetes.
+  offsite:
+    to: ""  # a target of rclone, such as bucket:qkms-backups/example; empty switches the jobs off
+    image: ""  # an image that has rclone
+    secret: offsite  # has the variables RCLONE_CONFIG_...; empty if the target needs none
+    serviceAccountName: ""  # an account of yours, for a cloud's workload identity
+    schedule: "*/5 * * * *"
+    deadlineSeconds: 900  # must suffice to upload one full backup
+    resources:
+      requests: {cpu: 50m, memory: 64Mi}
+      limits: {memory: 512Mi}
 
 # The ledger is in memory: see docs/operate/capacity.md.
 resources:
@@ -72,12 +84,18 @@ securityContext:
   capabilities:
     drop: [ALL]
 
-# The Service `integrations`. A port answers once node.toml has its section. Set a port to null to close it.
+# The Services `integrations` and `integrations-SITE`. A port answers once node.toml has its section. Set a port to
+# null to close it.
 listeners:
+  # With sites, set this to false. That removes `integrations`, whose clients' keys cross sites under TLS alone.
+  acrossSites: true
   serviceType: ClusterIP
   # For a NodePort or LoadBalancer. Local keeps the callers' addresses, which rules in extraIngress may need.
+  # It is the default for the Service of a site.
   externalTrafficPolicy: ""
   annotations: {}
+  # By site, annotations that override those, such as the address or host name of its load balancer.
+  siteAnnotations: {}
   ports:
     vault: 8200
     kmip: 5696

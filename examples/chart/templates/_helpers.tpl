@@ -12,6 +12,23 @@ labels:
   {{- include "qkms.labels" . | nindent 2 }}
 {{- end }}
 
+{{- define "qkms.podSecurity" -}}
+{{- if .Values.platformAssignsUser }}
+{{- omit .Values.podSecurityContext "runAsUser" "runAsGroup" "fsGroup" | toYaml }}
+{{- else }}
+{{- toYaml .Values.podSecurityContext }}
+{{- end }}
+{{- end }}
+
+{{/* The sites in perNode, as a JSON list. */}}
+{{- define "qkms.sites" -}}
+{{- $sites := list }}
+{{- range .Values.perNode }}
+{{- $sites = append $sites .site }}
+{{- end }}
+{{- $sites | compact | uniq | toJson }}
+{{- end }}
+
 {{/* Takes the root context, the claim's name, and its section of the values. */}}
 {{- define "qkms.claim" -}}
 apiVersion: v1

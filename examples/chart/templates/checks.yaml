@@ -20,3 +20,20 @@
     {{- fail (printf "backups: %s is not one of the nodes; correct or remove it" .) }}
   {{- end }}
 {{- end }}
+{{- $sites := include "qkms.sites" . | fromJsonArray }}
+{{- if not (or $sites (dig "acrossSites" true .Values.listeners)) }}
+  {{- fail "listeners.acrossSites: false would leave the listeners no Service; give each node its site in perNode" }}
+{{- end }}
+{{- range $site, $_ := .Values.listeners.siteAnnotations }}
+  {{- if not (has $site $sites) }}
+    {{- fail (printf "listeners.siteAnnotations: no node has the site %s; correct or remove it" $site) }}
+  {{- end }}
+{{- end }}
+{{- if (.Values.backups.offsite).to }}
+  {{- if not .Values.backups.offsite.image }}
+    {{- fail "backups.offsite.image: is empty; name an image that has rclone" }}
+  {{- end }}
+  {{- if eq .Values.backups.accessMode "ReadWriteOncePod" }}
+    {{- fail "backups.accessMode: with ReadWriteOncePod, the offsite jobs cannot mount the claims; use ReadWriteOnce" }}
+  {{- end }}
+{{- end }}

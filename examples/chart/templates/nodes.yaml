@@ -14,28 +14,44 @@ spec:
   - {name: enrol, port: 9203}
   - {name: crypto, port: 9204}
   - {name: metrics, port: 9465}  # here, so that nodes that are not ready are scraped too
-{{- if .Values.listeners.ports }}
+{{- $listeners := .Values.listeners }}
+{{- $sites := include "qkms.sites" . | fromJsonArray }}
+{{- range $site := ternary (prepend $sites "") $sites (dig "acrossSites" true $listeners) }}
+{{- $ports := dict }}
+{{- range $name, $port := $listeners.ports }}
+  {{- /* A topology file's encryptors have these two ports, and the nodes of another site would refuse them. */}}
+  {{- if or $site (not $sites) (not (has (int $port) (list 9205 9206))) }}
+    {{- $_ := set $ports $name $port }}
+  {{- end }}
+{{- end }}
+{{- if $ports }}
 ---
 # One address for programs that cannot choose a node. It leads only to nodes that are ready.
 apiVersion: v1
 kind: Service
 metadata:
-  name: integrations
-  {{- include "qkms.metadata" . | nindent 2 }}
-  {{- with .Values.listeners.annotations }}
+  name: integrations{{ with $site }}-{{ . }}{{ end }}
+  {{- include "qkms.metadata" $ | nindent 2 }}
+  {{- with merge (dict) (dig "siteAnnotations" $site dict $listeners) ($listeners.annotations | default dict) }}
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
 spec:
-  type: {{ .Values.listeners.serviceType }}
-  {{- with .Values.listeners.externalTrafficPolicy }}
-  externalTrafficPolicy: {{ . }}
+  type: {{ $listeners.serviceType }}
+  {{- if $listeners.externalTrafficPolicy }}
+  externalTrafficPolicy: {{ $listeners.externalTrafficPolicy }}
+  {{- else if and $site (ne $listeners.serviceType "ClusterIP") }}
+  externalTrafficPolicy: Local  # otherwise, a machine of another site could relay the call
   {{- end }}
   selector:
     app.kubernetes.io/name: qkms
+    {{- with $site }}
+    qkms-site: {{ quote . }}
+    {{- end }}
   ports:
-  {{- range $name, $port := .Values.listeners.ports }}
+  {{- range $name, $port := $ports }}
   - {name: {{ quote $name }}, port: {{ $port }}}
   {{- end }}
+{{- end }}
 {{- end }}
 {{- /* With fewer nodes, no pod could ever be evicted. */}}
 {{- if ge (len .Values.nodes) 3 }}
@@ -52,10 +68,6 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: qkms
-{{- end }}
-{{- $podSecurity := .Values.podSecurityContext }}
-{{- if .Values.platformAssignsUser }}
-{{- $podSecurity = omit $podSecurity "runAsUser" "runAsGroup" "fsGroup" }}
 {{- end }}
 {{- $scheduling := .Values.scheduling }}
 {{- range $node := .Values.nodes }}
@@ -83,6 +95,9 @@ spec:
       labels:
         {{- include "qkms.labels" $ | nindent 8 }}
         qkms-node: {{ quote $node }}
+        {{- with dig $node "site" "" ($.Values.perNode | default dict) }}
+        qkms-site: {{ quote . }}
+        {{- end }}
       {{- with $.Values.podAnnotations }}
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}
@@ -92,7 +107,7 @@ spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
       terminationGracePeriodSeconds: 35  # calls in progress get rpc.drain_ms, by default 5 s, at each listener
-      securityContext: {{- toYaml $podSecurity | nindent 8 }}
+      securityContext: {{- include "qkms.podSecurity" $ | nindent 8 }}
       {{- with $.Values.imagePullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 6 }}
       {{- end }}
