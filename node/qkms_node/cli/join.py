@@ -118,16 +118,19 @@ def _finish_pod(home: Path, node_id: str, options: JoinOptions) -> None:
     if not (options.raft_listen and options.rpc_listen):
         print(f"{node_id} has the host name of a pod, so it listens at every address of that pod.")
     try:
-        is_listed = add_joined_node(home, node_id)
+        notes = add_joined_node(home, node_id)
     except OSError as error:
         raise JoinFailed(f"{node_id} has joined, but its Secret or forwarded port is missing: {error}") from None
     except ValueError:
         raise JoinFailed(f"{home.parent / PROFILE} is malformed; correct it, and add {node_id} there") from None
-    if is_listed:
+    if notes is not None:
+        for note in notes:
+            print(note)
         print(f"{node_id} is now in kustomization.yaml. List any file that you supply later there too.")
         print(f"Add {node_id} to values.yaml.")
     else:
         print(f"Give {home} a seal.key, and add the node to kustomization.yaml, values.yaml and {PROFILE}.")
+        print(f"Check that its {CONFIG_NAME} has the section [backup]. The chart supplies that folder.")
     print('Then continue with "Add a node" in docs/operate/kubernetes.md.')
 
 

@@ -23,9 +23,11 @@ from qkms.fs import lookup
 from qkms.fs.atomic import replace_durably
 from qkms.pki.authority import create_passphrase
 from qkms.pki.intermediates import CaFiles
-from qkms_node.setup import kustomization
-from qkms_node.setup.bootstrap import OPERATOR, BootstrapFailed, ClusterSpec
-from qkms_node.setup.chart_values import render_per_node, render_values
+from qkms_node.config.layout import CONFIG_NAME
+from qkms_node.setup import kustomization, owned_files
+from qkms_node.setup.bootstrap import OPERATOR, BootstrapFailed, ClusterSpec, InitialNode
+from qkms_node.setup.chart_values import ENCRYPTOR_PORTS, find_services, render_values, review_values
+from qkms_node.setup.join_listeners import split_listen
 from qkms_node.setup.kustomization import NAMESPACE_FILE
 from qkms_node.setup.pods import HOST, LISTENERS
 from qkms_node.setup.secrets_folder import PERMIT
@@ -81,7 +83,7 @@ def find_namespace(spec: ClusterSpec) -> str:
 
 
 def adapt_to_pods(spec: ClusterSpec, folder: Path, *, for_restore: bool) -> ClusterSpec:
-    """Gives each node a seal key, a permit, and a certificate for forwarded ports.
+    """Gives each node a seal key, a permit, and a certificate for forwarded ports and its site's Service.
 
     Nodes that already have folders may be running. Except for a restore, they therefore keep their seal keys,
     without which their volumes would not open. They get no valid permit to begin an empty cluster.
@@ -89,7 +91,8 @@ def adapt_to_pods(spec: ClusterSpec, folder: Path, *, for_restore: bool) -> Clus
     """
     namespace = find_namespace(spec)
     earlier = folder / NAMESPACE_FILE
-    if lookup.exists(earlier) and not re.search(rf'name: "?{namespace}"?$', earlier.read_text(), re.MULTILINE):
+    text = owned_files.read(earlier)
+    if text and not re.search(rf"""(?m)^[^#\n]*(?<![\w./-])name"?: *["']?{namespace}(?![\w.-])""", text):
         raise BootstrapFailed(
             f"--kubernetes: {earlier} names another namespace than {namespace}; give --node for each present "
             "node, or another --dir"
@@ -101,21 +104,25 @@ def adapt_to_pods(spec: ClusterSpec, folder: Path, *, for_restore: bool) -> Clus
         previous = folder / node.id / _SEAL_KEY
         key = previous.read_bytes() if lookup.exists(previous) and not for_restore else secrets.token_bytes(32)
         files[node.id] = {**spec.files.get(node.id, {}), _SEAL_KEY: key, PERMIT: permit}
-    return replace(spec, files=files, extra_hosts=(_LOOPBACK,))
+    services = find_services(spec)
+    nodes = [replace(node, aliases=_name_service(node, services.get(node.id), namespace)) for node in spec.nodes]
+    return replace(spec, nodes=nodes, files=files, extra_hosts=(_LOOPBACK,))
+
+
+def _name_service(node: InitialNode, service: str | None, namespace: str) -> list[str]:
+    """Returns the host names of a Service: the short one, and that with the domain of the node's name."""
+    domains = {f"{namespace}.svc", node.host.removeprefix(f"{node.id}.qkms.")}
+    return [f"{service}.{domain}" for domain in sorted(domains)] if service else []
 
 
 def choose_secret_types(folder: Path, spec: ClusterSpec, *, for_restore: bool) -> dict[str, str]:
-    """Returns the type of each node's Secret, which stays as long as its seal key does. Raises OSError.
-
-    A Secret of 0.7.0 also stays Opaque in a restore.
-    """
+    """Returns the type of each node's Secret. It stays with its seal key, and in a restore. Raises OSError."""
     previous = kustomization.read_types(folder)
     types = {}
     for node in spec.nodes:
         kind = previous.get(node.id, kustomization.DEFAULT_TYPE)
-        may_stay = not for_restore or kind == kustomization.DEFAULT_TYPE
-        has_seal_key = lookup.exists(folder / node.id / _SEAL_KEY)
-        types[node.id] = kind if has_seal_key and may_stay else kustomization.create_type()
+        stays = lookup.exists(folder / node.id / _SEAL_KEY) or (for_restore and node.id in previous)
+        types[node.id] = kind if stays else kustomization.create_type()
     return types
 
 
@@ -127,7 +134,7 @@ def review_earlier_files(folder: Path, spec: ClusterSpec) -> Iterator[str]:
             "backups. See docs/releases/advisories.md#another-init-could-replace-a-clusters-secrets"
         )
     values = folder / VALUES
-    if not lookup.exists(values):
+    if not owned_files.read(values):
         return
     if dropped := sorted(kustomization.read_types(folder).keys() - {node.id for node in spec.nodes}):
         yield (
@@ -135,12 +142,13 @@ def review_earlier_files(folder: Path, spec: ClusterSpec) -> Iterator[str]:
             "restore needs the backups of every member, and fails while one runs with its old volume. If you have "
             f"removed those nodes from the cluster, correct `nodes` in {values} instead."
         )
-    if (per_node := render_per_node(spec)) and not re.search(rb"(?m)^[^#\n]*perNode", values.read_bytes()):
-        yield f"WARNING: {values} does not bind the nodes to their sites and KMEs. Add this:\n{per_node}"
 
 
-def write_files(folder: Path, spec: ClusterSpec, types: Mapping[str, str], *, renews: bool) -> None:
-    """Writes the files beside the nodes' folders, and keeps existing values. Raises OSError."""
+def write_files(folder: Path, spec: ClusterSpec, types: Mapping[str, str], *, renews: bool) -> list[str]:
+    """Writes the files beside the nodes' folders, and keeps an existing namespace and values.
+
+    Returns notes for the operator. Raises OSError.
+    """
     namespace = find_namespace(spec)
     ids = [node.id for node in spec.nodes]
     profile = {
@@ -152,29 +160,51 @@ def write_files(folder: Path, spec: ClusterSpec, types: Mapping[str, str], *, re
         "endpoints": {node: f"{_LOOPBACK}:{port}" for port, node in enumerate(ids, _FIRST_PORT)},
     }
     replace_durably(folder / PROFILE, tomli_w.dumps(profile).encode())
-    kustomization.write(folder, namespace, types)
-    replace_durably(folder / NAMESPACE_FILE, _NAMESPACE.format(namespace=namespace).encode())
-    if not lookup.exists(folder / VALUES):
-        replace_durably(folder / VALUES, render_values(spec).encode())
+    notes = kustomization.write(folder, namespace, types)
+    if not lookup.exists(folder / NAMESPACE_FILE):
+        replace_durably(folder / NAMESPACE_FILE, _NAMESPACE.format(namespace=namespace).encode())
+    ports = _read_encryptor_ports(folder, spec)
+    if values := owned_files.read(folder / VALUES):
+        return notes + [f"WARNING: {folder / VALUES} {fault}" for fault in review_values(values, spec, ports)]
+    replace_durably(folder / VALUES, render_values(spec, ports).encode())
+    return notes
 
 
-def add_joined_node(home: Path, node_id: str) -> bool:
+def _read_encryptor_ports(folder: Path, spec: ClusterSpec) -> dict[str, int]:
+    """Returns the ports in the written configurations, which may come from a topology file or a lost node."""
+    ports = {}
+    for node in spec.nodes:
+        northbound = tomllib.loads((folder / node.id / CONFIG_NAME).read_text()).get("northbound", {})
+        for name in sorted(ENCRYPTOR_PORTS.keys() & northbound.keys()):
+            ports[name] = split_listen(northbound[name]["listen"])[1]
+    return ports
+
+
+def needs_listeners(folder: Path, spec: ClusterSpec) -> bool:
+    """Returns whether a written configuration names a file of the Secret `listeners`. Raises OSError."""
+    return any(f'"{LISTENERS}/' in (folder / node.id / CONFIG_NAME).read_text() for node in spec.nodes)
+
+
+def add_joined_node(home: Path, node_id: str) -> list[str] | None:
     """Completes the folder of a node that has joined, and lists it for kubectl and for forwarded ports.
 
-    Returns False, and changes nothing, unless `home` is DIR/NODE. Raises OSError, and ValueError if the profile
-    is malformed.
+    Returns notes for the operator. Returns None, and changes nothing, unless `home` is DIR/NODE beside a
+    kustomization that is understood. Raises OSError, and ValueError if the profile is malformed.
     """
-    if home.name != node_id or not kustomization.read_types(home.parent):
-        return False
+    try:
+        if home.name != node_id or not kustomization.read_types(home.parent):
+            return None
+    except owned_files.NotUnderstood:
+        return None
     if not lookup.exists(home / _SEAL_KEY):
         replace_durably(home / _SEAL_KEY, secrets.token_bytes(32), 0o600)
     if not lookup.exists(passphrase := CaFiles.beside(home / "node.key").passphrase):
         create_passphrase(passphrase)
-    kustomization.add(home)
+    notes = kustomization.add(home)
     if lookup.exists(path := home.parent / PROFILE):
         profile = tomllib.loads(path.read_text())
         endpoints = profile.setdefault("endpoints", {})
         port = max((split_address(address)[1] + 1 for address in endpoints.values()), default=_FIRST_PORT)
         endpoints.setdefault(node_id, f"{_LOOPBACK}:{port}")
         replace_durably(path, tomli_w.dumps(profile).encode())
-    return True
+    return notes

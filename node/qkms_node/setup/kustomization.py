@@ -1,7 +1,8 @@
 """Writes the kustomization.yaml that makes a Secret of each node's folder.
 
-A Secret gets a random type whenever its node gets a new seal key. Kubernetes never changes the type of a Secret,
-so it refuses the folder of another `init`, but accepts edits of this one.
+A Secret gets a random type. Kubernetes never changes the type of a Secret, so it refuses the folder of another
+`init`, but accepts edits of this one. A restore in this folder keeps the types, because the restore scripts of
+0.7.0 delete no Secret.
 
 The namespace is not among the resources, because `kubectl delete --kustomize` would delete it with all its claims.
 
@@ -16,9 +17,8 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from qkms.fs import lookup
-from qkms.fs.atomic import replace_durably
 from qkms.fs.secret_folders import GITIGNORE
-from qkms_node.setup.pods import LABEL
+from qkms_node.setup import owned_files
 
 NAME = "kustomization.yaml"
 DEFAULT_TYPE = "Opaque"
@@ -37,6 +37,7 @@ secretGenerator:
 _GENERATORS = re.compile(
     r"^secretGenerator:.*\n(?: *(?:#.*)?\n)*(?P<indent> *)-.*\n(?:[- #].*\n|\n)*", re.MULTILINE
 )
+_NODE = re.compile(r"([a-z0-9-]{1,63})/node\.toml")
 
 
 def create_type() -> str:
@@ -45,43 +46,69 @@ def create_type() -> str:
 
 
 def read_types(folder: Path) -> dict[str, str]:
-    """Returns the type of each listed node's Secret, or nothing if there is no file. Raises OSError."""
+    """Returns the type of each listed node's Secret, or nothing if there is no file.
+
+    Raises OSError, also if the file may have a node that is not recognized.
+    """
+    if not (text := _drop_comments(owned_files.read(folder / NAME))):
+        return {}
     types = {}
-    if generators := _GENERATORS.search(_read_without_comments(folder)):
-        for entry in generators[0].split(f"\n{generators['indent']}-"):
-            if node := re.search(rf"({LABEL})/node\.toml", entry):
-                stated = re.search(r"""\btype: *["']?([\w./-]+)""", entry)
-                types[node[1]] = stated[1] if stated else DEFAULT_TYPE
+    for entry in _split_entries(text):
+        if node := _find_node(entry):
+            stated = re.search(r"""\btype["']? *:\s*["']?([\w./-]+)""", entry)
+            types[node] = stated[1] if stated else DEFAULT_TYPE
+    if not types or types.keys() != set(_NODE.findall(text)):
+        raise owned_files.NotUnderstood(
+            folder / NAME, "its secretGenerator is not a YAML block list with an entry for each node"
+        )
     return types
+
+
+def is_beside(home: Path, node_id: str) -> bool:
+    """Returns whether `home` is where the file would list this node. Raises OSError."""
+    return home.name == node_id and lookup.exists(home.parent / NAME)
 
 
 def lists_namespace(folder: Path) -> bool:
     """Returns whether the namespace is among the file's resources. Raises OSError."""
-    return NAMESPACE_FILE in _read_without_comments(folder)
+    return NAMESPACE_FILE in _drop_comments(owned_files.read(folder / NAME))
 
 
-def write(folder: Path, namespace: str, types: Mapping[str, str]) -> None:
-    """Replaces the file with one for the nodes in `types`. Raises OSError."""
+def write(folder: Path, namespace: str, types: Mapping[str, str]) -> list[str]:
+    """Replaces the file with one for the nodes in `types`. Returns notes for its owner. Raises OSError."""
     entries = "".join(_describe_secret(folder / node, kind) for node, kind in types.items())
     resources = f"resources: [{NAMESPACE_FILE}]\n" if lists_namespace(folder) else ""
-    replace_durably(folder / NAME, (_HEAD.format(namespace=namespace, resources=resources) + entries).encode())
+    return owned_files.replace(folder / NAME, _HEAD.format(namespace=namespace, resources=resources) + entries)
 
 
-def add(home: Path) -> None:
-    """Lists a node's folder in the file beside it, and keeps the operator's edits. Raises OSError."""
-    text = _read(home.parent)
-    if home.name not in read_types(home.parent) and (generators := _GENERATORS.search(text)):
-        entry = textwrap.indent(_describe_secret(home, create_type()), generators["indent"])
-        end = generators.end()
-        replace_durably(home.parent / NAME, (text[:end] + entry + text[end:]).encode())
+def add(home: Path) -> list[str]:
+    """Lists the present files of a node's folder in the file beside it, and changes no other entry.
+
+    A node that is listed already keeps its type. Returns notes for the file's owner. Raises OSError.
+    """
+    kind = read_types(home.parent).get(home.name) or create_type()
+    text = owned_files.read(home.parent / NAME)
+    entries = _split_entries(text)
+    new = textwrap.indent(_describe_secret(home, kind), entries[0].partition("-")[0])
+    updated = [new if _find_node(entry) == home.name else entry for entry in entries]
+    if new not in updated:
+        updated.append(new)
+    return owned_files.replace(home.parent / NAME, text.replace("".join(entries), "".join(updated), 1))
 
 
-def _read(folder: Path) -> str:
-    return (folder / NAME).read_text(errors="replace").rstrip() + "\n" if lookup.exists(folder / NAME) else ""
+def _split_entries(text: str) -> list[str]:
+    """Returns the text of each entry of secretGenerator."""
+    generators = _GENERATORS.search(text)
+    return re.split(f"(?m)^(?={generators['indent']}-)", generators[0])[1:] if generators else []
 
 
-def _read_without_comments(folder: Path) -> str:
-    return re.sub(r"#.*", "", _read(folder))
+def _find_node(entry: str) -> str | None:
+    found = _NODE.search(_drop_comments(entry))
+    return found[1] if found else None
+
+
+def _drop_comments(text: str) -> str:
+    return re.sub(r"#.*", "", text)
 
 
 def _describe_secret(home: Path, kind: str) -> str:

@@ -1,6 +1,8 @@
 """`qkms-node init --kubernetes` writes complete Secrets, and never replaces the seal keys of running nodes."""
 
+import json
 import re
+import shutil
 import subprocess
 import tomllib
 from pathlib import Path
@@ -9,11 +11,15 @@ import pytest
 import yaml
 from click.testing import CliRunner
 
+from deployments.pod_topology import describe_one_link
 from qkms_client.cli.main import main as qkms
 from qkms_client.profile import load_profile
 from qkms_node.cli.main import main
+from qkms_node.config.inheritance import Inheritance, Origin, select_inherited
 from qkms_node.config.node import load
 from qkms_node.pki.csr import hosts_of
+from qkms_node.setup.join_config import JoinOptions, render_config
+from qkms_node.setup.join_input import SharedConfig
 from qkms_node.setup.kubernetes import add_joined_node
 from runbooks.documented_commands import ROOT
 
@@ -71,7 +77,9 @@ def test_a_restore_inherits_the_approvers_and_the_listeners_that_the_chart_mount
     [sections] = re.findall(r"```toml\n(.*?)```", (ROOT / "docs/operate/kubernetes.md").read_text(), re.DOTALL)
     path = Path("qkms/qkms-0/node.toml")
     path.write_text(f"{path.read_text()}\n{sections[sections.index('[integrations') :]}")
-    assert "supply" not in init(f"--ca qkms/ca --for-restore --inherit {path}")
+    said = init(f"--ca qkms/ca --for-restore --inherit {path}")
+    assert "supply" not in said
+    assert "create secret generic listeners" in said
     before, after = (
         tomllib.loads(Path("qkms", each, "node.toml").read_text()) for each in ("qkms-0.old", "qkms-2")
     )
@@ -111,13 +119,106 @@ def test_a_node_joins_a_reformatted_kustomization_and_is_part_of_a_restore():
     path.write_text(yaml.safe_dump(yaml.safe_load(path.read_text()) | {"sortOptions": {"order": "fifo"}}))
     Path("qkms/qkms-3").mkdir()
     Path("qkms/qkms-3/node.toml").touch()
-    assert add_joined_node(Path("qkms/qkms-3"), "qkms-3")
+    assert add_joined_node(Path("qkms/qkms-3"), "qkms-3") == []
     types = list_types()
     assert len(set(types)) == 4
     assert "WARNING" not in init("--ca qkms/ca")
     assert list_types() == types
     assert "each of the 4 nodes" in init("--ca qkms/ca --for-restore")
     assert "qkms-2 and qkms-3" in init("--ca qkms/ca --for-restore --node qkms-0=qkms-0.qkms.qkms.svc")
+
+
+def test_a_restore_keeps_the_types_without_the_folders_of_the_nodes():
+    init()
+    types = list_types()
+    shutil.rmtree("qkms/qkms-1")
+    said = init("--ca qkms/ca --for-restore")
+    assert list_types() == types
+    assert "yaml.old" not in said
+    assert "secret generic" not in said
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+def test_a_second_init_loses_no_edit_and_no_node(encoding):
+    init(" ".join(f"--node {node}={node}.qkms.qkms.svc" for node in "abcd"))
+    types = list_types()
+    edited = {}
+    for name, line in (("kustomization", "commonAnnotations: {team: keys}"), ("namespace", "    team: keys")):
+        path = Path(f"qkms/{name}.yaml")
+        path.write_text(f"{path.read_text()}{line}\n", encoding, newline="\r\n")
+        edited[name] = path.read_bytes()
+    assert "is now qkms/kustomization.yaml.old" in init("--ca qkms/ca")
+    assert list_types() == types
+    assert Path("qkms/kustomization.yaml.old").read_bytes() == edited["kustomization"]
+    assert Path("qkms/namespace.yaml").read_bytes() == edited["namespace"]
+
+
+@pytest.mark.parametrize(
+    ("name", "change"),
+    [
+        ("kustomization", lambda text: json.dumps(yaml.safe_load(text))),
+        ("kustomization", lambda text: text.replace('- name: "qkms-2"', 'other:\n- name: "qkms-2"')),
+        ("kustomization", lambda text: ""),
+        ("kustomization", lambda text: text + "#" * 300_000),
+        ("namespace", lambda text: text + "\0"),
+        ("values", lambda text: text + "#" * 300_000),
+    ],
+)
+def test_a_file_that_is_not_understood_is_refused(name, change):
+    init()
+    path = Path(f"qkms/{name}.yaml")
+    path.write_text(change(path.read_text()))
+    before = set(Path().rglob("*"))
+    assert str(path) in init("--ca qkms/ca --for-restore", succeeds=False)
+    assert set(Path().rglob("*")) == before
+
+
+def test_a_replacement_under_the_same_id_lists_its_own_files():
+    init()
+    types = list_types()
+    home = Path("qkms/qkms-1")
+    shutil.rmtree(home)
+    home.mkdir()
+    for name in ("node.toml", "node.pem", "ca.pem", "vendor.pem"):
+        (home / name).touch()
+    add_joined_node(home, home.name)
+    assert list_secret_files() == set(Path("qkms").glob("qkms-?/[!.]*"))
+    assert list_types() == types
+
+
+@pytest.mark.parametrize(
+    ("home", "added"),
+    [("qkms/qkms-2", ""), ("qkms-2", '[backup]\ndir = "/mnt/backups"')],
+    ids=["today", "0.7.0"],
+)
+def test_an_added_node_makes_backups_by_the_steps_of_each_guide(home, added):
+    init()
+    config = load(Path("qkms/qkms-0/node.toml"))
+    origin = Origin("qkms-0", config.me.raft_address, config.me.rpc_address)
+    shared = SharedConfig({"cluster": {}}, config.cluster, config.cluster.members[2])
+    text, _ = render_config(JoinOptions(Path(home)), shared, Inheritance(origin, select_inherited(config)), "qkms")
+    assert tomllib.loads(f"{text}\n{added}")["backup"]["dir"] == "/mnt/backups"
+
+
+def test_each_site_has_a_valid_service_that_its_certificates_name():
+    text = describe_one_link("qkms").replace('"west"', '"dc.1"').replace('"east"', '"dc_1"')
+    Path("sites.toml").write_text(text)
+    said = init("--topology sites.toml --ca-algorithm ml-dsa-65")
+    assert "profile-dc.1.toml" in said
+    values = Path("qkms/values.yaml")
+    sites = {node: own["site"] for node, own in yaml.safe_load(values.read_text())["perNode"].items()}
+    assert sites["west-1"] == sites["west-2"] != sites["east-1"]
+    for node, site in sites.items():
+        assert re.fullmatch("dc-1-[0-9a-f]+", site)
+        for name in ("node.pem", "classical.pem"):
+            hosts = hosts_of(Path("qkms", node, name).read_bytes())
+            assert hosts - {"127.0.0.1"} == {f"{node}.qkms.qkms.svc", f"integrations-{site}.qkms.svc"}
+
+    assert "WARNING" not in init("--topology sites.toml --ca qkms/ca")
+    values.write_text(re.sub(r".*(site|listeners|ports):.*\n", "", values.read_text()))  # as 0.8.0 wrote it
+    said = init("--topology sites.toml --ca qkms/ca")
+    assert "no Services of their own" in said
+    assert '{"etsi014": 9205, "skip": 9206}' in said
 
 
 def test_earlier_values_get_advice_for_their_sites():
