@@ -11,6 +11,7 @@ import tempfile
 import textwrap
 import tomllib
 from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -23,16 +24,21 @@ from cryptography import x509
 
 from deployments.containers import Image, Mount, build, missing
 from deployments.installed_wheel import build_release, install_release
+from deployments.pod_topology import describe_one_link
 from deployments.pods import Pod, connected
+from deployments.running_chart import RunningChart
+from other_servers.control_plane import ControlPlane
 from other_servers.other_programs import program
 from qkms.fs.atomic import write_durably
 from qkms.pki.authority import Authority
 from qkms.pki.chains import to_pem
 from qkms.pki.leaf import list_names
 from qkms.pki.renewal import validity
+from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
+from runbooks import walkthrough
 from runbooks.documented_commands import Block, problem_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.unforked]
@@ -449,6 +455,159 @@ def test_a_cluster_grows_and_its_restore_has_the_key_that_the_first_node_missed(
     shares = b"".join(path.read_bytes() for path in cluster.folder.glob("recovery-*-[123].txt"))
     cluster.operate("backup", "restore", "copy", data=shares)
     assert cluster.operate("decrypt", "late", data=ciphertext) == b"kept"
+
+
+SITES = {"west-1": "west", "west-2": "west", "east-1": "east"}
+
+
+def read_section(heading):
+    """Returns the blocks of the guide for the nodes in SITES. Helm cannot wait, because no pod is reported."""
+    blocks = walkthrough.read_blocks("operate/kubernetes.md", heading)
+    for old, new in (
+        ("/media/safe", "./safe"),
+        (" --wait --timeout 15m", ""),
+        ("qkms-0", "west-1"),
+        ("--kubernetes", "--kubernetes --topology sites.toml"),
+    ):
+        blocks = [block.replace(old, new) for block in blocks]
+    return blocks
+
+
+@pytest.fixture
+def chart(image, tmp_path):
+    """Helm has installed `one-link` with encryptors. Vault's listener has the node's own certificate."""
+    with ExitStack() as stack:
+        plane = ControlPlane(tmp_path)
+        stack.callback(plane.stop)
+        plane.start()
+        for name, site in SITES.items():
+            labels = {"kubernetes.io/hostname": name, "topology.kubernetes.io/zone": site}
+            room = {"cpu": "4", "memory": "4Gi", "pods": "9"}
+            plane.create("Node", [{"metadata": {"name": name, "labels": labels}, "status": {"allocatable": room}}])
+        volume = {"capacity": {"storage": "10Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/none"}}
+        plane.create("PersistentVolume", ({"metadata": {"name": f"v{n}"}, "spec": volume} for n in range(12)))
+        names = {name: f"{name}.qkms.qkms.svc" for name in SITES}
+        network = stack.enter_context(connected(f"qkms-{os.getpid()}", (*names, "operator"), tmp_path, names))
+        network.attach("operator")
+        made = RunningChart(plane, image, network)
+        stack.callback(made.stop_nodes)
+
+        (tmp_path / "sites.toml").write_text(describe_one_link("example", network.addresses["operator"]))
+        init, install, _, shares, _ = read_section("Install")
+        plane.type(f"{init} mkdir safe; sed -i 's/^image:.*/image: qkms/' example/values.yaml")
+        serve = [str(BIN / "qkms-kme"), "serve", "--network=sites.toml", "--dir=example/kmes"]
+        kmes = Process("kmes", [*made.terminal, *serve], tmp_path / "kmes.log")
+        kmes.start()
+        stack.callback(kmes.kill)
+        sections, listeners = read_section("Metrics and integrations")
+        for name in SITES:
+            with (tmp_path / "example" / name / "node.toml").open("a") as config:
+                config.write("\n" + re.sub("certificate.*\nprivate_key.*", "", sections, count=1))
+        issue, kubectl, create = listeners.partition("kubectl")
+        made.type(issue.replace("qkms ", "qkms --timeout 0.1 ", 1))
+        plane.type(install + kubectl + create)
+        made.start_nodes("readinessProbe")
+        made.type(shares)
+        yield made
+
+
+@pytest.fixture
+def bucket(tmp_path):
+    """Returns the folder with the objects of the guide's bucket, and the URL of its server."""
+    folder = tmp_path / "s3/qkms-backups"
+    folder.mkdir(parents=True)
+    [port] = free_ports(1)
+    options = (f"--addr=127.0.0.1:{port}", "--auth-key=ACCESS_KEY,SECRET_KEY", "--dir-cache-time=0", "--config=")
+    server = Process("s3", [program("rclone"), "serve", "s3", str(folder.parent), *options], tmp_path / "s3.log")
+    server.start()
+    try:
+        server.wait_ready(lambda: require(["bash", "-c", f": </dev/tcp/127.0.0.1/{port}"]))
+        yield folder, f"http://127.0.0.1:{port}"
+    finally:
+        server.kill()
+
+
+def call_each_site(chart):
+    """Calls every pod behind each site's Service, at that Service's port, and verifies that Service's name."""
+    services = {each["metadata"]["name"]: each for each in chart.plane.get("services", "qkms")}
+    # test_the_manifests_run_the_image_as_a_cluster calls the first two.
+    assert services.keys() == {"qkms", "integrations", "integrations-west", "integrations-east"}
+    assert {port["name"] for port in services["integrations"]["spec"]["ports"]} == {"vault", "kmip", "xks"}
+    [policy] = (each for each in chart.plane.get("networkpolicies", "qkms") if each["metadata"]["name"] == "qkms")
+    allowed = {port["port"] for port in policy["spec"]["ingress"][1]["ports"]}
+
+    def call(node, listener, path, client=None, options=""):
+        name = f"integrations-{SITES[node]}"
+        [port] = (each for each in services[name]["spec"]["ports"] if each["name"] == listener)
+        assert port["targetPort"] in allowed
+        client = client or f"{SITES[node]}-a/{SITES[node]}-a"
+        command = (
+            f"curl -sS --fail-with-body --noproxy '*' --cacert example/ca/ca.pem --cert {client}.pem "
+            f"--key {client}.key --connect-to ::{chart.network.addresses[node]}:{port['targetPort']} {options} "
+            f"'https://{name}.qkms.svc:{port['port']}{path}'"
+        )
+        return json.loads(wait_for(f"{listener} at {node}", lambda: chart.type(command), timeout_s=30))
+
+    for site, far in (("west", "east"), ("east", "west")):
+        nodes = chart.list_endpoints(services[f"integrations-{site}"])
+        assert nodes == [node for node in SITES if SITES[node] == site]
+        for node in nodes:
+            [drawn] = call(node, "etsi014", f"/api/v1/keys/sae:{far}-a/enc_keys")["keys"]
+            path = f"/api/v1/keys/sae:{site}-a/dec_keys?key_ID={drawn['key_ID']}"
+            assert call(f"{far}-1", "etsi014", path)["keys"][0]["key"] == drawn["key"]
+            assert call(node, "skip", "/capabilities")["key"]
+            path = "/v1/transit/datakey/plaintext/early"
+            assert call(node, "vault", path, "example/operator/operator", "--data {}")["data"]["plaintext"]
+
+
+@pytest.mark.cluster
+def test_two_sites_lose_their_namespace_and_serve_again_from_the_bucket(chart, bucket, tmp_path):
+    plane = chart.plane
+    objects, url = bucket
+    variables, offsite, enable = read_section("Offsite backups")
+    (tmp_path / "safe/offsite.env").write_text(variables.replace("https://s3.example.com", url))
+    values = tmp_path / "example/values.yaml"
+    values.write_text(values.read_text().replace("backups:\n", f"backups:\n  {offsite.strip()}\n"))
+    plane.type(enable)
+    chart.trigger_jobs()
+    secrets, fetch = read_section("The namespace is lost")
+
+    def require_copied(keys):
+        chart.run_jobs()
+        said = chart.type(f"qkms backup check {objects}/example")
+        if not re.search(f"reaches:.* {keys} key", said):
+            raise NotYet(said)
+
+    def require_new_backup():
+        chart.run_jobs()
+        if set(objects.rglob("*.backup")) <= set(oldest):
+            raise NotYet("the bucket has no new full backup")
+
+    encryptors = walkthrough.read_blocks("integrations/fresh-keys.md", "Set it up")[2]
+    chart.type(encryptors.replace("one-link", "example"))
+    chart.type("qkms keys create early; echo one | qkms encrypt early > early.bin")
+    call_each_site(chart)
+    wait_for("the first key in the bucket", lambda: require_copied(1), timeout_s=60)
+    oldest = [path for path in objects.rglob("*") if path.is_file()]
+    assert not [path for path in oldest if path.name.startswith(".")]
+    chart.type("qkms root rotate")
+    wait_for("a later backup", require_new_backup, timeout_s=90)
+    chart.type("qkms keys create late; echo two | qkms encrypt late > late.bin")
+    wait_for("the second key in the bucket", lambda: require_copied(2), timeout_s=60)
+
+    chart.delete_namespace()
+    for path in oldest:  # they expire
+        path.unlink()
+    stop, init, start, restore = read_section("Restore a backup")
+    namespace, *install, _ = start.strip().splitlines()
+    plane.type("\n".join([stop, init, namespace, secrets, *install]))
+    chart.start_nodes("livenessProbe")
+    chart.trigger_jobs()
+    chart.run_jobs()  # with empty claims
+    plane.type(fetch)
+    chart.type("".join(f"cat safe/*-[123].txt | {line}\n" for line in restore.strip().splitlines()))
+    assert chart.type("qkms decrypt early < early.bin; qkms decrypt late < late.bin") == "one\ntwo\n"
+    call_each_site(chart)
 
 
 def test_the_secrets_plugin_reads_a_folder_that_an_administrator_copied(image, tmp_path):

@@ -55,12 +55,63 @@ def test_the_manifests_are_those_of_the_chart_and_have_no_secret():
         ("labels.qkms-node=a", "qkms-node"),
         ("listeners.ports.vault=9101", "vault"),
         ("backups.existingClaims.qkms-7=claim", "qkms-7 is not one of the nodes"),
+        ("listeners.acrossSites=false", "no Service"),
+        ("listeners.siteAnnotations.wset.note=a", "no node has the site wset"),
+        ("backups.offsite.to=bucket:keys", "an image that has rclone"),
+        ("backups.offsite.to=bucket/keys,backups.offsite.image=rclone", "offsite/to"),
+        ("backups.offsite.to=b:,backups.offsite.image=r,backups.accessMode=ReadWriteOncePod", "cannot mount"),
     ],
 )
 def test_a_wrong_value_is_refused(value, named):
     done = render("--set", value)
     assert done.returncode
     assert named in done.stderr
+
+
+def test_a_repository_finds_the_chart_by_the_version_in_its_name(tmp_path):
+    [chart] = build_release().glob("qkms-chart-*.tgz")
+    shutil.copy(chart, tmp_path)
+    subprocess.run([program("helm"), "repo", "index", tmp_path], check=True)
+    [entry] = yaml.safe_load((tmp_path / "index.yaml").read_text())["entries"]["qkms"]
+    assert chart.name == f"qkms-chart-{entry['version']}.tgz"
+
+
+def test_each_site_gets_its_own_load_balancer():
+    done = render(
+        "--set=perNode.qkms-0.site=a,perNode.qkms-1.site=a,perNode.qkms-2.site=b",
+        "--set=listeners.acrossSites=false,listeners.serviceType=LoadBalancer",
+        "--set=listeners.annotations.net=inner,listeners.annotations.host=a,listeners.siteAnnotations.b.host=b",
+    )
+    services = {name: each for (_, name), each in index(done.stdout).items() if "integrations" in name}
+    assert list(services) == ["integrations-a", "integrations-b"]
+    for name, each in services.items():
+        assert each["metadata"]["annotations"] == {"net": "inner", "host": name[-1]}
+        assert each["spec"]["externalTrafficPolicy"] == "Local"
+
+
+def test_the_alerts_notice_jobs_that_fail_or_are_gone(tmp_path):
+    rendered = index(render("--set=backups.offsite.to=b:,backups.offsite.image=rclone").stdout)
+    sound, stopped, never = (name for kind, name in rendered if kind == "CronJob")
+    series = {f'kube_cronjob_created{{cronjob="{name}"}}': "0x12" for name in (sound, stopped, never)}
+    for name, values in ((sound, "0+300x12"), (stopped, "0 300x11")):
+        series[f'kube_cronjob_status_last_successful_time{{cronjob="{name}"}}'] = values
+    firing = {
+        "20m": [],
+        "50m": [f'{{alertname="QkmsOffsiteCopyLate",cronjob="{name}"}}' for name in (stopped, never)],
+        "2h": ['{alertname="QkmsOffsiteCopyMissing"}'],
+    }
+    query = 'sum by (alertname, cronjob) (ALERTS{alertstate="firing"})'
+    case = {
+        "interval": "5m",
+        "input_series": [{"series": name, "values": values} for name, values in series.items()],
+        "promql_expr_test": [
+            {"expr": query, "eval_time": at, "exp_samples": [{"labels": each, "value": 1} for each in alerts]}
+            for at, alerts in firing.items()
+        ],
+    }
+    rules = str(ROOT / "examples/monitoring/offsite-alerts.yml")
+    (tmp_path / "test.yml").write_text(yaml.safe_dump({"rule_files": [rules], "tests": [case]}))
+    subprocess.run([program("promtool"), "test", "rules", tmp_path / "test.yml"], check=True)
 
 
 def test_a_node_continues_alone_with_the_values_of_its_cluster():
@@ -99,7 +150,7 @@ def plane(tmp_path_factory):
         made.start()
         made.create("Node", (describe_machine(pool, n) for pool in ("a", "b", "c", "none") for n in range(3)))
         volume = {"capacity": {"storage": "10Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/none"}}
-        made.create("PersistentVolume", ({"metadata": {"name": f"v{n}"}, "spec": volume} for n in range(90)))
+        made.create("PersistentVolume", ({"metadata": {"name": f"v{n}"}, "spec": volume} for n in range(110)))
         yield made
     finally:
         made.stop()
@@ -170,16 +221,30 @@ def release(plane):
     return Release(plane, namespace)
 
 
-def test_other_seal_keys_are_refused_until_the_secrets_are_deleted_for_a_restore(plane, release):
+def test_the_secrets_of_another_folder_are_refused(plane, release):
     name = release.namespace
     plane.type(init(plane, name, f"--ca {name}/ca"))
     before = release.get("secrets")
-    for options in (f"--cluster {name} --dir staging", f"--ca {name}/ca --for-restore"):
-        apply = init(plane, name, options)
-        assert "immutable" in plane.type(apply, status=1)
-        assert release.get("secrets") == before
-    release.follow(read_blocks(PAGE, "Restore a backup")[0])
-    plane.type(apply)
+    for options in (f"--cluster {name} --dir staging", f"--ca {name}/ca --for-restore --dir rehearsal"):
+        assert "immutable" in plane.type(init(plane, name, options), status=1)
+    plane.type(init(plane, "trial", f"--ca {name}/ca --for-restore --dir trial"))
+    assert release.get("secrets") == before
+
+
+@pytest.mark.parametrize("commit", ["e5bd220", "e358c64b"], ids=["0.7.0", "0.8.0"])
+def test_the_restore_of_a_released_guide_replaces_the_data_and_the_seal_keys(plane, release, commit):
+    """It ends before `copy-backups`, which needs running containers."""
+    page = plane.type(f"git -C {ROOT} show {commit}:docs/{PAGE}").partition("### Restore a backup")[2]
+    stop, write, start = re.findall(r"```bash\n(.*?)```", page, re.DOTALL)[:3]
+    nodes = " ".join(f"--node {node}={node}.qkms.example.svc" for node in NODES)
+    # No kubelet would confirm the end of a pod that has a machine.
+    release.helm("install", "--set scheduling.nodeSelector.pool=absent")
+    claims = release.list_ids("pvc")
+    keys = {each["data"]["seal.key"] for each in release.get("secrets")[:3]}
+    release.follow(f"{stop}{write.strip()} {nodes}\n{re.sub('.*copy-backups.*', '', start)}")
+    release.wait_scheduled()
+    assert len(claims & release.list_ids("pvc")) == 3
+    assert keys.isdisjoint(each["data"]["seal.key"] for each in release.get("secrets")[:3])
 
 
 def test_each_node_runs_in_its_site_and_may_reach_its_kme(plane):
@@ -188,7 +253,7 @@ def test_each_node_runs_in_its_site_and_may_reach_its_kme(plane):
     (plane.folder / "sites.toml").write_text(text)
     plane.type(init(plane, "one-link", "--topology sites.toml"))
     release = Release(plane, "one-link")
-    release.helm("install")
+    assert "`integrations` leads to every site" in release.helm("install")
     zones = {pod["spec"]["hostname"]: pod["spec"]["nodeName"][0] for pod in release.wait_scheduled()}
     assert zones == {"b-1": "b", "b-2": "b", "c-1": "c"}
     policies = (each["spec"] for each in release.get("networkpolicies"))
@@ -249,6 +314,8 @@ backups:
   accessMode: ReadWriteMany
   existingClaims: {qkms-0: my-claim}
   detached: [qkms-1]
+  offsite:
+    {to: "my-target:", image: my-rclone, secret: my-key, serviceAccountName: my-account, schedule: 7 7 29 2 *}
 resources: {limits: {memory: 7Gi}}
 scheduling:
   requireZones: true
@@ -278,7 +345,9 @@ networkPolicy:
 def test_the_values_reach_the_api_server(release):
     (release.plane.folder / "all.yaml").write_text(VALUES)
     release.helm("install", "--values all.yaml")
-    stored = yaml.safe_dump(release.get("replicasets,pvc,services,networkpolicies"))
+    stored = yaml.safe_dump(release.get("replicasets,pvc,services,networkpolicies,cronjobs"))
+    jobs = yaml.safe_dump([each["spec"] for each in release.get("cronjobs")])
+    assert {"my-registry", "my-claim", "my-taint", "my-team", "my-note"} <= set(re.findall(r"my-\w+", jobs))
     wanted = [
         *re.findall(r"my-\w+", VALUES),
         "21Gi",

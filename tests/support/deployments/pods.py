@@ -156,7 +156,7 @@ class Pod:
         probe = self.spec["containers"][0][name]
         if "exec" in probe:
             return self.inside(*probe["exec"]["command"])
-        return self.get(**probe["httpGet"])
+        return self.get(probe["httpGet"]["port"], probe["httpGet"]["path"])
 
     def get(self, port: int, path: str) -> list[str]:
         """The command that prints the response to a request at the pod's address, and fails unless it is 200."""

@@ -11,7 +11,9 @@ from other_servers.other_programs import program
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import patient
 
-CONTROLLERS = "replicaset,disruption,serviceaccount,garbagecollector,persistentvolume-binder,pvc-protection"
+CONTROLLERS = (
+    "replicaset,job,namespace,disruption,serviceaccount,garbagecollector,persistentvolume-binder,pvc-protection"
+)
 
 
 class ControlPlane:

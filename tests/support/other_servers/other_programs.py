@@ -1,4 +1,4 @@
-"""Programs of others that some tests run: Vault, cosign, sops, MongoDB, and Kubernetes' API server with etcd.
+"""Others' programs that tests run: Vault, cosign, sops, rclone, MongoDB, and Kubernetes' API server with etcd.
 
 `make test-tools` installs them where it can. Where it cannot, their tests are skipped, also in CI.
 """
