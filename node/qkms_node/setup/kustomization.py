@@ -17,6 +17,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from qkms.fs import lookup
+from qkms.fs.atomic import replace_durably
 from qkms.fs.secret_folders import GITIGNORE
 from qkms_node.setup import owned_files
 
@@ -90,10 +91,12 @@ def add(home: Path) -> list[str]:
     text = owned_files.read(home.parent / NAME)
     entries = _split_entries(text)
     new = textwrap.indent(_describe_secret(home, kind), entries[0].partition("-")[0])
-    updated = [new if _find_node(entry) == home.name else entry for entry in entries]
-    if new not in updated:
-        updated.append(new)
-    return owned_files.replace(home.parent / NAME, text.replace("".join(entries), "".join(updated), 1))
+    for entry in entries:
+        if _find_node(entry) == home.name:
+            return owned_files.replace(home.parent / NAME, text.replace(entry, new, 1))
+    listed = "".join(entries)
+    replace_durably(home.parent / NAME, text.replace(listed, listed + new, 1).encode())
+    return []
 
 
 def _split_entries(text: str) -> list[str]:

@@ -7,9 +7,11 @@ name each setting that is lost in this way.
 
 from collections.abc import Iterator
 from dataclasses import replace
+from itertools import count, takewhile
 from pathlib import Path
 from typing import Any
 
+from qkms.fs import lookup
 from qkms_node.access.guard import Guard
 from qkms_node.config.fields import ConfigError
 from qkms_node.config.inheritance import Inheritance, Origin, list_duties, select_inherited, select_shared
@@ -36,6 +38,7 @@ class LostSettings:
             # No absolute path is below the file itself, so only relative paths move into the new folders.
             self._lost = decode(path, path.absolute())
             _check(self._lost, path, spec)
+            self._doubt = _compare_with_replaced(self._lost, path)
             self._nodes = {member.id: self._adapt(member) for member in spec.members}
         except (ConfigError, JoinFailed) as error:
             raise BootstrapFailed(f"--inherit: {error}") from None
@@ -58,7 +61,8 @@ class LostSettings:
     def list_notes(self) -> list[str]:
         """Says what the operator has to check or supply. Call it once the nodes' folders are written."""
         notes = [
-            f"The nodes have the settings of {self._lost.node.id}, such as its approvers, listeners and seal.",
+            self._doubt
+            or f"The nodes have the settings of {self._lost.node.id}, such as its approvers, listeners and seal.",
             "If the other lost nodes had partners or KME settings of their own, copy those by hand.",
             "If you had switched off or restricted a listener on any node, check that it is so again.",
         ]
@@ -119,6 +123,28 @@ class LostSettings:
         if spec.kmes or "qkd" in spec.settings.get(member.id, {}):
             result.settings["qkd"] = tuning
         return result
+
+
+def _compare_with_replaced(lost: Config, path: Path) -> str | None:
+    """Returns a warning if an `init --for-restore` wrote the file in place of one with more settings.
+
+    After a forgotten --inherit, the lost node's file is in NODE.old, and the path in the guide leads to defaults.
+    """
+    names = (Path(f"{path.parent}.old{number or ''}", path.name) for number in count())
+    replaced = list(takewhile(lookup.exists, names))
+    config = lost
+    while replaced and config.cluster.await_restore:
+        old = replaced.pop()
+        try:
+            config = decode(old, old.absolute())
+        except ConfigError:
+            return f"WARNING: an earlier init wrote {path} in place of {old}, which cannot be read; compare them."
+        if lacking := sorted(_list_settings(config).keys() - _list_settings(lost).keys()):
+            return (
+                f"WARNING: an earlier init wrote {path}, which lacks {', '.join(lacking)}. Unless the lost "
+                f"cluster ran without those, repeat this command with --inherit {old}"
+            )
+    return None
 
 
 def _list_settings(config: Config) -> dict[str, Any]:

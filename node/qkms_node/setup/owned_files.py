@@ -33,9 +33,9 @@ def read(path: Path) -> str:
 
 
 def replace(path: Path, text: str) -> list[str]:
-    """Writes `text`. If that drops a line, keeps a copy of the file, and returns a note. Raises OSError."""
+    """Writes `text`. If that is a change, keeps a copy of the file, and returns a note. Raises OSError."""
     notes = []
-    if set(read(path).splitlines()) - {"", *text.splitlines()}:
+    if read(path) not in ("", text):
         names = (path.with_name(f"{path.name}.old{number or ''}") for number in count())
         old = next(name for name in names if not lookup.exists(name))
         write_durably(old, read_file(path, MAX_BYTES))

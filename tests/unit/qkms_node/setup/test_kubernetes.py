@@ -87,6 +87,20 @@ def test_a_restore_inherits_the_approvers_and_the_listeners_that_the_chart_mount
     assert after["access"]["approvers"] == before["access"]["approvers"]
 
 
+def test_a_forgotten_inherit_leads_to_the_file_of_the_lost_node():
+    init("--approver alice --approver bob")
+    restore = "--ca qkms/ca --for-restore --new-operators-only"
+    path = Path("qkms/qkms-0/node.toml")
+    init(restore)
+    for _ in range(2):
+        said = init(f"{restore} --inherit {path}")
+        assert "such as its approvers" not in said
+        [option] = re.findall(r"lacks access.approvers.* (--inherit .*)", said)
+    assert "WARNING" not in init(f"{restore} {option}")
+    assert "WARNING" not in init(f"{restore} --inherit {path}")
+    assert len(load(path).access.approvers) == 2
+
+
 def list_types():
     return [
         each["type"] for each in yaml.safe_load(Path("qkms/kustomization.yaml").read_text())["secretGenerator"]
