@@ -140,6 +140,7 @@ class AsyncMemberCalls(AsyncRunner):
         Raises:
             MemberNotFound: There is no such member.
             LastVoter: The member is the only voter.
+            NotCommitted: Within the timeout, no other voter was able to take over. Nothing has changed.
         """
         return await self._run(flows.remove_member(self._rules, new_request_id(request_id), node_id, timeout))
 

@@ -9,9 +9,8 @@ from qkms.v1 import cluster_pb2 as pb
 from qkms_client.codec import decode
 from qkms_client.codec.validation import refuse_empty
 from qkms_client.errors import QkmsError, UpgradeRequired
-from qkms_client.flows.cluster import status
 from qkms_client.flows.repeats import call_or_replay
-from qkms_client.flows.sites import require_sites
+from qkms_client.flows.sites import wait_for_sites
 from qkms_client.transport.calls.call import Rules, call
 from qkms_client.transport.calls.flow import Flow
 from qkms_client.types import Member, MemberChange, invitation
@@ -45,7 +44,7 @@ def add_member(
 ) -> Flow[invitation.Invitation]:
     """AddMember, with the hash of `token`."""
     if site or witness:  # An older node would ignore both, and give the root to a witness.
-        require_sites((yield from status(rules, None, timeout)))
+        yield from wait_for_sites(rules, timeout)
     if replaces and not (yield from _fetch_members(rules, None, timeout)).records_replacements:
         raise UpgradeRequired("the cluster must be upgraded: it records replacements from cluster version 8")
     token_ttl = Duration()

@@ -1,9 +1,12 @@
 """The topology: sites, the QKD links between them and the root policy."""
 
+from contextlib import suppress
+
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.codec import decode
 from qkms_client.consistency import Consistency, linearizable
-from qkms_client.errors import UpgradeRequired
+from qkms_client.errors import PermissionDenied, UpgradeRequired
+from qkms_client.flows.cluster import status
 from qkms_client.transport.calls.call import Rules, call
 from qkms_client.transport.calls.flow import Flow
 from qkms_client.types import DeclaredTopology, NodeStatus, Topology
@@ -50,6 +53,22 @@ def set_topology(
     )
     response = yield from call(rules, request, pb.SetTopologyResponse, timeout=timeout)
     return decode.topology(response.topology, decode.header(response.header), response.replayed)
+
+
+def wait_for_sites(rules: Rules, timeout: float | None) -> Flow[NodeStatus]:
+    """Returns a node's status once every member knows sites. Raises UpgradeRequired if one is too old.
+
+    A low cluster version may only mean that the cluster is new, or that the node has yet to catch up. A
+    linearizable read of the topology waits for both.
+    """
+    found = yield from status(rules, None, timeout)
+    if found.cluster_version < SITES_VERSION:
+        with suppress(UpgradeRequired, PermissionDenied):
+            header = (yield from get_topology(rules, linearizable(), timeout)).header
+            node = header.node_id if header and header.node_id in rules.router.endpoints else None
+            found = yield from status(rules, node, timeout)
+    require_sites(found)
+    return found
 
 
 def require_sites(status: NodeStatus) -> None:

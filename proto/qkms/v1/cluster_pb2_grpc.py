@@ -376,6 +376,7 @@ class ClusterServiceServicer:
     def AddMember(self, request, context):
         """Records a new member as a learner, with a one-time join token if one is given. The leader then adds it
         to the Raft configuration; see its progress with ListMembers. Calling it again only replaces the token.
+        The call gets NOT_COMMITTED while an earlier member with this id is still being removed.
 
         Kind: write, without secrets.
         Action: `cluster.add`.
@@ -403,6 +404,7 @@ class ClusterServiceServicer:
 
     def RemoveMember(self, request, context):
         """Records that a member should be removed. A leader hands over first; a new root epoch follows.
+        The call gets NOT_COMMITTED while no other voter could take over from this one.
 
         Kind: write, without secrets.
         Action: `cluster.remove`.
@@ -435,6 +437,7 @@ class ClusterServiceServicer:
         Action: `sites.get`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
+        Errors: NOT_FOUNDED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -194,6 +194,7 @@ class ClusterServiceStub:
     AddMember: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.AddMemberRequest, _cluster_pb2.AddMemberResponse]
     """Records a new member as a learner, with a one-time join token if one is given. The leader then adds it
     to the Raft configuration; see its progress with ListMembers. Calling it again only replaces the token.
+    The call gets NOT_COMMITTED while an earlier member with this id is still being removed.
 
     Kind: write, without secrets.
     Action: `cluster.add`.
@@ -213,6 +214,7 @@ class ClusterServiceStub:
     """
     RemoveMember: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RemoveMemberRequest, _cluster_pb2.RemoveMemberResponse]
     """Records that a member should be removed. A leader hands over first; a new root epoch follows.
+    The call gets NOT_COMMITTED while no other voter could take over from this one.
 
     Kind: write, without secrets.
     Action: `cluster.remove`.
@@ -237,6 +239,7 @@ class ClusterServiceStub:
     Action: `sites.get`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
+    Errors: NOT_FOUNDED.
     """
     SetTopology: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.SetTopologyRequest, _cluster_pb2.SetTopologyResponse]
     """Replaces the operator's declarations. Moving a node out of a site in which it shared the root requests a new
@@ -415,6 +418,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     AddMember: _aio.UnaryUnaryMultiCallable[_cluster_pb2.AddMemberRequest, _cluster_pb2.AddMemberResponse]  # type: ignore[assignment]
     """Records a new member as a learner, with a one-time join token if one is given. The leader then adds it
     to the Raft configuration; see its progress with ListMembers. Calling it again only replaces the token.
+    The call gets NOT_COMMITTED while an earlier member with this id is still being removed.
 
     Kind: write, without secrets.
     Action: `cluster.add`.
@@ -434,6 +438,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """
     RemoveMember: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RemoveMemberRequest, _cluster_pb2.RemoveMemberResponse]  # type: ignore[assignment]
     """Records that a member should be removed. A leader hands over first; a new root epoch follows.
+    The call gets NOT_COMMITTED while no other voter could take over from this one.
 
     Kind: write, without secrets.
     Action: `cluster.remove`.
@@ -458,6 +463,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     Action: `sites.get`.
     Idempotency: read.
     Consistency: the caller's choice; default LINEARIZABLE.
+    Errors: NOT_FOUNDED.
     """
     SetTopology: _aio.UnaryUnaryMultiCallable[_cluster_pb2.SetTopologyRequest, _cluster_pb2.SetTopologyResponse]  # type: ignore[assignment]
     """Replaces the operator's declarations. Moving a node out of a site in which it shared the root requests a new
@@ -735,6 +741,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_cluster_pb2.AddMemberResponse, _abc.Awaitable[_cluster_pb2.AddMemberResponse]]:
         """Records a new member as a learner, with a one-time join token if one is given. The leader then adds it
         to the Raft configuration; see its progress with ListMembers. Calling it again only replaces the token.
+        The call gets NOT_COMMITTED while an earlier member with this id is still being removed.
 
         Kind: write, without secrets.
         Action: `cluster.add`.
@@ -766,6 +773,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.RemoveMemberResponse, _abc.Awaitable[_cluster_pb2.RemoveMemberResponse]]:
         """Records that a member should be removed. A leader hands over first; a new root epoch follows.
+        The call gets NOT_COMMITTED while no other voter could take over from this one.
 
         Kind: write, without secrets.
         Action: `cluster.remove`.
@@ -802,6 +810,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         Action: `sites.get`.
         Idempotency: read.
         Consistency: the caller's choice; default LINEARIZABLE.
+        Errors: NOT_FOUNDED.
         """
 
     @_abc_1.abstractmethod

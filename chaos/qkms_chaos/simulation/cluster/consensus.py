@@ -5,8 +5,11 @@ import random
 from collections import deque
 from collections.abc import Callable, Mapping
 from functools import partial
+from math import inf
 from typing import TypeVar
 
+from qkms.pki.identifiers import split_certificates
+from qkms.tls import Chain
 from qkms_chaos.simulation.cluster.runtime.runtime import Runtime
 from qkms_chaos.simulation.network import Network
 from qkms_node.consensus.model.fence import Visit
@@ -19,6 +22,8 @@ from qkms_node.ledger.members.cluster_version import SUPPORTED
 
 WAKE_S = 0.0005
 """What arrives within this time is handled in one step."""
+
+TRUST_CHECK_S = 1.0
 
 T = TypeVar("T")
 
@@ -38,7 +43,10 @@ class Absent:
 
 
 class Engine:
-    """Replaces `TickThread` and its `Mesh`. Messages pass the real codec, without TLS and link keys."""
+    """Replaces `TickThread` and its `Mesh`. Messages pass the real codec, without TLS and link keys.
+
+    As in the mesh, a peer whose certificate is revoked cannot connect, and loses its connection within a second.
+    """
 
     ticker: Ticker
     encrypted_peers: frozenset[str] = frozenset()
@@ -66,6 +74,9 @@ class Engine:
         self._survivor: str | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._due_s = 0.0
+        self._trust_check_s = 0.0
+        pem = member.tls.certificate.read_bytes() + member.tls.ca.read_bytes()
+        self._chain = Chain(tuple(split_certificates(pem)), inf)
         self._worker_free_s = 0.0
         self._alive = False
         self.versions: dict[str, int] = {}
@@ -112,12 +123,23 @@ class Engine:
         if not self._alive or self._runtime.loop.ending:
             return
         try:
+            self._drop_revoked()
             while self._events:
                 self._events.popleft()()
             self._plan(self.ticker.step())
         except Exception as error:
             self.ticker.report_fatal(error)
             self._stop(error)
+
+    def _drop_revoked(self) -> None:
+        if self._runtime.now >= self._trust_check_s:
+            self._trust_check_s = self._runtime.now + TRUST_CHECK_S
+            for peer in filter(self._is_revoked, self._readers):
+                self._network.drop(self._process.name, peer, silently=False)
+
+    def _is_revoked(self, peer: str) -> bool:
+        other = self._network.get_endpoint(peer)
+        return isinstance(other, Engine) and bool(self._member.tls.explain_refusal(peer, other._chain))
 
     def _stop(self, fault: Exception | None) -> None:
         if not self._alive:
@@ -174,7 +196,7 @@ class Engine:
         return self._alive and not (self._process.dead or self._process.paused)
 
     def admits(self, peer: str) -> bool:
-        return peer in self._admitted and self._survivor in (None, peer)
+        return peer in self._admitted and self._survivor in (None, peer) and not self._is_revoked(peer)
 
     def refused(self, peer: str) -> None:
         self._post(self._answer, peer)
@@ -184,7 +206,7 @@ class Engine:
         is_admitted = peer in self._admitted
         if not is_admitted:
             self.ticker.on_unknown(peer)
-        claim = self.ticker.on_visit(Visit(peer, is_admitted, False, SUPPORTED))
+        claim = self.ticker.on_visit(Visit(peer, is_admitted, self._is_revoked(peer), SUPPORTED))
         if claim is not None and isinstance(caller := self._network.get_endpoint(peer), Engine):
             caller._post(caller.ticker.on_claim, me, claim)
 

@@ -8,8 +8,9 @@ from qkms_node.ledger.commands import DeclareTopology, Outcome, Request
 from qkms_node.ledger.members.cluster_version import RELEASE_0_4, cluster_version
 from qkms_node.ledger.sites.topology import Topology
 from qkms_node.service.access.authorization import admit
+from qkms_node.service.cluster.founding import require_founded
 from qkms_node.service.cluster.members import Members
-from qkms_node.service.ledger.freshness import Consistency, Freshness
+from qkms_node.service.ledger.freshness import Consistency, Freshness, Level
 from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.ledger.store import LedgerStore
 
@@ -27,8 +28,15 @@ class Sites:
         self._freshness = freshness
 
     async def get(self, principal: str, wanted: Consistency) -> Topology:
-        """Returns the topology in effect."""
+        """Returns the topology in effect.
+
+        A linearizable read raises NOT_FOUNDED in a new cluster, because a change that built on it would conflict
+        with the founding entry.
+        """
         await admit(self._guard, self._freshness, wanted, principal, "sites.get")
+        if wanted.level is Level.LINEARIZABLE:
+            with self._store.view() as state:
+                require_founded(state)
         return self._read()
 
     def recall(self, request: Request) -> Outcome | None:

@@ -8,17 +8,15 @@ from uuid import UUID
 import click
 
 from qkms_client.cli import options
-from qkms_client.cli.commands.cluster import invitations
+from qkms_client.cli.commands.cluster import invitations, removal_risks
 from qkms_client.cli.commands.cluster.join_steps import list_join_steps
 from qkms_client.cli.commands.cluster.replace import replace
-from qkms_client.cli.confirmation import confirm
 from qkms_client.cli.effects import effects
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, table, warn
 from qkms_client.cli.waiting import wait_for
-from qkms_client.errors import MemberNotReady, PermissionDenied, QkmsError
-from qkms_client.flows.sites import require_sites
-from qkms_client.replacement import KME, SIGNING, describe_removal_risk, describe_retired_signer
+from qkms_client.errors import MemberNotReady, PermissionDenied
+from qkms_client.replacement import SIGNING, describe_retired_signer
 from qkms_client.sync.client import Client
 from qkms_client.types import Member, MemberChange, MemberRole
 
@@ -63,47 +61,6 @@ def _wait_for_root(client: Client, settings: Settings, node_id: str) -> None:
         return learner.trouble or f"it comes from a node in site {learner.site}, or over a QKD link to that site"
 
     wait_for(settings, f"{node_id} to get the root", poll, "qkms status and qkms sites", "nothing has changed")
-
-
-def _try_list_members(client: Client) -> list[Member]:
-    """Empty if they are unknown: a removal needs no other permission, and may be urgent."""
-    try:
-        return client.list_members(timeout=client.profile.attempt_timeout_s)
-    except QkmsError as error:
-        warn(f"it is unknown whether the removal loses a root or a QKD route: cannot list the members: {error}")
-        return []
-
-
-def _confirm_loss_of_roots(node_id: str, members: list[Member]) -> None:
-    others = [member for member in members if member.id != node_id]
-    own = {epoch for member in members if member.id == node_id for epoch in member.epochs}
-    lost = own.difference(*(member.epochs for member in others if member.connected))
-    if not (others and lost):
-        return
-    epochs = ", ".join(map(str, sorted(lost)))
-    consequence = f"only {node_id} holds root epoch {epochs}, so the cluster loses the key versions under it"
-    if absent := [member.id for member in others if lost.intersection(member.epochs)]:
-        consequence = (
-            f"no other connected member holds root epoch {epochs} of {node_id}, so the cluster cannot use the "
-            f"key versions under it without {', '.join(absent)}"
-        )
-    confirm(consequence, "qkms status says why the other members lack it")
-
-
-def _confirm_loss_of_routes(node_id: str, members: list[Member]) -> None:
-    for member in members:
-        if member.id == node_id and member.removal_risk:
-            confirm(describe_removal_risk(member), "first repair or add a link (qkms sites), or replace the node")
-
-
-def _warn_of_last_site(node_id: str, members: list[Member]) -> None:
-    voters = [m for m in members if m.role is MemberRole.VOTER and not m.witness and KME in m.duties]
-    left = {member.site for member in voters if member.id != node_id}
-    if len(left) == 1 and any(member.site not in left for member in voters):
-        warn(
-            f"without {node_id}, all voters with a KME are in site {left.pop()}, so the next root has grade PQC, "
-            "as do the key versions made under it; under require_qkd, qkms cluster replace avoids that"
-        )
 
 
 def _follow_replay(client: Client, settings: Settings, change: MemberChange, verb: str, no_wait: bool) -> None:
@@ -200,13 +157,16 @@ def remove(settings: Settings, node_id: str, no_wait: bool, yes: bool, request_i
 
     A leader hands over leadership first. A new root epoch follows, which the removed member never sees. The
     command asks first if no QKD route for that root would remain; a script gets a warning.
+
+    A voter leaves only when another one runs and can take over its root. If none can within --timeout, the command
+    changes nothing and exits with 4, also with --yes or --no-wait.
     """
     with settings.client() as client:
-        found = _try_list_members(client)
+        found = removal_risks.try_list_members(client)
         if not yes:
-            _confirm_loss_of_roots(node_id, found)
-            _confirm_loss_of_routes(node_id, found)
-        _warn_of_last_site(node_id, found)
+            removal_risks.confirm_loss_of_roots(node_id, found)
+            removal_risks.confirm_loss_of_routes(node_id, found)
+        removal_risks.warn_of_last_site(node_id, found)
         change = client.remove_member(node_id, request_id=request_id)
         if change.replayed:
             _follow_replay(client, settings, change, "removed", no_wait)
@@ -322,8 +282,6 @@ def add(
     with settings.client() as client:
         # Before the change: nothing may block between the response and the output of the token.
         enroller = invitations.find_enroller(client, node_id, server, required=not no_wait)
-        if enroller.statuses and (site or witness):
-            require_sites(max(enroller.statuses, key=lambda status: status.cluster_version))
         invitation = client.add_member(
             node_id,
             raft_address,

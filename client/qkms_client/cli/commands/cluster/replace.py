@@ -15,7 +15,7 @@ from qkms.cli.parameters import STREAM, DiskPath
 from qkms.pki.authority import AuthorityUnusable
 from qkms_client.cli import options
 from qkms_client.cli.commands.access.cert_intermediate import make_signing_node, open_authority
-from qkms_client.cli.commands.cluster import invitations
+from qkms_client.cli.commands.cluster import invitations, removal_risks
 from qkms_client.cli.commands.cluster.join_steps import list_successor_steps
 from qkms_client.cli.effects import effects
 from qkms_client.cli.failure import UNAVAILABLE
@@ -80,6 +80,8 @@ def replace(
     signs certificates or enrols nodes, and while no QKD root could follow its removal. It waits for --timeout, or
     else as long as the token is valid. If it stops for any reason, run it again: it continues from the cluster's
     state.
+
+    Like `qkms cluster remove`, it asks before it removes a node whose root no other connected member holds.
 
     With --json, it prints one object for each step; `action` is ADD, WAIT, PROMOTE, REMOVE or DONE.
 
@@ -172,6 +174,7 @@ class _Replacement:
     wants_token: bool
     make_signing_node: Callable[[], None] | None = None
     has_signed: bool = False
+    has_confirmed: bool = False
 
     def take_steps(self, plan: Callable[[], ReplacementStep], limit_s: float) -> bool:
         """Returns whether the replacement is complete; False if it still has to wait after `limit_s`."""
@@ -203,6 +206,9 @@ class _Replacement:
             return True
         if step.action is Action.REMOVE and not new.role:
             self._find_enroller(new.id)  # OLD goes first, so make sure that NEW can follow.
+        if step.action is Action.REMOVE and not self.has_confirmed:
+            removal_risks.confirm_loss_of_roots(self.progress.old, self.client.list_members())
+            self.has_confirmed = True
         self.progress.show(step)
         if step.action is Action.PROMOTE:
             self.client.promote_member(new.id)

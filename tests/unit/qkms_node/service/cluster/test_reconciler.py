@@ -128,9 +128,11 @@ class Leader:
         self.engine = Engine(self.store, Configuration({n: ADDRESSES[n] for n in IDS[:3]}))
         self.proposer = Proposer(self.engine, 1.0)
         members = Members(settings)
-        members.initial = tuple(record(n) for n in IDS[:3])
         successors = Successors(members, self.engine, self.store, lambda _: None)
-        self.membership = Membership(settings, members, successors, self.engine, self.store, self.proposer)
+        self.membership = Membership(settings, successors, self.engine, self.store, self.proposer)
+
+    async def found(self) -> None:
+        await self.proposer.execute(c.BootstrapMembers(tuple(map(record, IDS[:3]))))
 
     async def do(self, kind: type[c.Mutation], **fields: object) -> None:
         request = make_request(f"{kind.__name__}-{fields}", "operator", kind.__name__, b"")
@@ -143,9 +145,7 @@ class Leader:
 
 async def test_a_member_is_added_promoted_and_removed_as_recorded(tmp_path: Path) -> None:
     leader = Leader(tmp_path)
-    await leader.passes(2)
-    with leader.store.view() as state:
-        assert set(state.members) == set(IDS[:3])
+    await leader.found()
     await leader.do(c.AddMember, node_id="node-4", raft_address="node-4:1", rpc_address="node-4:2", sae_id="s")
     await leader.passes(1)
     assert leader.engine.configuration.learners == {"node-4": "node-4:1"}
@@ -165,7 +165,7 @@ async def test_a_member_is_added_promoted_and_removed_as_recorded(tmp_path: Path
 
 async def test_a_removed_leader_transfers_leadership_only_to_an_able_successor(tmp_path: Path) -> None:
     leader = Leader(tmp_path)
-    await leader.passes(1)
+    await leader.found()
     await leader.do(c.RemoveMember, node_id="node-1")
     leader.engine.away = frozenset(IDS)
     await leader.passes(2)
@@ -179,7 +179,7 @@ async def test_a_removed_leader_transfers_leadership_only_to_an_able_successor(t
 
 async def test_a_removed_leader_still_promotes_its_only_successor(tmp_path: Path) -> None:
     leader = Leader(tmp_path)
-    await leader.passes(1)
+    await leader.found()
     await leader.do(c.AddMember, node_id="node-4", raft_address="node-4:1", rpc_address="node-4:2", sae_id="s")
     await leader.proposer.execute(c.RegisterNode("node-4", b"m", b"x"))
     await leader.do(c.PromoteMember, node_id="node-4")
@@ -197,7 +197,7 @@ async def test_a_removed_leader_still_promotes_its_only_successor(tmp_path: Path
 
 async def test_a_request_for_another_leader_is_followed_until_it_expires(tmp_path: Path) -> None:
     leader = Leader(tmp_path)
-    await leader.passes(1)
+    await leader.found()
     await leader.do(c.TransferLeadership, target="node-2", source="node-1")
     await leader.passes(1)
     assert leader.engine.offered == ["node-2"]

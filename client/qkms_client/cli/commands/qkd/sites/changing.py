@@ -7,6 +7,7 @@ from uuid import UUID, uuid4
 import click
 
 from qkms.sites import describe_grade
+from qkms_client.cli.command_client import CommandClient
 from qkms_client.cli.commands.qkd.sites.edits import Edit, describe_link
 from qkms_client.cli.commands.qkd.sites.risks import analyse, list_risks
 from qkms_client.cli.commands.qkd.sites.tables import PREDICTION, describe_policy
@@ -15,17 +16,16 @@ from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, warn
 from qkms_client.consistency import Consistency, linearizable
 from qkms_client.errors import RequestIdReused
-from qkms_client.flows.sites import require_sites
-from qkms_client.sync.client import Client
 from qkms_client.types import DeclaredTopology, Member, Topology
 
 yes_option = click.option("--yes", is_flag=True, help="Accept a change that weakens or cuts off the root.")
 
 
-def read_layout(client: Client, consistency: Consistency | None = None) -> tuple[Topology, tuple[Member, ...]]:
+def read_layout(
+    client: CommandClient, consistency: Consistency | None = None
+) -> tuple[Topology, tuple[Member, ...]]:
     """Returns the topology and the members. Raises UpgradeRequired."""
-    status = client.status()
-    require_sites(status)
+    status = client.wait_for_sites()
     return client.get_topology(consistency=consistency), status.members
 
 
@@ -44,9 +44,7 @@ def change_topology(
     """
     words = json.dumps(intent, sort_keys=True)
     with settings.client() as client:
-        status = client.status()
-        require_sites(status)
-        members = status.members
+        members = client.wait_for_sites().members
         if request_id is None:
             before = client.get_topology(consistency=linearizable())
         else:
