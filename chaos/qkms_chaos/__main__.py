@@ -22,6 +22,7 @@ from qkms_chaos.checking.command import check_command
 from qkms_chaos.planted.command import planted_command
 from qkms_chaos.scenarios.cap_command import cap_table_command
 from qkms_chaos.scenarios.command import list_command, run_all_command, run_command
+from qkms_chaos.simulation.cluster.explorer.command import explore
 from qkms_chaos.simulation.command import simulate
 from qkms_dev.cluster.failures import FAILURES, exit_with_error
 from qkms_dev.cluster.layout import MAX_NODES
@@ -46,6 +47,7 @@ def main() -> None:
 
 
 main.add_command(simulate)
+main.add_command(explore)
 main.add_command(run_command)
 main.add_command(list_command)
 main.add_command(check_command)

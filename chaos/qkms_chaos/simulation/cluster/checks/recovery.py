@@ -78,10 +78,14 @@ class Recovery:
         self._leader_was_chosen |= call.served.method.endswith("/TransferLeadership")
 
     def _list_problems(self) -> Iterator[str]:
-        cluster = self._cluster
         time, command = self._last_command
-        if cluster.runtime.now < time + IDLE_S:
+        if self._cluster.runtime.now < time + IDLE_S:
             yield f"the nodes still propose {command}"
+        yield from self.list_unfinished()
+
+    def list_unfinished(self) -> Iterator[str]:
+        """Yields each way in which the cluster is not healthy yet."""
+        cluster = self._cluster
         leader = cluster.leader
         if leader is None or leader.node is None:
             yield "there is no leader"

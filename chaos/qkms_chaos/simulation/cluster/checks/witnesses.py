@@ -14,6 +14,7 @@ class WitnessChecks:
 
     def __init__(self, cluster: Cluster) -> None:
         self._runtime = cluster.runtime
+        self._truth = cluster.truth
         self._witnesses = cluster.plan.topology.witnesses
         self._marked: dict[str, list[str]] = {}  # by node: the witnesses in its newest configuration
         self._trusted: set[str] = set()  # the nodes that trust a witness now
@@ -37,7 +38,9 @@ class WitnessChecks:
         elif event == "consensus.following" and fields["leader"] in marked:
             self._runtime.breach("witness-only-votes", f"{node} follows the witness {fields['leader']}")
         elif event == "consensus.witness_refused" and fields["kind"] == "Forward" and not self._has_forged:
-            self._runtime.breach("recovers", f"{node} refuses a command of the honest {fields['peer']}")
+            may_report = fields["peer"] in self._truth.members or not self._truth.members  # until its removal
+            if may_report:
+                self._runtime.breach("recovers", f"{node} refuses a command of the honest {fields['peer']}")
 
     @property
     def _has_forged(self) -> bool:

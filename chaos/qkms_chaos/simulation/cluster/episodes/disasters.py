@@ -139,7 +139,7 @@ async def _continue_alone(
         history = cluster.truth.latest.history
         cluster.truth.lose_entries()
         await asyncio.sleep(episode.rng.uniform(0, episode.seconds))
-        await _type_command(cluster, survivor)
+        await type_continue_alone(cluster, survivor)
     if not await cluster.wait_until(lambda: cluster.truth.latest.history > history):
         cluster.runtime.breach("recovers", f"{survivor.name} does not continue alone")
     cluster.runtime.reach("a survivor continues alone")
@@ -159,7 +159,9 @@ def _can_survive(cluster: Cluster, host: Host) -> bool:
     )
 
 
-async def _type_command(cluster: Cluster, host: Host) -> None:
+async def type_continue_alone(cluster: Cluster, host: Host) -> None:
+    """Runs `qkms-node continue-alone` on a machine whose node is down."""
+
     async def run() -> None:
         assert host.config is not None
         with closing(losses.open_survivor(host.config)) as survivor:
