@@ -53,6 +53,12 @@ from qkms_client.transport.members.home import Home
 MIN_RETRY_S = 0.5
 """A mutation without effect so far is retried only if this time is left, or a quarter of the call's time."""
 
+SLOW_SHARE = 2 / 3
+"""In a slow cluster, the first attempt gets twice the usual time, up to this share of the call's time.
+
+Another node would be no quicker, and would have to begin again.
+"""
+
 CONNECT_SHARE = 1 / 3
 """Share of an attempt's time after which a node that accepts no connection is given up."""
 CONNECT_S = 0.5
@@ -203,9 +209,13 @@ class Attempts(Generic[Request, Response]):
         left = self.deadline - self.now
         share = left / 2 if self.attempts + 1 < self.nodes else left
         limit = min(share, rules.attempt_timeout * 2 ** (self.timeouts // self.nodes))
+        if self.method.mutation and self.timeouts and self.attempts > 1 and left <= 2 * rules.attempt_timeout:
+            limit = share  # A slow cluster would finish neither of two shorter attempts.
         is_hasty = self.fails_fast and has_others
         failover_timeout = rules.pace.failover_timeout(self.method) if rules.pace and is_hasty else limit
         connect = max(CONNECT_S, limit * CONNECT_SHARE) if self.nodes > 1 or self.hurried else limit
+        if rules.pace and rules.pace.is_slow and not self.attempts:
+            failover_timeout = limit = max(limit, min(left * SLOW_SHARE, 2 * rules.attempt_timeout))
         send = Send(endpoint, self.method, self.request, self.once or min(limit, failover_timeout), connect)
         return _Attempt(send, is_shortened=failover_timeout < limit, begun=self.now)
 
@@ -263,6 +273,8 @@ class Attempts(Generic[Request, Response]):
             )
         slowness = rules.pace.record(method, attempt.took) if rules.pace else 1.0
         rules.served(endpoint, header, attempt.begun, self.now, slowness)
+        if rules.pace and not method.mutation:
+            rules.router.record_read(endpoint, attempt.took, self.now)
         if method.secret:
             self.home.record_service(endpoint)
         return result

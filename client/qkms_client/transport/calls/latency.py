@@ -25,6 +25,10 @@ MIN_FAILOVER_S = 0.25
 MIN_MUTATION_FAILOVER_S = 1.0
 """or this one for mutations: an election takes about half of it, and delays them at every node."""
 
+SLOW_S = 0.5
+SLOW_IN_A_ROW = 3
+"""After this many responses in a row that took over SLOW_S, whatever their method, the cluster counts as slow."""
+
 DECAY = 0.99
 """The share of the longest latency that remains after each further response. It halves in 70 responses."""
 
@@ -40,6 +44,12 @@ class LatencyTracker:
 
     def __init__(self) -> None:
         self._times: dict[str, _Times] = {}
+        self._slow_in_a_row = 0
+
+    @property
+    def is_slow(self) -> bool:
+        """Whether every recent response was slow, as when all nodes have slow disks."""
+        return self._slow_in_a_row >= SLOW_IN_A_ROW
 
     def failover_timeout(self, method: Method[Request, Response]) -> float:
         """How long to wait for a node before asking another one; unlimited before the first response."""
@@ -54,4 +64,5 @@ class LatencyTracker:
         slowness = seconds / times.usual if seconds > FAST_S else 1.0
         times.usual += WEIGHT * (min(seconds, MAX_RISE * times.usual) - times.usual)
         times.longest = max(seconds, DECAY * times.longest)
+        self._slow_in_a_row = self._slow_in_a_row + 1 if seconds > SLOW_S else 0
         return slowness

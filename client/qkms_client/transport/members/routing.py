@@ -7,7 +7,8 @@ nodes in turns.
 
 A node that fails, falls silent, or responds much slower than usual ranks behind the others for a time. Then a
 single call tries it, and only if that succeeds do the others follow. If no node is healthy, the least slow is
-asked.
+asked. A node that was slow from the first call on is no slower than usual, so slow reads also make the client try
+the equally near nodes.
 
 Once a witness is known, it gets only the calls that name it, and those for a status after the other nodes.
 """
@@ -29,6 +30,9 @@ MAX_SLOWNESS = 4.0
 """Greatest slowness that a single response counts for, so that it takes two to be slow."""
 WEIGHT = 0.3
 """Weight of the newest response in a node's average slowness."""
+
+SLOW_READ_S = 0.1
+"""After two reads in a row that take longer, the client looks for a quicker node."""
 
 SILENT_S = 0.5
 """A node that has fallen silent is asked only if the others would have to be waited for longer than this."""
@@ -67,6 +71,15 @@ class _Health:
         self.trial = False
 
 
+@frozen
+class _Reads:
+    """The time that a node's last read took, the shorter of its last two, and when the last one ended."""
+
+    last: float = 0.0
+    shorter: float = 0.0
+    ended: float = NEVER
+
+
 class Router:
     """Health of the nodes, and the leader. Not thread-safe; the owner must synchronise access."""
 
@@ -75,6 +88,7 @@ class Router:
         if not self._order:
             raise ValueError("a router needs at least one endpoint")
         self._health: defaultdict[str, _Health] = defaultdict(_Health)
+        self._reads: defaultdict[str, _Reads] = defaultdict(_Reads)
         self._chosen_at: dict[str, float] = {}
         self._near = self._turn_calls = 0
         self._turn_began = self._now = NEVER
@@ -176,6 +190,20 @@ class Router:
         self._health[endpoint] = health = _Health(slowness=average, responded_at=now)
         if average > SLOW:
             health.demote(now)
+
+    def record_read(self, endpoint: str, seconds: float, now: float) -> None:
+        """Records the time of a read.
+
+        A slow node goes behind the equally near ones, if one of them may be much quicker.
+        """
+        shorter = min(seconds, self._reads[endpoint].last)
+        self._reads[endpoint] = _Reads(seconds, shorter, now)
+        if shorter <= SLOW_READ_S or endpoint not in self._order[: self._near]:
+            return
+        others = [node for node in self._order[: self._near] if node != endpoint]
+        known = (self._reads[node] for node in others)
+        if any(now - reads.ended > DEMOTED_S or SLOW * reads.shorter < shorter for reads in known):
+            self._order = (*others, endpoint, *self._order[self._near :])
 
     def record_timeout(self, endpoint: str, begun: float, now: float) -> None:
         """Records that a call that began at `begun` got no response in time.

@@ -212,3 +212,24 @@ def test_others_are_waited_for_a_moment_rather_than_a_silent_node_asked() -> Non
     for node in ("node-2", "node-3"):
         routes.record_failure(node, 2.1, 2.1, spread=0.0, retry_after=1.0)
     assert routes.choose(2.1, mutation=False).endpoint == "node-1"
+
+
+@pytest.mark.parametrize(
+    ("seconds", "near", "expected"),
+    [
+        ((0.6, 0.6, 0.01), 3, "1122333333"),
+        ((0.6, 0.5, 0.6), 3, "1122333333"),
+        ((0.2, 0.6, 0.6), 3, "1122331111"),
+        ((0.6, 0.6, 0.01), 2, "1122222222"),
+        ((0.05, 0.01, 0.01), 3, "1111111111"),
+    ],
+)
+def test_slow_reads_move_to_a_much_quicker_near_node_and_stay_there(seconds, near, expected):
+    routes = router()
+    routes.arrange(NODES, near)
+    asked = ""
+    for now in range(10):
+        node = routes.choose(now, mutation=False).endpoint
+        routes.record_read(node, seconds[NODES.index(node)], now)
+        asked += node[-1]
+    assert asked == expected
