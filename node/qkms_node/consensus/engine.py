@@ -45,6 +45,7 @@ from qkms_node.shared_work import wait_shared
 
 __all__ = ["Limits", "LinkEncryption", "SyncObjReplica", "Timing", "Tls"]
 
+_PAUSES_PER_REQUEST = 6
 _MARGIN_S = 0.05  # the engine ends a proposal this much before the caller's timeout
 _HAND_OVER_S = 1.0
 _JOIN_S = 15.0
@@ -190,6 +191,7 @@ class SyncObjReplica:
             raise NotCommitted("this node is not running")
         assert self._thread is not None
         assert self._loop is not None
+        timeout_s = self._allow_for_pauses(timeout_s)
         future: asyncio.Future[bytes] = self._loop.create_future()
         deadline = Core.now() + timeout_s - min(_MARGIN_S, timeout_s / 10)
         timer = self._loop.call_later(
@@ -211,6 +213,7 @@ class SyncObjReplica:
             raise NoQuorum("this node is not running")
         assert self._thread is not None
         assert self._loop is not None
+        timeout_s = self._allow_for_pauses(timeout_s)
         future: asyncio.Future[int] = self._loop.create_future()
         timer = self._loop.call_later(
             timeout_s, _resolve, future, None, NoQuorum("no majority confirmed the leader in time")
@@ -230,7 +233,7 @@ class SyncObjReplica:
         assert self._thread is not None
         thread = self._thread
         round_trip_s = min(max(thread.ticker.view.round_trips_s.values(), default=0.0), LONGEST_S)
-        deadline = Core.now() + timeout_s + 2 * round_trip_s
+        deadline = Core.now() + self._allow_for_pauses(timeout_s) + 2 * round_trip_s
 
         def begin(raft: Raft) -> None:
             raft.leading.transfer(target, deadline)
@@ -241,6 +244,11 @@ class SyncObjReplica:
                 return True
             await asyncio.sleep(0.01)
         return thread.ticker.view.role is not Role.LEADER
+
+    def _allow_for_pauses(self, timeout_s: float) -> float:
+        """Returns a time limit in which each message of a request may wait for a slow member."""
+        assert self._thread is not None
+        return max(timeout_s, _PAUSES_PER_REQUEST * self._thread.ticker.view.longest_pause_s)
 
     def exclude_successors(self, ids: frozenset[str]) -> None:
         """Names the members that a leader hands over to only when it is explicitly asked to."""
@@ -315,6 +323,8 @@ class SyncObjReplica:
             silent=view.silent,
             witnesses=view.witnesses,
             witness_ahead=view.witness_ahead,
+            pause_s=view.own_pause_s,
+            syncs=self._thread.ticker.syncs,
         )
         self._status = view, until, status
         return status

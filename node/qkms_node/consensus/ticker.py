@@ -88,6 +88,8 @@ class View(NamedTuple):
     silent: frozenset[str] = frozenset()
     witnesses: frozenset[str] = frozenset()
     witness_ahead: str = ""
+    own_pause_s: float = 0.0
+    longest_pause_s: float = 0.0
 
 
 Ended = Callable[[list[Proposal | Waiter]], None]
@@ -110,7 +112,9 @@ class Routes(Network, Protocol):
 
 
 class Ticker:
-    """Loads journal and snapshot when it is created. Other threads may read `view` and append to `inbox`."""
+    """Loads journal and snapshot when it is created. Other threads may read `view` and `syncs`, and append to
+    `inbox`.
+    """
 
     def __init__(self, member: Member, routes: Routes, background: Background, ended: Ended) -> None:
         self._member = member
@@ -122,6 +126,7 @@ class Ticker:
         journal = DurableJournal(
             member.data_dir / "journal", member.cluster_id, member.node_id, member.limits.segment_bytes
         )
+        self.syncs = journal.syncs
         if journal.torn_bytes:
             member.report("consensus.torn_tail_cut", bytes=journal.torn_bytes)
         rng = random.Random()  # noqa: S311  # only spreads elections in time
@@ -282,4 +287,6 @@ class Ticker:
             raft.round_trips.silent,
             core.witnesses,
             raft.witnesses.ahead,
+            raft.pauses.own_s,
+            raft.timers.pause_s,
         )

@@ -22,6 +22,7 @@ from qkms_node.consensus.journal.records import PAIR, SINGLE, Ballot, Head
 from qkms_node.consensus.journal.replay import replay
 from qkms_node.consensus.journal.segments import JournalDamaged, Segment, SegmentWriter, read_segments
 from qkms_node.consensus.model.entries import FIRST, NO_OP, Entry
+from qkms_node.sync_times import SyncTimes
 
 _encoder = msgspec.msgpack.Encoder()
 
@@ -36,6 +37,7 @@ class DurableJournal(Journal):  # type: ignore[misc]  # the library is untyped
         self._cluster_id = cluster_id
         self._node_id = node_id
         self.folder = folder
+        self.syncs = SyncTimes()
         self.newcomer = Newcomer(folder)
         self._writer = SegmentWriter(folder, segment_bytes)
         self._pending: list[bytes] = []
@@ -171,7 +173,8 @@ class DurableJournal(Journal):  # type: ignore[misc]  # the library is untyped
         data = b"".join(self._pending)
         self._pending.clear()
         self._only_entries = True
-        self._writer.append(data)
+        with self.syncs:
+            self._writer.append(data)
         if self._writer.full:
             self._writer.begin(self._head(self._writer.current.number + 1))
 

@@ -283,6 +283,12 @@ class TrustWitness(_Message, tag=28, frozen=True):
     witness: MemberId
 
 
+class Pausing(_Message, tag=30, frozen=True):
+    """Tells how long the sender is likely to stand still at a time (`raft.pauses`)."""
+
+    pause_ms: Count
+
+
 Termed = (
     Append
     | AppendResponse
@@ -313,6 +319,7 @@ Message = (
     | Ping
     | Pong
     | TrustWitness
+    | Pausing
 )
 
 SINCE: dict[type, int] = {
@@ -324,6 +331,7 @@ SINCE: dict[type, int] = {
     Pong: 7,
     TrustWitness: 12,
     Superseded: 13,
+    Pausing: 17,
 }
 """The cluster version that added a message, if not 1. Older nodes do not accept it."""
 

@@ -13,6 +13,7 @@ from typing import Protocol
 from qkms_node.consensus.model.change_rules import Change
 from qkms_node.consensus.model.configuration import Configuration
 from qkms_node.consensus.model.fence import Fence
+from qkms_node.sync_times import SyncTimes
 
 
 class Role(enum.Enum):
@@ -46,6 +47,8 @@ class ReplicaStatus:
         silent: The connected peers, of version 7 or later, that have not answered for some seconds.
         witnesses: The members that only vote.
         witness_ahead: The witness whose longer log keeps the other voters from being elected, if there is one.
+        pause_s: How long the engine is likely to stand still at a time, for its disk or for a CPU.
+        syncs: The times of the journal's syncs. They stay current while the engine waits for one.
     """
 
     role: Role
@@ -70,6 +73,8 @@ class ReplicaStatus:
     silent: frozenset[str] = frozenset()
     witnesses: frozenset[str] = frozenset()
     witness_ahead: str = ""
+    pause_s: float = 0.0
+    syncs: SyncTimes = field(default_factory=SyncTimes, compare=False)
 
 
 class ConsensusError(Exception):

@@ -1,7 +1,7 @@
 """Timing, limits and identity files of a replica.
 
 Times are in seconds and sizes in bytes. The election timeouts and the leader's fallback are lower bounds, which
-`raft.round_trips` raises between distant members.
+`raft.timers` raises for distant or slow members.
 """
 
 from collections.abc import Callable

@@ -9,6 +9,12 @@ from qkms_node.consensus.raft.clocks import Clocks
 from qkms_node.consensus.raft.core import Core
 from qkms_node.consensus.raft.proposals import Proposals
 
+SLOW_FACTOR = 8
+"""While a voter is slow, this many times more entries may be uncommitted.
+
+That voter syncs all that has arrived at once, so holding proposals back would only make them miss a sync.
+"""
+
 
 class Batcher:
     """`clocks` supplies the timestamps of the entries."""
@@ -31,11 +37,12 @@ class Batcher:
                 return
         self._clocks.begin(applied_time_ms)
 
-    def step(self) -> None:
+    def step(self, *, is_slow: bool) -> None:
         """Appends entries while proposals wait and the number of uncommitted entries allows it."""
         core = self._core
         limits = self._core.limits
-        while core.last_index - core.commit_index < limits.entries_in_flight:
+        in_flight = limits.entries_in_flight * (SLOW_FACTOR if is_slow else 1)
+        while core.last_index - core.commit_index < in_flight:
             groups = self._proposals.take_groups(limits.entry_bytes)
             if not groups:
                 return

@@ -44,7 +44,7 @@ class Core:
     Attributes:
         timing: Timers that allow for the round trip to the farthest voter, which may take part in an election.
         near_timing: Timers that allow only for the nearest majority. They decide how long a leader may be silent.
-            Both start as configured, and `round_trips` adapts them.
+            Both start as configured, and `timers` adapts them.
     """
 
     def __init__(
@@ -138,7 +138,9 @@ class Core:
         return float(self._engine._SyncObj__raftElectionDeadline)
 
     def set_timers(self, timing: Timing, near_timing: Timing) -> None:
-        """Replaces the timers, also those of the library. A running election timeout keeps its deadline."""
+        """Replaces the timers, also those of the library. A running election timeout grows with them."""
+        old, new = (self.near_timing, near_timing) if self.leader else (self.timing, timing)
+        self._extend_election(max(0.0, new.election_timeout_min_s - old.election_timeout_min_s))
         self.timing = timing
         self.near_timing = near_timing
         configuration = self._engine.conf
@@ -151,6 +153,17 @@ class Core:
         timing = timing or self.timing
         timeout_s = self.rng.uniform(timing.election_timeout_min_s, timing.election_timeout_max_s)
         self._engine._SyncObj__raftElectionDeadline = self.now() + timeout_s
+
+    def excuse_silence(self, pause_s: float) -> None:
+        """Extends the timeouts after this member has stood still, because it could hear nobody meanwhile."""
+        self._extend_election(pause_s)
+        responded_at = self._engine._SyncObj__lastResponseTime
+        for peer, time in responded_at.items():
+            responded_at[peer] = min(time + pause_s, self.now())
+
+    def _extend_election(self, seconds: float) -> None:
+        if self.election_deadline:  # `elect_now` stays in effect
+            self._engine._SyncObj__raftElectionDeadline += seconds
 
     def hasten_election(self, deadline: float) -> None:
         """Ends the election timeout at `deadline`, unless it ends earlier."""

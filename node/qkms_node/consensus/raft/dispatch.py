@@ -23,6 +23,7 @@ from qkms_node.consensus.model.messages import (
     KnownMembers,
     Message,
     Note,
+    Pausing,
     Ping,
     Pong,
     PreVote,
@@ -87,6 +88,8 @@ class Dispatch:
                 engine.clocks.heard(peer, message)
             case DiskStatus():
                 engine.disk_space.heard(peer, message)
+            case Pausing():
+                engine.pauses.heard(peer, message)
             case Started():
                 engine.elections.on_started(peer, message)
             case KnownMembers():

@@ -103,7 +103,8 @@ class Elections:
         self._transfer = False
         defers = core.leader is not None and (core.is_stalled or core.id in core.no_successors)
         core.postpone_election()
-        core.follow(None)
+        if core.role is not Role.CANDIDATE:  # a candidate still counts the votes that wait for a slow disk
+            core.follow(None)
         if defers or not self._may_vote():
             return
         self._proposed = core.term + 1

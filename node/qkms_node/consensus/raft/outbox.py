@@ -10,7 +10,9 @@ from typing import Any, Protocol
 from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
-from qkms_node.consensus.model.messages import Message
+from qkms_node.consensus.model.messages import Forward, Message, ProbeResponse, ReadIndex
+
+_WITHOUT_LOG = (Forward, ProbeResponse, ReadIndex)
 
 
 class Network(Protocol):
@@ -59,6 +61,15 @@ class Outbox(Transport):  # type: ignore[misc]  # the library is untyped
             for peer in sorted(waiting):
                 self._network.send(peer, waiting[peer])
             self._network.flush()
+
+    def release_requests(self) -> None:
+        """Sends the messages that callers wait for, and that say nothing about this member's log."""
+        for peer, messages in sorted(self._waiting.items()):
+            early: list[Message] = [each for each in messages if isinstance(each, _WITHOUT_LOG)]
+            if early:
+                messages[:] = [each for each in messages if not isinstance(each, _WITHOUT_LOG)]
+                self._network.send(peer, early)
+        self._network.flush()
 
     def drop(self, peer: str) -> None:
         """Discards messages to a peer whose connection is lost."""

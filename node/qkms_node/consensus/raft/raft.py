@@ -42,12 +42,14 @@ from qkms_node.consensus.raft.following import Following
 from qkms_node.consensus.raft.leading import Leading
 from qkms_node.consensus.raft.members import node_of
 from qkms_node.consensus.raft.outbox import Network, Outbox
+from qkms_node.consensus.raft.pauses import Pauses
 from qkms_node.consensus.raft.proposals import Proposal, Proposals
 from qkms_node.consensus.raft.reads import Reads
 from qkms_node.consensus.raft.round_trips import RoundTrips
 from qkms_node.consensus.raft.snapshot_sending import SnapshotSending
 from qkms_node.consensus.raft.snapshots import Background, Snapshots
 from qkms_node.consensus.raft.stepping_down import SteppingDown
+from qkms_node.consensus.raft.timers import Timers
 from qkms_node.consensus.raft.witnesses import IsReport, Witnesses
 from qkms_node.consensus.snapshot.snapshot_store import SnapshotStore
 
@@ -117,7 +119,9 @@ class Raft(SyncObj):  # type: ignore[misc]  # the library is untyped
         self.core = core = Core(self, journal, outbox, timing, limits, environment.report, environment.rng, first)
         self.bootstrap = Bootstrap(core, remembered or {}, may_bootstrap)
         self.elections = Elections(core, journal.newcomer, self.bootstrap)
-        self.round_trips = RoundTrips(core)
+        self.pauses = Pauses(core)
+        self.round_trips = RoundTrips(core, self.pauses)
+        self.timers = Timers(core, self.round_trips, self.pauses)
         self.proposals = Proposals(core)
         self.reads = Reads(core)
         self.application = Application(core, machine, self.proposals)
@@ -157,6 +161,7 @@ class Raft(SyncObj):  # type: ignore[misc]  # the library is untyped
 
     def tick(self) -> float:
         """Runs one round and returns the seconds until the next one is due. Any exception is fatal."""
+        self.pauses.step()
         self.disk_space.step()
         self.proposals.disk_full = self.disk_space.full
         self.bootstrap.step()
@@ -166,12 +171,15 @@ class Raft(SyncObj):  # type: ignore[misc]  # the library is untyped
         self.round_trips.step()
         self.__stepping_down.step()
         counts_alone = self.core.role is Role.LEADER and self.core.members.is_alone
-        if (self.core.role is not Role.LEADER or counts_alone) and self.core.journal.awaits_flush:
+        acknowledges = self.core.role is not Role.LEADER and not self.__awaits_slow_disk()
+        if (acknowledges or counts_alone) and self.core.journal.awaits_flush:
             # The leader waits for a follower's acknowledgement, so flush before applying entries. If a
             # membership change left this member as the only voter, this tick commits that change, so our copy
             # must be durable first.
             self.core.journal.flush()
+            self.pauses.step()
             self.__outbox.release()
+        self.timers.adapt()
         self.elections.hold()
         self.doTick(0.0)
         self.reads.step()
@@ -179,11 +187,27 @@ class Raft(SyncObj):  # type: ignore[misc]  # the library is untyped
         if self.core.role is Role.LEADER and self.core.journal.awaits_only_entries:
             # Lets followers write in parallel. The leader counts its own copy from the next tick on.
             self.__outbox.release()
+        if self.__awaits_slow_disk():
+            self.__outbox.release_requests()
+            self.__environment.answered(self)
         self.core.journal.flush()
+        self.pauses.step()
         self.leading.flushed()
         self.__outbox.release()
         self.proposals.expire()
-        return self.__next_wait()
+        wait_s = self.__next_wait()
+        self.pauses.expect_step(wait_s)
+        return wait_s
+
+    def __awaits_slow_disk(self) -> bool:
+        """Returns whether new entries, but no term or vote, wait for a disk whose last sync was slow.
+
+        Callers are then served before the flush, or each step of their calls would wait for another sync. They
+        see only committed entries, which a majority already has on disk.
+        """
+        journal = self.core.journal
+        is_slow = journal.syncs.latest_s[-1] > self.core.timing.heartbeat_s
+        return is_slow and journal.awaits_flush and journal.awaits_only_entries
 
     def propose(self, proposal: Proposal) -> None:
         """Takes a proposal from a caller of this node."""
@@ -197,6 +221,7 @@ class Raft(SyncObj):  # type: ignore[misc]  # the library is untyped
         self._SyncObj__onNodeConnected(node_of(peer))
         self.core.connections_changed()
         self.elections.greet(peer)
+        self.pauses.greet(peer)
         self.round_trips.peer_changed(peer)
         self.clocks.announce_to(peer)
         self.disk_space.announce_to(peer)
@@ -208,6 +233,7 @@ class Raft(SyncObj):  # type: ignore[misc]  # the library is untyped
         self._SyncObj__onNodeDisconnected(node_of(peer))
         self.core.connections_changed()
         self.__outbox.drop(peer)
+        self.timers.adapt()
         self.elections.lost(peer)
         self.round_trips.peer_changed(peer)
         self.leading.peer_changed(peer)
@@ -267,7 +293,7 @@ class Raft(SyncObj):  # type: ignore[misc]  # the library is untyped
         """
         if self.core.role is Role.LEADER:
             if not self.leading.transferring:
-                self.__batcher.step()
+                self.__batcher.step(is_slow=self.timers.pause_s > 0)
             self.leading.replicate()
         else:
             self.proposals.forward()

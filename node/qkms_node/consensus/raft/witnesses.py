@@ -45,7 +45,9 @@ class Witnesses:
         match message:
             case m.AppendResponse() | m.SnapshotResponse() | m.ProbeResponse() | m.PreVoteResponse() | m.Vote():
                 return message.term <= core.term or self._adopt_term(message.term)
-            case m.ReadIndex() | m.Ping() | m.Pong() | m.Clock() | m.DiskStatus() | m.Started() | m.KnownMembers():
+            case m.ReadIndex() | m.Ping() | m.Pong() | m.KnownMembers():
+                return True
+            case m.Clock() | m.DiskStatus() | m.Pausing() | m.Started():
                 return True
             case m.PreVote(last_term=0):
                 return True  # the answer only confirms an empty log (`bootstrap`)

@@ -68,14 +68,15 @@ def test_followers_measure_each_other_and_notice_a_change():
         assert timers(world) == {Timing()}
 
 
-def test_a_pause_never_stretches_the_timers():
+def test_a_pause_never_counts_as_distance():
     with running(3, evenly(0.0)) as world:
         paused = follower_of(world)
         for seconds in (0.8, 0.8, 3):
             paused.pause()
             wait(world, seconds)
             paused.resume()
-            assert not run_until(world, lambda: timers(world) != {Timing()}, 0.3)
+            trips = [node._raft.round_trips for node in world.nodes.values()]
+            assert not run_until(world, lambda trips=trips: any(each.far_s > 0.02 for each in trips), 0.3)
 
 
 def test_a_frozen_peer_is_silent_until_it_answers_again():
