@@ -191,6 +191,18 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             "percentunit",
             (("rate(process_cpu_seconds_total{@}[$__rate_interval])", NODE),),
         ),
+        Panel(
+            "Disk syncs",
+            "99th percentile for the Raft journal and the audit log. It should stay below 10 ms.",
+            "s",
+            (percentile("qkms_disk_sync_duration_seconds", "instance, file", f"{NODE} {{{{file}}}}"),),
+        ),
+        Panel(
+            "Pauses",
+            "How long Raft repeatedly stands still. If the syncs are quick, the node lacks processor time.",
+            "s",
+            (("qkms_raft_pause_seconds{@}", NODE),),
+        ),
     ),
 }
 

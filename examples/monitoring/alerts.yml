@@ -43,7 +43,7 @@ groups:
         expr: |
           max by (job, code) (qkms_finding{
             severity="warning",
-            code!~"root-below-policy|rotation-overdue|qber-unknown|store-empty|standby-kme-down|issuer-keys-failing|disk-space"
+            code!~"root-below-policy|rotation-overdue|qber-unknown|store-empty|standby-kme-down|issuer-keys-failing|disk-space|disk-slow"
           })
         for: 5m
         labels: {severity: warning}
@@ -143,6 +143,29 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the node's state is behind the rest of the cluster"
           runbook: "qkms cluster members; docs/operate/troubleshooting.md#a-failing-disk"
+
+      - alert: QkmsDiskSlow
+        # The finding covers a sync that has not returned, and the histogram a disk that is slow only now and then.
+        expr: |
+          max without (code, severity) (qkms_finding{code="disk-slow"})
+          or max without (file) (
+            histogram_quantile(0.9, rate(qkms_disk_sync_duration_seconds_bucket[5m])) > 0.1
+            and increase(qkms_disk_sync_duration_seconds_count[5m]) >= 30
+          )
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the disk is slow or hangs, which delays changes and each use of a key"
+          runbook: "qkms status; docs/operate/capacity.md#disk-speed"
+
+      - alert: QkmsFrequentElections
+        # The node that saw the fewest counts, because the term of a new or returning node jumps.
+        expr: min by (job) (qkms_raft_term - qkms_raft_term offset 15m) > 8
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: over 8 elections in 15 minutes; look for slow disks, busy CPUs or packet loss"
+          runbook: "qkms status; docs/operate/troubleshooting.md#a-slow-cluster"
 
       - alert: QkmsDiskFull
         expr: qkms_disk_low == 1

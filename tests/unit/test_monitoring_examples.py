@@ -75,6 +75,7 @@ FAULTS: dict[str, tuple[str, float]] = {
     "QkmsNodeDown": (f"up{{{AT}}}", 0),
     "QkmsNodeSealed": (f'qkms_sealed{{{AT}, mode="keyfile"}}', 1),
     "QkmsNodeLags": (f"qkms_staleness_seconds{{{AT}}}", 60),
+    "QkmsDiskSlow": (f'qkms_finding{{{AT}, code="disk-slow", severity="warning"}}', 1),
     "QkmsDiskFull": (f"qkms_disk_low{{{AT}}}", 1),
     "QkmsDiskLow": (f"qkms_disk_free_bytes{{{AT}}}", 5e9),
     "QkmsConnectionsMany": (f"process_open_fds{{{AT}}}", 14_000),
@@ -107,6 +108,7 @@ def clusters() -> dict[str, dict[str, str]]:
     found["QkmsClusterDown"] = constant({f"up{{{AT}}}": 0, f"up{{{OTHER}}}": 0})
     found["QkmsLogDropped"] = constant(HEALTHY) | {f"qkms_log_lines_dropped_total{{{AT}}}": "0+5x200"}
     found["QkmsSecretsCrossSites"] = constant(HEALTHY) | {f"qkms_cross_site_calls_total{{{AT}}}": "0+5x200"}
+    found["QkmsFrequentElections"] = constant(HEALTHY) | {f"qkms_raft_term{{{AT}}}": "1+1x200"}
     for alert, code in (("", "KEY_NOT_FOUND"), ("QkmsErrorsFrequent", "NO_QUORUM")):
         answers = {f'{calls}, code="OK"}}': "0+90x200", f'{calls}, code="{code}"}}': "0+10x200"}
         found[alert] = constant(HEALTHY) | answers
@@ -159,6 +161,29 @@ def test_without_a_schedule_a_backup_is_old_after_two_days(promtool: str, tmp_pa
         "expr": 'count by (job) (ALERTS{alertstate="firing", alertname="QkmsBackupOld"})',
         "eval_time": "20m",
         "exp_samples": [{"labels": f'{{job="{job}"}}', "value": 1} for job in ("stopped", "never")],
+    }
+    case = {"interval": "1m", "input_series": series, "promql_expr_test": [firing]}
+    (tests := tmp_path / "tests.yml").write_text(json.dumps({"rule_files": [str(ALERTS)], "tests": [case]}))
+    done = subprocess.run([promtool, "test", "rules", str(tests)], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_a_disk_is_slow_if_many_of_its_syncs_are(promtool: str, tmp_path: Path) -> None:
+    quick_and_all = {"often": ("0+80x9", "0+100x9"), "rarely": ("0+99x9", "0+100x9"), "once": ("0x9", "0x5 1x3")}
+    series = [
+        {"series": f'qkms_disk_sync_duration_seconds_{part}job="{job}", file="audit"}}', "values": values}
+        for job, (quick, every) in quick_and_all.items()
+        for part, values in (
+            ('bucket{le="0.1", ', quick),
+            ('bucket{le="1.0", ', every),
+            ('bucket{le="+Inf", ', every),
+            ("count{", every),
+        )
+    ]
+    firing = {
+        "expr": 'count by (job) (ALERTS{alertstate="firing", alertname="QkmsDiskSlow"})',
+        "eval_time": "9m",
+        "exp_samples": [{"labels": '{job="often"}', "value": 1}],
     }
     case = {"interval": "1m", "input_series": series, "promql_expr_test": [firing]}
     (tests := tmp_path / "tests.yml").write_text(json.dumps({"rule_files": [str(ALERTS)], "tests": [case]}))

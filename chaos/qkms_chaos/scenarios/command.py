@@ -16,7 +16,7 @@ from qkms.cli.parameters import DiskPath, Duration
 from qkms_chaos.faults.backends import NETWORKS
 from qkms_chaos.faults.network import Unsupported
 from qkms_chaos.faults.schedule import Step, decode
-from qkms_chaos.scenarios import measured, network, processes, qkd, sites
+from qkms_chaos.scenarios import measured, network, processes, qkd, sites, slowness
 from qkms_chaos.scenarios.cap import table
 from qkms_chaos.scenarios.measured import Measured, run_measured
 from qkms_chaos.scenarios.report import REPORT, replay_command
@@ -34,6 +34,7 @@ from qkms_dev.cluster.waits import OnProgress
 SCENARIOS: Mapping[str, Scenario | Measured] = {
     **network.SCENARIOS,
     **processes.SCENARIOS,
+    **slowness.SCENARIOS,
     **qkd.SCENARIOS,
     **sites.SCENARIOS,
     **measured.SCENARIOS,

@@ -74,6 +74,8 @@ async def run_clients(
             own = replace(
                 profile, pin_endpoints=True, endpoints=endpoints, timeout_s=time_s, attempt_timeout_s=time_s / 2
             )
+            if load.timeout_s is not None:
+                own = replace(own, timeout_s=load.timeout_s, attempt_timeout_s=profile.attempt_timeout_s)
             group.create_task(_run(own, name, random.Random(rng.random()), recorder, load, node, stop))  # noqa: S311
         roams = replace(profile, timeout_s=TIMEOUT_S, attempt_timeout_s=TIMEOUT_S / 2)
         for watcher in watchers:

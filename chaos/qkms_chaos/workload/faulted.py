@@ -41,6 +41,8 @@ class FaultedRun:
     agreed: float = 0.0
     ended: float = 0.0
     statuses: dict[str, NodeStatus] = field(default_factory=dict)
+    first_term: int = 0
+    """The highest term before the load."""
     disagreement: str = ""
     """The reason why the healed nodes did not reach the same state; empty if they did."""
     root_samples: list[RootSample] = field(default_factory=list)
@@ -74,6 +76,7 @@ def run_faulted(
     run_and_drain(create_keys(profile, load, recorder))
     watchers = watchers_of(profile, load, recorder)
     lost_before = _routes_lost(world) if follow_root else 0
+    run.first_term = max(status.term for status in world.observer.statuses().values())
     run.begun = time.monotonic()
     on_progress(f"{load.roaming} clients of the cluster and {load.bound} of each node, for {seconds:g} s")
     failure: list[BaseException] = []

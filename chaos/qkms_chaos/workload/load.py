@@ -34,3 +34,5 @@ class Load:
     seed: int = 1
     max_staleness: timedelta = MAX_STALENESS
     """The `max_staleness` of every key."""
+    timeout_s: float | None = None
+    """The time limit of each call, with the SDK's default limit for an attempt. By default, both are short."""

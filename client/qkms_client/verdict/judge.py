@@ -36,6 +36,9 @@ from qkms_client.verdict.members import (
 )
 from qkms_client.verdict.sites import check_connections, check_sites, list_unserved_sites
 
+_CAUSES = ("certificate-revoked", "disk-slow")
+"""Findings that cause others, and so come first."""
+
 
 class Level(Enum):
     """WARNING: keys and writes work, but there are warnings or alarms. UNKNOWN: no node has responded."""
@@ -130,7 +133,7 @@ def judge(
     ]
     ignored = tuple(warning for warning in warnings if _is_ignored(warning, ignore))
     shown = [each for each in warnings if each not in ignored]
-    shown.sort(key=lambda each: (-each.severity, each.name != "certificate-revoked"))  # it causes others
+    shown.sort(key=lambda each: (-each.severity, each.name not in _CAUSES))
     findings = (*split, *verdict.findings, *shown)
     warns = bool(shown) and shown[0].severity > Severity.HINT
     level = Level.CRITICAL if split or verdict.findings else Level.WARNING if warns else Level.OK
@@ -227,6 +230,11 @@ def _list_superseded(found: Survey) -> list[str]:
     return sorted(node for node, status in found.statuses.items() if is_superseded(status))
 
 
+def _list_slow_disks(found: Survey, nodes: set[str]) -> list[str]:
+    responded = sorted(nodes & found.statuses.keys())
+    return [node for node in responded if any(each.code == "disk-slow" for each in found.statuses[node].findings)]
+
+
 def _list_outages(found: Survey, voters: set[str], voting: set[str]) -> Iterator[Finding]:
     if not has_quorum(found.reference) and (stopped := _list_superseded(found)):
         message = f"{', '.join(stopped)}: superseded by a later history, so without a vote"
@@ -251,6 +259,9 @@ def _list_outages(found: Survey, voters: set[str], voting: set[str]) -> Iterator
         if any(each.code == "witness-ahead" for each in reported):
             message = f"{len(voting)} of {len(voters)} voters run, but only a witness has the newest writes"
             advice = "Start the other voters, or trust the witness once (docs/operate/witnesses.md)"
+        elif len(voting) >= needed and (slow := ", ".join(_list_slow_disks(found, voting))):
+            message = f"{len(voting)} of {len(voters)} voters run, but the disk is slow or hangs at {slow}"
+            advice = CATALOGUE["disk-slow"].advice
         has_custodian = not all(status.witness for status in found.statuses.values())
         reads = "Linearizable reads fail too; stale reads work" if has_custodian else "A witness serves no reads"
         yield build_finding(

@@ -1,9 +1,9 @@
 """Audit log of calls: one record for each call to this node, durable before the call is answered.
 
 Records wait in a queue. One thread writes all waiting records and syncs the file once, so that many calls share
-one fsync; a fast disk is written at once (`_at_once`). While the file cannot be written, `failure` says
-why, and the thread retries every second. With `refuse`, calls are then refused with AUDIT_UNAVAILABLE. Otherwise
-they are served, their records are lost, and the next record written says how many.
+one fsync. While the file cannot be written, `failure` says why, and the thread retries every second. With
+`refuse`, calls are then refused with AUDIT_UNAVAILABLE. Otherwise they are served, their records are lost, and
+the next record written says how many.
 
 Repeated refusals of one caller are counted instead of recorded one by one (`refusals`).
 """
@@ -11,7 +11,6 @@ Repeated refusals of one caller are counted instead of recorded one by one (`ref
 import asyncio
 import json
 import threading
-import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
@@ -24,6 +23,7 @@ from qkms_node.audit.refusals import Refusals
 from qkms_node.audit.summaries import Summaries
 from qkms_node.audit.writer_thread import WriterThread
 from qkms_node.errors import QkmsError
+from qkms_node.sync_times import SyncTimes
 
 log = structlog.get_logger(__name__)
 
@@ -36,6 +36,8 @@ For a write of many records, the limit rises to at most MAX_QUICK times this.
 """
 MAX_QUICK = 4
 RECORDS_PER_QUICK = 8
+REST_S = 0.005
+"""The longest time for which the event loop waits for a fast disk."""
 
 Record = Mapping[str, Any]
 _DISTURBED = {"method": "audit/disturbed", "code": "OK"}
@@ -64,7 +66,7 @@ class CallLog:
         self._lock = threading.Lock()  # of the queue
         self._closing = False
         self._disk = threading.Lock()  # held while writing
-        self._sync_s = 0.0
+        self.syncs = SyncTimes()
         self._told_lost = 0
         self.lost = 0
         """Number of records lost since the start, because they could not be written."""
@@ -125,7 +127,7 @@ class CallLog:
         with self._lock:
             self._report_refusals()
             records = [record for record in records if record["code"] == "OK" or not self._refusals.counts(record)]
-        if not records or (wait and self._at_once(records)):
+        if not records:
             return None
         written = self._loop.create_future() if wait else None
         with self._lock:
@@ -136,29 +138,17 @@ class CallLog:
             else:
                 self._waiting += records
                 self._waiters += [written] if written is not None else []
-                self._thread.wake()
+        self._thread.wake(REST_S if wait and self._is_quick(records) else 0.0)
         return written
 
-    def _at_once(self, records: Sequence[Record]) -> bool:
-        """Writes records on the event loop if nothing else is to be written and the disk is fast.
+    def _is_quick(self, records: Sequence[Record]) -> bool:
+        """Returns whether the event loop should rest while the thread writes, because the disk is idle and fast.
 
-        The other thread would contend with the loop for the GIL, which takes longer than the sync of such a disk.
+        The thread would otherwise contend with the loop for the GIL, which takes longer than such a sync. The loop
+        never syncs by itself, because a disk that begins to hang would then silence the node's status too.
         """
         quick_s = QUICK_S * min(MAX_QUICK, 1 + len(records) / RECORDS_PER_QUICK)
-        if self._sync_s > quick_s or self._waiting or self._closing or self.failure:
-            return False
-        if not self._disk.acquire(blocking=False):
-            return False
-        try:
-            self._append(records)
-        except OSError as error:
-            self._fail(f"{error.strerror or error}")  # the thread tries again, and tells whether it worked
-            return False
-        except (TypeError, ValueError):
-            return False  # the thread reports it
-        finally:
-            self._disk.release()
-        return True
+        return self.syncs.latest_s[-1] <= quick_s and not self._disk.locked() and not self._closing
 
     def _report_refusals(self, at_once: bool = False) -> None:
         """Queues the counts of refused calls, once their period has ended."""
@@ -168,19 +158,15 @@ class CallLog:
         """Writes the queue; after a failure, also tries the file again if the queue is empty."""
         with self._lock:
             self._report_refusals(at_once=self._closing)
-            # While nothing waits any more, `_at_once` must not write a later record before these.
-            self._disk.acquire()
             batch = self._waiting
             self._waiting = []
             waiters = self._waiters
             self._waiters = []
-        try:
+        with self._disk:
             if self.files.is_disturbed():  # an idle node must notice it too
                 batch.append({"time_ms": self._now_ms(), **_DISTURBED})
             if batch or (self.failure and not self._closing) or self._has_overflowed():
                 self._write(batch, waiters)
-        finally:
-            self._disk.release()
 
     def _has_overflowed(self) -> bool:
         """Returns whether records were dropped because the queue was full, and no record reports that loss yet."""
@@ -221,9 +207,8 @@ class CallLog:
                 text = self._node + _encode(record)
             encoded.append(text)
         lines, head = extend(self.files.head, encoded)
-        begun = time.perf_counter()
-        self.files.write(lines, head)
-        self._sync_s = time.perf_counter() - begun
+        with self.syncs:
+            self.files.write(lines, head)
         self.summaries.note_written(self.files.path, distinct, lines, head)
         self.head = head
 

@@ -11,6 +11,7 @@ class WriterThread:
         self._step = step
         self._period_s = period_s
         self._woken = threading.Event()
+        self._stepped = threading.Event()
         self._closing = False
         self._thread = threading.Thread(target=self._run, name="qkms-audit", daemon=True)
 
@@ -18,9 +19,12 @@ class WriterThread:
         """Starts the thread."""
         self._thread.start()
 
-    def wake(self) -> None:
-        """Causes a step that begins after this call."""
+    def wake(self, wait_s: float = 0.0) -> None:
+        """Causes a step that begins after this call. Blocks until a step ends, but at most for `wait_s`."""
+        self._stepped.clear()
         self._woken.set()
+        if wait_s:
+            self._stepped.wait(wait_s)
 
     def close(self) -> None:
         """Returns after the last step."""
@@ -36,3 +40,4 @@ class WriterThread:
             self._woken.clear()
             closing = self._closing
             self._step()
+            self._stepped.set()

@@ -171,6 +171,8 @@ class NodeState(Collector):
         for peer, seconds in sorted(status.round_trips_s.items()):
             round_trips.add_metric((peer,), seconds)
         yield round_trips
+        what = "How long Raft has repeatedly waited for this node's disk or CPU; 0 if its timers need not grow."
+        yield gauge("qkms_raft_pause_seconds", what, status.pause_s)
         what = "1 if this node's clock differs from most voters' clocks, or no majority of them agrees."
         yield gauge("qkms_clock_wrong", what, bool(status.clock_problem))
         if status.staleness_s is not None:

@@ -35,6 +35,11 @@ static int error_of(const char *effect)
         return ENOSPC;
     if (strcmp(effect, "EIO") == 0)
         return EIO;
+    unsigned delay_ms;
+    if (sscanf(effect, "WAIT%u", &delay_ms) == 1) {
+        usleep(delay_ms * 1000);
+        return 0;
+    }
     if (strcmp(effect, "POWER") == 0)
         forget(-1, 1);
     kill(getpid(), SIGKILL);

@@ -12,6 +12,7 @@
    effect  ENOSPC, EIO  the call fails with this error
            KILL         SIGKILL, with half of a write done
            POWER        SIGKILL, and everything written since a file's last sync becomes zeros
+           WAIT300      the call succeeds after 300 ms, or any other number of them
            a number     the free bytes reported by statvfs
 
    A failed sync loses the data that it should have made durable, like a kernel that drops dirty pages

@@ -14,21 +14,25 @@ class AuditWriter:
         self._step = step
         self._period_s = period_s
         self._running = False
+        self._busy_until = 0.0
 
     def start(self) -> None:
         self._running = True
         self._process.post(self._repeat, self._period_s)
 
-    def wake(self) -> None:
-        self._process.post(self._run, self._runtime.threads.draw_delay())
+    def wake(self, wait_s: float = 0.0) -> None:
+        self._process.post(self._run, 0.0 if wait_s else self._runtime.threads.draw_delay())
 
     def close(self) -> None:
-        self._run()
+        if self._running:
+            self._step()
         self._running = False
 
     def _run(self) -> None:
-        if self._running:
-            self._step()
+        if (wait_s := self._busy_until - self._runtime.now) > 0:
+            self._process.post(self._run, wait_s)
+        elif self._running:
+            self._busy_until = self._runtime.loop.run_as_thread(self._step)
 
     def _repeat(self) -> None:
         self._run()

@@ -77,6 +77,7 @@ class Engine:
         self._trust_check_s = 0.0
         pem = member.tls.certificate.read_bytes() + member.tls.ca.read_bytes()
         self._chain = Chain(tuple(split_certificates(pem)), inf)
+        self._busy_until = 0.0
         self._worker_free_s = 0.0
         self._alive = False
         self.versions: dict[str, int] = {}
@@ -110,6 +111,7 @@ class Engine:
         """Does nothing: `request_stop` has stopped it."""
 
     def _plan(self, delay_s: float) -> None:
+        delay_s = max(delay_s, self._busy_until - self._runtime.now)
         due_s = self._runtime.now + delay_s
         if self._timer is not None:
             if self._due_s <= due_s:
@@ -120,8 +122,10 @@ class Engine:
 
     def _step(self) -> None:
         self._timer = None
-        if not self._alive or self._runtime.loop.ending:
-            return
+        if self._alive and not self._runtime.loop.ending:
+            self._busy_until = self._runtime.loop.run_as_thread(self._tick)
+
+    def _tick(self) -> None:
         try:
             self._drop_revoked()
             while self._events:

@@ -40,6 +40,7 @@ from qkms_chaos.simulation.cluster.episodes.schedule import (
     add_lost_minority,
     add_recovery_keys,
     add_revocations,
+    add_slow_disks,
     add_token_faults,
     add_witness_faults,
     draw_episodes,
@@ -125,7 +126,8 @@ def draw(runtime: Runtime) -> tuple[Plan, list[Episode]]:
     episodes = add_lost_minority(runtime.make_rng("minority"), episodes)
     episodes = add_encryptors(runtime.make_rng("encryptors"), plan, episodes)
     episodes = add_copy(runtime.make_rng("copies"), plan, episodes)
-    return plan, add_late_change(runtime.make_rng("late changes"), episodes)
+    episodes = add_late_change(runtime.make_rng("late changes"), episodes)
+    return plan, add_slow_disks(runtime.make_rng("slow disks"), episodes)
 
 
 def run(task: Task, *, trace: bool = False) -> Outcome:

@@ -6,10 +6,10 @@ import pytest
 
 from qkms_chaos.faults.kinds import KillKme, KmeLies, QuantumFault, Revive, Slow
 from qkms_chaos.faults.schedule import Step, decode, encode
-from qkms_chaos.scenarios import network, processes, qkd, sites
+from qkms_chaos.scenarios import network, processes, qkd, sites, slowness
 from qkms_chaos.scenarios.running import RunRequest, plan_faults
 
-SCENARIOS = {**network.SCENARIOS, **processes.SCENARIOS, **qkd.SCENARIOS, **sites.SCENARIOS}
+SCENARIOS = {**network.SCENARIOS, **processes.SCENARIOS, **qkd.SCENARIOS, **sites.SCENARIOS, **slowness.SCENARIOS}
 SEEDS = 40
 
 

@@ -1,6 +1,8 @@
 """Records are written at once on a quick disk, and in turn with the others on any other."""
 
 import asyncio
+import os
+import threading
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -45,9 +47,21 @@ async def test_with_a_quick_disk_a_single_record_is_on_disk_at_once(
     log: CallLog, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(call_log, "QUICK_S", 1e9)
+    monkeypatch.setattr(call_log, "REST_S", 60)
     for number in range(3):
-        assert log.write([record(number)]) is None
+        log.write([record(number)])
         assert written(tmp_path) == list(range(number + 1))
+
+
+async def test_a_quick_disk_that_begins_to_hang_holds_up_the_call_but_not_the_event_loop(log, monkeypatch):
+    monkeypatch.setattr(call_log, "QUICK_S", 1e9)
+    returns = threading.Event()
+    monkeypatch.setattr(os, "fdatasync", lambda _: returns.wait(20))
+    writing = log.write([record(0)])
+    await asyncio.sleep(0.05)
+    assert not writing.done()
+    returns.set()
+    await writing
 
 
 @pytest.mark.parametrize("quick_s", [-1, 0.0002, 1e9])
@@ -64,14 +78,14 @@ async def test_records_of_either_way_form_one_chain(
     assert written(tmp_path) == list(range(62))
 
 
-async def test_a_record_that_cannot_be_written_at_once_refuses_its_call_unless_a_second_try_succeeds(
+async def test_a_record_that_cannot_be_written_refuses_its_call_and_the_next_call_tries_again(
     log: CallLog, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(call_log, "QUICK_S", 1e9)
     monkeypatch.setattr(call_log, "PROBE_S", 3600.0)  # only calls try the disk again
-    log.write([record(0)])
+    await log.write([record(0)])
     usual = ChainFiles.write
-    broken = [True, True]
+    broken = [True]
 
     def failing(self: ChainFiles, lines: list[bytes], head: Head) -> None:
         if broken and broken.pop():

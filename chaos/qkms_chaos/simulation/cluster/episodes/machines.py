@@ -59,6 +59,18 @@ async def pause(episode: EpisodeContext) -> None:
         process.resume()
 
 
+async def slow_disks(episode: EpisodeContext) -> None:
+    """Lets each sync take up to a second, on the node's machine and on some others."""
+    hosts = [host for host in episode.cluster.hosts.values() if host is episode.host or episode.rng.random() < 0.6]
+    sync_s = episode.rng.uniform(0.1, 1.0)
+    episode.trace("slow disks", f"{sync_s:.2f} s at {', '.join(host.name for host in hosts)}")
+    for host in hosts:
+        host.machine.slow_sync_s = sync_s
+    await episode.wait()
+    for host in hosts:
+        host.machine.slow_sync_s = 0.0
+
+
 async def step_clock(episode: EpisodeContext) -> None:
     """Sets the machine's clock ahead or back, and then right again."""
     step_s = episode.rng.choice((-1, 1)) * MAX_CLOCK_STEP_S ** episode.rng.random()

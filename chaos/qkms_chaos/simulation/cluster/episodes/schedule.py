@@ -88,6 +88,7 @@ KINDS["seal-node-in-use"] = 0, clients.seal_node_in_use
 KINDS["lose-minority"] = 0, minority.lose_minority
 KINDS["withhold-tokens"] = 0, clients.withhold_tokens
 KINDS["cut-then-lose-site"] = 0, witnesses.cut_then_lose_site
+KINDS["slow-disks"] = 0, machines.slow_disks
 KINDS["run-copy"] = 0, copies.run_copy
 KINDS["outlive-refusal"] = 0, late_changes.outlive_refusal
 KINDS["rekey"] = 0, encryptors.rekey
@@ -255,6 +256,15 @@ def add_late_change(rng: random.Random, episodes: list[Episode]) -> list[Episode
         return episodes
     phase = max(each.phase for each in episodes) + 1
     return [*episodes, Episode(len(episodes), 0.0, "outlive-refusal", 0.0, LEADER, phase)]
+
+
+def add_slow_disks(rng: random.Random, episodes: list[Episode]) -> list[Episode]:
+    """Slows disks in some runs, from shortly before an episode of the first phase."""
+    if rng.random() >= 0.25:
+        return episodes
+    near = rng.choice([each for each in episodes if not each.phase])
+    start = max(0.0, near.start - rng.uniform(0, 3))
+    return [*episodes, Episode(len(episodes), start, "slow-disks", rng.uniform(4, 12), near.member)]
 
 
 def add_revocations(rng: random.Random, episodes: list[Episode]) -> list[Episode]:

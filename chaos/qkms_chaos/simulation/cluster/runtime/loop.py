@@ -56,6 +56,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         self._failed = failed
         self._ready: deque[_Callback] = deque()
         self._numbers = count(1)
+        self._held_up_s: float | None = None  # None outside `run_as_thread`
         self.tasks: dict[asyncio.Task[Any], None] = {}
         """The unfinished tasks, oldest first."""
         self.ending = False
@@ -95,12 +96,34 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         if process is not None and process.machine.disk.dead:
             process.kill()
 
+    def run_as_thread(self, step: Callable[[], None]) -> float:
+        """Runs a step of a thread that may block while everything else goes on. Returns the time of its end.
+
+        The step runs at once, and the clock runs ahead for it alone. So what it sends after a wait of one second
+        arrives a second later. The caller must not begin another step before the returned time.
+        """
+        self._held_up_s = 0.0
+        try:
+            step()
+            return self._agenda.now
+        finally:
+            self._agenda.now -= self._held_up_s
+            self._held_up_s = None
+
+    def hold_up_thread(self, seconds: float) -> None:
+        """Blocks the step in `run_as_thread`. Other code does not wait."""
+        if self._held_up_s is not None:
+            self._held_up_s += seconds
+            self._agenda.now += seconds
+
     # The interface of asyncio.
 
     def time(self) -> float:
         return MONOTONIC_ORIGIN_S + self._agenda.now
 
     def call_soon(self, callback: Any, *args: Any, context: Context | None = None) -> Any:
+        if self._held_up_s:
+            return self.call_later(0.0, callback, *args, context=context)
         handle = _Callback(callback, args, context)
         self._ready.append(handle)
         return handle

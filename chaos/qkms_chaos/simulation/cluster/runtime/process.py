@@ -18,6 +18,8 @@ class Machine:
     name: str
     disk: Disk = field(default_factory=Disk)
     clock_error_s: float = 0.0
+    slow_sync_s: float = 0.0
+    """How long each sync holds up the thread of the engine or of the audit log."""
 
 
 class Process:

@@ -172,6 +172,8 @@ class Runtime:
 
     def _wait_for_disk(self) -> None:
         self.agenda.now += self.sync_s
+        if (process := CURRENT.get()) is not None:
+            self.loop.hold_up_thread(process.machine.slow_sync_s)
 
     def _log(self, _: object, level: str, fields: MutableMapping[str, Any]) -> NoReturn:
         process = CURRENT.get()
