@@ -100,7 +100,9 @@ def test_daily_work_and_emergencies(shell):
     shell.run(f"{INIT} --ca witness/ca --for-restore --dir restored")
     shell.start("restored")
     shares = " ".join(f"--share-file {path}" for path in sorted((shell.folder / "safe").iterdir())[:3])
-    assert "has none" not in shell.run_approved(f"qkms backup restore keys.backup {shares}", "from a backup")
+    assert "access.approvers" not in shell.run_approved(
+        f"qkms backup restore keys.backup {shares}", "from a backup"
+    )
     assert "secret\n" in shell.run_approved("qkms decrypt payments < encrypted", "plaintext")
 
 

@@ -88,7 +88,7 @@ def test_the_report_names_a_duty_that_the_new_nodes_lack(tmp_path):
         sim.operator = sim.connect(OPERATOR)
         await wait_for_root(sim)
         result = await sim.operator.restore_backup(file, "node-1", passphrase=PASSPHRASE)
-        assert any("that node-1 lacks: backup, partners;" in each for each in result.report.warnings)
+        assert [each.name for each in result.report.differences] == ["backup", "partners"]
 
     run()
 
@@ -111,6 +111,28 @@ def test_a_former_witness_gets_no_root(is_prepared, monkeypatch):
             await sim.operator.restore_backup(file, "node-1", passphrase=PASSPHRASE)
         await asyncio.sleep(10)
         assert len(sim.hosts["node-3"].node.base.roots.held()) == 1, "only the empty cluster's own root"
+
+    save()
+    restore()
+
+
+def test_the_report_names_joined_sites_and_a_missing_link():
+    file = io.BytesIO()
+
+    @simulated(sites=Sites.parse("a:1 b:2 c:3", links="a-b b-c"))
+    async def save(sim):
+        await sim.operator.create_key("payments")
+        await sim.operator.save_backup(file.write, passphrase=PASSPHRASE, argon2_memory_kib=8192)
+        assert (await sim.operator.plan_restore(file, "node-1", passphrase=PASSPHRASE)).differences == ()
+
+    @simulated(seed=1, sites=Sites.parse("a:1 b:2,3", links="a-b"))
+    async def restore(sim):
+        report = await sim.operator.plan_restore(file, "node-1", passphrase=PASSPHRASE)
+        [sites] = (each for each in report.differences if each.name == "sites and links")
+        assert sites.may_weaken
+        assert not report.refusal
+        assert sites.commands[-2] == "qkms sites move node-3 c"
+        assert sites.commands[-1].startswith("qkms sites link b c ")
 
     save()
     restore()

@@ -47,6 +47,29 @@ class LaterRecord:
 
 
 @frozen
+class RestoreDifference:
+    """A difference between the backup's cluster and the new one, and how to undo it.
+
+    Attributes:
+        name: A section of node.toml, or `members`, `signing`, or `sites and links`.
+        nodes: The nodes that it concerns. It is empty for the whole cluster.
+        changes: A sentence for each change.
+        may_weaken: False if all changes are known to weaken no protection.
+        delete: The dotted names of the settings to delete from each node's node.toml.
+        toml: The lost values. Each field, list or subsection replaces the one with its name in that section.
+        commands: The commands to run after the restore.
+    """
+
+    name: str
+    nodes: tuple[str, ...]
+    changes: tuple[str, ...]
+    may_weaken: bool
+    delete: tuple[str, ...]
+    toml: str
+    commands: tuple[str, ...]
+
+
+@frozen
 class RestoreReport:
     """What a restore brings back, and what it does not. The first four fields describe the backup.
 
@@ -56,6 +79,7 @@ class RestoreReport:
     their primary version is lost, each with its version from the backup. `refusal`: why the cluster would refuse
     the restore; empty if it would accept it. `segments`: None if no frame was merged. `later`: the audit records
     from the time `until` on; `later_counts` has the number of those that it omits, by method.
+    `differences` says how the cluster's nodes and their settings differ from those of the backup.
     """
 
     cluster_id: str
@@ -78,6 +102,7 @@ class RestoreReport:
     until: datetime | None = None
     later: tuple[LaterRecord, ...] = ()
     later_counts: dict[str, int] = field(default_factory=dict)
+    differences: tuple[RestoreDifference, ...] = ()
 
 
 @frozen

@@ -124,14 +124,14 @@ def select_inherited(config: Config) -> dict[str, Any]:
     """Returns the inherited settings that are no defaults. Paths in the node's folder become relative."""
     inherited: dict[str, Any] = {
         name: {
-            field: _export(value, config)
+            field: export(value, config)
             for field, value in _list_chosen(section)
             if is_inherited(f"{name}.{field}")
         }
         for name in (*INHERITED, *SHARED)
         if isinstance(section := getattr(config, name), msgspec.Struct)
     }
-    inherited["partners"] = _export(config.partners, config)
+    inherited["partners"] = export(config.partners, config)
     if config.seal.secret_file is not None and not lookup.is_visible(config.seal.secret_file):
         inherited["seal"]["secret_file"] = SEAL_FILE  # the name may be the secret itself, given by mistake
     return {name: fields for name, fields in inherited.items() if fields}
@@ -157,12 +157,13 @@ def _list_chosen(section: msgspec.Struct) -> Iterator[tuple[str, Any]]:
             yield field.name, value
 
 
-def _export(value: Any, config: Config) -> Any:
+def export(value: Any, config: Config) -> Any:
+    """Returns a setting of `config` as plain values, without defaults, and without URLs that may be secret."""
     match value:
         case msgspec.Struct():
-            return {field: _export(chosen, config) for field, chosen in _list_chosen(value)}
+            return {field: export(chosen, config) for field, chosen in _list_chosen(value)}
         case tuple():
-            return [_export(item, config) for item in value]
+            return [export(item, config) for item in value]
         case Path():
             with suppress(ValueError):
                 return str(DATA_DIR / value.relative_to(config.node.data_dir))

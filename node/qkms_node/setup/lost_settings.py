@@ -63,8 +63,7 @@ class LostSettings:
         notes = [
             self._doubt
             or f"The nodes have the settings of {self._lost.node.id}, such as its approvers, listeners and seal.",
-            "If the other lost nodes had partners or KME settings of their own, copy those by hand.",
-            "If you had switched off or restricted a listener on any node, check that it is so again.",
+            "The dry run of the restore compares every node with the lost one; read its differences.",
         ]
         notes += self._review_successor()
         for node, each in self._nodes.items():

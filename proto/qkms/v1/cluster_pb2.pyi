@@ -2413,6 +2413,7 @@ class RestoreReport(_message.Message):
     UNTIL_FIELD_NUMBER: _builtins.int
     LATER_FIELD_NUMBER: _builtins.int
     LATER_COUNTS_FIELD_NUMBER: _builtins.int
+    DIFFERENCES_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Of the backup."""
     revision: _builtins.int
@@ -2477,6 +2478,10 @@ class RestoreReport(_message.Message):
     def later_counts(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """By method, the number of such records that `later` does not list: the cluster's routine, and what exceeds its size."""
 
+    @_builtins.property
+    def differences(self) -> _containers.RepeatedCompositeFieldContainer[Global___RestoreDifference]:
+        """How this cluster's nodes differ from those of the backup. Those that may weaken a protection come first."""
+
     def __init__(
         self,
         *,
@@ -2500,14 +2505,69 @@ class RestoreReport(_message.Message):
         until: _timestamp_pb2.Timestamp | None = ...,
         later: _abc.Iterable[Global___LaterRecord] | None = ...,
         later_counts: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        differences: _abc.Iterable[Global___RestoreDifference] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["age", b"age", "audit", b"audit", "backup_time", b"backup_time", "segments", b"segments", "until", b"until"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["age", b"age", "applied", b"applied", "audit", b"audit", "backup_time", b"backup_time", "cluster_id", b"cluster_id", "later", b"later", "later_counts", b"later_counts", "lost", b"lost", "never_restored", b"never_restored", "recovery_set_id", b"recovery_set_id", "refusal", b"refusal", "refusal_code", b"refusal_code", "restored", b"restored", "revision", b"revision", "rotations", b"rotations", "segments", b"segments", "unapplied", b"unapplied", "until", b"until", "versions", b"versions", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age", b"age", "applied", b"applied", "audit", b"audit", "backup_time", b"backup_time", "cluster_id", b"cluster_id", "differences", b"differences", "later", b"later", "later_counts", b"later_counts", "lost", b"lost", "never_restored", b"never_restored", "recovery_set_id", b"recovery_set_id", "refusal", b"refusal", "refusal_code", b"refusal_code", "restored", b"restored", "revision", b"revision", "rotations", b"rotations", "segments", b"segments", "unapplied", b"unapplied", "until", b"until", "versions", b"versions", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RestoreReport: _TypeAlias = RestoreReport  # noqa: Y015
+
+@_typing.final
+class RestoreDifference(_message.Message):
+    """A difference between the backup's cluster and this one, and how to undo it."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    NODES_FIELD_NUMBER: _builtins.int
+    CHANGES_FIELD_NUMBER: _builtins.int
+    MAY_WEAKEN_FIELD_NUMBER: _builtins.int
+    DELETE_FIELD_NUMBER: _builtins.int
+    TOML_FIELD_NUMBER: _builtins.int
+    COMMANDS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """A section of node.toml, or "members", "signing", or "sites and links"."""
+    may_weaken: _builtins.bool
+    """False if all changes are known to weaken no protection."""
+    toml: _builtins.str
+    """The lost values. Each field, list or subsection replaces the one with its name in that section of node.toml."""
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The nodes that it concerns; empty if it concerns the whole cluster."""
+
+    @_builtins.property
+    def changes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """A sentence for each change."""
+
+    @_builtins.property
+    def delete(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The dotted names of the settings to delete from each node's node.toml."""
+
+    @_builtins.property
+    def commands(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The commands to run after the restore."""
+
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        nodes: _abc.Iterable[_builtins.str] | None = ...,
+        changes: _abc.Iterable[_builtins.str] | None = ...,
+        may_weaken: _builtins.bool = ...,
+        delete: _abc.Iterable[_builtins.str] | None = ...,
+        toml: _builtins.str = ...,
+        commands: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "commands", b"commands", "delete", b"delete", "may_weaken", b"may_weaken", "name", b"name", "nodes", b"nodes", "toml", b"toml"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RestoreDifference: _TypeAlias = RestoreDifference  # noqa: Y015
 
 @_typing.final
 class LaterRecord(_message.Message):

@@ -2,7 +2,10 @@
 
 import re
 import shutil
+import tomllib
 from contextlib import closing
+
+import tomli_w
 
 from cluster_life.protected_cluster import APPROVERS, VENDOR_CA, WITNESS
 from deployments.installed_programs import BIN
@@ -16,6 +19,7 @@ from runbooks.walkthrough import split_commands
 from sdk_programs.attached_service import KEY, LEASED, AttachedService
 
 OPENSSL = FOLDER / "openssl"
+RETIRED = "spiffe://example/service/retired"
 KMES = {"west": "KMS_A", "east": "KMS_B"}
 
 
@@ -48,6 +52,11 @@ def deploy(cluster):
     cluster.names |= {"example/ca": "safe/ca", "example/classical-ca": "safe/classical-ca"}
     cluster.type_at("west-1", "sudo cat /etc/qkms/west-1/node.toml > node.toml")
     shutil.move(cluster.locate_home("west-1") / "node.toml", cluster.folder / "safe")
+    # The copy is outdated: it has a rule that the nodes do not have.
+    copy = cluster.folder / "safe/node.toml"
+    settings = tomllib.loads(copy.read_text())
+    settings["access"]["rules"].append({"principals": [RETIRED], "actions": ["crypto.decrypt"]})
+    copy.write_text(tomli_w.dumps(settings))
 
 
 def write_topology(cluster):

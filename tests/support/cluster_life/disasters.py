@@ -5,12 +5,13 @@ import re
 import shutil
 import time
 
-from cluster_life.deployment import install_nodes, start_kme, use_topology, write_topology
+from cluster_life.deployment import RETIRED, install_nodes, start_kme, use_topology, write_topology
 from cluster_life.maintenance import replace_shares, run_replacement
 from cluster_life.promises import encrypt_more
 from cluster_life.protected_cluster import APPROVERS, VENDOR_CA, WITNESS
 from qkms_client.cli.failure import REFUSED
 from runbooks.documented_commands import ROOT
+from runbooks.pasted_differences import paste
 from runbooks.walkthrough import split_commands
 from sdk_programs.attached_service import KEY, LEASED
 
@@ -89,11 +90,29 @@ def _restore(cluster):
     _, _, init, copy, install, preview, restore = cluster.read("restore", "Restore a cluster", in_west)
     assert "supply" not in shell.run(use_topology(init, "example"))
     install_nodes(cluster, copy, install)
-    assert "would accept" in shell.run(preview, typed=cluster.shares)
+    planned = shell.run(preview, typed=cluster.shares)
+    assert "would accept" in planned
+    _undo_differences(cluster, planned)
+    with_old_certificate = restore.replace("example/operator/profile-west.toml", "alice/profile.toml")
+    assert "dates from before" in shell.run(with_old_certificate, typed=cluster.shares, status=REFUSED)
     report = shell.run(restore, typed=cluster.shares)
-    assert not re.search("^(Lost|To do by hand):", report, re.MULTILINE), report
+    assert not re.search("^(Lost|To do by hand):|differs from", report, re.MULTILINE), report
     shell.run("export QKMS_PROFILE=$PWD/example/operator/profile.toml")
     replace_shares(cluster)
+
+
+def _undo_differences(cluster, report):
+    """The rule in the safe's outdated file must be the only difference."""
+    assert f'access.rules now has {{principals = ["{RETIRED}"]' in report
+    assert "may weaken its protection: access\n" in report, report
+    cluster.shell.require_shown("operate/restore.md", "Undo the differences")
+    for node in cluster.nodes:
+        installed = f"/etc/qkms/{node}/node.toml"
+        cluster.type_at(node, f"sudo cat {installed} > node.toml")
+        copy = cluster.locate_home(node) / "node.toml"
+        copy.write_text(paste(report, node, copy.read_text()))
+        cluster.type_at(node, f"sudo tee {installed} < node.toml")
+        cluster.type_at(node, *cluster.read("deploy", "systemd", {"node-1": node}))
 
 
 def _repeat_lost_revocations(cluster):

@@ -6,6 +6,7 @@ from decoders.table import Decoder, file, folder
 from ledgers.ledger_world import seeded
 from qkms.crypto import backup
 from qkms.errors import BackupRejected
+from qkms.v1.cluster_pb2 import RestoreReport
 from qkms_node.consensus.journal import records as journal_records
 from qkms_node.consensus.journal.listing import list_journal
 from qkms_node.consensus.model import entries
@@ -20,10 +21,24 @@ from qkms_node.ledger.apply import apply
 from qkms_node.ledger.certificates.matching import parse_name
 from qkms_node.ledger.members.cluster_version import SUPPORTED
 from qkms_node.ledger.members.records import MemberRecord, MemberRole, SettingsRecord
+from qkms_node.ledger.sites.records import DeclarationRecord
+from qkms_node.ledger.sites.topology import derive_topology
 from qkms_node.ledger.state import State
 from qkms_node.ledger.store import snapshot
 from qkms_node.service.cluster.witness_reports import is_own_report
+from qkms_node.service.restore.differences import report_differences
+from qkms_node.service.restore.successors import Deployment
 from qkms_node.service.sites import notes
+
+
+def _compare_settings(raw):
+    members = {"w": MemberRecord("w", "w:1", "w:2", "w", MemberRole.VOTER)}
+    topology = derive_topology(members, DeclarationRecord(witnesses=("w",)), {})
+    lost, new = (
+        Deployment(members, {"w": SettingsRecord("[seal]\nmode = 'peers'", (), "peers", rest)}, topology)
+        for rest in (raw.decode(errors="replace"), "[raft]\nlisten = 'w:1'\n[rpc]\nlisten = 'w:2'")
+    )
+    report_differences(RestoreReport(), lost, new)
 
 
 def _apply_report(raw: bytes) -> None:
@@ -108,6 +123,12 @@ DECODERS = (
         commands.encode_command(
             commands.ReportSettings("w", SettingsRecord("[log]\nlevel = 'info'", (), "peers"))
         ),
+    ),
+    Decoder(
+        "recorded settings of a lost witness",
+        ("qkms_node.service.restore.differences", "qkms_node.config.recorded"),
+        _compare_settings,
+        b"[raft]\nlisten = 'w:1'\n[rpc]\nlisten = 'w:2'\n[metrics]\nlisten = 'w:3'\nclient_ca = 'w.pem'",
     ),
     Decoder(
         "note of a peer",

@@ -35,11 +35,17 @@ class MemberRecord(Record, frozen=True):
 
 
 class SettingsRecord(Record, frozen=True):
-    """What a member's successor inherits, as TOML without secrets; empty if that is too long for the ledger."""
+    """A member's settings, as TOML without secrets. A part is empty if it is too long for the ledger.
+
+    Attributes:
+        inherited: What the member's successor inherits.
+        rest: Its other settings, with which a restore compares those of the new nodes.
+    """
 
     inherited: str
     duties: tuple[str, ...]
     seal_mode: str
+    rest: Annotated[str | UnsetType, Since(17)] = UNSET
 
 
 class FormerMemberRecord(Record, frozen=True):

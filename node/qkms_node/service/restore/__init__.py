@@ -3,5 +3,5 @@
 A backup is older than the loss, so by itself it would undo later revocations and destructions. So it is first
 continued in memory, with its segments and the later audit records, and compared with the last state of each
 history in its folder. That preparation proposes and stores nothing, so a dry run is the same work without the
-commit. Begin with `preparation.py`, then `commit.py`.
+commit. Begin with `preparation.py`, then `commit.py`. `differences.py` compares the two clusters' nodes.
 """

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 from qkms.durations import describe_duration
 from qkms.v1 import cluster_pb2 as pb
 from qkms_node.access.guard import Guard
-from qkms_node.config.inheritance import APPROVALS, DUTIES, list_duties, select_inherited
 from qkms_node.config.node import Config
 from qkms_node.ledger.access.tokens import expiry_after
 from qkms_node.ledger.certificates.matching import find_revocation, format_name
@@ -18,15 +17,16 @@ from qkms_node.ledger.certificates.revocations import add_revocation
 from qkms_node.ledger.keys.internal import count_keys
 from qkms_node.ledger.keys.records import VersionState
 from qkms_node.ledger.members.cluster_version import RECOVERY, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5
-from qkms_node.ledger.members.records import MemberRecord
 from qkms_node.ledger.roots.recovery import present_set
-from qkms_node.ledger.sites.topology import Topology
+from qkms_node.ledger.sites.topology import read_topology
 from qkms_node.ledger.state import Refusal, State
+from qkms_node.service.restore.differences import report_differences
 from qkms_node.service.restore.draft import FIRST_NUMBER, Draft
 from qkms_node.service.restore.later import Decision, may_restrict
 from qkms_node.service.restore.leftovers import note_preferences, point_to_newer_backup, revoke_lost_members
 from qkms_node.service.restore.replay.findings import Finding, Findings
 from qkms_node.service.restore.replay.records import Tail
+from qkms_node.service.restore.successors import Deployment
 from qkms_node.service.restore.upload import rejected
 
 MAX_LISTED = 10_000
@@ -52,8 +52,7 @@ class Target:
     access_records: int
     certificates: tuple[CertificateId, ...]
     voters: tuple[str, ...]
-    topology: Topology
-    members: tuple[MemberRecord, ...] = ()
+    deployment: Deployment
 
 
 def plan_restore(
@@ -84,7 +83,7 @@ def plan_restore(
         revoke_lost_members(backup, end_ms // 1000, domain, target.certificates, target.now_ms, findings)
     replayed = [each for each in draft.records if until_ms is None or each.time_ms < until_ms]
     adopts = target.version >= RELEASE_0_4
-    note_preferences(backup, target.topology, replayed, target.now_ms, findings, adopts=adopts)
+    note_preferences(backup, target.deployment.topology, replayed, target.now_ms, findings, adopts=adopts)
     newer = list(point_to_newer_backup(draft.records, sha256, findings))
     _note_pending_versions(backup, target.now_ms, findings)
     report = pb.RestoreReport(
@@ -98,6 +97,8 @@ def plan_restore(
         rotations={f"keys/{key_id}": primary for key_id, primary in findings.rotations.items()},
         warnings=[*_list_warnings(draft, header, target, end_ms), *newer, *draft.warnings],
     )
+    lost = Deployment(dict(backup.members), dict(backup.member_settings), read_topology(backup))
+    report_differences(report, lost, target.deployment)
     if target.version < RECOVERY:
         report.restored["tokens"] = 0
     report.age.FromMilliseconds(max(0, target.now_ms - header.create_time.ToMilliseconds()))
@@ -215,18 +216,6 @@ def _list_warnings(draft: Draft, header: pb.BackupHeader, target: Target, end_ms
         yield "the cluster will have no recovery key; run `qkms recovery init`"
     if target.access_records:
         yield f"the backup replaces this cluster's {target.access_records} policies, roles, tenants and issuers"
-    if not config.access.approvers and any(APPROVALS in each.duties for each in backup.member_settings.values()):
-        yield (
-            "the backup's cluster had access.approvers, and this one has none, so one operator's certificate gets "
-            "every key; set it in every node.toml (docs/operate/approvals.md)"
-        )
-    former = {duty for each in backup.member_settings.values() for duty in each.duties if duty in DUTIES}
-    former.discard("kme")  # only the nodes at a link have one, and the root's grade shows its loss
-    if config.cluster.await_restore and (lacking := former.difference(list_duties(select_inherited(config)))):
-        yield (
-            f"the backup's nodes had settings that {config.node.id} lacks: {', '.join(sorted(lacking))}; "
-            "check that the nodes which need them have them in node.toml"
-        )
     guard = Guard(config.access.rules, config.access.admin, lambda: nullcontext(backup))
     if not guard.allows(target.principal, "backup.restore"):
         yield f"the restored roles take permissions from {target.principal}; see `qkms policy explain` afterwards"

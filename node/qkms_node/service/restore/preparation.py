@@ -20,6 +20,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 import structlog
+from msgspec import UNSET
 
 from qkms.audit import AuditBroken, Head
 from qkms.fs.segment_files import encode_position
@@ -34,7 +35,7 @@ from qkms_node.ledger.certificates.inventory import find_member_certificate
 from qkms_node.ledger.certificates.records import CertificateId
 from qkms_node.ledger.commands import FinishRestore, Request
 from qkms_node.ledger.keys.internal import count_keys
-from qkms_node.ledger.members.cluster_version import RECOVERY, cluster_version
+from qkms_node.ledger.members.cluster_version import RECOVERY, RELEASE_0_9, cluster_version
 from qkms_node.ledger.roots.recovery import present_set
 from qkms_node.ledger.roots.restore import require_empty, require_restorable
 from qkms_node.ledger.state import Refusal, State
@@ -51,6 +52,7 @@ from qkms_node.service.restore.later import is_needed
 from qkms_node.service.restore.merger import Merger, find_position
 from qkms_node.service.restore.plan import Target, plan_restore, require_no_lockout
 from qkms_node.service.restore.replay.records import Mutation, Tail
+from qkms_node.service.restore.successors import Deployment
 from qkms_node.service.restore.upload import Upload, conflict, read_snapshot_header, rejected
 from qkms_node.service.restore.witnesses import require_no_former_witness
 from qkms_node.service.root_store.roots import RootStore
@@ -330,8 +332,7 @@ class Preparation:
                 access_records=own,
                 certificates=in_use,
                 voters=roster.custodians(state),
-                topology=roster.topology(state),
-                members=tuple(roster.of(state).values()),
+                deployment=Deployment(dict(roster.of(state)), dict(state.member_settings), roster.topology(state)),
             )
             try:
                 require_empty(state)
@@ -347,14 +348,20 @@ class Preparation:
 
 
 def _have_members_reported(state: State) -> bool:
-    """Whether each member of an empty cluster has recorded its certificate and its attachment to KMEs.
+    """Whether each member of an empty cluster has recorded its certificate, its attachment and its settings.
 
     The plan needs the certificate to tell a member from the lost node with the same id, and the attachment to know
     which root policy can work.
     """
     if cluster_version(state) < RECOVERY or count_keys(state):
         return True
-    return all(node in state.attachments and find_member_certificate(state, node) for node in state.members)
+    is_complete = cluster_version(state) < RELEASE_0_9 or all(
+        each.rest is not UNSET for each in state.member_settings.values()
+    )
+    return is_complete and all(
+        node in state.member_settings and node in state.attachments and find_member_certificate(state, node)
+        for node in state.members
+    )
 
 
 def _decode_ledger(rows: list[bytes]) -> State:
@@ -419,7 +426,8 @@ def _plan(
     report = plan_restore(draft, upload.header, target, frames, upload.digest.digest())
     try:
         require_restorable(backup, target.version, upload.epochs)
-        require_no_former_witness(backup, target.members, target.topology, target.config.node.id)
+        new = target.deployment
+        require_no_former_witness(backup, new.members.values(), new.topology, target.config.node.id)
         require_no_lockout(backup, target)
     except Refusal as unfit:
         refusal = refusal or unfit

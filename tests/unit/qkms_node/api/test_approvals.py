@@ -137,7 +137,7 @@ async def test_a_backup_names_both_people_and_remembers_the_approvers(node, tmp_
         await new.node.wait_root()
         file.seek(0)
         result = await kms.restore_backup(file, "node-1", passphrase=b"correct horse battery")
-    assert any("had access.approvers" in each for each in result.report.warnings)
+    assert f'access.approvers lacks "{CAROL.uri}"' in result.report.differences[0].changes
 
 
 def test_a_requester_cannot_forge_a_line():

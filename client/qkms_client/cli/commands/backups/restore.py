@@ -92,9 +92,9 @@ def restore(
 
     The segments beside a scheduled backup bring back the later changes, up to seconds before the loss. With the
     audit log after those, whatever was destroyed, compromised, disabled, revoked or banned stays so. Reports what
-    comes back, what is lost, and what the folder's other histories have withdrawn. Everything takes effect at
-    once, and running services continue. A cluster that has keys refuses; its dry run still reports, with exit
-    code 3.
+    comes back, what is lost, what the folder's other histories have withdrawn, and how the nodes and their
+    settings differ from the lost ones. Everything takes effect at once, and running services continue. A cluster
+    that has keys refuses; its dry run still reports, with exit code 3.
 
     \b
     Examples:

@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 
 from qkms.cli.times import format_for_stdout
 from qkms.durations import describe_duration
-from qkms_client.types.restore import LaterRecord, RestoreFinding, RestoreReport
+from qkms_client.types.restore import LaterRecord, RestoreDifference, RestoreFinding, RestoreReport
 
 _ORDER = ("keys", "policies", "roles", "tenants", "issuers", "grants", "tokens", "revocations")
 _STATES = ("PRE_ACTIVATION", "ACTIVE", "DEACTIVATED", "SUSPENDED", "COMPROMISED", "DESTROY_SCHEDULED", "DESTROYED")
@@ -36,6 +36,12 @@ def describe_report(report: RestoreReport) -> Iterator[str]:
     if report.until:
         fields = {"back to": f"just before {_format_time(report.until)}"} | fields
     yield from (f"{name + ':':14}{text}" for name, text in fields.items())
+    weaker = [each for each in report.differences if each.may_weaken]
+    others = [each for each in report.differences if not each.may_weaken]
+    yield from _describe_differences(
+        "Differences from the backup's cluster that may weaken its protection", weaker
+    )
+    yield from _describe_differences("Other differences from the backup's cluster", others)
     rotations = [
         RestoreFinding(name, "rotated, because its primary version is lost", None) for name in report.rotations
     ]
@@ -47,6 +53,22 @@ def describe_report(report: RestoreReport) -> Iterator[str]:
     yield from _describe_records("Later records that are undone", undone)
     if report.later_counts:
         yield from ("", f"Other later records, all undone: {_format_counts(report.later_counts, ())}")
+
+
+def _describe_differences(heading: str, differences: Sequence[RestoreDifference]) -> Iterator[str]:
+    if differences:
+        yield from ("", f"{heading}:")
+    for each in differences:
+        yield f"  {each.name} ({', '.join(each.nodes)}):" if each.nodes else f"  {each.name}:"
+        yield from (f"    {change}" for change in each.changes)
+        if each.delete:
+            yield f"    Remove from node.toml: {', '.join(each.delete)}"
+        if each.toml:
+            yield "    Set in node.toml, in place of the present values:"
+            yield from (f"      {line}" for line in each.toml.split("\n") if line)
+        if each.commands:
+            yield "    To undo this, run after the restore:"
+            yield from (f"      {command}" for command in each.commands)
 
 
 def _describe_records(heading: str, records: Sequence[LaterRecord]) -> Iterator[str]:

@@ -17,6 +17,7 @@ from qkms_node.service.restore.draft import Draft
 from qkms_node.service.restore.plan import Target, plan_restore
 from qkms_node.service.restore.replay.records import Tail
 from qkms_node.service.restore.replay.run import is_relevant
+from qkms_node.service.restore.successors import Deployment
 
 
 def test_a_cluster_of_an_earlier_version_refuses_it(tmp_path):
@@ -30,7 +31,15 @@ def test_a_cluster_of_an_earlier_version_refuses_it(tmp_path):
     tail.extend(world.state.audit)
     settings = config(tmp_path, DevelopmentPki(tmp_path).issue(Identity("node", "node-1")), ())
     target = Target(
-        settings, "operator", world.time_ms, RELEASE_0_4, "", 100, (), ("node-1",), read_topology(backup)
+        settings,
+        "operator",
+        world.time_ms,
+        RELEASE_0_4,
+        "",
+        100,
+        (),
+        ("node-1",),
+        Deployment({}, {}, read_topology(backup)),
     )
     with pytest.raises(QkmsError, match=r"shared with a partner.*upgrade every member"):
         plan_restore(

@@ -17,6 +17,7 @@ from qkms_node.service.restore.draft import Draft
 from qkms_node.service.restore.plan import Target, plan_restore
 from qkms_node.service.restore.replay.records import Tail
 from qkms_node.service.restore.replay.run import is_relevant
+from qkms_node.service.restore.successors import Deployment
 
 NAMED, TWIN = (CertificateId(ca * 64, "01", "external:kmip/array", 1, (ca * 64,)) for ca in "12")
 
@@ -32,7 +33,17 @@ def test_revocation_by_issuer_and_serial_is_replayed(tmp_path, version):
     tail = Tail(Head(backup.audit_length, backup.audit_head), is_relevant)
     tail.extend(world.state.audit)
     settings = config(tmp_path, DevelopmentPki(tmp_path).issue(Identity("node", "node-1")), ())
-    target = Target(settings, "operator", world.time_ms, version, "", 100, (), ("node-1",), read_topology(backup))
+    target = Target(
+        settings,
+        "operator",
+        world.time_ms,
+        version,
+        "",
+        100,
+        (),
+        ("node-1",),
+        Deployment({}, {}, read_topology(backup)),
+    )
     plan_restore(
         Draft(backup, tail, pb.RestoreOptions(has_audit=True), target.now_ms), pb.BackupHeader(), target, 0, b""
     )
