@@ -99,11 +99,15 @@ async def test_two_simultaneous_removals_do_not_rely_on_each_other(sim):
 
 
 @cluster()
-async def test_a_voter_is_removed_while_another_of_three_is_down(sim):
+async def test_a_stolen_voter_is_removed_and_locked_out_while_another_of_three_is_down(sim):
     with sim.hosts["node-3"].keep_down():
         await sim.hosts["node-3"].stop()
         await sim.operator.remove_member("node-2")
         assert list(sim.truth.members) == ["node-1", "node-3"]
+        stolen = CertificateSelector(principal=Identity("node", "node-2").uri)
+        await sim.operator.revoke_certificates(stolen, force=True)
+        assert await sim.wait_until(lambda: not read_status(sim.hosts["node-1"]).connected, 2)
+    assert await sim.wait_until(lambda: not read_status(sim.hosts["node-1"]).configuration.has("node-2"), 20)
 
 
 @cluster(sites=WITNESS)
