@@ -173,7 +173,6 @@ async def test_keys_work_after_the_loss_of_any_site(sim, plan, lost):
 
 @simulated(sites=Sites.parse("a:1 b:2 w:+3!", links="a-b"), qkd=QkdPlan(extensions=True))
 async def test_a_node_that_only_the_ledger_knows_as_a_witness_serves_no_keys(sim):
-    """With other timing, it proposes RegisterNode before it has read the ledger, and the leader refuses that."""
     member = get_member("node-3")
     await sim.operator.add_member("node-3", member.raft_address, member.rpc_address, site="w", witness=True)
     sim.install("node-3", sim.truth.members, joining=True)
