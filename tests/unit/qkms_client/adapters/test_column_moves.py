@@ -370,17 +370,45 @@ def test_a_cell_that_became_text_is_not_encrypted_again(db, kms, engine, is_inde
     assert db.read(table) == [*plain, "early", ""]
 
 
-@pytest.mark.parametrize("create_engine", ["postgresql"], indirect=True)
-def test_the_guides_migration_encrypts_a_column(db, kms, engine, tmp_path):
+@pytest.fixture(scope="module")
+def guide(kms, tmp_path_factory):
     kms.create_key("users")
     kms.create_key("users-index", algorithm="HMAC_SHA256", allow_older_versions=True)
-    db.fill(db.define(kind=sa.Text(), unique=True))
-    guide = load_guide("columns.md", kms, tmp_path)
+    return load_guide("columns.md", kms, tmp_path_factory.mktemp("guide"))
+
+
+def run_upgrade(guide, engine):
+    with engine.connect() as connection:
+        context = MigrationContext.configure(connection)
+        with Operations.context(context), context.begin_transaction():
+            guide["upgrade"]()
+
+
+@pytest.mark.parametrize("create_engine", ["postgresql"], indirect=True)
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "ALTER TABLE users ADD CONSTRAINT other UNIQUE (tenant, email)",
+        "CREATE UNIQUE INDEX other ON users (md5(email))",
+    ],
+)
+def test_the_guides_migration_changes_nothing_beside_an_unknown_index(db, guide, engine, statement):
+    table = db.fill(db.define(kind=sa.Text(), unique=True, index=True))
+    db.run(statement)
+    with pytest.raises(RuntimeError, match="other would see ciphertexts"):
+        run_upgrade(guide, engine)
+    assert db.read(table) == EMAILS
+    assert sa.inspect(engine).has_index("users", "ix_users_email")
+
+
+@pytest.mark.parametrize("create_engine", ["postgresql"], indirect=True)
+@pytest.mark.parametrize("index", [False, True])
+def test_the_guides_migration_encrypts_a_column(db, guide, engine, index):
+    db.fill(db.define(kind=sa.String(100), unique=True, index=index))
     for _ in range(2):  # An interrupted migration runs again.
-        with engine.connect() as connection:
-            context = MigrationContext.configure(connection)
-            with Operations.context(context), context.begin_transaction():
-                guide["upgrade"]()
+        run_upgrade(guide, engine)
+    definitions = db.run("SELECT indexdef FROM pg_indexes WHERE tablename = 'users'")
+    assert ["substr(email, 1, 32)" in each for (each,) in definitions if "email" in each] == [True]
     user = guide["User"]
     assert [row.email for row in db.run(sa.select(user.email).order_by(user.id))] == EMAILS
     with pytest.raises(IntegrityError):
