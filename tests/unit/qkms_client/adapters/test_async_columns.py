@@ -1,6 +1,8 @@
 """Under AsyncSession, the event loop runs whenever a column waits for the cluster."""
 
 import asyncio
+import subprocess
+import sys
 
 import pytest
 import sqlalchemy as sa
@@ -10,6 +12,8 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from basics.unique_keys import create_key
 from qkms_client.sqlalchemy import EncryptedString
 from qkms_dev.cluster.waits import patient
+from sdk_programs import late_thread
+from sdk_rigs.profile_files import write_profile
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
 
@@ -52,3 +56,11 @@ async def test_no_call_blocks_the_event_loop(kms, monkeypatch, allow_leases):
     finally:
         await engine.dispose()
     assert calls
+
+
+def test_a_thread_goes_on_after_the_main_thread_has_returned(server, kms, tmp_path):
+    profile = write_profile(server.profile("shop"), tmp_path / "profile.toml")
+    keys = create_key(kms, allow_leases=True), create_key(kms, "HMAC_SHA256", allow_older_versions=True)
+    command = [sys.executable, late_thread.__file__, profile, *keys]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=patient(60), check=True)
+    assert done.stdout == "user-7\n", done.stderr
