@@ -10,6 +10,7 @@ from pathlib import Path
 from qkms.fs.atomic import stamp
 from qkms.fs.pem import read_pem
 from qkms.tls import TlsFilesError
+from qkms_node.access.ca_bundles import BeingRewritten
 
 RECHECK_S = 0.5
 # Not parsed as X.509: OpenSSL trusts some certificates that a stricter parser refuses.
@@ -38,8 +39,10 @@ class TrustedCas:
         if seen == self._stamp:
             return
         try:
-            blocks = _CERTIFICATE.findall(self._read(self._path).decode("ascii", "replace"))
-            found = frozenset(hashlib.sha256(ssl.PEM_cert_to_DER_cert(block)).hexdigest() for block in blocks)
+            found = _list_fingerprints(self._read(self._path))
+        except BeingRewritten as rewrite:
+            self._stamp = None
+            self._fingerprints = _list_fingerprints(rewrite.previous.pem)
         except (OSError, ValueError, TlsFilesError):
             # try again: the error may be temporary
             self._stamp = None
@@ -47,3 +50,8 @@ class TrustedCas:
         else:
             self._stamp = seen
             self._fingerprints = found
+
+
+def _list_fingerprints(pem: bytes) -> frozenset[str]:
+    blocks = _CERTIFICATE.findall(pem.decode("ascii", "replace"))
+    return frozenset(hashlib.sha256(ssl.PEM_cert_to_DER_cert(block)).hexdigest() for block in blocks)

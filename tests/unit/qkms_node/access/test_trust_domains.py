@@ -2,8 +2,9 @@
 
 import base64
 import json
+import os
 import ssl
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -19,6 +20,7 @@ from qkms.pki.development import Material
 from qkms.pki.leaf import build_key_usage
 from qkms_node.access.ca_bundles import MAX_CAS, read_bundle
 from qkms_node.access.trust_domains import UNTRUSTED, read_platform
+from qkms_node.config.expiring_files import list_expiring_files
 from qkms_node.config.fields import ConfigError
 from qkms_node.config.inheritance import select_inherited
 from qkms_node.config.listeners import build_rpc_tls
@@ -179,6 +181,7 @@ def test_unusable_bundle_concerns_only_its_domain(configure, content, problem):
 def test_damaged_bundle_has_cas_or_a_problem(tmp_path_factory, content, at, damage):
     path = tmp_path_factory.getbasetemp() / "damaged-bundle"
     path.write_bytes(content[:at] + damage + content[at + len(damage) :])
+    os.utime(path, (0, 0))  # Nobody is writing it any more.
     bundle = read_bundle(path)
     assert bool(bundle.cas) != bool(bundle.problem)
 
@@ -199,3 +202,18 @@ def test_domains_are_inherited_and_compared_by_their_cas(configure):
     assert describe({DOMAIN: SPIRE.pem}) == describe({DOMAIN: to_jwks(x509=SPIRE)})
     different = ({}, {DOMAIN: SPIRE.pem}, {DOMAIN: OTHER.pem}, {"other.org": SPIRE.pem})
     assert len(set(map(describe, different))) == len(different)
+
+
+@pytest.mark.parametrize(
+    ("days", "successor", "warns"),
+    [(1, "O=other", False), (60, "O=SPIFFE,2.5.4.5=2", False), (60, "O=other", True)],
+)
+def test_only_a_ca_without_a_successor_is_announced(configure, days, successor, warns):
+    life = timedelta(days=days)
+    cas = [
+        SPIRE.issue(subject=x509.Name.from_rfc4514_string(name), begin=begin, end=begin + life).chain[0]
+        for name, begin in (("O=SPIFFE,2.5.4.5=1", 0 * life), (successor, life / 2))
+    ]
+    settings = configure({DOMAIN: b"".join(ca.public_bytes(Encoding.PEM) for ca in cas)})
+    found = [any(list_expiring_files(settings, datetime.now(UTC) + age * life)) for age in (0.6, 0.9, 1.1, 1.3)]
+    assert found == [False, warns, False, True]

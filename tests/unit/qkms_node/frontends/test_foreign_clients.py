@@ -199,6 +199,28 @@ async def test_foreign_ca_cannot_pass_a_certificate_off_as_a_login(site):
             await client.rotate_root()
 
 
+async def test_a_bundle_keeps_its_cas_while_it_is_rewritten_in_place(site, monkeypatch):
+    monkeypatch.setattr("qkms_node.access.ca_bundles.REWRITE_S", 3600)
+    monkeypatch.setattr("qkms_node.access.trusted_cas.RECHECK_S", 0)
+    svid = site.ca.issue(WORKLOAD)
+    token = await site.log_in(svid)
+    async with site.channel(svid) as rpc:
+        watch = key_pb2_grpc.KeyServiceStub(rpc).WatchKeys(key_pb2.WatchKeysRequest())
+        await watch.read()
+        for written in (ForeignCa("next").pem + site.ca.pem[:100], b""):
+            site.bundle.write_bytes(written)
+            for listener in LISTENERS:
+                assert await site.call(svid, listener) == "ok", listener
+            assert (await site.use(token)).status_code == 200
+            await site.front.admin.rotate_key("cards")
+            assert await watch.read() is not grpc.aio.EOF
+        monkeypatch.setattr("qkms_node.access.ca_bundles.REWRITE_S", 0)
+        assert (await site.use(token)).status_code == 403
+        async with asyncio.timeout(patient(10)):
+            while await watch.read() is not grpc.aio.EOF:
+                pass
+
+
 async def test_removed_ca_ends_connections_streams_and_tokens(site):
     svid = site.ca.issue(WORKLOAD)
     successor = ForeignCa()
