@@ -32,7 +32,9 @@ LABEL = "postquantum"
 """age mixes a recipient that sends this label only with others that do, and never says which others there are. So
 the recipient itself asks for the label, after the key's name and a space."""
 OPTION = "--post-quantum"
+IDENTITY = bech32.encode(f"age-plugin-{STANZA}-", b"").upper()
 USAGE = f"""Usage: age-plugin-qkms [{OPTION}] KEY
+       age-plugin-qkms --identity
 
 Prints the recipient with which `age -r` encrypts to a key of the cluster:
 
@@ -41,6 +43,9 @@ Prints the recipient with which `age -r` encrypts to a key of the cluster:
 
 age does not mix post-quantum recipients (age1pq1...) with classic ones (age1..., SSH keys). With {OPTION}
 the recipient counts as post-quantum, and without it as classic. The encryption is the same.
+
+--identity prints the identity line for programs without -j, such as sops. It is no secret: it only names this
+plugin, which decrypts with your profile.
 """
 _POST_QUANTUM_GRADES = (Grade.PQC, Grade.QKD, Grade.QKD_PQC)
 
@@ -185,13 +190,16 @@ def find_profile() -> Path | None:
 
 
 def main() -> int:
-    """Runs the state machine that `age` asks for, or prints a recipient."""
+    """Runs the state machine that `age` asks for, or prints a recipient or the identity."""
     arguments = sys.argv[1:]
     machines = {"--age-plugin=recipient-v1": wrap, "--age-plugin=identity-v1": unwrap}
     if len(arguments) == 1 and arguments[0] in machines:
         return _serve(machines[arguments[0]])
     if arguments in (["-h"], ["--help"]):
         print(USAGE, end="")
+        return 0
+    if arguments == ["--identity"]:
+        print(IDENTITY)
         return 0
     keys = [argument for argument in arguments if argument != OPTION]
     if len(keys) != 1 or keys[0].startswith("-"):

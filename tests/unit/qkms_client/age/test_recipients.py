@@ -3,12 +3,15 @@
 import io
 import os
 import shutil
+import subprocess
 import sys
 from datetime import timedelta
+from pathlib import Path
 
 import pytest
 
 from basics.unique_keys import create_key
+from other_servers.other_programs import QUIET, program
 from qkms_client import errors as e
 from qkms_client.age import plugin, recipients
 from qkms_client.age.recipients import Attempts, Recipient, build_stanza
@@ -16,6 +19,7 @@ from qkms_client.age.stanzas import Stanza
 from qkms_client.testing import MemoryServer
 from qkms_client.types import Algorithm
 from qkms_client.types.access import RateLimit, Rule
+from runbooks.walkthrough import read_blocks
 from sdk_rigs.age_files import FILE_KEY, build_file, opened, sealed, wrap
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
@@ -160,3 +164,19 @@ def test_plugin_sends_no_stanza_unless_it_wraps_to_all(kms):
 def test_plugin_prints_recipients(arguments, code, printed, monkeypatch, capsys):
     monkeypatch.setattr(sys, "argv", ["age-plugin-qkms", *arguments.split()])
     assert (plugin.main(), capsys.readouterr().out) == (code, printed)
+
+
+def test_sops_decrypts_with_the_printed_identity(kms, key, profile, tmp_path):
+    path = f"{Path(sys.executable).parent}:{Path(program('sops')).parent}:{os.defpath}"
+    variables = {"PATH": path, "HOME": tmp_path, "QKMS_PROFILE": profile, "SOPS_DISABLE_VERSION_CHECK": "1"}
+
+    def run(line):
+        return subprocess.check_output(["sh", "-c", line], cwd=tmp_path, env=QUIET | variables, text=True)
+
+    (tmp_path / "secrets.yaml").write_text("password: secret\n")
+    encrypt, decrypt = read_blocks("develop/files.md", "With sops")[0].splitlines()
+    run(encrypt.replace("backups", key))
+    kms.rotate_key(key)
+    run(decrypt.replace("sops decrypt", "sops rotate -i"))
+    kms.disable_version(key, 1)
+    assert run(decrypt) == "password: secret\n"
