@@ -10,11 +10,13 @@ import grpc
 import pytest
 from google.protobuf.message import Message
 
+from basics.eventually import eventually
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms.v1 import audit_pb2, cluster_pb2, common_pb2, crypto_pb2, key_pb2
 from qkms_client import AsyncClient, Client, errors
 from qkms_client.types.access import AuditChain
 from qkms_dev.cluster.waits import patient
+from sdk_rigs.adapter_guides import load_guide
 from sdk_rigs.either_client import Sdk, connect
 from sdk_rigs.scripted_nodes import Drop, Refuse, ScriptedCluster, header
 
@@ -271,6 +273,28 @@ async def test_compacted_history_ends_a_watch(cluster: ScriptedCluster) -> None:
         with pytest.raises(errors.HistoryCompacted) as caught:
             await anext(client.watch_keys(resume_token="after-1"))
     assert caught.value.oldest_revision == 90
+
+
+async def test_the_guides_cache_survives_a_compacted_history(cluster: ScriptedCluster, tmp_path) -> None:
+    cache: dict[str, bytes] = {}
+    tokens = []
+
+    async def watch(request: key_pb2.WatchKeysRequest, number: int) -> AsyncIterator[Message]:
+        tokens.append(request.resume_token)
+        cache["keys/cards"] = b"cached while no watch was open"
+        yield batch()
+        if len(tokens) == 1:
+            raise Refuse("HISTORY_COMPACTED", grpc.StatusCode.OUT_OF_RANGE, {"oldest_revision": "90"})
+        await asyncio.Event().wait()
+
+    for node in cluster.nodes.values():
+        node.on_stream("KeyService/WatchKeys", key_pb2.WatchKeysRequest, watch)
+    with Client(cluster.profile()) as kms:
+        keep_fresh = load_guide("sdk.md", kms, tmp_path)["keep_fresh"]
+        thread = asyncio.ensure_future(asyncio.to_thread(keep_fresh, kms, cache))
+        await eventually(lambda: asyncio.sleep(0, tokens == ["", ""] and not cache))
+        assert not thread.done()
+    await thread
 
 
 async def test_a_backup_comes_from_a_node_that_can_be_reached(cluster: ScriptedCluster, sdk: Sdk) -> None:

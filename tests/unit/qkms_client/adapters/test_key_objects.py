@@ -16,6 +16,7 @@ from cryptography.hazmat.primitives.asymmetric.utils import Prehashed
 from cryptography.hazmat.primitives.hashes import SHA1, SHA3_256, SHA256, SHA384, SHA512
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, pkcs7
 from cryptography.x509 import ocsp
+from cryptography.x509.verification import PolicyBuilder, Store
 
 from basics.unique_keys import create_key
 from qkms_client import errors as e
@@ -142,9 +143,12 @@ def test_ca_of_the_guide_signs_for_its_certificate_after_rotations(tmp_path):
         for _ in range(3):
             authorities.append(guide["create_root"]())
             operator.rotate_key("ca")
+        host = x509.DNSName("shop.example")
+        names = x509.SubjectAlternativeName([host])
         for ca in authorities:
-            leaf = guide["issue_certificate"](ca, start_leaf())
-            assert run_openssl(tmp_path, "verify -CAfile ca leaf", ca=ca, leaf=leaf) == "leaf: OK\n"
+            leaf = guide["issue_certificate"](ca, start_leaf().add_extension(names, critical=False))
+            assert run_openssl(tmp_path, "verify -x509_strict -CAfile ca leaf", ca=ca, leaf=leaf) == "leaf: OK\n"
+            PolicyBuilder().store(Store([ca])).build_server_verifier(host).verify(leaf, [])
         assert load_private_key(kms, "ca", matching=authorities[1].public_key()).kid == "ca/2"
         operator.compromise_version("ca", 1, reason="test")
         with pytest.raises(e.VersionNotFound, match="no usable version of keys/ca"):
