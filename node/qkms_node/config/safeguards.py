@@ -66,6 +66,9 @@ def _list_unused(config: Config, qkd: QkdSection) -> Iterator[str]:
         yield "raft.link_keys: is prefer_qkd, so Raft falls back to TLS alone"
     kmes = [kme for kme in qkd.sources if kme.protocol != "files"]
     if kmes and qkd.alarms.qber_baseline is None:
-        yield "qkd.alarms.qber_baseline: is unset, so a patient eavesdropper becomes part of the baseline"
+        yield (
+            "qkd.alarms.qber_baseline: is unset, so a patient eavesdropper becomes part of the baseline; "
+            "set it once the link's noise has been learnt"
+        )
     if any(kme.ca is not None and kme.kme_identity is None for kme in kmes):
         yield "qkd.kme_identity: is unset, so the KME's CA can certify another in its place"
