@@ -46,6 +46,9 @@ def describe_grant(request: policy_pb2.CreateGrantRequest, *, is_person: bool, i
         ttl_ms = min(ttl_ms, grants.LIFETIME_MS)
         alone = [each for each in alone if each in grants.ACTIONS or each in rule.ROUTINE]
     if alone:
+        yield "the grant names its keys, so it also covers a later key of the same name"
+        if "crypto.derive" in alone:
+            yield "the grantee can derive THE KEYS of services, and keeps them after the grant has ended"
         duration = _in_words(ttl_ms)
         yield f"for {duration}, the grantee needs NO FURTHER APPROVAL for any number of {quote_all(alone)}"
     if others := [each for each in request.actions if each not in alone]:

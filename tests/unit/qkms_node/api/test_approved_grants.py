@@ -54,7 +54,8 @@ def poll_quickly(monkeypatch):
 async def test_the_records_name_the_grant_and_its_approver(tmp_path):
     async with start(tmp_path) as node:
         made, shown = await grant(node, "keys.enable", "keys.destroy", ttl=100 * HOUR)
-        assert shown[-2:] == (
+        assert shown[-3:] == (
+            "the grant names its keys, so it also covers a later key of the same name",
             'for 1 day, the grantee needs NO FURTHER APPROVAL for any number of "keys.enable"',
             'the grantee still needs an approval for each "keys.destroy"',
         )
@@ -120,3 +121,9 @@ async def test_an_upgrade_gives_no_grant_new_power(tmp_path, monkeypatch):
             assert (unapproved.grantor, unapproved.approver) == (ALICE.uri, "")
             with pytest.raises(errors.ApprovalRequired):
                 await node.bob.encrypt("k", b"x")
+
+
+async def test_the_screen_says_that_derived_keys_survive_the_grant(tmp_path):
+    async with start(tmp_path) as node:
+        _, shown = await grant(node, "crypto.derive")
+        assert "keeps them after the grant has ended" in shown[-2]

@@ -1,5 +1,6 @@
 """`qkms sign`, `verify`, `mac`, `verify-mac`: signatures and MACs for files and pipes."""
 
+import re
 from collections.abc import Callable
 from functools import partial
 from typing import Any, TypeVar
@@ -11,7 +12,7 @@ from qkms_client.cli.commands.signing.messages import Message, read_pieces, shor
 from qkms_client.cli.data import read_data, refuse_binary_on_terminal, text, write_result
 from qkms_client.cli.failure import UNTRUSTED
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json
+from qkms_client.cli.output import print_json, warn
 from qkms_client.cli.output_files import Outputs
 from qkms_client.consistency import Consistency
 from qkms_client.flows.signing import HASHES, MAX_SALT_BYTES, PADDINGS
@@ -107,6 +108,11 @@ def sign(
     refuse_binary_on_terminal(target, encoded=encoded, json=settings.json)
     pieces = click.get_current_context().with_resource(read_pieces(source))
     start = Message(next(pieces), digested, signature_context.encode(), version)
+    if digested and re.fullmatch(rb"[0-9A-Fa-f]{32,128}(\s.*)?", start.data, re.DOTALL):
+        warn(
+            "the digest looks like hexadecimal text, but --digested takes raw bytes; "
+            "pass the file itself without --digested, or use `openssl dgst -binary`"
+        )
     with Outputs() as outputs, settings.crypto_client() as client:
         out = outputs.open(target, encoded=encoded)
         fetch_public_key = partial(client.get_public_key, key, version=version, consistency=consistency)

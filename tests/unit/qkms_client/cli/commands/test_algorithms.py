@@ -1,6 +1,7 @@
 """`qkms sign`, `verify`, `mac`, `encapsulate`, `rewrap` and related commands against an in-memory node."""
 
 import base64
+import hashlib
 import json
 import stat
 import subprocess
@@ -17,10 +18,13 @@ from cryptography.hazmat.primitives.serialization import load_der_public_key, lo
 from structlog.testing import capture_logs
 
 from other_servers.other_programs import modern_openssl
+from qkms_client import Client
 from qkms_client.cli import failure
+from qkms_client.cli.crypto_client import CryptoClient
 from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
+from runbooks.walkthrough import read_blocks
 from sdk_rigs.profile_files import write_profile
 
 pytestmark = pytest.mark.node
@@ -211,3 +215,44 @@ def test_an_unsupported_operation_lists_the_supported_ones(qkms: Line) -> None:
         assert told in refused.stderr
     assert qkms("keys", "create", "x", "--algorithm", "rot13").exit_code == failure.USAGE
     assert "ML_KEM_768" in qkms("keys", "list").stdout
+
+
+def test_a_digest_in_hexadecimal_gets_a_warning(qkms):
+    key = qkms.key("ecdsa_p521_sha512")
+    for digest, warns in ((hashlib.sha256().hexdigest().encode(), True), (hashlib.sha512().digest(), False)):
+        signed = qkms("sign", key, "--digested", data=digest)
+        assert (signed.exit_code, "hexadecimal" in signed.stderr) == (failure.DONE, warns)
+
+
+def test_a_rotation_while_a_large_file_is_hashed_gives_no_invalid_signature(qkms, monkeypatch):
+    get_public_key = CryptoClient.get_public_key
+
+    def get_and_rotate(client, key, **options):
+        public = get_public_key(client, key, **options)
+        with Client.from_profile(qkms.profile) as other:
+            other.rotate_key(key)
+        return public
+
+    monkeypatch.setattr(CryptoClient, "get_public_key", get_and_rotate)
+    refused = qkms("sign", qkms.key("ml_dsa_65"), data=MESSAGE * 1000)
+    assert (refused.stdout_bytes, "VERSION_CONFLICT" in refused.stderr) == (b"", True)
+
+
+@pytest.mark.parametrize(("size", "context"), [(44, "7 é %s releases"), (65, ""), (87, "1")])
+def test_an_approver_computes_the_digest_of_the_request(qkms, tmp_path, monkeypatch, size, context):
+    monkeypatch.chdir(tmp_path)
+    sign = CryptoClient.sign
+    digests = []
+
+    def record(client, key, digest, **options):
+        digests.append(digest.hex())
+        return sign(client, key, digest, **options)
+
+    monkeypatch.setattr(CryptoClient, "sign", record)
+    key = qkms.key(f"ml_dsa_{size}")
+    Path("app.tar").write_bytes(MESSAGE * 1000)
+    qkms("sign", key, "--in", "app.tar", *(["--signature-context", context] if context else []))
+    [block] = read_blocks("operate/approvals.md", "Check a file before it is signed")
+    export, script = block.replace(" releases ", f" {key} ").replace("''", f"'{context}'").split("\n", 1)
+    qkms(*export.split()[1:])
+    assert subprocess.check_output(["sh", "-ec", script], text=True).split()[-1:] == digests
