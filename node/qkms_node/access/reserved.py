@@ -10,6 +10,7 @@ from qkms_node.ledger.access.patterns import any_matches
 RESERVED = frozenset(
     [f"{records}.{verb}" for records in ("policies", "roles", "issuers") for verb in ("create", "update")]
     + ["tokens.create", "backup.save", "recovery.set", "certificates.revoke"]
+    + ["cluster.add", "backup.restore", "roles.delete"]
 )
 """SECURITY.md says what each amounts to."""
 

@@ -149,7 +149,7 @@ def test_reserved_permissions_of_others_are_reported_until_denied():
         Rule(principals=("spiffe://example/operator/*", "root", "spiffe://spire/*"), actions=("*",)),
         Rule(principals=("job",), actions=("backup.save_to_recovery_key",)),
         Rule(principals=("tenant",), actions=("*",), keys=("tenant.*",)),
-        Rule(principals=("script",), actions=("roles.update",)),
+        Rule(principals=("script",), actions=("roles.update", "roles.delete", "cluster.*")),
     ]
     warnings = RuleWarnings(configured, ("root",), lambda: nullcontext(world.state))
 
@@ -157,12 +157,12 @@ def test_reserved_permissions_of_others_are_reported_until_denied():
         warnings.collect()
         return list(check_holders(warnings.reserved_holders, ("spiffe://spire/",)))
 
-    assert report() == (always := ["script is no operator, but may roles.update"])
+    assert report() == (always := ["script is no operator, but may cluster.add, roles.delete, roles.update"])
     world.do(c.CreatePolicy(request(), "p", "", (allow := RuleRecord(("backup.*", "tokens.*"), ("*",)),)))
     assert report() == always
     world.do(c.CreateRole(request(), "r", "", (service,), ("p",)))
-    assert report() == [*always, f"{service} is no operator, but may backup.save, tokens.create"]
-    deny = RuleRecord(("backup.save", "tokens.create"), ("*",), effect="deny")
+    assert report() == [*always, f"{service} is no operator, but may backup.restore, backup.save, tokens.create"]
+    deny = RuleRecord(("backup.restore", "backup.save", "tokens.create"), ("*",), effect="deny")
     world.do(c.UpdatePolicy(request(), "p", 0, "", (allow, deny)))
     assert report() == always
 
