@@ -34,6 +34,7 @@ from qkms_node.ledger.keys import (
     importing,  # noqa: F401
     partners,  # noqa: F401
     recovering,  # noqa: F401
+    revival,
     safeguards,
     salting,  # noqa: F401
     staging,
@@ -71,6 +72,8 @@ def apply(state: State, command: c.AnyCommand, time_ms: int) -> c.Outcome:
         if isinstance(command, c.ClientCommand):
             ownership.check_ownership(state, command.request)
         safeguards.check_safeguards(state, command)
+        if isinstance(command, revival.MayRevive) and command.request.enable_denied:
+            revival.refuse_revival(state, command)
         quotas.check_quota(state, command)
         outcome = RULES[type(command)](state, command)
     except Refusal as refusal:

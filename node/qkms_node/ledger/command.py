@@ -30,6 +30,7 @@ class Request(msgspec.Struct, frozen=True):
     again. Needs cluster version 6. `owned`: the conditions on which the caller
     was authorized (`access.ownership`). Needs cluster version 9.
     `approval`: who has approved the call, as the metadata of its audit record.
+    `enable_denied`: a rule denies the caller `keys.enable` (`keys.revival`).
     """
 
     request_id: str
@@ -38,6 +39,7 @@ class Request(msgspec.Struct, frozen=True):
     forget: Annotated[bool | msgspec.UnsetType, Since(6)] = msgspec.UNSET
     owned: Annotated[tuple[Ownership, ...] | msgspec.UnsetType, Since(9)] = msgspec.UNSET
     approval: Annotated[dict[str, str] | msgspec.UnsetType, Since(16)] = msgspec.UNSET
+    enable_denied: Annotated[bool | msgspec.UnsetType, Since(17)] = msgspec.UNSET
 
 
 class Command(msgspec.Struct, frozen=True, tag_field="t", forbid_unknown_fields=True):

@@ -28,8 +28,8 @@ def policy() -> None:
     \b
     Examples:
       qkms policy create billing --allow crypto.encrypt --allow crypto.decrypt --allow keys.get --key 'pay.*'
-      qkms policy create kmip --allow 'keys.*' --deny keys.make_exportable --deny keys.purge \\
-        --deny keys.enable --key 'kmip-*' --own-keys
+      qkms policy create owners --allow keys.create --allow keys.get --allow keys.update \\
+        --deny keys.enable --key 'app.*' --own-keys
       qkms policy create strict --file strict.toml
       qkms role create payments --policy billing --principal 'spiffe://qkms.dev/service/payments'
       qkms policy explain spiffe://qkms.dev/service/payments crypto.encrypt pay.cards
