@@ -18,7 +18,8 @@ SAFE = "/media/safe"
 INSTALL_NODE = "sudo /opt/qkms/share/qkms/examples/systemd/install-node"
 """The units run qkms from /opt/qkms, wherever this program is installed."""
 SERVICE_POLICY = (
-    "--allow 'keys.*' --allow 'crypto.*' --key 'billing.*' --deny keys.make_exportable --deny keys.purge "
+    "--key 'billing.*' --allow 'crypto.*' "
+    "--allow keys.create --allow keys.get --allow keys.list --allow keys.watch --allow keys.rotate "
     "--deny crypto.encrypt_raw --deny crypto.decrypt_raw --deny keys.enable"
 )
 

@@ -70,5 +70,6 @@ def test_no_wildcard_of_the_manual_gives_a_power():
     lines = [
         line for page in pages for line in re.findall(r"^ *qkms policy create .*--allow '\S*\*'.*", page, re.M)
     ]
-    assert len(lines) >= 5
+    assert len(lines) >= 4
+    assert not [line for line in lines if "keys.*" in line]
     assert {line: powers for line in lines if (powers := list_powers(Rules(parse(line))))} == {}
