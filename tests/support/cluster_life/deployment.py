@@ -13,7 +13,6 @@ from deployments.installed_wheel import install_release
 from other_servers.other_programs import FOLDER
 from qkd_rigs.topologies import edit_example
 from qkms_dev.cluster.process import Process
-from real_clusters import unhurried
 from runbooks.typed_vendor import VENDOR_NETWORK, certify_vendors_kmes
 from runbooks.walkthrough import split_commands
 from sdk_programs.attached_service import KEY, LEASED, AttachedService
@@ -32,7 +31,6 @@ def deploy(cluster):
     [init] = cluster.read("post-quantum", "Create a cluster")
     shell.run(use_topology(init, "safe") + "".join(f" --approver {name}" for name in APPROVERS))
     shell.require_shown("operate/post-quantum.md", "Create a cluster")
-    unhurried.slow_elections(cluster.folder / "example")
     _attach_kmes(cluster)
     _, copy = cluster.read("deploy", "Create the cluster")
     _, install = split_commands(*cluster.read("deploy", "Start the nodes"))  # uv stands in for pip
