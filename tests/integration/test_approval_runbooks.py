@@ -13,7 +13,6 @@ from deployments.installed_programs import BIN, ENV
 from qkd_rigs.topologies import edit_example
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import patient
-from real_clusters import unhurried
 from runbooks.two_terminals import TwoTerminals
 from runbooks.typed_joins import replace_while_joining
 from runbooks.walkthrough import by_hand, read_blocks
@@ -31,7 +30,6 @@ class WitnessTerminals(TwoTerminals):
         super().require_shown(page, *headings)
 
     def start(self, parent):
-        unhurried.slow_elections(self.folder / parent)
         for node in NODES:
             self.run("qkms-node serve --config node.toml", f"{parent}/{node}")
         self.wait_until("qkms status", r"^(west|east)-1 .*QKD\+PQC", 2)

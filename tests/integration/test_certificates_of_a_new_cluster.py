@@ -14,7 +14,6 @@ from deployments.installed_programs import BIN, run
 from qkms.pki.authority import Authority
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
-from real_clusters import unhurried
 from real_clusters.init_ports import first_port
 from sdk_programs.traffic import traffic
 
@@ -32,7 +31,6 @@ class Founded:
         self.addresses = {f"node-{n}": f"127.0.0.1:{first_port()}" for n in (1, 2, 3, 4)}
         founders = [f"--node={node}={self.addresses[node]}" for node in ("node-1", "node-2", "node-3")]
         self.typed("qkms-node", "init", "--cluster=example", *founders)
-        unhurried.slow_elections(Path("example"))
         OPERATOR.write_text(f"timeout_s = {patient(15.0)}\n{OPERATOR.read_text()}")
         for node in ("node-1", "node-2", "node-3"):
             self.start(node)

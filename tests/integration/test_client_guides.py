@@ -16,7 +16,6 @@ from other_servers.other_programs import QUIET, program
 from qkms_client import Client
 from qkms_client.cli.main import main
 from qkms_dev.cluster.waits import patient
-from real_clusters import unhurried
 from runbooks.walkthrough import Shell, read_blocks, require_shown, split_commands
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
@@ -30,7 +29,6 @@ PROFILE = "example/operator/profile.toml"
 def running(tmp_path_factory):
     with closing(Shell(tmp_path_factory.mktemp("guides"), BIN)) as shell:
         shell.run("qkms-node init --cluster example --node node-1=10.0.0.1")
-        unhurried.slow_elections(shell.folder / "example")
         with (shell.folder / "example/node-1/node.toml").open("a") as config:
             config.writelines("\n" + shell.localize(read_blocks(page, "Setup")[0]) for page in (VAULT, KMIP))
         shell.run("qkms-node serve --config node.toml", "example/node-1")

@@ -13,7 +13,6 @@ from click.testing import CliRunner
 from deployments.hosts import open_hosts
 from qkms_dev.cluster.waits import wait_for
 from qkms_node.cli.main import main
-from real_clusters import unhurried
 from runbooks.documented_commands import ROOT
 from runbooks.walkthrough import Shell, read_blocks, require_shown, split_commands
 
@@ -55,7 +54,6 @@ def test_the_path_ends_at_ok(site):
     shell, hosts, memory = site
     create, (_, install), *later = read_path()
     shell.run(create[0])
-    unhurried.slow_elections(shell.folder / "example")
     shell.run(create[1])
     for number in (1, 2, 3):
         output = hosts.run(number, install.replace("node-1", f"node-{number}"))

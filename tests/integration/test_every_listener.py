@@ -25,7 +25,6 @@ from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.listeners import list_listeners
 from qkms_node.config.node import load
-from real_clusters import unhurried
 
 pytestmark = [pytest.mark.cluster, pytest.mark.filterwarnings("ignore::DeprecationWarning")]
 
@@ -154,7 +153,6 @@ CHECKS = {
 def clients(make_world):
     plain, secure, ping = (f"127.0.0.1:{port}" for port in free_ports(3))
     overrides = {
-        "node": {"raft": {**unhurried.RAFT, "barrier_timeout_ms": 5_000}},
         NODE: {"metrics": {"listen": plain, "tls_listen": secure}, "integrations": {"xks": {"ping_listen": ping}}},
     }
     with make_world(overrides=overrides) as world:

@@ -3,13 +3,12 @@
 import pytest
 
 from qkms_dev.cluster.waits import NotYet, wait_for
-from real_clusters import unhurried
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 
 def test_a_node_joins_through_a_member_without_the_ca_key(make_world):
-    with make_world(spares=1, overrides={"node": {"raft": unhurried.RAFT}}) as world:
+    with make_world(spares=1) as world:
         assert not (world.cluster.layout.home("node-3") / "ca.key").exists()
         world.observer.wait_root(1)
         world.cluster.add_node("node-4", through="node-3")

@@ -9,7 +9,6 @@ import pytest
 from deployments.installed_programs import BIN
 from qkd_rigs.topologies import edit_example
 from qkms_dev.cluster.waits import patient
-from real_clusters import unhurried
 from runbooks.typed_joins import replace_while_joining
 from runbooks.walkthrough import Shell, by_hand, read_blocks
 
@@ -43,7 +42,6 @@ def shell(tmp_path):
             text = text.replace(f"127.0.0.1:{port}", f"10.0.0.{number}")
         (tmp_path / "witness.toml").write_text(shell.localize(text.replace("127.0.0.1", "10.0.0.9")))
         shell.run("qkms-node init --topology witness.toml --dir example")
-        unhurried.slow_elections(tmp_path / "example")
         profile = tmp_path / "example/operator/profile.toml"
         profile.write_text(f"timeout_s = {patient(15.0)}\n{profile.read_text()}")
         shell.run(f"export QKMS_PROFILE={profile}")

@@ -37,7 +37,6 @@ from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from qkms_node.pki.csr import make_csr
 from qkms_node.setup.join import _PendingRequest
-from real_clusters import unhurried
 from runbooks.documented_commands import ROOT
 from runbooks.runbook_cluster import NODES, open_runbook_cluster
 from runbooks.typed_joins import replace_while_joining
@@ -81,7 +80,6 @@ class Witnessed:
         self.start("witness")
 
     def start(self, parent):
-        unhurried.slow_elections(self.folder / parent)
         for node in MEMBERS:
             self.shell.run("qkms-node serve --config node.toml", f"{parent}/{node}")
 

@@ -12,12 +12,11 @@ from qkms_dev.cluster.config import overlay_file
 from qkms_dev.cluster.waits import NotYet, wait_for
 from qkms_qkd.topology import parse_topology
 from qkms_qkd.topology.examples import read_example
-from real_clusters import unhurried
 from real_clusters.qkd_peers import WAITS_S, wait_for_qkd_peers
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
-STRICT = {"node": {"raft": {**unhurried.RAFT, "link_keys": "require_qkd"}}}
+STRICT = {"node": {"raft": {"link_keys": "require_qkd"}}}
 WEST = "west-1"
 MIDDLE = "middle-1"
 EAST = "east-1"

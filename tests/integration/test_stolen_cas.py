@@ -11,7 +11,7 @@ from qkms.pki.chains import is_issued_by
 from qkms_client import Client, errors, load_profile
 from qkms_client.transport.identity.renewal import renew
 from qkms_dev.cluster.waits import NotYet, wait_for
-from real_clusters import released, unhurried
+from real_clusters import released
 from runbooks.runbook_cluster import INIT, NODES, SERVICE, open_runbook_cluster
 from runbooks.walkthrough import read_blocks
 
@@ -119,7 +119,6 @@ def test_a_stolen_key_of_a_root_that_the_last_release_gave_to_nodes(tmp_path, ol
     def create_with_old_release(cluster):
         shutil.rmtree(tmp_path / "example")
         cluster.shell.run(f"{old}/{INIT}")
-        unhurried.slow_elections(tmp_path / "example")
 
     with open_runbook_cluster(tmp_path, create_with_old_release) as cluster:
         shell = cluster.shell

@@ -7,7 +7,6 @@ import pytest
 from deployments.installed_programs import BIN
 from qkd_rigs.topologies import edit_example
 from qkms_dev.cluster.waits import patient
-from real_clusters import unhurried
 from runbooks.walkthrough import Shell, read_blocks
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
@@ -23,7 +22,6 @@ def shell(tmp_path):
             text = text.replace(f"127.0.0.1:{port}", f"10.0.0.{number}")
         (tmp_path / "witness.toml").write_text(shell.localize(text.replace("127.0.0.1", "10.0.0.9")))
         shell.run("qkms-node init --topology witness.toml --dir example")
-        unhurried.slow_elections(tmp_path / "example")
         profile = tmp_path / "example/operator/profile.toml"
         profile.write_text(f"timeout_s = {patient(30.0)}\n{profile.read_text()}")
         shell.run(f"export QKMS_PROFILE={profile}")

@@ -10,7 +10,6 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from qkms_client.cli.failure import REFUSED
-from real_clusters import unhurried
 from runbooks.runbook_cluster import RunbookCluster
 from runbooks.typed_joins import replace_while_joining
 from runbooks.walkthrough import Shell, by_hand, read_blocks, require_shown, split_commands
@@ -42,7 +41,6 @@ def deploy(cluster):
     topology = topology.replace('id = "witness"', 'id = "example"')
     (cluster.folder / "sites.toml").write_text(shell.localize(topology))
     shell.run("mkdir backups shares\nqkms-node init --topology sites.toml --dir example --backup-dir $PWD/backups")
-    unhurried.slow_elections(cluster.folder / "example")
     shell.run("qkms-kme serve --network sites.toml --dir example/kmes")
     for node in ("west-1", "east-1", "cloud-1"):
         cluster.start(node)

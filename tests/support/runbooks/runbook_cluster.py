@@ -7,7 +7,6 @@ from pathlib import Path
 
 from qkms_client import Client
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
-from real_clusters import unhurried
 from runbooks.walkthrough import Shell
 from sdk_programs.attached_service import KEY, LEASED, AttachedService
 
@@ -30,7 +29,6 @@ class RunbookCluster:
 
     def deploy(self, prepare):
         self.shell.run(INIT)
-        unhurried.slow_elections(self.folder / "example")
         profile = self.folder / "example/operator/profile.toml"
         profile.write_text(f"timeout_s = {patient(15.0)}\n{profile.read_text()}")
         prepare(self)

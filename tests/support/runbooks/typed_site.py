@@ -16,7 +16,6 @@ from qkms_client.errors import QkmsError
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
-from real_clusters import unhurried
 from real_clusters.init_ports import first_port
 
 NODES = ("node-1", "node-2", "node-3")
@@ -84,7 +83,6 @@ def site(tmp_path: Path) -> Iterator[TypedSite]:
     site = TypedSite(tmp_path)
     members = " ".join(f"--node {node}=127.0.0.1:{first_port()}" for node in NODES)
     site.typed(f"qkms-node init --cluster example {members}")
-    unhurried.slow_elections(tmp_path / "example")
     site.profile.write_text(f"timeout_s = {patient(15.0)}\n{site.profile.read_text()}")
     try:
         for node in NODES:
