@@ -19,7 +19,7 @@ from qkms_client import Client, errors
 from qkms_client.cli.failure import REFUSED
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
-from real_clusters import released, unhurried
+from real_clusters import released
 from runbooks.runbook_cluster import NODES, open_runbook_cluster
 from runbooks.walkthrough import Shell, by_hand, read_blocks, split_commands
 from sdk_programs.attached_service import KEY
@@ -237,7 +237,6 @@ def test_backup_of_the_last_release_is_restored_into_sites_with_qkd(tmp_path):
         (tmp_path / "sites.toml").write_text(shell.localize(topology))
         steps = shell.run("qkms-node init --ca old/ca --topology sites.toml --dir new --for-restore")
         assert "backup restore BACKUP --dry-run" in steps
-        unhurried.slow_elections(tmp_path / "new")
         shell.run("qkms-kme serve --network sites.toml --dir new/kmes")
         for node in ("west-1", "east-1", "cloud-1"):
             shell.run("qkms-node serve --config node.toml", f"new/{node}")
