@@ -1,8 +1,8 @@
-"""Splits the manual's Markdown into sections, and finds pages and words in it. Pure."""
+"""Splits the manual's Markdown into sections, and finds the page or section that a citation means. Pure."""
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from difflib import get_close_matches
 from itertools import takewhile
@@ -56,25 +56,3 @@ def list_nearest(cited: str, names: Sequence[str]) -> list[str]:
     stems = {name: PurePosixPath(name).stem.lower() for name in names}
     nearest = get_close_matches(PurePosixPath(cited).stem.lower(), set(stems.values()), cutoff=0.3)
     return [name for stem in nearest for name in names if stems[name] == stem]
-
-
-def search(pages: Mapping[str, str], words: Iterable[str]) -> list[tuple[str, str]]:
-    """Returns the citation and the best line of each section in which every word begins a word, the best first.
-
-    Guides come before release notes and internals, and then words in a heading count more than those in the text.
-    """
-    patterns = [re.compile(rf"(?<![a-z]){re.escape(word)}", re.IGNORECASE) for word in words]
-
-    def count(text: str) -> int:
-        return sum(bool(pattern.search(text)) for pattern in patterns)
-
-    found = []
-    for name, page in pages.items():
-        is_background = name.startswith(("docs/releases/", "docs/internals/", "CHANGELOG"))
-        for section in split_sections(page):
-            text = re.sub(r"\[([^][]*)]\([^)]*\)", r"\1", section.text)
-            if count(text) == len(patterns):
-                line = max(text.splitlines(), key=count)
-                rank = (is_background, -count(section.title), -count(line), -count(name), section.level)
-                found.append((rank, f"{name}#{section.anchor}", line.strip("# ")))
-    return [(citation, line) for _, citation, line in sorted(found)]

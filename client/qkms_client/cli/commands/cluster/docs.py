@@ -7,7 +7,7 @@ import click
 
 from qkms.fs import lookup
 from qkms.fs.installation import find_shared_folder
-from qkms_client.cli import manual
+from qkms_client.cli import manual, manual_search
 from qkms_client.cli.options import shared_option
 from qkms_client.cli.output import print_json
 
@@ -19,13 +19,13 @@ from qkms_client.cli.output import print_json
 def docs(words: tuple[str, ...], as_path: bool, as_json: bool) -> None:
     """Read or search the manual of this release.
 
-    Give a page as messages cite it, or words to search for. Without arguments, it lists the pages. It needs
-    neither a profile nor a network. On a terminal, it uses $PAGER.
+    Give a page as messages cite it, or ask a question to get the 20 sections that fit it best. Without
+    arguments, it lists the pages. It needs neither a profile nor a network. On a terminal, it uses $PAGER.
 
     \b
     Examples:
       qkms docs docs/operate/deploy.md#ports
-      qkms docs recovery shares
+      qkms docs how do I replace the recovery shares
       qkms docs --path examples/chart
     """
     root = find_shared_folder()
@@ -81,7 +81,7 @@ def _read(name: str, path: Path, anchor: str) -> str:
 
 
 def _search(pages: dict[str, str], query: str) -> tuple[str, list[dict[str, str]]]:
-    if not (found := manual.search(pages, query.split())):
+    if not (found := manual_search.search(pages, query)):
         nearest = manual.list_nearest(query, list(pages)) or ["docs/README.md"]
         raise click.ClickException("\n  ".join([f"no section has {query!r}; try other words, or:", *nearest]))
     text = "\n".join(f"{citation}\n    {line}" for citation, line in found)

@@ -2,6 +2,8 @@
 
 import json
 import re
+import sqlite3
+import sys
 from functools import cache
 
 import pytest
@@ -9,6 +11,7 @@ from click.testing import CliRunner
 
 from qkms_client.cli import manual
 from qkms_client.cli.main import main
+from qkms_client.cli.manual_search import search
 from runbooks.documented_commands import ROOT, SOURCES
 
 PAGE = "# Title\n## `a.b`, c\n```sh\n# comment\n```\n### Part\none\n## Part\ntwo\n"
@@ -53,17 +56,42 @@ def test_every_section_that_a_program_or_an_alert_cites_is_found():
     assert [(page, anchor) for page, anchor in cited if not manual.find_section(show(page), anchor)] == []
 
 
-def test_a_search_needs_all_words_and_puts_the_headings_of_guides_first():
+class ConnectionWithoutFts5(sqlite3.Connection):
+    """Gets SQLite's own error for an extension that was not compiled in."""
+
+    def execute(self, sql, *parameters):
+        return super().execute(sql.replace("fts5", "absent"), *parameters)
+
+
+@pytest.fixture(params=["complete", "without FTS5", "without sqlite3"])
+def any_python(request, monkeypatch):
+    if request.param == "without FTS5":
+        monkeypatch.setattr(sqlite3, "connect", ConnectionWithoutFts5)
+    elif request.param == "without sqlite3":
+        monkeypatch.setitem(sys.modules, "sqlite3", None)
+
+
+def test_a_search_needs_only_some_words_and_puts_the_headings_of_guides_first(any_python):
     pages = {
         "docs/releases/old": "# Open ports",
-        "docs/a": "# A\nThe [ports](link) are open.\n## B\nIt supports opening.\n## C\nports",
+        "docs/a": "# A\nThe [ports](firewall) are these.\n## B\nWhich do I support?",
         "docs/b": "# Open ports",
     }
-    assert manual.search(pages, ["PORT", "open"]) == [
+    assert search(pages, "Which firewall PORT do I open?") == [
         ("docs/b#open-ports", "Open ports"),
-        ("docs/a#a", "The ports are open."),
         ("docs/releases/old#open-ports", "Open ports"),
+        ("docs/a#a", "The ports are these."),
     ]
+
+
+@pytest.mark.parametrize(
+    "question", ['"seal', "NOT seal*", "(seal.key", "x: sealing", "sea", "seal \udcff", "the"]
+)
+def test_no_character_or_word_of_a_question_is_an_operator(any_python, question):
+    assert search({"a": "# A\nthe `seal.key`\n# B"}, question) == [("a#a", "the `seal.key`")]
+
+
+def test_a_path_that_is_no_page_is_searched_for():
     assert "docs/operate/deploy.md#systemd\n" in docs("/etc/qkms/node-1", "seal.key")
 
 
@@ -72,6 +100,7 @@ def test_a_search_needs_all_words_and_puts_the_headings_of_guides_first():
     [
         (["docs/operate/deplyo"], 2, "docs/operate/deploy.md"),
         (["deplyo"], 1, "docs/operate/deploy.md"),
+        (["?"], 1, "try other words"),
         (["deploy.md#prots"], 2, "docs/operate/deploy.md#ports"),
         (["kubernetes.md"], 2, "docs/integrations/kubernetes.md\n  docs/operate/kubernetes.md"),
         (["--path", "examples/charts"], 2, "examples/chart"),
@@ -96,6 +125,9 @@ def test_json_is_printed_if_the_option_is_before_or_after_the_command():
 @pytest.mark.parametrize(
     ("term", "guide"),
     [
+        ("which firewall ports do I need to open", "operate/deploy"),
+        ("what happens when the QKD link goes down", "qkd/policy"),
+        ("an operator's laptop was stolen", "operate/revocation"),
         ("split brain", "operate/recovery"),
         ("disaster recovery", "operate/recovery"),
         ("quorum loss", "operate/recovery"),
