@@ -86,6 +86,19 @@ def test_at_most_a_quarter_may_be_deferred(run, earlier, status):
     assert "DEFERRED test_it.py (1)" in done.stdout
 
 
+def test_a_deferred_guarantee_fails_the_run(run):
+    done = run(RACE.format("ab") + LATE.replace("def test_late", "@pytest.mark.guarantee\ndef test_late"), "-n1")
+    assert done.returncode == 2, done.stdout
+    assert "the test of a guarantee: test_it.py::test_late" in done.stdout
+
+
+def test_the_files_with_guarantees_run_first(run, tmp_path):
+    for number in range(20):
+        (tmp_path / f"test_{number}.py").write_text("def test_it(): pass")
+    done = run("@pytest.mark.guarantee\ndef test_it(): pass", "--collect-only", "-q")
+    assert done.stdout.startswith("test_it.py::test_it\n")
+
+
 def test_a_test_that_hangs_ends_soon_after_the_deadline(run):
     source = "import signal\ndef test_it(): assert 0 < signal.getitimer(signal.ITIMER_REAL)[0] <= 780"
     assert "1 passed" in run(source, left_s=300).stdout
