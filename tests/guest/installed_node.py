@@ -127,7 +127,7 @@ def test_the_node_is_upgraded_and_serves_while_the_nfs_server_is_down(guest):
         mount -t nfs4 -o noac 127.0.0.1:/ /mnt/backups
         rpc.nfsd 0
     """)
-    stop, _, _, install = split_commands("".join(read_blocks("operate/upgrade.md", "Rolling upgrade")))
+    *_, stop, _, _, install = split_commands("".join(read_blocks("operate/upgrade.md", "Rolling upgrade")))
     assert "/mnt/backups has not responded" in type_block(guest, f"{stop}\n{install}")
     require_service(guest)
     guest.run(f"{QKMS} keys rotate first")

@@ -184,7 +184,7 @@ def test_the_runbooks_work_on_a_node_whose_secrets_are_credentials(site):
     replacing = f"ln -s /elsewhere ~/node-1/seal.key; {UNITS}/install-node ~/node-1"
     assert "would replace" in hosts.type(1, replacing, status=2)
 
-    stop, _, check, install = split_commands("".join(read_blocks("operate/upgrade.md", "Rolling upgrade")))
+    *_, stop, _, check, install = split_commands("".join(read_blocks("operate/upgrade.md", "Rolling upgrade")))
     require_shown(
         "operate/upgrade.md",
         "Rolling upgrade",

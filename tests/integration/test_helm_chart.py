@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.cluster]
 
 NODES = ["qkms-0", "qkms-1", "qkms-2"]
 PAGE = "operate/kubernetes.md"
-RESTART = "examples/kubernetes/restart-nodes"
+RESTART = '"$(qkms docs --path examples/kubernetes/restart-nodes)"'
 _numbers = count()
 
 
@@ -201,7 +201,10 @@ class Release:
     def start_restart(self):
         environment = self.plane.environment | {"NAMESPACE": self.namespace}
         script = Process(
-            "restart", [str(self.plane.folder / RESTART)], self.plane.folder / f"{self.namespace}.log", environment
+            "restart",
+            ["/bin/sh", "-c", f"exec {RESTART}"],
+            self.plane.folder / f"{self.namespace}.log",
+            environment,
         )
         script.start()
         return script
@@ -235,6 +238,8 @@ def test_the_secrets_of_another_folder_are_refused(plane, release):
 def test_the_restore_of_a_released_guide_replaces_the_data_and_the_seal_keys(plane, release, commit):
     """It ends before `copy-backups`, which needs running containers."""
     page = plane.type(f"git -C {ROOT} show {commit}:docs/{PAGE}").partition("### Restore a backup")[2]
+    # The guide of 0.7.0 told its readers to work in a checkout.
+    page = page.replace("qkms examples/chart", f"qkms {ROOT}/examples/chart")
     stop, write, start = re.findall(r"```bash\n(.*?)```", page, re.DOTALL)[:3]
     nodes = " ".join(f"--node {node}={node}.qkms.example.svc" for node in NODES)
     # No kubelet would confirm the end of a pod that has a machine.
@@ -287,7 +292,7 @@ def test_helm_stops_no_pod_and_keeps_the_data(release):
 
     release.helm("uninstall")
     assert release.list_ids("pvc,secrets") == kept
-    copy = f"NAMESPACE={release.namespace} examples/kubernetes/copy-backups copy"
+    copy = f"NAMESPACE={release.namespace} $(qkms docs --path examples/kubernetes/copy-backups) copy"
     assert re.findall(r"the claim backups-(\S+) has no node", release.plane.type(copy, status=1)) == NODES
     release.helm("install")
 

@@ -57,3 +57,17 @@ def test_each_checklist_goes_from_before_to_after():
         phases = re.findall(r"^\*\*(\w+)\*\*$", text, flags=re.MULTILINE)
         assert phases, release
         assert phases == [phase for phase in ("Before", "During", "After") if phase in phases], release
+
+
+def test_no_command_of_an_upgrade_needs_a_checkout():
+    pages = [*ROOT.glob("docs/releases/*.md"), ROOT / "docs/operate/upgrade.md"]
+    text = "".join(page.read_text() for page in pages)
+    assert re.findall(r"(?<!--path)[ =](?:\./)?examples/\S*", text) == []
+
+
+def test_a_stopped_node_waits_for_no_download():
+    (steps,) = sections("docs/operate/upgrade.md", "Rolling upgrade").values()
+    running, stopped = steps.split("systemctl stop")
+    (install,) = re.findall(r"bin/pip .*", stopped)
+    assert "--no-index" in install
+    assert f"{install} --dry-run" in running

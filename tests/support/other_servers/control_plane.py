@@ -41,7 +41,6 @@ class ControlPlane:
             Process("controllers", controllers, folder / "controllers.log"),
             Process("scheduler", [program("kube-scheduler"), *common], folder / "scheduler.log"),
         ]
-        (folder / "examples").symlink_to(install_release() / "share/qkms/examples")
 
     def start(self):
         self._api.etcd.start()
