@@ -7,21 +7,23 @@ hooks:
 
 # Paths are relative to the repository. A folder stands for its pages, in the order of the index that links to them.
 nav:
-  - Overview: README.md
-  - Manual: docs/README.md
-  - Start: docs/start/
-  - Develop: docs/develop/
-  - Operate: docs/operate/
-  - QKD: docs/qkd/
-  - Integrations: docs/integrations/
-  - Reference: docs/reference/
-  - Releases: docs/releases/
-  - Internals: docs/internals/
-  - Project:
-      - ARCHITECTURE.md
+  - Manual:
+      - Overview: README.md
+      - Contents: docs/README.md
+      - Start: docs/start/
+      - Develop: docs/develop/
+      - Operate: docs/operate/
+      - QKD: docs/qkd/
+      - Integrations: docs/integrations/
       - SECURITY.md
-      - CONTRIBUTING.md
+      - Reference: docs/reference/
+  - Release history:
       - CHANGELOG.md
+      - Advisories and release notes: docs/releases/
+  - For contributors:
+      - CONTRIBUTING.md
+      - ARCHITECTURE.md
+      - Internals: docs/internals/
 
 validation:
   nav:
@@ -36,7 +38,7 @@ theme:
   font: false
   icon:
     logo: material/key-chain-variant
-  features: [content.code.copy, navigation.footer, navigation.top, search.highlight, toc.follow]
+  features: [content.code.copy, navigation.footer, navigation.tabs, navigation.top, search.highlight, toc.follow]
   palette:
     - media: "(prefers-color-scheme: light)"
       scheme: default

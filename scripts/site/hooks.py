@@ -107,6 +107,8 @@ def _reindent_lists(markdown: str) -> str:
 
 def _expand(entry: Any) -> Any:
     [(title, target)] = entry.items() if isinstance(entry, dict) else [("", entry)]
+    if isinstance(target, list):
+        return {title: [_expand(each) for each in target]}
     return {title: _list_folder(ROOT / target)} if isinstance(target, str) and target.endswith("/") else entry
 
 

@@ -83,6 +83,8 @@ def test_the_path_ends_at_ok(site):
     assert len(secrets) > 9
     assert not [path for path in filter(Path.is_file, stored) if any(one in path.read_bytes() for one in secrets)]
 
+    run_scheduled_jobs(shell, hosts)
+
     # A node is rebuilt.
     discard, start = read_blocks(TROUBLE, "Rebuilding a node")
     hosts.type(3, discard)
@@ -106,6 +108,22 @@ def test_the_path_ends_at_ok(site):
     assert hosts.type(3, "find /var/lib/qkms/node-3 ! -user qkms") == "ended with 0\n"
     hosts.type(3, start)
     assert shell.run(f"{billing} decrypt billing.cards < card").endswith("kept")
+
+    # The programs are a read-only mount here, so they stay.
+    [uninstall] = read_blocks("operate/hosts.md", "Uninstall qkms")
+    hosts.type(3, re.sub(".*/opt/qkms.*", "", uninstall).replace("node-1", "node-3"))
+    assert hosts.type(3, "find /etc /var/lib -path '*qkms*' ! -type d") == "ended with 0\n"
+
+
+def run_scheduled_jobs(shell, hosts):
+    """The jobs of a sound cluster print nothing, so that cron sends no mail."""
+    crontabs = "".join(read_blocks("operate/monitoring.md", "Scheduled jobs"))
+    *monitoring, backups = re.findall(r"out=.*", crontabs)
+    shell.run("qkms cert issue auditor bob --ca safe/ca")
+    for job in monitoring:
+        assert "profile.toml" in shell.run(job)  # the page's folders are missing here
+        shell.wait_until(job.replace("/home/bob/", "").replace("/etc/prometheus/", "example/"), r"\A\Z")
+    assert hosts.type(1, f"sudo -u qkms sh -c {shlex.quote(backups)}") == "ended with 0\n"
 
 
 def list_runbook_commands():
