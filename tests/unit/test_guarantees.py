@@ -66,7 +66,8 @@ def test_named_scenarios_exist():
 def test_named_invariants_exist_and_the_manual_lists_all():
     assert set(re.findall(r"invariant `(.*?)`", PAGE)) <= set(INVARIANTS)
     manual = (ROOT / "docs/internals/simulation.md").read_text()
-    assert dict(re.findall(r"^\| `([a-z-]+)` \| (.*) \|$", manual, re.MULTILINE)) == INVARIANTS
+    section = manual.split("\n## Invariants")[1].split("\n## ")[0]
+    assert dict(re.findall(r"^\| `([a-z-]+)` \| (.*) \|$", section, re.MULTILINE)) == INVARIANTS
 
 
 def test_every_guarantee_names_what_holds_it():
