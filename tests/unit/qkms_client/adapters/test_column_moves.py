@@ -390,12 +390,17 @@ def run_upgrade(guide, engine):
     [
         "ALTER TABLE users ADD CONSTRAINT other UNIQUE (tenant, email)",
         "CREATE UNIQUE INDEX other ON users (md5(email))",
+        "DROP INDEX ix_users_email; CREATE UNIQUE INDEX ix_users_email ON users (lower(email))",
+        "DROP INDEX ix_users_email; CREATE UNIQUE INDEX ix_users_email ON users (email) WHERE id > 1",
+        "DROP INDEX ix_users_email; CREATE INDEX ix_users_email ON users (email)",
+        "CREATE EXTENSION IF NOT EXISTS citext; ALTER TABLE users ALTER email TYPE citext",
+        'ALTER TABLE users ALTER email TYPE text COLLATE "POSIX"',
     ],
 )
-def test_the_guides_migration_changes_nothing_beside_an_unknown_index(db, guide, engine, statement):
+def test_the_guides_migration_changes_nothing_if_it_would_change_what_is_unique(db, guide, engine, statement):
     table = db.fill(db.define(kind=sa.Text(), unique=True, index=True))
     db.run(statement)
-    with pytest.raises(RuntimeError, match="other would see ciphertexts"):
+    with pytest.raises(RuntimeError, match=r"would see ciphertexts|may ignore case"):
         run_upgrade(guide, engine)
     assert db.read(table) == EMAILS
     assert sa.inspect(engine).has_index("users", "ix_users_email")
