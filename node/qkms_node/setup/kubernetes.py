@@ -94,8 +94,8 @@ def adapt_to_pods(spec: ClusterSpec, folder: Path, *, for_restore: bool) -> Clus
     text = owned_files.read(earlier)
     if text and not re.search(rf"""(?m)^[^#\n]*(?<![\w./-])name"?: *["']?{namespace}(?![\w.-])""", text):
         raise BootstrapFailed(
-            f"--kubernetes: {earlier} names another namespace than {namespace}; give --node for each present "
-            "node, or another --dir"
+            f"--kubernetes: {earlier} names another namespace than {namespace}; give the cluster's --topology, "
+            "or without one --node for each present node, or another --dir"
         )
     is_new = not for_restore and not any(lookup.exists(folder / node.id) for node in spec.nodes)
     permit = f"{int(time.time()) if is_new else 0}\n".encode()

@@ -138,12 +138,17 @@ def _compare_with_replaced(lost: Config, path: Path) -> str | None:
             config = decode(old, old.absolute())
         except ConfigError:
             return f"WARNING: an earlier init wrote {path} in place of {old}, which cannot be read; compare them."
-        if lacking := sorted(_list_settings(config).keys() - _list_settings(lost).keys()):
+        if lacking := sorted(_list_names(config) - _list_names(lost)):
             return (
                 f"WARNING: an earlier init wrote {path}, which lacks {', '.join(lacking)}. Unless the lost "
                 f"cluster ran without those, repeat this command with --inherit {old}"
             )
     return None
+
+
+def _list_names(config: Config) -> set[str]:
+    """Returns the names of the settings and duties. A listener may have no setting but its address."""
+    return {*_list_settings(config), *list_duties(select_inherited(config))}
 
 
 def _list_settings(config: Config) -> dict[str, Any]:

@@ -101,6 +101,14 @@ def test_a_forgotten_inherit_leads_to_the_file_of_the_lost_node():
     assert len(load(path).access.approvers) == 2
 
 
+def test_a_forgotten_inherit_is_noticed_by_a_listener_alone():
+    init("")
+    path = Path("qkms/qkms-0/node.toml")
+    path.write_text(f'{path.read_text()}\n[integrations.vault]\nlisten = "[::]:8200"\n')
+    init("--ca qkms/ca --for-restore")
+    assert "which lacks vault" in init(f"--ca qkms/ca --for-restore --inherit {path}")
+
+
 def list_types():
     return [
         each["type"] for each in yaml.safe_load(Path("qkms/kustomization.yaml").read_text())["secretGenerator"]
