@@ -109,7 +109,8 @@ def spawn_in_main_hub(function: Callable[[], None]) -> bool:
     """Starts a greenlet, from any thread and without waiting. Returns False if gRPC is not used with gevent."""
     if _main_hub is None:
         return False
-    _main_hub.loop.run_callback_threadsafe(sys.modules["gevent"].spawn, function)
+    if (gevent := sys.modules.get("gevent")) is not None:  # It is gone while the interpreter ends.
+        _main_hub.loop.run_callback_threadsafe(gevent.spawn, function)
     return True
 
 
