@@ -16,6 +16,21 @@ from qkms_dev.cluster.world import world_of
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 
+def wait_for_blame(world, nodes, effect):
+    """Returns the finding `effect`, once the status has it and blames the disks of these nodes alone."""
+
+    def probe():
+        findings = judge(world.operator.status_of_all(), datetime.now(UTC), Caller()).findings
+        hanging = {node for each in findings if "not returned" in each.message for node in each.subjects}
+        effects = [each for each in findings if each.name == effect]
+        misleads = any("network" in each.advice or "Reconnect" in each.advice for each in findings)
+        if hanging != nodes or not effects or misleads:
+            raise NotYet(str(findings))
+        return effects[0]
+
+    return wait_for("the status to blame the disks", probe, 20, poll_s=0.5)
+
+
 def test_the_status_names_disks_that_hang(tmp_path):
     try:
         disk = FaultyDisk(build_shim(tmp_path), tmp_path / "cluster")
@@ -27,23 +42,18 @@ def test_the_status_names_disks_that_hang(tmp_path):
         with world_of(cluster) as world:
             world.observer.wait_root(1)
             world.payments.create_key("orders")
-            disk.fail("sync / 0 0 WAIT1000000")
-            with pytest.raises(QkmsError):
-                world.payments.encrypt("orders", b"text", timeout=1)
-            with pytest.raises(QkmsError):
-                world.payments.create_key("invoices", timeout=4)
-
-            def read_findings():
-                findings = judge(world.operator.status_of_all(), datetime.now(UTC), Caller()).findings
-                hanging = {node for each in findings if "not returned" in each.message for node in each.subjects}
-                if hanging != set(layout.nodes) or findings[0].name != "no-quorum":
-                    raise NotYet(str(findings))
-                return findings
-
             try:
-                findings = wait_for("the status to name the disks", read_findings, 20, poll_s=0.5)
+                disk.fail("sync /node-1/ 0 0 WAIT1000000")
+                world.payments.create_key("refunds")
+                wait_for_blame(world, {"node-1"}, "node-lagging")
+
+                disk.fail("sync / 0 0 WAIT1000000")
+                with pytest.raises(QkmsError):
+                    world.payments.encrypt("orders", b"text", timeout=1)
+                with pytest.raises(QkmsError):
+                    world.payments.create_key("invoices", timeout=8)
+                outage = wait_for_blame(world, set(layout.nodes), "no-quorum")
             finally:
                 for process in cluster.nodes.values():
                     process.kill()
-    assert "the disk is slow or hangs at node-1, node-2, node-3" in findings[0].message
-    assert not [each for each in findings if "network" in each.advice]
+    assert "the disk is slow or hangs at node-1, node-2, node-3" in outage.message

@@ -21,6 +21,7 @@ from qkms_client.verdict.members import (
     count_used_epochs,
     has_other_history,
     holds_root,
+    list_slow_disks,
 )
 
 CALLER_EXPIRY = timedelta(days=14)
@@ -45,7 +46,8 @@ def check_members(found: Survey, responses: Responses, caller: Caller) -> Iterat
             advice = f"Start it or restore its network. If it is lost, run qkms cluster replace {node} NEW"
             yield build_finding("node-down", f"{node} is down or cut off", advice, (node,))
         elif member.condition is Condition.LAGGING:
-            yield build_finding("node-lagging", f"{node} does not keep up with the quorum", subjects=(node,))
+            advice = "Repair its disk" if node in list_slow_disks(found) else ""
+            yield build_finding("node-lagging", f"{node} does not keep up with the quorum", advice, (node,))
         elif member.condition is Condition.NOT_JOINED:
             advice = f"Start it, or run qkms cluster remove {node}"
             yield build_finding("member-pending", f"{node} was added, but has not joined", advice, (node,))

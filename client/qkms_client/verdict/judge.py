@@ -32,6 +32,7 @@ from qkms_client.verdict.members import (
     holds_root,
     is_superseded,
     list_holders,
+    list_slow_disks,
     survey,
 )
 from qkms_client.verdict.sites import check_connections, check_sites, list_unserved_sites
@@ -230,11 +231,6 @@ def _list_superseded(found: Survey) -> list[str]:
     return sorted(node for node, status in found.statuses.items() if is_superseded(status))
 
 
-def _list_slow_disks(found: Survey, nodes: set[str]) -> list[str]:
-    responded = sorted(nodes & found.statuses.keys())
-    return [node for node in responded if any(each.code == "disk-slow" for each in found.statuses[node].findings)]
-
-
 def _list_outages(found: Survey, voters: set[str], voting: set[str]) -> Iterator[Finding]:
     if not has_quorum(found.reference) and (stopped := _list_superseded(found)):
         message = f"{', '.join(stopped)}: superseded by a later history, so without a vote"
@@ -259,7 +255,7 @@ def _list_outages(found: Survey, voters: set[str], voting: set[str]) -> Iterator
         if any(each.code == "witness-ahead" for each in reported):
             message = f"{len(voting)} of {len(voters)} voters run, but only a witness has the newest writes"
             advice = "Start the other voters, or trust the witness once (docs/operate/witnesses.md)"
-        elif len(voting) >= needed and (slow := ", ".join(_list_slow_disks(found, voting))):
+        elif len(voting) >= needed and (slow := ", ".join(sorted(voting & list_slow_disks(found)))):
             message = f"{len(voting)} of {len(voters)} voters run, but the disk is slow or hangs at {slow}"
             advice = CATALOGUE["disk-slow"].advice
         has_custodian = not all(status.witness for status in found.statuses.values())

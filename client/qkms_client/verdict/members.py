@@ -136,6 +136,11 @@ def is_superseded(status: NodeStatus) -> bool:
     return any(each.code == "superseded" for each in status.findings)
 
 
+def list_slow_disks(found: Survey) -> set[str]:
+    """Returns the nodes that report a slow or hanging disk, which looks like a broken network to their peers."""
+    return {node for node, own in found.statuses.items() if any(each.code == "disk-slow" for each in own.findings)}
+
+
 def get_history(status: NodeStatus) -> int:
     """The id of a node's history; 0 if the ledger was never restored and no node continued alone."""
     return status.header.history if status.header else 0

@@ -7,10 +7,19 @@ from collections import Counter
 from collections.abc import Iterator
 from datetime import timedelta
 
+from qkms.findings import CATALOGUE
 from qkms_client.types import NodeStatus
 from qkms_client.verdict.checks import describe_duration
 from qkms_client.verdict.findings import Finding, build_finding
-from qkms_client.verdict.members import Condition, Responses, Survey, compute_time_left, has_quorum, is_superseded
+from qkms_client.verdict.members import (
+    Condition,
+    Responses,
+    Survey,
+    compute_time_left,
+    has_quorum,
+    is_superseded,
+    list_slow_disks,
+)
 
 
 def list_unserved_sites(found: Survey) -> list[str]:
@@ -49,7 +58,8 @@ def check_sites(found: Survey) -> Iterator[Finding]:
             left = max(map(compute_time_left, statuses))
             effect = f"stops serving keys in {describe_duration(left)}" if left > timedelta() else "serves no keys"
             message = f"site {site} has lost the quorum and {effect}, except those with a longer max_staleness"
-            yield build_finding("site-not-served", message, subjects=(site,))
+            advice = CATALOGUE["disk-slow"].advice if list_slow_disks(found).issuperset(lagging) else ""
+            yield build_finding("site-not-served", message, advice, (site,))
 
 
 def check_connections(found: Survey) -> Iterator[Finding]:
@@ -62,6 +72,7 @@ def check_connections(found: Survey) -> Iterator[Finding]:
     running = set[str]().union(*reached.values()) & {member.id for member in found.members}
     behind = {node for node, status in views.items() if not has_quorum(status)}
     behind |= {member.id for member in found.members if member.condition is Condition.DOWN} & running
+    behind -= list_slow_disks(found)
     broken = {tuple(sorted((node, peer))) for node in views for peer in running - reached[node]}
     places = {member.id: f"{member.id} ({member.site})" if member.site else member.id for member in found.members}
     for one, other in sorted(pair for pair in broken if not behind.isdisjoint(pair)):
