@@ -23,7 +23,10 @@ def compare_members(
             "witness" if new.is_witness(node) else "node, and it gets the root"
         )
         commands: tuple[str, ...] = (f"qkms cluster remove {node}",)
-        yield node, Difference("members", (text,), not new.is_witness(node), commands=commands)
+        texts: tuple[str, ...] = (text,)
+        if not new.is_witness(node) and any(map(lost.is_witness, lost.members)):
+            texts += ("if this is the machine of a former witness, repeat init without it before you restore",)
+        yield node, Difference("members", texts, not new.is_witness(node), commands=commands)
     for old, member in sorted(lost.members.items()):
         addition = format_addition(member, lost.topology, old)
         if old not in successors:
