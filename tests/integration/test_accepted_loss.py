@@ -75,7 +75,7 @@ def test_services_continue_in_the_new_history(tmp_path, rounds):
 
         for service in services:
             assert service.wait_until_served()["version"] == lost_version - 1
-        assert cluster.require_watched(*services) > lost_version + 1_000
+        assert cluster.require_watched(*services, in_new_history=True) > lost_version + 1_000
         cluster.shell.wait_until("qkms status", r"^history: a loss was accepted at .*; changes between")
         cluster.shell.require_shown(PAGE, HEADING)
         with pytest.raises(errors.VersionLost):

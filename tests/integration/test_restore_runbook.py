@@ -187,7 +187,7 @@ def test_services_continue_after_the_loss_of_every_node(tmp_path):
 
         for service in services:
             assert service.wait_until_served()["version"] > lost_version + 1_000
-        cluster.require_watched(*services)
+        cluster.require_watched(*services, in_new_history=True)
         for key, ciphertext, error in (
             ("letters", destroyed, errors.VersionDestroyed),
             (KEY, compromised, errors.VersionCompromised),

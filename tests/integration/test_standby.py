@@ -96,7 +96,7 @@ def test_a_standby_takes_over_and_the_old_site_stops_when_it_returns(tmp_path):
         shutil.copytree(data.rename(tmp_path / "old-disk"), data)
         assert "This node's log ends with entry" in shell.run(preview, "host-4", status=1)
         shell.run(fail_over, "host-4")
-        cluster.require_watched(service)
+        cluster.require_watched(service, in_new_history=True)
 
         for node in NODES[:2]:
             cluster.start(node)

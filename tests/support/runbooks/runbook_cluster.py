@@ -66,8 +66,11 @@ class RunbookCluster:
         service.wait_until_served()
         return service
 
-    def require_watched(self, *services):
+    def require_watched(self, *services, in_new_history=False):
         """Rotates the key; each service's watch must report it, and the service must then use the new version."""
+        for service in services if in_new_history else ():
+            # A watch that enters the new history only after the rotation would report it as an update.
+            service.wait_for_event("KEY_UPDATED", f"keys/{KEY}")
         version = self.operator.rotate_key(KEY, timeout=patient(60)).version.version
         for service in services:
             service.wait_for_event("KEY_ROTATED", f"keys/{KEY}", version=version)
