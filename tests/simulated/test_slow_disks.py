@@ -8,6 +8,7 @@ import pytest
 
 from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_chaos.simulation.cluster.sites import Sites
+from qkms_client.errors import OutcomeUnknown
 from qkms_client.verdict.credentials import Caller
 from qkms_client.verdict.judge import judge
 from qkms_node.consensus.raft import pauses
@@ -37,7 +38,7 @@ def elections(sim, at_most):
 
 
 async def work(sim, name):
-    kms = sim.connect(OPERATOR, [host.name for host in sim.holders], timeout_s=10)
+    kms = sim.connect(OPERATOR, timeout_s=10)
     await kms.create_key(name)
     encrypted = await kms.encrypt(name, b"text")
     await kms.rotate_key(name, expected_primary_version=1)
@@ -56,6 +57,27 @@ async def test_calls_succeed_while_each_sync_takes_a_second(sim, plan, slow):
     slow_down(sim, [sim.leader.name, *list_followers(sim)][slow])
     with elections(sim, at_most=2):
         await asyncio.gather(*(work(sim, f"key-{number}") for number in range(3)))
+
+
+TOO_TIGHT = pytest.mark.xfail(
+    strict=True,
+    raises=OutcomeUnknown,
+    reason="the first slow syncs cost an election, and the SDK then begins a change anew at each slow follower",
+)
+
+
+@pytest.mark.parametrize("timeout_s", [15, pytest.param(10, marks=TOO_TIGHT)])
+@simulated(seed=11, **QUICK)
+async def test_many_writers_succeed_while_both_followers_suddenly_become_slow(sim, timeout_s):
+    async def write(number):
+        kms = sim.connect(OPERATOR, timeout_s=timeout_s)
+        await asyncio.sleep(number * 0.17)
+        await kms.create_key(f"key-{number}")
+        await kms.encrypt(f"key-{number}", b"text")
+        await kms.rotate_key(f"key-{number}", expected_primary_version=1)
+
+    slow_down(sim, list_followers(sim))
+    await asyncio.gather(*map(write, range(7)))
 
 
 @simulated(default_timers=True, ready=False, snapshot_after_entries=5, eager_snapshots=True)

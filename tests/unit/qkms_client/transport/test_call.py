@@ -286,6 +286,13 @@ def test_a_request_slow_at_every_node_gets_twice_the_time() -> None:
     assert stage.timeouts == [2.0] * 3 + [4.0] * 3 + [8.0]
 
 
+def test_the_last_attempt_of_a_slow_change_gets_all_the_time_that_is_left() -> None:
+    stage = Stage()
+    stage.rules.timeout = 8.0
+    stage.rotate(lambda send, _n: rotated() if send.timeout > 3 else e.DeadlineExceeded("too slow"), takes=2.0)
+    assert stage.timeouts == [2.0, 2.0, 4.0]
+
+
 def test_a_pinned_node_gets_twice_the_time_after_each_timeout() -> None:
     stage = Stage()
     request = key_pb2.GetKeyRequest(name="keys/payments")
