@@ -92,11 +92,14 @@ def test_a_deferred_guarantee_fails_the_run(run):
     assert "the test of a guarantee: test_it.py::test_late" in done.stdout
 
 
-def test_the_files_with_guarantees_run_first(run, tmp_path):
+@pytest.mark.parametrize(
+    "source", ["@pytest.mark.guarantee\ndef test_it(): pass", RACE.format(range(100))], ids=["guarantee", "table"]
+)
+def test_the_most_telling_files_run_first(run, tmp_path, source):
     for number in range(20):
         (tmp_path / f"test_{number}.py").write_text("def test_it(): pass")
-    done = run("@pytest.mark.guarantee\ndef test_it(): pass", "--collect-only", "-q")
-    assert done.stdout.startswith("test_it.py::test_it\n")
+    done = run(source, "--collect-only", "-q")
+    assert done.stdout.startswith("test_it.py::")
 
 
 def test_a_test_that_hangs_ends_soon_after_the_deadline(run):
