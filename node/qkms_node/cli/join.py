@@ -130,7 +130,6 @@ def _finish_pod(home: Path, node_id: str, options: JoinOptions) -> None:
         print(f"Add {node_id} to values.yaml.")
     else:
         print(f"Give {home} a seal.key, and add the node to kustomization.yaml, values.yaml and {PROFILE}.")
-        print(f"Check that its {CONFIG_NAME} has the section [backup]. The chart supplies that folder.")
     print('Then continue with "Add a node" in docs/operate/kubernetes.md.')
 
 

@@ -124,7 +124,7 @@ def load(path: Path, home: Path | None = None, relocate: Callable[[Path], Path] 
 def decode(path: Path, base: Path, relocate: Callable[[Path], Path] = Path) -> Config:
     """Reads `path` with paths relative to `base`, and checks only the types. Raises ConfigError."""
     try:
-        text = to_utf8(read_file(path))
+        text = drop_repeated_backup(to_utf8(read_file(path)))
     except OSError as error:
         raise ConfigError(f"{path}: cannot be read: {error.strerror}") from error
     except UnicodeDecodeError as error:
@@ -141,6 +141,16 @@ def decode(path: Path, base: Path, relocate: Callable[[Path], Path] = Path) -> C
         raise ConfigError(f"{path}: is nested too deeply") from None
     except ValueError:  # Python does not parse numbers with more than 4,300 digits
         raise ConfigError(f"{path}: contains a number with too many digits") from None
+
+
+def drop_repeated_backup(text: bytes) -> bytes:
+    """Blanks the default [backup] that `join` writes for a pod, if the text has that section twice.
+
+    The steps of 0.7.0 append the section, which `join` left out then.
+    """
+    if text.splitlines().count(b"[backup]") != 2:
+        return text
+    return re.sub(rb'(?m)^\[backup]\ndir = "/mnt/backups"\n(?=(?:#.*\n|\n)*\[)', b"\n\n", text, count=1)
 
 
 def _may_have_link(cluster: ClusterSection, me: Member) -> bool:

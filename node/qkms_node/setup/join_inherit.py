@@ -22,7 +22,6 @@ from qkms_node.config.inheritance import (
 )
 from qkms_node.config.qkd import SOURCE_FIELDS
 from qkms_node.config.sections import Member
-from qkms_node.setup import kustomization
 from qkms_node.setup.join_input import JoinFailed, SharedConfig
 from qkms_node.setup.join_listeners import Listeners, is_bound, is_wildcard, share_machine, split_listen
 from qkms_node.setup.join_overrides import Table, convert, is_path, put, take, walk
@@ -228,7 +227,7 @@ def _postpone(result: Inherited, choices: Choices) -> Iterator[str]:
     """Leaves out each duty that would keep the node from starting."""
     for need in list(find_needs(result.settings, choices.folder)):
         duty = next((duty for duty, name in DUTIES.items() if need.field.startswith(f"{name}.")), None)
-        if need.field in choices.overrides or (result.pod and _is_left_to_chart(need, result.pod, choices.folder)):
+        if need.field in choices.overrides or (result.pod and is_mounted(need.path, choices.folder)):
             continue
         if need.field == "seal.key_file":
             result.settings["seal"] = dict(KEY_FILE)
@@ -236,11 +235,6 @@ def _postpone(result: Inherited, choices: Choices) -> Iterator[str]:
         elif duty is not None and not any(name.startswith(f"{DUTIES[duty]}.") for name in choices.overrides):
             result.waiting.setdefault(duty, _take_duty(result.settings, duty))
             result.waiting_needs.setdefault(duty, []).append(need)
-
-
-def _is_left_to_chart(need: Need, pod: str, home: Path) -> bool:
-    """The steps of 0.7.0 join outside the cluster's folder, and then add [backup], which must not appear twice."""
-    return is_mounted(need.path, home) and (need.field != "backup.dir" or kustomization.is_beside(home, pod))
 
 
 def find_needs(settings: Table, folder: Path) -> Iterator[Need]:

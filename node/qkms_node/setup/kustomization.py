@@ -65,11 +65,6 @@ def read_types(folder: Path) -> dict[str, str]:
     return types
 
 
-def is_beside(home: Path, node_id: str) -> bool:
-    """Returns whether `home` is where the file would list this node. Raises OSError."""
-    return home.name == node_id and lookup.exists(home.parent / NAME)
-
-
 def lists_namespace(folder: Path) -> bool:
     """Returns whether the namespace is among the file's resources. Raises OSError."""
     return NAMESPACE_FILE in _drop_comments(owned_files.read(folder / NAME))

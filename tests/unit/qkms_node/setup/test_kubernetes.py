@@ -15,8 +15,9 @@ from deployments.pod_topology import describe_one_link
 from qkms_client.cli.main import main as qkms
 from qkms_client.profile import load_profile
 from qkms_node.cli.main import main
-from qkms_node.config.inheritance import Inheritance, Origin, select_inherited
-from qkms_node.config.node import load
+from qkms_node.config.fields import ConfigError
+from qkms_node.config.inheritance import Inheritance, Origin, export, select_inherited
+from qkms_node.config.node import decode, load
 from qkms_node.pki.csr import hosts_of
 from qkms_node.setup.join_config import JoinOptions, render_config
 from qkms_node.setup.join_input import SharedConfig
@@ -210,16 +211,26 @@ def test_a_replacement_under_the_same_id_lists_its_own_files():
 
 @pytest.mark.parametrize(
     ("home", "added"),
-    [("qkms/qkms-2", ""), ("qkms-2", '[backup]\ndir = "/mnt/backups"')],
-    ids=["today", "0.7.0"],
+    [("qkms/qkms-2", ""), ("qkms-2", ""), ("qkms-2", '[backup]\ndir = "/mnt/backups"')],
+    ids=["today", "elsewhere", "0.7.0"],
 )
 def test_an_added_node_makes_backups_by_the_steps_of_each_guide(home, added):
     init()
     config = load(Path("qkms/qkms-0/node.toml"))
     origin = Origin("qkms-0", config.me.raft_address, config.me.rpc_address)
-    shared = SharedConfig({"cluster": {}}, config.cluster, config.cluster.members[2])
+    shared = SharedConfig({"cluster": export(config.cluster, config)}, config.cluster, config.cluster.members[2])
     text, _ = render_config(JoinOptions(Path(home)), shared, Inheritance(origin, select_inherited(config)), "qkms")
-    assert tomllib.loads(f"{text}\n{added}")["backup"]["dir"] == "/mnt/backups"
+    Path("node.toml").write_text(f"{text}\n{added}")
+    assert decode(Path("node.toml"), Path.cwd()).backup.dir == Path("/mnt/backups")
+
+
+def test_a_repeated_backup_section_hides_no_setting():
+    init()
+    path = Path("qkms/qkms-0/node.toml")
+    line = 'dir = "/mnt/backups"\n'
+    path.write_text(path.read_text().replace(line, f"{line}keep = 3\n") + f"[backup]\n{line}")
+    with pytest.raises(ConfigError, match="twice"):
+        decode(path, Path.cwd())
 
 
 def test_each_site_has_a_valid_service_that_its_certificates_name():
