@@ -65,7 +65,9 @@ def discard(state: State, key: KeyRecord, grace_ms: int) -> KeyRecord:
     state.emit(EventType.KEY_DELETED, f"keys/{key.key_id}")
     drop_pending(state, key)
     purge_ms = state.time_ms + grace_ms
-    kept = replace(key, delete_ms=delete_ms, purge_ms=purge_ms, next_rotation_ms=0, step_ms=UNSET)
+    kept = replace(
+        key, delete_ms=delete_ms, purge_ms=purge_ms, next_rotation_ms=0, step_ms=UNSET, own_minimum=UNSET
+    )
     kept = _rename(state, kept, discarded_id(key.key_id, delete_ms))
     state.schedule(purge_ms, PURGE, kept.key_id)
     return kept

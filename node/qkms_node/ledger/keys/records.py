@@ -146,6 +146,13 @@ class TransitRecord(Record, frozen=True, omit_defaults=True):
     moved: bool = False
 
 
+class OwnMinimumRecord(Record, frozen=True):
+    """Says that `principal` alone has raised a key's `min_decrypt` above `previous`."""
+
+    principal: str
+    previous: int
+
+
 class KeyRecord(Record, frozen=True):
     """One key. Its versions are stored separately.
 
@@ -175,6 +182,7 @@ class KeyRecord(Record, frozen=True):
         step_ms: The time of the rotation's next step, if that is not `next_rotation_ms`.
         republished_ms: When verifiers last became able to fetch the staged version again.
         partner_id: The partner from whose link all further versions come (see `partners`).
+        own_minimum: Lets a caller who is denied `keys.enable` take back its own change (see `revival`).
     """
 
     key_id: str
@@ -216,6 +224,12 @@ class KeyRecord(Record, frozen=True):
     step_ms: int | msgspec.UnsetType = msgspec.UNSET
     republished_ms: int | msgspec.UnsetType = msgspec.UNSET
     partner_id: Annotated[str | msgspec.UnsetType, Since(13)] = msgspec.UNSET
+    own_minimum: Annotated[OwnMinimumRecord | msgspec.UnsetType, Since(17)] = msgspec.UNSET
+
+    def get_binding_minimum(self, principal: str) -> int:
+        """Returns `min_decrypt` without what this principal has added to it."""
+        own = self.own_minimum
+        return own.previous if own and own.principal == principal else self.min_decrypt
 
 
 class WrappingRecord(Record, frozen=True):

@@ -214,6 +214,7 @@ def _revive(state: State, command: RecoverVersions, primary: int) -> KeyRecord:
         requested_ms=UNSET,
         staged_automatically=UNSET,
         step_ms=UNSET,
+        own_minimum=UNSET,
     )
 
 

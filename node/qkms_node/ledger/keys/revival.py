@@ -3,6 +3,9 @@
 For example, KMIP's Get refuses a disabled object, but serves a compromised one. So marking a disabled object as
 compromised releases its material. A caller who is denied `keys.enable` may take no such detour. The ledger checks
 that itself, because the version may be withdrawn while the command is on its way.
+
+Vault's clients manage their keys' minimum versions themselves. So a caller may lower a minimum as far as it has
+raised it, until somebody else sets that minimum or the key is deleted.
 """
 
 from collections.abc import Iterable
@@ -48,7 +51,7 @@ def _revives(state: State, command: MayRevive) -> bool:
     match command:
         case c.UpdateKey() | c.ConfigureKey():
             key = state.key(key_id)
-            return _serves_more(key, with_changes(key, command.changes))
+            return _serves_more(key, with_changes(key, command.changes), command.request.principal)
         case c.CompromiseVersion():
             key = state.key(key_id)
             is_disabled = state.version(key_id, command.version).state is VersionState.SUSPENDED
@@ -74,9 +77,9 @@ def _serves_compromised(key: KeyRecord) -> bool:
     return key.allow_compromised_decrypt or is_object(key)
 
 
-def _serves_more(old: KeyRecord, new: KeyRecord) -> bool:
+def _serves_more(old: KeyRecord, new: KeyRecord, principal: str) -> bool:
     return (
-        max(new.min_decrypt, 1) < old.min_decrypt
+        max(new.min_decrypt, 1) < old.get_binding_minimum(principal)
         or (new.allow_compromised_decrypt and not old.allow_compromised_decrypt)
         or (is_object(new) and not is_object(old))
     )

@@ -23,6 +23,7 @@ from qkms_node.ledger.commands import (
     EnableKey,
     KeyChanges,
     Outcome,
+    Request,
     RotateKey,
     UpdateKey,
 )
@@ -51,7 +52,7 @@ from qkms_node.ledger.keys.lead_time import (
 )
 from qkms_node.ledger.keys.numbers import initial_number, iterate_numbers, next_number
 from qkms_node.ledger.keys.protection import keep_kmip_marks
-from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
+from qkms_node.ledger.keys.records import KeyRecord, OwnMinimumRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.transitions import Step, next_state
 from qkms_node.ledger.kmip.objects import add_object
 from qkms_node.ledger.members.cluster_version import (
@@ -195,7 +196,7 @@ def update_key(state: State, command: UpdateKey) -> Outcome:
     check_changes(state, key, changes)
     if changes.labels is not None and cluster_version(state) >= RELEASE_0_4:
         changes = replace(changes, labels=keep_kmip_marks(key, changes.labels))
-    changed = with_pin(with_changes(key, changes), changes)
+    changed = with_pin(with_changes(key, changes, command.request), changes)
     if changed == key:
         return Outcome(state.revision, note="already so", key=key)
     if changed.max_staleness_ms < key.max_staleness_ms:
@@ -206,10 +207,16 @@ def update_key(state: State, command: UpdateKey) -> Outcome:
     return touch(state, with_next_rotation(state, changed))
 
 
-def with_changes(key: KeyRecord, changes: KeyChanges) -> KeyRecord:
+def with_changes(key: KeyRecord, changes: KeyChanges, request: Request | None = None) -> KeyRecord:
     """Returns a copy of the key with the settings that `changes` names. `check_changes` validates them."""
     given = {f: v for f in changes.__struct_fields__ if (v := getattr(changes, f)) is not None}
     given |= {name: given[name] or UNSET for name in _OMITTED_IF_EMPTY if name in given}
+    if changes.min_decrypt is not None:
+        given["own_minimum"] = UNSET
+        if request and request.enable_denied:
+            previous = key.get_binding_minimum(request.principal)
+            if changes.min_decrypt > previous:
+                given["own_minimum"] = OwnMinimumRecord(request.principal, previous)
     return replace(key, **given)
 
 

@@ -67,7 +67,7 @@ def with_configuration(key: KeyRecord, command: ConfigureKey) -> KeyRecord:
     assert key.transit
     backs_up = key.transit.allow_plaintext_backup or command.allow_plaintext_backup
     return replace(
-        with_changes(key, command.changes),
+        with_changes(key, command.changes, command.request),
         exportable=key.exportable or command.exportable,
         transit=replace(key.transit, allow_plaintext_backup=backs_up),
     )

@@ -1,10 +1,12 @@
 """A caller who is denied `keys.enable` makes no withdrawn version usable through another action."""
 
 from datetime import timedelta
+from uuid import uuid4
 
 import pytest
 from msgspec.structs import replace
 
+from ledger_models.recoveries import KEY, begin, recovery
 from ledgers.ledger_world import request, seeded
 from one_node.local_node import ALICE, BOB
 from protocols.frontend_node import frontend_node
@@ -15,6 +17,7 @@ from qkms_node.config.sections import Rule
 from qkms_node.frontends.kmip.names import Operation, Reason, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type, structure
 from qkms_node.ledger import commands as c
+from qkms_node.ledger.kmip.labels import OWNED, is_object
 from qkms_node.ledger.members.cluster_version import RELEASE_0_8, RELEASE_0_9, cluster_version
 from qkms_node.service.cluster import versions
 
@@ -72,6 +75,8 @@ async def test_a_compromise_is_no_detour(node):
         assert await node.kmip.attempt(step, caller=BOB) == [Reason.PERMISSION_DENIED]
     await operator.enable_version(uid.value, 1)
     assert await node.kmip.attempt(*steps, caller=BOB) == [None, None]
+    await operator.destroy_version(uid.value, 1)
+    await require_denied(service.restore_version(uid.value, 1))
 
 
 async def test_neither_a_minimum_nor_a_copy_is_a_detour(node):
@@ -93,6 +98,69 @@ async def test_neither_a_minimum_nor_a_copy_is_a_detour(node):
     assert await is_denied(f"deleted-keys/{copy}/recover")
     [latest] = set((await node.transit("deleted-keys", method="LIST"))["keys"]) - {copy}
     assert not await is_denied(f"deleted-keys/{latest}/recover")
+
+
+@pytest.mark.parametrize("node", [RELEASE_0_9], indirect=True)
+async def test_a_service_takes_back_only_its_own_minimum(node):
+    assert (await node.vault("transit/restore/k", backup=make_backup(latest=4))).is_success
+    for minimum in (2, 3, 3, 2, 0):
+        await node.transit("keys/k/config", min_decryption_version=minimum)
+    await node.admin.update_key("k", min_decrypt_version=2)
+    for minimum in (4, 2, 3):
+        await node.service.update_key("k", min_decrypt_version=minimum)
+        await require_denied(node.service.update_key("k", min_decrypt_version=1))
+    await node.admin.update_key("k", min_decrypt_version=3)
+    await require_denied(node.service.update_key("k", min_decrypt_version=2))
+
+
+@pytest.mark.parametrize("node", [RELEASE_0_9], indirect=True)
+async def test_an_own_minimum_in_a_deleted_copy_is_no_detour(node):
+    assert (await node.vault("transit/restore/k", backup=make_backup(latest=2))).is_success
+    await node.transit("keys/k/config", min_decryption_version=2, deletion_allowed=True)
+    assert (await node.vault("transit/keys/k", method="DELETE")).is_success
+    [copy] = (await node.transit("deleted-keys", method="LIST"))["keys"]
+    assert (await node.vault(f"transit/deleted-keys/{copy}/recover")).is_success
+    await require_denied(node.service.update_key("k", min_decrypt_version=1))
+
+
+def deny(command, principal=BOB.uri):
+    return replace(command, request=replace(request(), principal=principal, enable_denied=True))
+
+
+def test_the_minimum_of_another_denied_caller_is_binding():
+    world = begin(2, RELEASE_0_9)
+    assert world.do(deny(c.UpdateKey(request(), KEY, c.KeyChanges(min_decrypt=2)))).changed
+    lowering = c.UpdateKey(request(), KEY, c.KeyChanges(min_decrypt=1))
+    assert world.do(deny(lowering, JOB.uri)).code == "PERMISSION_DENIED"
+    assert world.do(deny(lowering)).changed
+
+
+@pytest.mark.parametrize("serves_compromised", [False, True])
+def test_a_recovery_is_refused_only_if_the_version_would_serve(serves_compromised):
+    saved = begin(3, RELEASE_0_9)
+    saved.do(c.CompromiseVersion(request(), KEY, 2, "stolen"))
+    world = begin(1, RELEASE_0_9)
+    world.do(c.UpdateKey(request(), KEY, c.KeyChanges(allow_compromised_decrypt=serves_compromised)))
+    assert world.do(deny(recovery(saved.state, 3))).changed
+    assert world.do(deny(recovery(saved.state, 2))).code == ("PERMISSION_DENIED" if serves_compromised else "")
+    assert world.do(recovery(saved.state, 2)).changed == serves_compromised
+
+
+def test_a_missing_key_is_recovered_disabled():
+    saved = begin(1, RELEASE_0_9)
+    saved.do(c.UpdateKey(request(), KEY, c.KeyChanges(allow_compromised_decrypt=True)))
+    saved.do(c.CompromiseVersion(request(), KEY, 1, "stolen"))
+    assert seeded().do(deny(recovery(saved.state, 1))).key.disabled
+
+
+def test_a_label_makes_no_kmip_object_of_a_compromised_key():
+    world = begin(1, RELEASE_0_9)
+    key_id = f"kmip-{uuid4()}"
+    world.create(key_id)
+    world.do(c.CompromiseVersion(request(), key_id, 1, "stolen"))
+    labelling = c.UpdateKey(request(), key_id, c.KeyChanges(labels=OWNED))
+    assert world.do(deny(labelling)).code == "PERMISSION_DENIED"
+    assert is_object(world.do(labelling).key)
 
 
 def test_a_command_that_a_withdrawal_overtakes_is_refused():
