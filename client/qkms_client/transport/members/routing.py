@@ -201,7 +201,7 @@ class Router:
         if shorter <= SLOW_READ_S or endpoint not in self._order[: self._near]:
             return
         others = [node for node in self._order[: self._near] if node != endpoint]
-        known = (self._reads[node] for node in others)
+        known = (self._reads[node] for node in others if now >= self._health[node].retry_at)
         if any(now - reads.ended > DEMOTED_S or SLOW * reads.shorter < shorter for reads in known):
             self._order = (*others, endpoint, *self._order[self._near :])
 

@@ -233,3 +233,15 @@ def test_slow_reads_move_to_a_much_quicker_near_node_and_stay_there(seconds, nea
         routes.record_read(node, seconds[NODES.index(node)], now)
         asked += node[-1]
     assert asked == expected
+
+
+def test_a_failed_node_is_no_reason_to_leave_the_quickest_one():
+    routes = router()
+    routes.arrange(NODES, 3)
+    routes.record_failure(NODES[2], 0, 0, spread=0)
+    asked = ""
+    for now in range(10):
+        node = routes.choose(now, mutation=False).endpoint
+        routes.record_read(node, 0.12 if node == NODES[0] else 1.0, now)
+        asked += node[-1]
+    assert asked == "1122111111"
