@@ -8,11 +8,12 @@ import pytest
 
 from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_chaos.simulation.cluster.sites import Sites
-from qkms_client.errors import OutcomeUnknown
+from qkms_client.errors import OutcomeUnknown, TooStale
 from qkms_client.verdict.credentials import Caller
 from qkms_client.verdict.judge import judge
 from qkms_node.consensus.raft import pauses
 from simulations.directed import list_followers, simulated, wait_for_root
+from simulations.outages import killed
 from simulations.proposals import count_events
 
 pytestmark = [pytest.mark.node, pytest.mark.slow]
@@ -147,3 +148,18 @@ async def test_a_client_of_a_slow_cluster_does_not_give_up_its_first_attempt_ear
         await kms.encrypt("key", b"text")
     slow_down(sim, sim.hosts, 4.0)
     assert await kms.encrypt("key", b"text", timeout=7)
+
+
+@simulated(**QUICK)
+async def test_a_node_that_is_left_alone_after_slow_syncs_still_says_why_it_refuses(sim):
+    await sim.operator.create_key("key")
+    alone, other = list_followers(sim)
+    slow_down(sim, [alone])
+    for number in range(3):
+        await sim.operator.create_key(f"key-{number}")
+        await asyncio.sleep(1.5)
+    with killed(sim, sim.leader.name, other):
+        slow_down(sim, [alone], 0)
+        await asyncio.sleep(35)
+        with pytest.raises(TooStale):
+            await sim.connect(OPERATOR, timeout_s=5).encrypt("key", b"text")

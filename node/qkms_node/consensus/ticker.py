@@ -288,5 +288,5 @@ class Ticker:
             core.witnesses,
             raft.witnesses.ahead,
             raft.pauses.own_s,
-            raft.timers.pause_s,
+            raft.timers.request_pause_s,
         )
