@@ -158,9 +158,18 @@ groups:
           summary: "{{ $labels.instance }}: the disk is slow or hangs, which delays changes and each use of a key"
           runbook: "qkms status; docs/operate/capacity.md#disk-speed"
 
+      - alert: QkmsNodePausing
+        # A slow disk causes pauses too, but has its own alert.
+        expr: qkms_raft_pause_seconds > 0 unless on (job, instance) qkms_finding{code="disk-slow"}
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps standing still; look for a busy CPU, a CPU limit or swapping"
+          runbook: "qkms status; docs/operate/troubleshooting.md#a-slow-cluster"
+
       - alert: QkmsFrequentElections
         # The node that saw the fewest counts, because the term of a new or returning node jumps.
-        expr: min by (job) (qkms_raft_term - qkms_raft_term offset 15m) > 8
+        expr: min by (job) (qkms_raft_term - min_over_time(qkms_raft_term[15m])) > 8
         for: 1m
         labels: {severity: warning}
         annotations:

@@ -109,6 +109,7 @@ def clusters() -> dict[str, dict[str, str]]:
     found["QkmsLogDropped"] = constant(HEALTHY) | {f"qkms_log_lines_dropped_total{{{AT}}}": "0+5x200"}
     found["QkmsSecretsCrossSites"] = constant(HEALTHY) | {f"qkms_cross_site_calls_total{{{AT}}}": "0+5x200"}
     found["QkmsFrequentElections"] = constant(HEALTHY) | {f"qkms_raft_term{{{AT}}}": "1+1x200"}
+    found["QkmsNodePausing"] = constant(HEALTHY | {f"qkms_raft_pause_seconds{{{AT}}}": 0.4})
     for alert, code in (("", "KEY_NOT_FOUND"), ("QkmsErrorsFrequent", "NO_QUORUM")):
         answers = {f'{calls}, code="OK"}}': "0+90x200", f'{calls}, code="{code}"}}': "0+10x200"}
         found[alert] = constant(HEALTHY) | answers
