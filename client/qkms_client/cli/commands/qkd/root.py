@@ -47,7 +47,7 @@ def rotate(settings: Settings, expected_epoch: int | None, wait: bool, request_i
     elif active:
         click.echo(f"root epoch {active.epoch} is active, with grade {active.grade}; see qkms root show")
     else:
-        done = "was already requested with this request id" if rotation.replayed else "is requested"
+        done = "was already requested with this request id" if request_id and rotation.replayed else "is requested"
         click.echo(f"a new root epoch after {rotation.expected_epoch} {done}; see qkms status")
 
 
