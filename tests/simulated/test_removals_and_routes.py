@@ -109,6 +109,21 @@ async def test_the_root_keeps_its_grade_if_the_voter_is_removed_before_its_succe
     assert sim.truth.roots[2].grade.name == ("PQC" if is_given_up else "QKD_PQC")
 
 
+INTERRUPTED = pytest.mark.xfail(
+    strict=True, raises=AssertionError, reason="a removal does not record that a successor will follow"
+)
+
+
+@pytest.mark.parametrize("sync_s", [1.0, pytest.param(0, marks=INTERRUPTED)], ids=["slow disk", "interrupted"])
+@simulated(sites=Sites.parse("a:1 b:2,+3", "a-b"), default_timers=True)
+async def test_the_root_keeps_its_grade_if_the_successor_is_added_late(sim, sync_s):
+    sim.hosts["node-1"].machine.slow_sync_s = sync_s
+    await remove(sim, "node-2")
+    await asyncio.sleep(25)
+    await sim.operator.add_member("node-3", "node-3:9101", "node-3:9201", site="b", replaces="node-2")
+    assert sim.truth.active_epoch == 1
+
+
 @simulated(sites=Sites.parse("a:1 b:2", "a-b"))
 async def test_an_operator_who_follows_the_advice_gets_a_root_for_a_site_with_only_a_learner(sim):
     await remove(sim, "node-2")

@@ -324,6 +324,7 @@ class SyncObjReplica:
             witnesses=view.witnesses,
             witness_ahead=view.witness_ahead,
             pause_s=view.own_pause_s,
+            longest_pause_s=view.longest_pause_s,
             syncs=self._thread.ticker.syncs,
         )
         self._status = view, until, status

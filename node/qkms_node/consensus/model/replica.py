@@ -48,6 +48,7 @@ class ReplicaStatus:
         witnesses: The members that only vote.
         witness_ahead: The witness whose longer log keeps the other voters from being elected, if there is one.
         pause_s: How long the engine is likely to stand still at a time, for its disk or for a CPU.
+        longest_pause_s: The longest such pause among the connected voters, or 0 if they are no majority.
         syncs: The times of the journal's syncs. They stay current while the engine waits for one.
     """
 
@@ -74,6 +75,7 @@ class ReplicaStatus:
     witnesses: frozenset[str] = frozenset()
     witness_ahead: str = ""
     pause_s: float = 0.0
+    longest_pause_s: float = 0.0
     syncs: SyncTimes = field(default_factory=SyncTimes, compare=False)
 
 
