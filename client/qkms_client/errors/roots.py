@@ -64,11 +64,11 @@ class RecoveryRejected(QkmsError):
 
 
 class BackupNotAccepted(QkmsError):
-    """The node could not read the backup; nothing has changed."""
+    """The node cannot read the backup, or refuses to restore it in this way; nothing has changed."""
 
     default_reason = "BACKUP_REJECTED"
     category = Category.INVALID
-    advice = "verify the file (qkms backup verify), or use another backup"
+    advice = "correct the cause that the message names; if that is a damaged file, use another backup"
 
 
 class ClusterNotEmpty(QkmsError):

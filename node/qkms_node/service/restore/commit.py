@@ -188,7 +188,7 @@ class Restore:
         if missing := await asyncio.to_thread(missing_record, backup):
             raise rejected(f"the backup lacks {missing}")
         try:
-            require_no_former_witness(backup, members, topology, self._config.node.id)
+            await asyncio.to_thread(require_no_former_witness, backup, members, topology, self._config.node.id)
         except Refusal as refusal:
             raise rejected(refusal.message) from None
 

@@ -51,8 +51,21 @@ def report_differences(report: pb.RestoreReport, lost: Deployment, new: Deployme
         names = ", ".join(dict.fromkeys(each.name for each in report.differences))
         effect = ", which may weaken its protection" if report.differences[0].may_weaken else ""
         report.warnings.append(f"this cluster differs from the backup's{effect}: {names}")
+        report.warnings.extend(_list_guesses(lost, new, successors))
     report.warnings.extend(_list_gaps(lost, "the backup"))
     report.warnings.extend(_list_gaps(new, "this cluster"))
+
+
+def _list_guesses(lost: Deployment, new: Deployment, successors: Mapping[str, str]) -> Iterator[str]:
+    """Warns of each node that is advised to take a lost node's site and KME, although it may stand elsewhere."""
+    for old, node in successors.items():
+        site = lost.topology.site_of[old]
+        is_same = old == node or lost.members[old].raft_address == new.members[node].raft_address
+        if not is_same and lost.topology.knows_site(old) and site != new.topology.site_of[node]:
+            yield (
+                f"the report guesses that {node} replaces {old} of the site {site}; if {node} stands elsewhere, "
+                "give it the site and the KME of that place instead"
+            )
 
 
 def _compare_nodes(

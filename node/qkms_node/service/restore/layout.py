@@ -66,6 +66,7 @@ def compare_sites(lost: Deployment, new: Deployment, successors: Mapping[str, st
     names: dict[str, str] = {}  # what each lost site is called once the commands have run
     changes: list[str] = []
     commands: list[str] = []
+    moves: dict[str, str] = {}
     may_weaken = False
     for site, members in before.sites.items():
         nodes = [successors[old] for old in members if old in successors]
@@ -79,6 +80,7 @@ def compare_sites(lost: Deployment, new: Deployment, successors: Mapping[str, st
             names[site] = after.site_of[nodes[0]]
             continue
         names[site] = site
+        moves |= dict.fromkeys(nodes, site)
         changes.append(f"the site {site} consisted of {', '.join(nodes)}")
         if strangers:
             may_weaken = True
@@ -88,8 +90,27 @@ def compare_sites(lost: Deployment, new: Deployment, successors: Mapping[str, st
         may_weaken = True
         changes.append(change)
         commands.append(command)
+    commands += _remove_emptied_sites(lost, new, moves)
     if changes:
         yield Difference("sites and links", tuple(changes), may_weaken, commands=tuple(commands))
+
+
+def _remove_emptied_sites(lost: Deployment, new: Deployment, moves: Mapping[str, str]) -> Iterator[str]:
+    """Yields the commands that remove each site whose nodes all move away. `moves` has their destinations.
+
+    Discovered sites count too, because the first move declares them.
+    """
+    declared = new.topology.declaration
+    links = {link.sites for link in declared.links or ()}
+    for site, nodes in new.topology.sites.items():
+        if not nodes or site in lost.topology.sites or not all(node in moves for node in nodes):
+            continue
+        for ends in sorted(each for each in links if site in each):
+            links.remove(ends)
+            yield f"qkms sites unlink {' '.join(ends)}"
+        if declared.preferred_site == site:
+            yield f"qkms sites prefer {moves[nodes[0]]}"
+        yield f"qkms sites remove {site}"
 
 
 def _compare_links(lost: Deployment, new: Deployment, names: Mapping[str, str]) -> Iterator[tuple[str, str]]:

@@ -34,6 +34,7 @@ from qkms_client.transport.failures.status import NotSent
 from qkms_node.frontends.grpc.credentials import ReloadingCredentials
 from qkms_node.frontends.grpc.eviction import Eviction
 from qkms_node.service.cluster import old_quorum
+from qkms_node.service.restore import witnesses
 
 LOCAL_S = 0.0003
 """The delay within a site."""
@@ -101,6 +102,7 @@ class Transport:
         # These two would open real sockets. The call that follows the first shows whether the member answers.
         runtime.patch(old_quorum, "node_certificate", lambda *_: "")
         runtime.patch(old_quorum, "identify_raft_peer", lambda *_: "")
+        runtime.patch(witnesses, "resolve_address", lambda address: {address})  # a machine has only one name
 
     def open_pipes(self, node: str) -> tuple[Pipe, Pipe]:
         """Returns the pipes from the running process to `node`, and back."""

@@ -17,11 +17,13 @@ from qkms_client.types.restore import RestoreReport
 from qkms_dev.cluster.config import overlay_file
 from qkms_node.cli.main import main
 from qkms_node.config.node import Config, decode
-from qkms_node.ledger.state import State
+from qkms_node.ledger.sites.topology import DECLARATION
+from qkms_node.ledger.state import Refusal, State
 from qkms_node.service.backups.settings_report import record_settings
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.restore.differences import report_differences
 from qkms_node.service.restore.successors import Deployment
+from qkms_node.service.restore.witnesses import require_no_former_witness
 from runbooks.pasted_differences import paste
 
 TWO = "--node a=10.0.0.1 --node b=10.0.0.2"
@@ -217,3 +219,26 @@ def test_no_secret_is_recorded():
     edit("old/a", tracing={"endpoint": "https://me:hunter2@traces.example"}, ca={"passphrase_file": "hunter2"})
     edit("old/a", seal={"secret_file": "hunter2"})
     assert "hunter2" not in str(deploy("old").settings)
+
+
+def test_the_report_names_its_guesses_and_leaves_no_empty_site():
+    init_sites("old")
+    init("new", "--node a=10.9.0.1 --node west-1=10.9.0.2")
+    report = compare()
+    [guess] = (each for each in report.warnings if "guesses" in each)
+    assert "a replaces east-1 of the site east" in guess
+    [sites] = (each for each in report.differences if each.name == "sites and links")
+    assert sites.commands[-2:] == ("qkms sites remove a", "qkms sites remove west-1")
+
+
+@pytest.mark.parametrize(("old", "new"), [("127.0.0.1", "localhost"), ("localhost", "127.0.0.1")])
+def test_a_former_witness_is_recognised_under_another_name(old, new):
+    init_sites("old")
+    lost = deploy("old")
+    backup = State()
+    backup.members["cloud-1"] = replace(lost.members["cloud-1"], raft_address=f"{old}:9101")
+    backup.declarations[DECLARATION] = lost.topology.declaration
+    init("new", f"--node a={new}:8101 --node b={new}:9101 --node c=127.0.0.2:9101")
+    cluster = deploy("new")
+    with pytest.raises(Refusal, match="would go to b, whose"):
+        require_no_former_witness(backup, cluster.members.values(), cluster.topology, "a")
