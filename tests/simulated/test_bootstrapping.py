@@ -165,3 +165,28 @@ async def test_disks_that_were_not_mounted_for_a_while_still_vote(sim, count):
     await asyncio.sleep(5)
     assert not any(count_events(sim, host, "consensus.disk_went_back") for host in hosts[: count - 1])
     await assert_serves(sim, hosts[0].name, encrypted)
+
+
+@pytest.mark.xfail(
+    strict=True,
+    raises=pytest.fail.Exception,
+    reason="a node that has bootstrapped ignores the unknown members that dial it",
+)
+@simulated(policy="pqc_only", nodes=1, spares=2)
+async def test_a_first_node_that_has_bootstrapped_again_reports_the_members_that_return(sim):
+    """The node is installed anew from the folder of `init`, while the others cannot dial it."""
+    await grow(sim)
+    first, second, third = sim.members
+    with patch.object(sim.runtime, "breach"):  # two clusters break the simulation's invariants
+        with second.keep_down(), third.keep_down():
+            second.kill()
+            third.kill()
+            first.replace_disk()
+            sim.install(first.name, [first.name], joining=False)
+            await asyncio.sleep(LONG_S)
+            assert read_status(first).leader_id == first.name
+        await asyncio.sleep(LONG_S)
+        assert read_status(second).leader_id in (second.name, third.name)
+        status = await sim.connect(OPERATOR, [first.name]).status()
+        if not any(second.name in each for each in status.warnings):
+            pytest.fail("the status does not mention the other cluster")
