@@ -106,11 +106,15 @@ def collect_node_warnings(found: Survey) -> Iterator[Finding]:
         derived = (NodeFinding(code, CATALOGUE[code].severity, text) for code, text in texts.items() if text)
         for each in (*list_reported(status), *derived):
             reporters.setdefault((each.code, each.subject or each.message), []).append((node, each))
+    leaving = {member.id for member in found.reference.members if member.acting_role and not member.role}
     for reports in reporters.values():
         each = reports[0][1]
         nodes = list(dict.fromkeys(node for node, _ in reports))
         loss = _describe_unwritten(found, nodes) if each.code == "backup-failing" else ""
-        yield adopt(replace(each, message=_join_messages(reports) + loss), tuple(nodes))
+        finding = adopt(replace(each, message=_join_messages(reports) + loss), tuple(nodes))
+        if each.code == "certificate-revoked" and leaving.issuperset(nodes):
+            finding = replace(finding, advice="Let its removal finish; qkms cluster members shows why it waits")
+        yield finding
 
 
 def _join_messages(reports: list[tuple[str, NodeFinding]]) -> str:

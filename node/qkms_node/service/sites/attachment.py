@@ -198,7 +198,7 @@ class Attachment:
             if site in link.sites and (kme := link.kmes[link.sites.index(site)]) not in present:
                 yield (
                     f"the link {' - '.join(link.sites)} needs KME {kme}, which no node in {site} has; "
-                    "add it to [qkd], or correct the link (qkms sites)"
+                    "add it to [qkd], or correct the link (qkms sites link, or qkms sites unlink with --kme)"
                 )
 
 

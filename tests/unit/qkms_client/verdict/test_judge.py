@@ -255,3 +255,15 @@ def test_differing_approvers_are_critical_even_at_an_older_node():
     verdict = judge_with("a list of 3 (5c1e0d9a)")
     assert (verdict.level, [each.name for each in verdict.findings]) == (Level.CRITICAL, ["approvers-differ"])
     assert "approvers" in verdict.headline
+
+
+@pytest.mark.parametrize(
+    ("role", "advice"),
+    [(MemberRole.VOTER, "Give it a new one"), (MemberRole.UNSPECIFIED, "Let its removal finish")],
+)
+def test_only_a_node_that_stays_needs_a_new_certificate(role, advice):
+    *others, last = three()["n1"].members
+    responses = everywhere(three(), members=(*others, replace(last, role=role)))
+    responses = at("n3", responses, warnings=("certificate 1 was revoked on 2027-01-01",))
+    [finding] = (each for each in judge(responses, NOW, CALLER).findings if each.name == "certificate-revoked")
+    assert finding.advice.startswith(advice)

@@ -1,6 +1,6 @@
 """`qkms cluster`: shows and changes the members, and waits until the leader has applied a change."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import timedelta
 from uuid import UUID
@@ -117,7 +117,7 @@ def members(settings: Settings, node: str | None) -> None:
         return
     columns = ("node", "role", "acting", "connected", "link", "behind", "root", "rpc", "raft")
     site = ["site"] if any(member.site for member in found) else []
-    rows = [(*_row(member), *([member.site] if site else []), member.trouble) for member in found]
+    rows = [(*_row(member, found), *([member.site] if site else []), member.trouble) for member in found]
     click.echo(table((*columns, *site, "trouble"), rows))
 
 
@@ -221,7 +221,16 @@ def _link(member: Member) -> str | None:
     return "TLS+QKD" if member.qkd_sealed else "TLS"
 
 
-def _row(member: Member) -> tuple[object, ...]:
+def describe_roots(member: Member, everyone: Iterable[Member]) -> str:
+    """Returns the column ROOT. It is `partly` if the member lacks an older root that another one holds."""
+    if member.witness:
+        return "witness"
+    if not member.holds_root:
+        return "no"
+    return "yes" if all({*other.epochs} <= {*member.epochs} for other in everyone) else "partly"
+
+
+def _row(member: Member, everyone: Iterable[Member]) -> tuple[object, ...]:
     role = member.role.name.lower() if member.role else "leaving"
     acting = member.acting_role.name.lower() if member.acting_role else None
     return (
@@ -231,7 +240,7 @@ def _row(member: Member) -> tuple[object, ...]:
         "yes" if member.connected else "no",
         _link(member),
         member.behind,
-        "witness" if member.witness else "yes" if member.holds_root else "no",
+        describe_roots(member, everyone),
         member.rpc_address,
         member.raft_address,
     )
