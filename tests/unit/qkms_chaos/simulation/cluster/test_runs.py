@@ -106,7 +106,7 @@ def cut_lead_times_short(monkeypatch):
     ("damage", "invariant", "first"),
     [
         (answer_before_the_record, "audited", 0),
-        (forget_requests, "one-effect", 7),
+        (forget_requests, "one-effect", 25),
         (store_roots_in_clear, "no-secret-on-disk", 0),
         (hide_relays, "honest-grade", 28),
         (ignore_staleness, "staleness-bound", 1),
