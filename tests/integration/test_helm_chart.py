@@ -234,6 +234,12 @@ def test_the_secrets_of_another_folder_are_refused(plane, release):
     assert release.get("secrets") == before
 
 
+@pytest.mark.xfail(strict=True, reason="the restore of 0.7.0 applies the same folder without deleting the Secrets")
+def test_a_restore_in_the_same_folder_does_not_replace_the_secrets_by_accident(plane, release):
+    name = release.namespace
+    assert "immutable" in plane.type(init(plane, name, f"--ca {name}/ca --for-restore"), status=1)
+
+
 @pytest.mark.parametrize("commit", ["e5bd220", "e358c64b"], ids=["0.7.0", "0.8.0"])
 def test_the_restore_of_a_released_guide_replaces_the_data_and_the_seal_keys(plane, release, commit):
     """It ends before `copy-backups`, which needs running containers."""
