@@ -1,7 +1,7 @@
 """Moves the values of a column to its name and the primary versions of its keys, while the service runs."""
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -13,6 +13,7 @@ from qkms.crypto.limits import MAX_DATA_BYTES
 from qkms_client import errors as e
 from qkms_client.sqlalchemy.cells import Cells, explain, is_cell, read_index, read_version
 from qkms_client.sqlalchemy.columns import BINARY, EncryptedString, EncryptedType, Stored
+from qkms_client.sqlalchemy.triggers import check_triggers
 from qkms_client.types import Key
 from qkms_client.types.names import key_name
 from qkms_client.types.tracebacks import hides_locals
@@ -77,11 +78,16 @@ def reencrypt(
     from_key: str | Key | None = None,
     from_name: str | None = None,
     from_plaintext: bool = False,
+    allowed_triggers: Collection[str] | None = None,
 ) -> Reencryption:
     """Encrypts and indexes every value of a column again that is not under the primary versions of its keys.
 
     `from_key` and `from_name` also move the values that were written with that key or name; each defaults to the
     column's own. `from_plaintext` also encrypts the values that are not encrypted.
+
+    The database's triggers take a rewritten value for a changed one. `allowed_triggers` names those that may fire.
+    If the table has another update trigger, the call raises ValueError and changes nothing. Without that argument,
+    it logs a warning and continues.
 
     Each row is a transaction of its own, which changes nothing if the value has changed since it was read. So it
     neither overwrites nor deadlocks with other writers, and you can interrupt it and run it again. Raises
@@ -93,6 +99,8 @@ def reencrypt(
         raise ValueError("from_name must be the former name of the column, such as 'users.email'")
     if not isinstance(from_plaintext, bool):
         raise TypeError(f"from_plaintext must be True or False, not {type(from_plaintext).__name__}")
+    if isinstance(allowed_triggers, str) or not isinstance(allowed_triggers, Collection | None):
+        raise TypeError(f"allowed_triggers must be a list of names, not {type(allowed_triggers).__name__}")
     cells = kind._get_cells()
     former = replace(
         cells, key=cells.key if from_key is None else key_name(from_key), name=from_name or cells.name
@@ -100,7 +108,8 @@ def reencrypt(
     rewritten = 0
     failed = dict[RowKey, str]()
     with engine.connect() as connection:
-        _leave_autocommit(connection)
+        _use_read_committed(connection)
+        check_triggers(connection, target.table, allowed_triggers)
         for page, values in _scan(connection, target, cells):
             if former != cells:
                 values |= _read_former(former, page, values)
@@ -113,7 +122,8 @@ def reencrypt(
                     rewritten += _replace(connection, target, key, page[key], cell)
                 except IntegrityError:
                     problems[key] = (
-                        "violates a constraint: another row may have the same value under a unique index"
+                        "violates a constraint: another row may have the same value under a unique index, "
+                        "or a check may refuse the ciphertext"
                     )
             failed.update(
                 [(key, problems[key]) for key in values if key in problems][: MAX_FAILURES - len(failed)]
@@ -185,10 +195,15 @@ def _refuse_primary_key(column: sa.Column[Any]) -> ValueError:
     )
 
 
-def _leave_autocommit(connection: sa.Connection) -> None:
-    """Gives a connection to PostgreSQL real transactions, without which SET LOCAL has no effect."""
+def _use_read_committed(connection: sa.Connection) -> None:
+    """Sets PostgreSQL's default isolation level.
+
+    Under autocommit, SET LOCAL has no effect. Under a stricter level, another writer of a row makes ours fail.
+    """
     driver = connection.connection.dbapi_connection
-    if connection.dialect.name == "postgresql" and getattr(driver, "autocommit", False):
+    if connection.dialect.name == "postgresql" and (
+        getattr(driver, "autocommit", False) or connection.get_isolation_level() != "READ COMMITTED"
+    ):
         connection.execution_options(isolation_level="READ COMMITTED")
         connection.detach()  # the pool would not restore a mode that was set in the driver
 

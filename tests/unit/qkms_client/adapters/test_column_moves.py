@@ -395,9 +395,12 @@ def run_upgrade(guide, engine):
         "DROP INDEX ix_users_email; CREATE INDEX ix_users_email ON users (email)",
         "CREATE EXTENSION IF NOT EXISTS citext; ALTER TABLE users ALTER email TYPE citext",
         'ALTER TABLE users ALTER email TYPE text COLLATE "POSIX"',
+        "ALTER TABLE users ADD CHECK (email <> 'root')",
+        "ALTER TABLE users ADD CHECK (length(email) < 100)",
+        "CREATE TABLE former_users (UNIQUE (email)) INHERITS (users)",
     ],
 )
-def test_the_guides_migration_changes_nothing_if_it_would_change_what_is_unique(db, guide, engine, statement):
+def test_the_guides_migration_changes_nothing_if_it_would_change_a_constraint(db, guide, engine, statement):
     table = db.fill(db.define(kind=sa.Text(), unique=True, index=True))
     db.run(statement)
     with pytest.raises(RuntimeError, match=r"would see ciphertexts|may ignore case"):
@@ -410,6 +413,7 @@ def test_the_guides_migration_changes_nothing_if_it_would_change_what_is_unique(
 @pytest.mark.parametrize("index", [False, True])
 def test_the_guides_migration_encrypts_a_column(db, guide, engine, index):
     db.fill(db.define(kind=sa.String(100), unique=True, index=index))
+    db.run("ALTER TABLE users ADD CHECK (tenant > 0), ADD FOREIGN KEY (tenant) REFERENCES users (id)")
     for _ in range(2):  # An interrupted migration runs again.
         run_upgrade(guide, engine)
     definitions = db.run("SELECT indexdef FROM pg_indexes WHERE tablename = 'users'")
@@ -418,3 +422,80 @@ def test_the_guides_migration_encrypts_a_column(db, guide, engine, index):
     assert [row.email for row in db.run(sa.select(user.email).order_by(user.id))] == EMAILS
     with pytest.raises(IntegrityError):
         db.run(sa.insert(user).values(email=ADA))
+
+
+def add_trigger(db, engine, name, event="UPDATE", table="users"):
+    """Adds a trigger that sets the row's tenant to 0."""
+    if engine.name == "sqlite":
+        body = "BEGIN UPDATE users SET tenant = 0 WHERE id = new.id; END"
+        db.run(f"CREATE TRIGGER {name} AFTER {event} ON {table} {body}")
+    else:
+        body = "BEGIN new.tenant = 0; RETURN new; END"
+        db.run(f"CREATE FUNCTION {name}() RETURNS trigger LANGUAGE plpgsql AS '{body}'")
+        db.run(f"CREATE TRIGGER {name} BEFORE {event} ON {table} FOR EACH ROW EXECUTE FUNCTION {name}()")
+
+
+def test_update_triggers_are_named_before_they_fire(db, kms, engine, caplog):
+    email = db.fill(db.define(), [ADA]).c.email
+    add_trigger(db, engine, "on_change")
+    add_trigger(db, engine, "on_insert", "INSERT")
+    kms.rotate_key(db.index_key)
+    with pytest.raises(ValueError, match=r": on_change\. "):
+        reencrypt(engine, email, allowed_triggers=[])
+    with pytest.raises(TypeError, match="list of names"):
+        reencrypt(engine, email, allowed_triggers="on_change")
+    assert db.run("SELECT tenant FROM users") == [(1,)]
+    assert reencrypt(engine, email, allowed_triggers=["on_change"]) == Reencryption(1, 0, {})
+    assert "has triggers" not in caplog.text
+    kms.rotate_key(db.index_key)
+    assert reencrypt(engine, email) == Reencryption(1, 0, {})
+    assert "has triggers" in caplog.text
+
+
+@pytest.mark.parametrize("create_engine", ["postgresql"], indirect=True)
+def test_triggers_are_found_in_the_partitions_of_a_translated_schema(db, engine):
+    db.run('CREATE SCHEMA "Acme"')
+    translated = engine.execution_options(schema_translate_map={None: "Acme"})
+    db.run('CREATE TABLE "Acme".users (id int, tenant int, email bytea) PARTITION BY RANGE (id)')
+    db.run('CREATE TABLE rest PARTITION OF "Acme".users DEFAULT')
+    add_trigger(db, engine, "on_change", table="rest")
+    with pytest.raises(ValueError, match="on_change"):
+        reencrypt(translated, db.define().c.email, allowed_triggers=[])
+    db.run('DROP SCHEMA "Acme" CASCADE')
+
+
+@pytest.mark.parametrize("create_engine", ["postgresql"], indirect=True)
+def test_the_guide_fires_no_trigger(db, guide, kms, engine):
+    table = db.fill(db.define(kind=sa.Text(), unique=True))
+    db.run("ALTER TABLE users ADD passport bytea")
+    add_trigger(db, engine, "on_change")
+    with pytest.raises(RuntimeError, match="on_change"):
+        run_upgrade(guide, engine)
+    assert db.read(table) == EMAILS
+    db.run("ALTER TABLE users DISABLE TRIGGER on_change")
+    run_upgrade(guide, engine)
+    db.run("ALTER TABLE users ENABLE TRIGGER on_change")
+    kms.rotate_key("users-index")
+    with pytest.raises(ValueError, match="on_change"):
+        guide["reencrypt_users"](engine)
+    db.run("CREATE ROLE reencryptor LOGIN IN ROLE pg_read_all_data, pg_write_all_data")
+    db.run("ALTER ROLE reencryptor SET session_replication_role = replica")
+    assert guide["reencrypt_users"](
+        sa.create_engine(engine.url.set(username="reencryptor"), poolclass=sa.NullPool)
+    )
+    assert db.run("SELECT DISTINCT tenant FROM users") == [(1,)]
+
+
+@pytest.mark.parametrize("create_engine", ["postgresql"], indirect=True)
+def test_another_writer_does_not_end_a_reencryption_under_repeatable_read(db, kms, engine):
+    table = db.fill(db.define(), [ADA])
+    kms.rotate_key(db.index_key)
+    strict = engine.execution_options(isolation_level="REPEATABLE READ")
+
+    @sa.event.listens_for(strict, "before_cursor_execute")
+    def write_first(connection, cursor, statement, *_):
+        if statement.startswith("UPDATE"):
+            cursor.execute("SELECT 1")  # takes the snapshot, as an update does before it waits for a lock
+            db.run("UPDATE users SET tenant = 2")
+
+    assert reencrypt(strict, table.c.email) == Reencryption(1, 0, {})
