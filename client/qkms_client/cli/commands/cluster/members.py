@@ -168,7 +168,7 @@ def remove(settings: Settings, node_id: str, no_wait: bool, yes: bool, request_i
             removal_risks.confirm_loss_of_routes(node_id, found)
         removal_risks.warn_of_last_site(node_id, found)
         change = client.remove_member(node_id, request_id=request_id)
-        if change.replayed:
+        if request_id and change.replayed:  # without a given id, only the SDK has repeated the request
             _follow_replay(client, settings, change, "removed", no_wait)
             return
         if any(member.id == node_id and SIGNING in member.duties for member in found):

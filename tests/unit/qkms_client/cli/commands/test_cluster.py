@@ -127,3 +127,15 @@ def test_a_replacement_warns_that_an_empty_host_keeps_the_addresses(qkms: Line) 
     replace = ("replace", "memory-1", "memory-1", "--dry-run")
     assert "--host is empty" in qkms(*replace, "--host", "").stderr
     assert "--host is empty" not in qkms(*replace).stderr
+
+
+def test_a_removal_that_only_the_sdk_has_repeated_counts_as_new(qkms, monkeypatch):
+    remove_member = Client.remove_member
+
+    def remove_twice(client, node_id, **_):
+        first = remove_member(client, node_id)
+        return remove_member(client, node_id, request_id=first.request_id)
+
+    qkms("add", "node-77", "--raft-address", "127.0.0.77:5", "--rpc-address", "127.0.0.77:6", "--no-wait")
+    monkeypatch.setattr(Client, "remove_member", remove_twice)
+    assert "node-77 is no longer a member" in qkms("remove", "node-77").output
