@@ -28,6 +28,11 @@ from qkms_client.types import MemberRole, ReplacementStep
 from qkms_client.types import ReplacementAction as Action
 
 POLL_S = 0.5
+GAP_S = 120.0
+"""How long --no-wait tries to get from the removal of OLD to the addition of NEW.
+
+If OLD was its site's only node, the leader soon gives that site up, and makes a root without QKD.
+"""
 RESUME = "run the same command again, without --new-token; it continues where it stopped"
 _FROM_OLD = "Default: that of OLD, at --host."
 
@@ -74,7 +79,8 @@ def replace(
 
     Adds NEW, prints the command to run on its host, waits until it holds the root, promotes it, and removes OLD.
     NEW gets the role, site, seal mode, listeners and duties of OLD, which may be dead or already removed. To give
-    NEW the id, an address or the SAE id of OLD, stop OLD first; it is then removed first.
+    NEW the id, an address or the SAE id of OLD, stop OLD first. It is then removed first, and even --no-wait
+    waits up to two minutes to add NEW.
 
     The command warns before the cluster can take fewer failures. It keeps OLD while that is the only node that
     signs certificates or enrols nodes, and while no QKD root could follow its removal. It waits for --timeout, or
@@ -178,7 +184,7 @@ class _Replacement:
 
     def take_steps(self, plan: Callable[[], ReplacementStep], limit_s: float) -> bool:
         """Returns whether the replacement is complete; False if it still has to wait after `limit_s`."""
-        deadline = time.monotonic() + limit_s
+        begun = time.monotonic()
         while True:
             try:
                 self.progress.last = step = self._wait_for_signing(plan())
@@ -191,7 +197,8 @@ class _Replacement:
             else:
                 if step.action is Action.DONE:
                     return True
-            if time.monotonic() >= deadline:
+            is_in_gap = self.has_confirmed and not self.progress.last.successor.role
+            if time.monotonic() - begun >= (limit_s or (GAP_S if is_in_gap else 0)):
                 return False
             time.sleep(POLL_S)
 

@@ -79,3 +79,22 @@ def test_bad_input_changes_nothing(run, qkms, tmp_path):
     assert run("--host", "127.0.0.4").exit_code == 2
     assert "no node can enrol node-4" in qkms(*REPLACE, *ADDRESSES).stderr
     assert "node-4" not in qkms("members").stdout
+
+
+def lose_removal_responses(monkeypatch):
+    remove_member = Client.remove_member
+
+    def remove(*arguments, **options):
+        remove_member(*arguments, **options)
+        raise errors.OutcomeUnknown("no response")
+
+    monkeypatch.setattr(Client, "remove_member", remove)
+
+
+def test_no_wait_does_not_stop_between_the_removal_and_the_addition(run, qkms, monkeypatch):
+    """The site would stay without a node, and the next root would have no QKD."""
+    server = ("--server", "127.0.0.1:7")
+    assert qkms("add", "node-4", *ADDRESSES, *server, "--no-wait").exit_code == 0
+    lose_removal_responses(monkeypatch)
+    done = qkms("replace", "node-4", "node-4", *server, "--no-wait")
+    assert (done.exit_code, "The token: node-4." in done.stdout) == (0, True), done.output
