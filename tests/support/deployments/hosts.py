@@ -35,7 +35,8 @@ case $1 in start | stop | restart) ;; *) exit 0 ;; esac
 node=${2#*@}
 if [ -e /run/node.pid ]; then
     kill $(cat /run/node.pid)
-    flock /var/lib/qkms/$node/data/lock rm -rf /run/node.pid /run/credentials/$2.service
+    while [ -e /proc/$(cat /run/node.pid) ]; do sleep 0.1; done
+    rm -rf /run/node.pid /run/credentials/$2.service
 fi
 [ "$1" != stop ] || exit 0
 command=$(cat /etc/systemd/system/qkms-node@.service /etc/systemd/system/$2.service.d/*.conf |
