@@ -129,6 +129,17 @@ async def test_a_revocation_locks_out_a_stolen_node_that_cannot_be_removed_yet(s
     assert (await decrypt()).plaintext == b"secret"
 
 
+@pytest.mark.xfail(strict=True, raises=errors.RootNotReady, reason="a witness takes no revocation from a client")
+@cluster(sites=WITNESS)
+async def test_a_witness_locks_out_a_stolen_node_without_its_help(sim):
+    stolen = CertificateSelector(principal=Identity("node", "node-1").uri)
+    with sim.hosts["node-2"].keep_down():
+        await sim.hosts["node-2"].stop()
+        async with sim.connect(OPERATOR, ["node-3"]) as operator:
+            await operator.revoke_certificates(stolen, force=True, timeout=3)
+        assert await sim.wait_until(lambda: not read_status(sim.hosts["node-3"]).connected, 2)
+
+
 @cluster(sites=WITNESS)
 async def test_a_backup_saves_the_keys_if_the_heir_fails_during_the_removal(sim):
     decrypt = await encrypt(sim)

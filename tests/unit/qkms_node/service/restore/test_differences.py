@@ -1,5 +1,6 @@
 """A restore compares the folders that `qkms-node init` has written with the records of the lost nodes."""
 
+import socket
 import tomllib
 from pathlib import Path
 
@@ -231,8 +232,29 @@ def test_the_report_names_its_guesses_and_leaves_no_empty_site():
     assert sites.commands[-2:] == ("qkms sites remove a", "qkms sites remove west-1")
 
 
-@pytest.mark.parametrize(("old", "new"), [("127.0.0.1", "localhost"), ("localhost", "127.0.0.1")])
-def test_a_former_witness_is_recognised_under_another_name(old, new):
+def test_an_emptied_site_loses_its_link_and_its_preference_before_it_is_removed():
+    topology = tomllib.loads(edit_example("witness", {}).decode())
+    topology["nodes"].append({"id": "west-2", "site": "west", "address": "127.0.0.1:9131"})
+    Path("sites.toml").write_text(tomli_w.dumps(topology))
+    init("old", "--topology sites.toml")
+    topology["cluster"]["preferred_site"] = "north"
+    topology["sites"].append({"id": "north"})
+    topology["nodes"][-1]["site"] = "north"
+    topology["kmes"].append({"id": "kme-north", "site": "north", "url": "https://127.0.0.1:9303"})
+    topology["links"].append({"kmes": ["kme-west", "kme-north"], "km": 1})
+    Path("split.toml").write_text(tomli_w.dumps(topology))
+    init("new", "--topology split.toml")
+    [sites] = (each for each in compare().differences if each.name == "sites and links")
+    assert sites.commands[-4:] == (
+        "qkms sites move west-2 west",
+        "qkms sites unlink west north",
+        "qkms sites prefer west",
+        "qkms sites remove north",
+    )
+
+
+def require_refusal_of_b(old, new):
+    """The lost witness had the host `old`, and the new node b has `new`, with the same port."""
     init_sites("old")
     lost = deploy("old")
     backup = State()
@@ -242,3 +264,22 @@ def test_a_former_witness_is_recognised_under_another_name(old, new):
     cluster = deploy("new")
     with pytest.raises(Refusal, match="would go to b, whose"):
         require_no_former_witness(backup, cluster.members.values(), cluster.topology, "a")
+
+
+@pytest.mark.parametrize(("old", "new"), [("127.0.0.1", "localhost"), ("localhost", "127.0.0.1")])
+def test_a_former_witness_is_recognised_under_another_name(old, new):
+    require_refusal_of_b(old, new)
+
+
+@pytest.mark.xfail(strict=True, raises=pytest.fail.Exception, reason="a backup does not identify a machine")
+def test_a_former_witness_is_recognised_at_its_other_ip_address():
+    require_refusal_of_b("[::1]", "127.0.0.1")
+
+
+@pytest.mark.xfail(strict=True, raises=pytest.fail.Exception, reason="a failed lookup counts as another machine")
+def test_a_former_witness_is_recognised_while_dns_is_down(monkeypatch):
+    def fail(*_, **__):
+        raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
+
+    monkeypatch.setattr(socket, "getaddrinfo", fail)
+    require_refusal_of_b("localhost", "127.0.0.1")
