@@ -127,6 +127,15 @@ def promtool() -> str:
     return found
 
 
+def require_firing(promtool, tmp_path, series, firing):
+    case = {"interval": "1m", "input_series": series, "promql_expr_test": [firing]}
+    tests = tmp_path / "tests.yml"  # JSON is YAML
+    tests.write_text(json.dumps({"rule_files": [str(ALERTS)], "tests": [case]}))
+    for command in (["check", "rules", str(ALERTS)], ["test", "rules", str(tests)]):
+        done = subprocess.run([promtool, *command], capture_output=True, text=True, check=False)
+        assert done.returncode == 0, done.stdout + done.stderr
+
+
 def test_each_alert_fires_for_its_fault_alone(promtool: str, tmp_path: Path) -> None:
     alerts = re.findall(r"- alert: (\w+)", ALERTS.read_text())
     assert set(clusters()) == {"", *alerts}
@@ -143,12 +152,7 @@ def test_each_alert_fires_for_its_fault_alone(promtool: str, tmp_path: Path) -> 
             *({"labels": f'{{job="qkms-{alert}", alertname="{alert}"}}', "value": 1} for alert in alerts),
         ],
     }
-    case = {"interval": "1m", "input_series": series, "promql_expr_test": [firing]}
-    tests = tmp_path / "tests.yml"  # JSON is YAML
-    tests.write_text(json.dumps({"rule_files": [str(ALERTS)], "tests": [case]}))
-    for command in (["check", "rules", str(ALERTS)], ["test", "rules", str(tests)]):
-        done = subprocess.run([promtool, *command], capture_output=True, text=True, check=False)
-        assert done.returncode == 0, done.stdout + done.stderr
+    require_firing(promtool, tmp_path, series, firing)
 
 
 def test_without_a_schedule_a_backup_is_old_after_two_days(promtool: str, tmp_path: Path) -> None:
@@ -163,10 +167,7 @@ def test_without_a_schedule_a_backup_is_old_after_two_days(promtool: str, tmp_pa
         "eval_time": "20m",
         "exp_samples": [{"labels": f'{{job="{job}"}}', "value": 1} for job in ("stopped", "never")],
     }
-    case = {"interval": "1m", "input_series": series, "promql_expr_test": [firing]}
-    (tests := tmp_path / "tests.yml").write_text(json.dumps({"rule_files": [str(ALERTS)], "tests": [case]}))
-    done = subprocess.run([promtool, "test", "rules", str(tests)], capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
+    require_firing(promtool, tmp_path, series, firing)
 
 
 def test_a_disk_is_slow_if_many_of_its_syncs_are(promtool: str, tmp_path: Path) -> None:
@@ -186,10 +187,22 @@ def test_a_disk_is_slow_if_many_of_its_syncs_are(promtool: str, tmp_path: Path) 
         "eval_time": "9m",
         "exp_samples": [{"labels": '{job="often"}', "value": 1}],
     }
-    case = {"interval": "1m", "input_series": series, "promql_expr_test": [firing]}
-    (tests := tmp_path / "tests.yml").write_text(json.dumps({"rule_files": [str(ALERTS)], "tests": [case]}))
-    done = subprocess.run([promtool, "test", "rules", str(tests)], capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
+    require_firing(promtool, tmp_path, series, firing)
+
+
+def test_elections_count_from_the_first_scrape_but_not_at_a_node_that_returns(promtool, tmp_path):
+    terms = {"restless": ("1+3x6", "1+3x6"), "returned": ("50x6", "1 50x5")}
+    series = [
+        {"series": f'qkms_raft_term{{job="{job}", instance="node-{number}"}}', "values": values}
+        for job, nodes in terms.items()
+        for number, values in enumerate(nodes, 1)
+    ]
+    firing = {
+        "expr": 'count by (job) (ALERTS{alertstate="firing", alertname="QkmsFrequentElections"})',
+        "eval_time": "6m",
+        "exp_samples": [{"labels": '{job="restless"}', "value": 1}],
+    }
+    require_firing(promtool, tmp_path, series, firing)
 
 
 def test_the_alerts_cover_the_catalogue(promtool: str, tmp_path: Path) -> None:
@@ -216,10 +229,7 @@ def test_the_alerts_cover_the_catalogue(promtool: str, tmp_path: Path) -> None:
         "eval_time": "10m",
         "exp_samples": [{"labels": f'{{code="{code}"}}', "value": 1} for code in general],
     }
-    case = {"interval": "1m", "input_series": series, "promql_expr_test": [firing]}
-    (tests := tmp_path / "tests.yml").write_text(json.dumps({"rule_files": [str(ALERTS)], "tests": [case]}))
-    done = subprocess.run([promtool, "test", "rules", str(tests)], capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
+    require_firing(promtool, tmp_path, series, firing)
 
 
 async def test_every_metric_exists(tmp_path: Path) -> None:

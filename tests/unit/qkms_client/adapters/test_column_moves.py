@@ -465,6 +465,18 @@ def test_triggers_are_found_in_the_partitions_of_a_translated_schema(db, engine)
 
 
 @pytest.mark.parametrize("create_engine", ["postgresql"], indirect=True)
+def test_the_guide_fires_no_trigger_of_a_child_table(db, guide, engine, monkeypatch):
+    db.fill(db.define(kind=sa.Text(), unique=True))
+    db.run("CREATE TABLE former_users () INHERITS (users)")
+    db.run("INSERT INTO former_users (id, tenant, email) VALUES (1000, 1, 'former@example.org')")
+    add_trigger(db, engine, "on_change", table="former_users")
+    monkeypatch.setitem(guide["upgrade"].__globals__, "PLAIN", guide["PLAIN"] + "|TABLE former_users")
+    with pytest.raises(ValueError, match="on_change"):
+        run_upgrade(guide, engine)
+    assert db.run("SELECT tenant FROM former_users") == [(1,)]
+
+
+@pytest.mark.parametrize("create_engine", ["postgresql"], indirect=True)
 def test_the_guide_fires_no_trigger(db, guide, kms, engine):
     table = db.fill(db.define(kind=sa.Text(), unique=True))
     db.run("ALTER TABLE users ADD passport bytea")
