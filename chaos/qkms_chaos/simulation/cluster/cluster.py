@@ -24,7 +24,7 @@ from qkms_chaos.simulation.cluster.configuration import (
 )
 from qkms_chaos.simulation.cluster.consensus import Engine
 from qkms_chaos.simulation.cluster.host import Host
-from qkms_chaos.simulation.cluster.pki import issue, open_pki
+from qkms_chaos.simulation.cluster.pki import issue, issue_new, open_pki
 from qkms_chaos.simulation.cluster.plan import Plan
 from qkms_chaos.simulation.cluster.qkd.network import QkdNetwork
 from qkms_chaos.simulation.cluster.qkd.site import DEAD
@@ -41,6 +41,7 @@ from qkms_node.consensus.model.files import lock_data_dir
 from qkms_node.consensus.model.settings import KIB, Limits
 from qkms_node.consensus.raft import snapshots
 from qkms_node.consensus.tick_thread import TickThread
+from qkms_node.ledger.certificates.matching import node_principal
 from qkms_node.ledger.store.queues import in_memory
 from qkms_node.service.ledger.scratch_files import Scratch
 from qkms_node.service.work.process import WorkerProcesses
@@ -123,7 +124,9 @@ class Cluster:
         """Configures a node on a machine, and starts it."""
         self.runtime.get_machine(name_settings_disk(name)).disk.wipe()
         qkd = None if self.qkd is None else self.qkd.section(name)
-        config = write_config(self.plan, name, members, qkd, joining)
+        revoked_before_ms = self.truth.revoked_before_ms.get(node_principal(name), 0) if joining else 0
+        issued = issue_new(Identity("node", name), revoked_before_ms)
+        config = write_config(self.plan, name, members, qkd, issued, joining)
         config = replace(config, cluster=replace(config.cluster, await_restore=await_restore))
         self.hosts[name].config = self._configure(config)
         self.hosts[name].start()

@@ -7,8 +7,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from qkms.fs.atomic import replace_durably
-from qkms.pki.development import Identity
-from qkms_chaos.simulation.cluster.pki import issue_new, open_pki
+from qkms.pki.development import Identity, Material
+from qkms_chaos.simulation.cluster.pki import open_pki
 from qkms_chaos.simulation.cluster.plan import Plan
 from qkms_chaos.simulation.cluster.qkd.plan import name_kme
 from qkms_chaos.simulation.cluster.sites import Sites
@@ -40,11 +40,12 @@ def name_settings_disk(name: str) -> str:
     return f"{name}-etc"
 
 
-def write_config(plan: Plan, name: str, members: Iterable[str], qkd: QkdSection | None, joining: bool) -> Config:
+def write_config(
+    plan: Plan, name: str, members: Iterable[str], qkd: QkdSection | None, issued: Material, joining: bool
+) -> Config:
     """Returns the configuration, and writes the files that it names."""
     etc = Path(ROOT, name_settings_disk(name))
     me = get_member(name)
-    issued = issue_new(Identity("node", name))
     tls = sections.TlsSection(ca=etc / "ca.pem", certificate=etc / "node.pem", private_key=etc / "node.key")
     for field in ("ca", "certificate", "private_key"):
         getattr(tls, field).write_bytes(getattr(issued, field).read_bytes())

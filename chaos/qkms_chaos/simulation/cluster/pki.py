@@ -6,12 +6,14 @@ import random
 import shutil
 import ssl
 import tempfile
+import time
 from datetime import UTC, datetime, timedelta
 from functools import cache
 from pathlib import Path
 
-from qkms.pki import authority
+from qkms.pki import authority, leaf
 from qkms.pki.development import DevelopmentPki, Identity, Material
+from qkms.pki.identifiers import generate_serial
 from qkms_chaos.simulation.cluster.runtime.patches import Patches
 
 BEGIN = datetime(2020, 1, 1, tzinfo=UTC)
@@ -35,9 +37,14 @@ def issue(identity: Identity) -> Material:
     return issue_new(identity)
 
 
-def issue_new(identity: Identity) -> Material:
-    """Overwrites the files of `identity`. A node needs a new certificate, because a removal revokes its last."""
-    with _spare_the_seed():
+def issue_new(identity: Identity, revoked_before_ms: int = 0) -> Material:
+    """Overwrites the files of `identity`. A node needs a new certificate, because a removal revokes its last.
+
+    As in an enrolment, the certificate is never dated before that revocation, even if the ledger's time is ahead.
+    """
+    issue_ms = max(time.time_ns() // 1_000_000, revoked_before_ms)
+    with _spare_the_seed() as patches:
+        patches.patch(leaf, "generate_serial", lambda: generate_serial(issue_ms))
         return open_pki().issue(identity, not_before=BEGIN, not_after=END)
 
 

@@ -70,6 +70,8 @@ class Truth:
         self.effects: dict[str, int] = {}
         """The revision at which each request changed the ledger, by request id."""
         self.members: dict[str, MemberRecord] = {}
+        self.revoked_before_ms: dict[str, int] = {}
+        """For each principal that is revoked as a whole, the time from which its certificates are valid again."""
         self.roots: dict[int, RootRecord] = {}
         self.active_epoch = self.time_ms = 0
         self.lost_logs = 0
@@ -177,6 +179,8 @@ class Truth:
             self.history.append(facts)
             self.events += [event for event in state.events if event.revision > before.revision]
             self.members = dict(sorted(state.members.items()))
+            selectors = (record.selector for record in state.revocations.values())
+            self.revoked_before_ms = {s.principal: s.issued_before_ms for s in selectors if s.issued_before_ms}
             self.roots = dict(sorted(state.roots.items()))
             self.active_epoch = state.active_epoch
         for listener in self.listeners:
