@@ -15,7 +15,15 @@ ROOT = Path(__file__).parents[2]
 def test_the_changelog_begins_with_this_version() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     newest = re.findall(r"^## (\S+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)[0]
-    assert newest == project["version"] == version("qkms")
+    assert project["version"] == version("qkms")
+    assert newest == project["version"].removesuffix("-dev")
+
+
+@pytest.mark.parametrize("page", ["CHANGELOG.md", "docs/operate/upgrade.md"])
+def test_only_work_in_progress_calls_itself_unreleased(page):
+    text = (ROOT / page).read_text()
+    assert text.count("unreleased") == version("qkms").endswith("-dev")
+    assert not re.search(r"(?m)^#.*unreleased", text), "a heading's anchor would change with the release"
 
 
 @pytest.mark.node

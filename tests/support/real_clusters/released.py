@@ -11,8 +11,8 @@ from pathlib import Path
 from qkms_dev.cluster.process import Process
 
 ROOT = Path(__file__).parents[3]
-LAST = "e358c64"
-"""The commit of the last release, 0.8.0."""
+LAST = "3c3d6d3"
+"""The commit of the last release, 0.9.0."""
 
 
 def install(commit: str = "c338fb7") -> Path:

@@ -16,6 +16,7 @@ _VARIABLE = {
     r"\bepochs \d+": r"epochs \d+(?:, \d+)*",
     r"\b(?:leader|follower)\b": r"(?:leader|follower)",
     r"\b[0-9a-fA-F]{8,}\b": r"[0-9a-fA-F]+",
+    r"(?<![\d.])0\.\d+\.\d+": r"0\.\d+\.\d+(?:-dev)?",
     r"\d+(?! node failure)": r"\d+",
     r" +": r" +",
 }

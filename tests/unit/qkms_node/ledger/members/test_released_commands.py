@@ -15,9 +15,18 @@ from tests.vectors.record_command_schemas import describe_commands
 
 from qkms_node.ledger.commands import COMMANDS
 from qkms_node.ledger.members.cluster_version import SUPPORTED, required_version
+from real_clusters.released import LAST
 
 VECTORS = Path(__file__).parents[4] / "vectors"
-RELEASES = {"d45fc42": 11, "163f2b6": 12, "7989696": 13, "7e9d28c": 14, "e5bd220": 15, "e358c64": 16}
+RELEASES = {
+    "d45fc42": 11,
+    "163f2b6": 12,
+    "7989696": 13,
+    "7e9d28c": 14,
+    "e5bd220": 15,
+    "e358c64": 16,
+    "3c3d6d3": 17,
+}
 """The cluster version of each recorded release. The commands of 0.2.0 have the same schemas as those of 0.3.0."""
 SCALARS = {
     inspect.NoneType: [None],
@@ -106,4 +115,4 @@ def test_released_fields_keep_their_defaults_and_new_fields_are_optional(commit)
 
 
 def test_the_last_release_is_recorded():
-    assert max(RELEASES.values()) == SUPPORTED - 1
+    assert RELEASES[LAST] in (SUPPORTED - 1, SUPPORTED)
