@@ -5,7 +5,6 @@ and what to do next. `api.errors` maps codes to gRPC statuses. No error contains
 """
 
 import asyncio
-from pathlib import Path
 from typing import Any, Self, TypeVar
 
 from qkms.crypto.limits import FieldRefused
@@ -53,15 +52,6 @@ def discard_outcome(future: asyncio.Future[Any]) -> None:
         future.result()  # unlike `exception`, this hands the traceback over
     except (Exception, asyncio.CancelledError) as error:
         detach(error)
-
-
-def fault(error: BaseException) -> dict[str, str]:
-    """Type and location of an unexpected exception, for the log. The text is left out: it may hold a secret."""
-    frame = error.__traceback__
-    while frame is not None and frame.tb_next is not None:
-        frame = frame.tb_next
-    where = f"{Path(frame.tb_frame.f_code.co_filename).name}:{frame.tb_lineno}" if frame else "?"
-    return {"kind": type(error).__name__, "where": where}
 
 
 class Unidentified(QkmsError):

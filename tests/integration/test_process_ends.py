@@ -114,7 +114,9 @@ def test_dead_thread_ends_the_node_even_if_stopping_hangs(serve):
     command = [sys.executable, "-c", DEAD_AUDIT_THREAD, *serve]
     done = subprocess.run(command, capture_output=True, text=True, timeout=patient(30))
     assert done.returncode == 1
-    assert '"reason": "thread qkms-audit: LookupError at <string>:8", "event": "node.failed"' in done.stderr
+    assert re.search(
+        r'thread qkms-audit: LookupError at <string>:8 from \w+.py:\d+", "event": "node.failed"', done.stderr
+    )
     assert "secret" not in done.stderr
 
 

@@ -23,6 +23,7 @@ from collections.abc import Callable
 from threading import Event
 from uuid import UUID
 
+from qkms.faults import describe_fault
 from qkms_client.agent.events import EventSink, Reporter
 from qkms_client.agent.installer import Installer
 from qkms_client.agent.key_agreement import AttemptFailed, Initiator, KeyAgreement, Responder, StaleSession
@@ -137,6 +138,8 @@ class Agent:
             self._wait(error.code, str(error))
         except QkmsError as error:
             self._wait(error.reason, error.message)
+        except Exception as error:  # the peer's messages must not end the rotation of keys
+            self._wait("INTERNAL", f"the attempt failed with {describe_fault(error)}; report this as a bug")
 
     def _install(self, key: AgreedKey) -> None:
         """Installs a key that both ends hold. Safe to retry after a QkmsError."""

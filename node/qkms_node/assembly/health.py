@@ -23,10 +23,17 @@ class Health:
         base.metrics.health_checked(dict.fromkeys(checks, False))
 
     async def run(self) -> None:
-        """Runs forever."""
-        while True:
-            self._update()
-            await asyncio.sleep(PERIOD_S)
+        """Runs forever. If an update fails, the node counts as not ready until the next one succeeds."""
+        try:
+            while True:
+                self._update()
+                await asyncio.sleep(PERIOD_S)
+        except Exception:
+            self._base.metrics.health_checked(dict.fromkeys(self._base.metrics.health, False))
+            keys = (each.full_name for each in KEY_SERVICES)
+            for service in (READY, READ, WRITE, AUDIT, CERTIFICATE, DISK, CLOCK, *keys):
+                self.service.set(service, False)
+            raise
 
     def stop(self) -> None:
         """Tells every load balancer that the node is stopping."""

@@ -6,20 +6,19 @@ loops end, a leader hands over, the replica stops, and secrets are wiped.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 import structlog
 
+from qkms.faults import describe_fault
 from qkms_node.assembly.background import Background
 from qkms_node.assembly.foundation import Foundation
 from qkms_node.assembly.health import Health
 from qkms_node.assembly.listeners import Listeners
 from qkms_node.config.node import Config
 from qkms_node.consensus.model.replica import Replica, StateMachine
-from qkms_node.errors import fault
 from qkms_node.ledger.sites.topology import Topology
 from qkms_node.ledger.state import State
-from qkms_node.service.maintenance.loop import supervise
 from qkms_node.service.qkd.links import Links
 from qkms_node.telemetry.sites import SiteState
 
@@ -69,13 +68,19 @@ class Node:
         self._follow_role()
         await self._listeners.start()
         loops = self._background.loops(renews_certificate=not self._is_rehearsal) | {
-            "health": self._health.run(),
-            "rejoining": self.base.rejoining.run(),
-            "inventory": supervise("inventory", self.base.inventory.run),
-            "role": self._watch_role(),
+            "health": self._health.run,
+            "rejoining": self.base.rejoining.run,
+            "inventory": self.base.inventory.run,
+            "role": self._watch_role,
+            **self._listeners.evictions,
         }
-        self._tasks = [asyncio.create_task(loop, name=name) for name, loop in loops.items()]
+        for name, loop in loops.items():
+            self.start_loop(name, loop)
         log.info("node.ready", node=self._config.node.id, rpc=self._config.rpc.listen)
+
+    def start_loop(self, name: str, loop: Callable[[], Awaitable[None]]) -> None:
+        """Runs `loop` until the node stops, and restarts it whenever it fails."""
+        self._tasks.append(asyncio.create_task(self.base.supervisor.supervise(name, loop), name=name))
 
     async def wait_root(self) -> None:
         """Returns when this node holds an active root; at a witness, when the cluster has one."""
@@ -108,7 +113,10 @@ class Node:
             return self.base.members.topology(state)
 
     async def wait_failed(self) -> str:
-        """Returns the reason when a part of the node has failed, so that the node must stop."""
+        """Returns the reason when a part of the node has failed, so that the node must stop.
+
+        Those parts are the replica, and the loops that disconnect revoked callers. Other loops are restarted.
+        """
         fatal = asyncio.create_task(self.base.replica.wait_fatal(), name="replica")
         tasks = [fatal, *self._tasks, *self._listeners.list_tasks()]
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -118,7 +126,7 @@ class Node:
             return f"replica: {fatal.result()}"
         if failed.cancelled() or (error := failed.exception()) is None:
             return f"{failed.get_name()} ended"
-        return "{}: {kind} at {where}".format(failed.get_name(), **fault(error))
+        return f"{failed.get_name()}: {describe_fault(error)}"
 
     async def stop(self) -> None:
         """Drains and stops everything, within rpc.drain_ms and a few seconds."""

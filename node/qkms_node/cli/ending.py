@@ -14,7 +14,7 @@ import structlog
 
 from qkms.cli.exits import FAILED
 from qkms.cli.log_queue import flush_output
-from qkms_node.errors import fault
+from qkms.faults import fault
 
 log = structlog.get_logger(__name__)
 

@@ -12,10 +12,10 @@ from typing import Any, Protocol
 
 import structlog
 
+from qkms.faults import fault
 from qkms.tls import Chain, Context, Session, TlsError
 from qkms_node.api.caller import Caller, add_address
 from qkms_node.api.turns import Account, Turns
-from qkms_node.errors import fault
 
 log = structlog.get_logger(__name__)
 

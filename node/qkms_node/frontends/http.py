@@ -16,11 +16,12 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 import structlog
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 
+from qkms.faults import fault
 from qkms.tls import Chain
 from qkms_node.api.caller import Caller
 from qkms_node.api.limiter import Budget
 from qkms_node.api.turns import SMALL_BYTES, Account, Turns, choose_account
-from qkms_node.errors import QkmsError, fault
+from qkms_node.errors import QkmsError
 from qkms_node.frontends.request_response import ARRIVAL_S, UNAUTHENTICATED_BYTES, RequestResponseProtocol
 
 log = structlog.get_logger(__name__)

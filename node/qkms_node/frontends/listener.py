@@ -15,6 +15,7 @@ from math import inf
 
 import structlog
 
+from qkms.faults import fault
 from qkms.net.sockets import open_listeners
 from qkms.pki.algorithms import CAPABLE_TLS, PAGE
 from qkms.pki.refusals import presents_ml_dsa
@@ -264,47 +265,62 @@ class Listener:
         now = time.monotonic()
         expired = time.time() - EXPIRED_S
         for connection, tracked in list(self._open.items()):
-            if connection.active:
-                connection.active = False
-                tracked.active_at = now
-                if connection.serving:
-                    self._screen.note_activity(connection.get_extra_info("caller"))
-            idle = now - tracked.active_at - self.settings.idle_s
-            if connection.serving and self._screen.is_revoked(connection.get_extra_info("caller")):
-                tracked.revoked_at = min(tracked.revoked_at, time.time())
-            overdue = (
-                max(idle, expired - min(tracked.chain.expires, tracked.revoked_at)) if tracked.chain else idle
-            )
-            if now > connection.deadline:
-                connection.time_out()
-            elif overdue > DRAIN_S:
-                connection.abort()
-            elif overdue > 0:
-                connection.drain(
-                    "revoked" if tracked.revoked_at < inf else "idle" if overdue == idle else "expired"
-                )
+            try:
+                self._check_times(connection, tracked, now, expired)
+            except Exception as error:
+                self._abort_unchecked(connection, error)
+
+    def _check_times(self, connection: Connection, tracked: _Tracked, now: float, expired: float) -> None:
+        if connection.active:
+            connection.active = False
+            tracked.active_at = now
+            if connection.serving:
+                self._screen.note_activity(connection.get_extra_info("caller"))
+        idle = now - tracked.active_at - self.settings.idle_s
+        if connection.serving and self._screen.is_revoked(connection.get_extra_info("caller")):
+            tracked.revoked_at = min(tracked.revoked_at, time.time())
+        overdue = max(idle, expired - min(tracked.chain.expires, tracked.revoked_at)) if tracked.chain else idle
+        if now > connection.deadline:
+            connection.time_out()
+        elif overdue > DRAIN_S:
+            connection.abort()
+        elif overdue > 0:
+            connection.drain("revoked" if tracked.revoked_at < inf else "idle" if overdue == idle else "expired")
 
     async def _enforce_trust(self, context: Context) -> None:
         """Closes the connections whose certificates or pre-shared keys `context` does not trust."""
         verified: dict[Chain, Chain | None] = {}
         for connection, tracked in [each for each in self._open.items() if each[1].verified_by is not context]:
-            chain = tracked.chain
-            session = connection.session
-            if session is not None and (identity := session.psk_identity):
-                tracked.verified_by = context
-                if context.psks.get(identity) != session.context.psks[identity]:
-                    self._distrust(connection)
-            if chain is None:
-                continue
-            if chain not in verified:
-                verified[chain] = context.verify(chain.certificates)
-                await asyncio.sleep(0)
-            now_trusted = verified[chain]
+            try:
+                await self._check_trust(connection, tracked, context, verified)
+            except Exception as error:
+                self._abort_unchecked(connection, error)
+
+    async def _check_trust(
+        self, connection: Connection, tracked: _Tracked, context: Context, verified: dict[Chain, Chain | None]
+    ) -> None:
+        chain = tracked.chain
+        session = connection.session
+        if session is not None and (identity := session.psk_identity):
             tracked.verified_by = context
-            if now_trusted is None or read_platform(now_trusted) != read_platform(chain):
+            if context.psks.get(identity) != session.context.psks[identity]:
                 self._distrust(connection)
-            elif now_trusted.anchor != chain.anchor:  # the CA was renewed, and the caller names the old one
-                connection.drain("untrusted")
+        if chain is None:
+            return
+        if chain not in verified:
+            verified[chain] = context.verify(chain.certificates)
+            await asyncio.sleep(0)
+        now_trusted = verified[chain]
+        tracked.verified_by = context
+        if now_trusted is None or read_platform(now_trusted) != read_platform(chain):
+            self._distrust(connection)
+        elif now_trusted.anchor != chain.anchor:  # the CA was renewed, and the caller names the old one
+            connection.drain("untrusted")
+
+    def _abort_unchecked(self, connection: Connection, error: Exception) -> None:
+        """Cuts a connection whose check has failed, because its certificate may be revoked. The sweep goes on."""
+        log.error("listener.sweep_failed", listener=self._name, **fault(error))
+        connection.abort()
 
     def _distrust(self, connection: Connection) -> None:
         self._warn("listener.no_longer_trusted", peer=_format_peer(connection))

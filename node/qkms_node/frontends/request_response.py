@@ -7,10 +7,11 @@ from typing import cast
 
 import structlog
 
+from qkms.faults import fault
 from qkms_node.api.caller import Caller
 from qkms_node.api.limiter import Budget
 from qkms_node.api.turns import Turns
-from qkms_node.errors import discard_outcome, fault
+from qkms_node.errors import discard_outcome
 from qkms_node.frontends.connection import Connection, ListenerProtocol
 
 log = structlog.get_logger(__name__)

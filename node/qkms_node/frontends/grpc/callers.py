@@ -16,9 +16,11 @@ from math import inf
 from typing import Any
 
 import grpc.aio
+import structlog
 
 from qkms import tls
 from qkms.crypto.unreadable import UNREADABLE
+from qkms.faults import fault
 from qkms.pki.renewal import validity
 from qkms.tls.reload import Reloader
 from qkms_node.access.identity import principal
@@ -27,6 +29,8 @@ from qkms_node.api.caller import ANONYMOUS, Caller, add_address
 from qkms_node.api.screen import Screen
 from qkms_node.errors import Unidentified
 from qkms_node.frontends.grpc.eviction import Eviction, split_peer
+
+log = structlog.get_logger(__name__)
 
 CHECK_FILES_S = 1.0
 MAX_CACHED = 16_384
@@ -132,7 +136,12 @@ class CertificateCallers(Callers):
 
     def _end_untrusted_streams(self) -> None:
         for deadline, caller in self._streams.items():
-            if not self.is_trusted(caller) and not deadline.expired():
+            try:
+                is_trusted = self.is_trusted(caller)
+            except Exception as error:
+                log.error("listener.sweep_failed", listener="rpc", **fault(error))
+                is_trusted = False
+            if not is_trusted and not deadline.expired():
                 deadline.reschedule(0)
 
     def _look_up(self, pem: bytes, read_name: Callable[[], str]) -> Caller:

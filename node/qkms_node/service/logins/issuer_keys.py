@@ -21,11 +21,11 @@ from typing import NamedTuple
 import msgspec
 import structlog
 
+from qkms.faults import fault
 from qkms.fs import lookup
 from qkms.fs.atomic import replace_durably
 from qkms_node.access.jwks import JwksInvalid, read_jwks
 from qkms_node.access.jwts import KeySet
-from qkms_node.errors import fault
 from qkms_node.ledger.issuers.records import IssuerRecord
 from qkms_node.service.ledger.freshness import Freshness
 from qkms_node.service.ledger.store import LedgerStore

@@ -1,4 +1,4 @@
-"""Runs the node's maintenance tasks, and restarts background loops that fail.
+"""Runs the node's maintenance tasks.
 
 The loop wakes when the ledger changes in more than the use of keys, a link or a peer's report changes, or a short
 period ends. Its tasks run in
@@ -8,15 +8,15 @@ retried. Keys are rotated by a separate loop (`keys.rotation`), because generati
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
 
 import structlog
 
+from qkms.faults import fault
 from qkms_node.consensus.model.replica import Replica, ReplicaStatus, Role
-from qkms_node.errors import QkmsError, fault
+from qkms_node.errors import QkmsError
 from qkms_node.ledger.state import State
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.ledger.store import LedgerStore
@@ -27,8 +27,6 @@ log = structlog.get_logger(__name__)
 PERIOD_S = 0.5
 PAUSE_S = 0.02
 """Limits how often the loop runs during a stream of writes."""
-RESTART_S = 1.0
-"""Delay before a failed loop restarts."""
 
 _Mark = tuple[int, ...]
 
@@ -149,17 +147,3 @@ def _mark(state: State) -> _Mark:
     )
     epochs = state.active_epoch, state.staged_epoch, state.root_requested, state.root_needed
     return (*epochs, *(table.changes for table in tables))
-
-
-async def supervise(name: str, loop: Callable[[], Coroutine[Any, Any, None]], pause_s: float = RESTART_S) -> None:
-    """Runs a loop forever. If it fails, logs the error and restarts it.
-
-    Errors in a loop come from the ledger, which every node has. If they ended this node, they would also end each
-    node that takes over its work.
-    """
-    while True:
-        try:
-            await loop()
-        except Exception as error:
-            log.error("node.loop_failed", loop=name, **fault(error))
-        await asyncio.sleep(pause_s)

@@ -7,6 +7,7 @@ the draws.
 """
 
 import asyncio
+import sqlite3
 import time
 import uuid
 from dataclasses import dataclass
@@ -14,6 +15,7 @@ from typing import TYPE_CHECKING
 
 import structlog
 
+from qkms.faults import fault
 from qkms_qkd.kme.config.settings import KeysSection, LinkSection
 from qkms_qkd.kme.faults import Faults
 from qkms_qkd.kme.link.channel import Channel, ChannelError, HelloRequiredError
@@ -79,7 +81,7 @@ class QuantumLink:
         return LinkState(up, self.runs_model, report)
 
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Runs until cancelled. Only a failure of the store ends it, because keys could then be used twice."""
         while True:
             pause_s = _IDLE_S
             try:
@@ -91,6 +93,11 @@ class QuantumLink:
             except ChannelError as error:
                 self._hello_sent = False
                 self._log_peer_error(str(error))
+            except sqlite3.Error:
+                raise
+            except Exception as error:
+                self._hello_sent = False
+                log.error("link.round_failed", peer=self.peer, **fault(error))
             await self._sleep(pause_s)
 
     async def set_faults(self, faults: Faults) -> LinkReport:

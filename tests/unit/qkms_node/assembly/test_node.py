@@ -1,10 +1,18 @@
-"""A node notices when one of its loops ends."""
+"""A node restarts its housekeeping, and stops if it can no longer disconnect revoked callers."""
+
+import asyncio
 
 import pytest
 
 from one_node.local_node import local_node
+from protocols.listening import until
+from qkms_node.assembly.health import Health
 from qkms_node.frontends import listener
 from qkms_node.frontends.grpc import callers
+from qkms_node.frontends.grpc.eviction import Eviction
+from qkms_node.service.cluster.rejoining import Rejoining
+from qkms_node.service.cluster.supersession import Supersession
+from qkms_node.service.maintenance import supervisor
 
 pytestmark = pytest.mark.node
 
@@ -27,3 +35,31 @@ async def test_dead_loop_of_a_listener_fails_the_node(tmp_path, monkeypatch, mod
         reason = await local.node.wait_failed()
     assert reason.startswith(f"{name}: LookupError at test_node.py:")
     assert "secret" not in reason
+
+
+@pytest.mark.slow
+async def test_failing_housekeeping_is_reported_and_resumes(tmp_path, monkeypatch):
+    def fail(*_):
+        raise LookupError("secret")
+
+    def count_findings():
+        labels = {"code": "task-failing", "severity": "warning"}
+        return base.metrics.registry.get_sample_value("qkms_finding", labels)
+
+    monkeypatch.setattr(supervisor, "RESTART_S", 0.01)
+    async with local_node(tmp_path) as local:
+        base = local.node.base
+        failed = asyncio.create_task(local.node.wait_failed())
+        await until(lambda: base.metrics.health["read"])
+        assert not count_findings()
+        steps = {Eviction: "_sweep", Rejoining: "_step", Supersession: "follow_mark", Health: "_update"}
+        with monkeypatch.context() as patch:
+            for owner, step in steps.items():
+                patch.setattr(owner, step, fail)
+            names = {"rpc eviction", "rejoining", "role", "health"}
+            await until(lambda: names <= {text.split('"')[1] for text in base.supervisor.list_findings()})
+            assert count_findings()
+            assert not base.metrics.health["read"]
+        await until(lambda: base.metrics.health["read"])
+        assert not failed.done()
+        failed.cancel()

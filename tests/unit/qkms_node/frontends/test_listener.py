@@ -238,3 +238,23 @@ def test_names_of_another_ca_have_one_share_of_the_connections():
     assert admits(7, "alice")
     limit.remove("kmip", 0)
     assert admits(8, "external:kmip/array-8")
+
+
+@pytest.mark.parametrize("check", ["_check_times", "_check_trust"])
+async def test_a_connection_that_cannot_be_checked_is_cut_alone(tmp_path, monkeypatch, check):
+    original = getattr(listener.Listener, check)
+
+    def fail_for_bob(self, checked, *arguments):
+        if checked.get_extra_info("caller").principal.endswith("bob"):
+            raise LookupError
+        return original(self, checked, *arguments)
+
+    async with listening(tmp_path, Echo) as served:
+        bob, _ = await opened(served, "bob")
+        alice = await opened(served, "alice")
+        monkeypatch.setattr(listener.Listener, check, fail_for_bob)
+        with served.ca.open("a") as file:
+            file.write("\n")
+        assert await is_closed(bob)
+        assert await echoes(alice)
+        assert not served.listener.sweeper.done()

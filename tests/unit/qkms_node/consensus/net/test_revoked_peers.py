@@ -1,12 +1,15 @@
-"""Raft drops and refuses a member whose certificate is revoked."""
+"""Raft drops and refuses a member whose certificate is revoked, or cannot be checked."""
 
 from contextlib import nullcontext
 from dataclasses import replace
 
+import pytest
+
 from consensus_rigs.meshes import closing, run, start
 from ledgers.ledger_world import LedgerWorld, request
+from qkms_node.access import revocations
 from qkms_node.access.revocations import explain_peer_refusal
-from qkms_node.consensus.net import mesh
+from qkms_node.consensus.net import frames, mesh
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.certificates.records import Selector
 from qkms_node.ledger.members.cluster_version import RECOVERY
@@ -53,3 +56,25 @@ def test_removed_member_keeps_its_route_until_its_id_is_used_again(authority, th
         world.do(c.AddMember(request(), "node-2", "a:1", "a:2", "node-2"))
         run([one, two], lambda: count_refusals(reports))
         assert not one.up
+
+
+@pytest.mark.parametrize(
+    ("owner", "step", "error"),
+    [
+        (revocations, "identify_chain", ValueError),
+        (mesh, "peer_id", KeyError),
+        (frames.FrameReader, "feed", KeyError),
+        (mesh.Mesh, "accepted", OSError),
+    ],
+)
+def test_an_unforeseen_error_costs_only_its_connection(authority, three_members, monkeypatch, owner, step, error):
+    original = getattr(owner, step)
+
+    def fail_once(*_):
+        monkeypatch.setattr(owner, step, original)
+        raise error
+
+    monkeypatch.setattr(owner, step, fail_once)
+    _, one, _, two = connect(authority, three_members, monkeypatch)
+    with closing(one, two):
+        assert getattr(owner, step) is original

@@ -19,7 +19,7 @@ from qkms_node.ledger.commands import AdvanceTime, encode_command
 from qkms_node.ledger.keys.records import KeyRecord
 from qkms_node.ledger.state import State
 from qkms_node.ledger.store.queues import Queue
-from qkms_node.service.maintenance.loop import _mark, supervise
+from qkms_node.service.maintenance.loop import _mark
 
 pytestmark = pytest.mark.node
 
@@ -102,18 +102,3 @@ async def test_only_a_change_of_the_unconfirmed_versions_wakes_the_loop(tmp_path
         state.unconfirmed["payments", 2] = 1
         assert needs_pass(-1, before, state)
         assert not needs_pass(-1, _mark(state), state)
-
-
-async def test_a_failed_loop_restarts() -> None:
-    begun: asyncio.Queue[int] = asyncio.Queue()
-
-    async def failing() -> None:
-        begun.put_nowait(1)
-        raise ValueError("unforeseen")
-
-    running = asyncio.create_task(supervise("failing", failing, pause_s=0))
-    for _ in range(3):
-        await begun.get()
-    running.cancel()
-    with pytest.raises(asyncio.CancelledError):
-        await running

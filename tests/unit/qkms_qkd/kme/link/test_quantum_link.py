@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import sqlite3
 
 import pytest
 
@@ -43,3 +44,18 @@ async def test_a_cancellation_that_arrives_with_a_wake_up_ends_the_loop(tmp_path
     running.cancel()
     await worker.close()
     assert ended
+
+
+async def test_only_a_failure_of_the_store_ends_the_loop(tmp_path):
+    class OddPeer:
+        async def post(self, operation, body, timeout_s):
+            await worker.run(database.execute, "DROP TABLE keys")
+            raise RuntimeError("Connection closed.")
+
+    database = Database(tmp_path, WrappingKey(os.urandom(KEY_BYTES)), ["kme-2"], 256)
+    worker = Worker(database)
+    section = LinkSection(peer="kme-2", peer_address="127.0.0.1:1", length_km=25, pulse_rate_hz=1e6)
+    link = QuantumLink("kme-1", section, KeysSection(), LinkStore(database, "kme-2"), worker, Channel(OddPeer()))
+    with pytest.raises(sqlite3.Error):
+        await link.run()
+    await worker.close()
