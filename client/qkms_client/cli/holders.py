@@ -22,7 +22,7 @@ def list_holders(client: CommandClient, timeout: float | None) -> list[str]:
         )
     witnesses = {member.id for member in members if member.witness}
     nodes = client.list_nodes(timeout=timeout)
-    return [node for node in nodes if node not in witnesses] or nodes
+    return [node for node in nodes if node not in witnesses and not client.is_witness(node)] or nodes
 
 
 def list_omitted(client: Client, nodes: list[str], timeout: float | None) -> list[Member]:

@@ -22,7 +22,7 @@ from qkms import tls
 from qkms.addresses import split_address
 from qkms.pki.chains import der_to_pem
 from qkms.tls.blocking import handshake_over, receive_over
-from qkms.tls.node_identity import NotANode, connect, require_node, require_node_id
+from qkms.tls.node_identity import NotANode, connect, read_node_id, require_node, require_node_id
 from qkms.v1 import enrol_pb2 as pb
 from qkms_client.errors import Unavailable
 from qkms_client.profile import Profile
@@ -58,8 +58,11 @@ def call_login(
             received = handshake_over(sock, session, end)
             assert session.peer is not None
             require_node(address, session.peer.certificates[0], trust_domain)
+            certificate = der_to_pem(session.peer.certificates[0]).decode()
             if target.node:
-                require_node_id(address, der_to_pem(session.peer.certificates[0]).decode(), target.node)
+                require_node_id(address, certificate, target.node)
+            if (node := read_node_id(certificate)) in target.witnesses:
+                raise Rejected(f"it leads to the witness {node}, so the token was not sent; name another node")
         except NotANode as error:
             raise Rejected(str(error)) from None
         except OSError as error:

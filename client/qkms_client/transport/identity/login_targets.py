@@ -2,7 +2,7 @@
 
 A node announces its own enrolment listener from 0.3.0 on. For any other member, the client tries the ports that a
 replacement inherits: those of the profile's addresses, and the usual one beside the gRPC port. The token is
-sent only once that very node has proved its identity there.
+sent only once that very node has proved its identity there, and never to a known witness.
 """
 
 import random
@@ -20,15 +20,22 @@ _WILDCARDS = ("0.0.0.0", "[::]")  # noqa: S104
 
 @frozen
 class Target:
-    """An enrolment listener. `node`: the id that it must prove; empty for an address of the profile."""
+    """An enrolment listener.
+
+    Attributes:
+        node: The id that it must prove. It is empty for an address of the profile.
+        witnesses: The ids that it must not have, because an address of the profile may lead to any member.
+    """
 
     address: str
     node: str = ""
+    witnesses: frozenset[str] = frozenset()
 
 
 def list_targets(listed: Sequence[str], directory: Directory | None, rng: random.Random) -> list[Target]:
     """The listeners in the order in which to ask them. Those on machines that have left the cluster come last."""
-    own = [Target(address) for address in rng.sample(listed, len(listed))]
+    witnesses = directory.witnesses if directory else frozenset()
+    own = [Target(address, witnesses=witnesses) for address in rng.sample(listed, len(listed))]
     if directory is None:
         return own
     members = directory.list_by_health()

@@ -91,16 +91,17 @@ class MemberFile:
 def list_remembered(profile: Profile) -> Mapping[str, str]:
     """The endpoints of a profile; once one of its nodes has been removed, those of the members in its file.
 
-    A profile that has a site keeps to the members there.
+    A profile that has a site keeps to the members there. No witness is added, because the result goes into new
+    profiles.
     """
     path = None if profile.pin_endpoints else profile.find_members_file()
     home = Home(profile.endpoints, profile.site, may_leave=profile.leave_site)
     directory = Directory(profile.endpoints, Router(profile.endpoints), random.Random(), home)  # noqa: S311
     if path is not None:
         MemberFile(path, directory)
-    nodes = directory.list_nodes()
-    if profile.endpoints.keys() <= set(nodes):
+    if profile.endpoints.keys() <= set(directory.list_nodes()):
         return profile.endpoints
+    nodes = directory.list_nodes(witnesses=False)
     return {node: directory.addresses[node] for node in list(filter(home.contains, nodes)) or nodes}
 
 

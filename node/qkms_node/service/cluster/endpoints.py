@@ -62,7 +62,8 @@ class Endpoints:
                     node in topology.witnesses,
                     node in holders,
                     has_joined(state, node),
-                    self._members.enrol_addresses.get(node),
+                    # A client before 0.10.0 would guess the listener of a witness, and send it a token.
+                    "" if node in topology.witnesses else self._members.enrol_addresses.get(node),
                     _get_site(topology, node),
                     topology.is_placed(node),
                 )

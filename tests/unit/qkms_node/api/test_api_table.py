@@ -12,6 +12,7 @@ import pytest
 
 from qkms.access_patterns import ACTIONS
 from qkms.v1.rpc_table import RPCS
+from qkms_client.transport.calls.responders import SERVED_BY_WITNESS
 from qkms_node.api.catalog import Api
 from qkms_node.api.errors import STATUS
 
@@ -42,6 +43,12 @@ DECLARED = {
     if getattr(kind, "SERVICE", "")
     for operation in object.__new__(kind).list_operations()
 }
+
+
+def test_clients_know_what_a_witness_serves() -> None:
+    served = [name for name, operation in DECLARED.items() if operation.at_witness]
+    assert {name.partition("/")[2] for name in served} == SERVED_BY_WITNESS
+    assert [name for name in served if RPCS[name].secret] == ["ClusterService/Unseal"]
 
 
 def test_every_handler_has_an_rpc() -> None:
