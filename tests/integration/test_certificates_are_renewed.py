@@ -19,9 +19,8 @@ from real_clusters.make_world import MakeWorld
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
-# A third of the lifetime is left after 3 s. By then the traffic has begun, and 5 s remain for the renewal.
-PAST_S = 7.0
-LEFT_S = 8.0
+# A third of the lifetime has passed after 3 s. By then the traffic has begun, and 6 s remain for the renewal.
+LEFT_S = 9.0
 NODES = ("node-1", "node-2")
 PAYMENTS = Identity("service", "payments")
 
@@ -29,10 +28,9 @@ PAYMENTS = Identity("service", "payments")
 def short_lived(cluster: Cluster) -> None:
     """Gives every node, and the service payments, a certificate that expires soon."""
     now = datetime.now(UTC)
-    begin = now - timedelta(seconds=patient(PAST_S))
     end = now + timedelta(seconds=patient(LEFT_S))
     for identity in (*(Identity("node", node) for node in NODES), PAYMENTS):
-        cluster.authority.issue(identity, not_before=begin, not_after=end)
+        cluster.authority.issue(identity, not_before=now, not_after=end)
 
 
 class Traffic:

@@ -120,7 +120,7 @@ def _shorten(cluster: Cluster, host: Callable[[str], str]) -> None:
     for node in cluster.nodes:
         cluster.authority.issue(
             Identity("node", node),
-            not_before=now - timedelta(seconds=CERTIFICATE_S / 2),
+            not_before=now,
             not_after=now + timedelta(seconds=CERTIFICATE_S),
             addresses=tuple(dict.fromkeys(("127.0.0.1", host(node)))),
         )

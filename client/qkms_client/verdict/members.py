@@ -19,6 +19,8 @@ MAY_NOT_VOTE = "it votes once it has caught up"
 """Part of the warning of a voter whose disk may lack entries."""
 AWAITS_RESTORE = "serves no keys until a backup is restored"
 """Part of the warning of a node with `cluster.await_restore`."""
+_EXPIRED = "its certificate has expired"
+"""Part of the error of a connection to such a node."""
 _SAME_CONTACT = timedelta(seconds=1)
 _STALENESS_BOUND = "limits.default_max_staleness_ms"
 _DEFAULT_BOUND_MS = 30_000
@@ -85,9 +87,16 @@ def survey(responses: Responses) -> Survey | None:
     members = tuple(_assess(member, reference, statuses, others) for member in reference.members)
     # Raft has its own thread, so a node whose event loop hangs still looks well to its peers.
     idle = {node for node, each in responses.items() if isinstance(each, DeadlineExceeded)} - statuses.keys()
+    idle.update(list_expired(responses))
     idle |= listed if awaits_restore(reference) else set()
     members = tuple(replace(member, serves=False) if member.id in idle else member for member in members)
     return Survey(reference, statuses, others, members)
+
+
+def list_expired(responses: Responses) -> list[str]:
+    """Returns the nodes that run, but have presented an expired certificate."""
+    errors = {node: each for node, each in responses.items() if isinstance(each, QkmsError)}
+    return sorted(node for node, error in errors.items() if _EXPIRED in error.message)
 
 
 def _list_trusted(responded: Mapping[str, NodeStatus]) -> list[NodeStatus]:

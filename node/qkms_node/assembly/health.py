@@ -44,6 +44,7 @@ class Health:
     def _update(self) -> None:
         status = self._base.replica.status()
         audit = self._background.anchorer
+        self._base.serving.has_expired_certificate = self._background.certificates.has_expired
         ready = self._base.serving.is_ready()
         read = self._base.serving.serves_keys()
         write = read and status.leader_id is not None

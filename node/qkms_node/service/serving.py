@@ -33,6 +33,7 @@ class Serving:
     gate: RestoreGate
     supersession: Supersession
     is_stopping: bool = False
+    has_expired_certificate: bool = False
 
     def require(self) -> None:
         """Raises the retryable QkmsError with which this node would refuse to use a key.
@@ -83,5 +84,8 @@ class Serving:
     def _require_running(self) -> None:
         if self.is_stopping:
             raise QkmsError("SHUTTING_DOWN", f"node {self.node_id} is stopping; ask another node", RETRY_AFTER_S)
+        if self.has_expired_certificate:  # open connections still work, but nobody can make a new one
+            problem = f"the certificate of node {self.node_id} has expired, and was not renewed"
+            raise QkmsError("CA_UNAVAILABLE", f"{problem}; ask another node", RETRY_AFTER_S)
         self.supersession.require_current()
         self.calls.require()

@@ -19,11 +19,13 @@ class Summary:
     Attributes:
         codes: The code of each finding.
         held: For each root epoch that has key versions, whether this node holds its root.
+        expiries: The code of each finding about a peer's certificate, with the Unix time at which that ends.
     """
 
     codes: Sequence[str]
     held: Mapping[int, bool]
     history: int
+    expiries: Sequence[tuple[str, float]] = ()
 
 
 class FindingState(Collector):
@@ -42,6 +44,14 @@ class FindingState(Collector):
         for code, count in sorted(Counter(seen.codes).items()):
             findings.add_metric((code, CATALOGUE[code].severity.name.lower()), count)
         yield findings
+        expiry = GaugeMetricFamily(
+            "qkms_peer_certificate_expiry_timestamp_seconds",
+            "Unix time at which the first certificate of a client or KME expires, of those that a finding names.",
+            labels=("code",),
+        )
+        for code in sorted({code for code, _ in seen.expiries}):
+            expiry.add_metric((code,), min(end_s for each, end_s in seen.expiries if each == code))
+        yield expiry
         held = GaugeMetricFamily(
             "qkms_root_epoch_held", "1 if this node has a root epoch that key versions use.", labels=("epoch",)
         )

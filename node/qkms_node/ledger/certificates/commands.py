@@ -37,6 +37,7 @@ class ReportedCertificate(msgspec.Struct, frozen=True, forbid_unknown_fields=Tru
     Attributes:
         renews: The fingerprint of the certificate from which this one was renewed, if any.
         is_own: Whether the reporting node now uses it as its own certificate.
+        is_short_renewal: See `CertificateRecord`.
     """
 
     id: CertificateId
@@ -44,6 +45,7 @@ class ReportedCertificate(msgspec.Struct, frozen=True, forbid_unknown_fields=Tru
     source: Source
     renews: str = ""
     is_own: bool = False
+    is_short_renewal: Annotated[bool | msgspec.UnsetType, Since(18)] = msgspec.UNSET
 
 
 class RecordCertificates(Command, frozen=True, tag="record_certificates"):

@@ -17,6 +17,7 @@ from one_node.local_node import config as make_config
 from qkms.fs import atomic
 from qkms.pki.authority import Authority
 from qkms.pki.development import DevelopmentPki, Identity
+from qkms.pki.renewal import is_due
 from qkms.tls import pair_files
 from qkms_node.errors import QkmsError
 from qkms_node.pki import tls_files
@@ -195,13 +196,13 @@ async def test_a_certificate_from_a_clock_that_was_ahead_is_replaced_at_once(aut
     assert clock.warnings() == ()
 
 
-async def test_a_certificate_is_renewed_when_a_third_of_its_lifetime_is_left(
+async def test_a_certificate_is_renewed_after_a_third_of_its_lifetime(
     authority: DevelopmentPki, ca: Authority, tmp_path: Path
 ) -> None:
     clock = Clock(authority, ca, tmp_path, ends_in=timedelta(days=89))
     before = tls_files.read(clock.paths)
     await clock.certificates.step()
-    clock.now += timedelta(days=58)
+    clock.now += timedelta(days=28)
     await clock.certificates.step()
     assert clock.asked == 0
     clock.now += timedelta(days=2)
@@ -249,3 +250,10 @@ def test_files_that_could_not_be_read_are_read_again_with_another_mode(authority
     time.sleep(0.02)  # file systems count time in steps
     material.private_key.chmod(0o640)
     assert tls_files.stamp(material) != seen
+
+
+@pytest.mark.parametrize(("lifetime", "day"), [(3, 1), (90, 30), (120, 60), (360, 240)])
+def test_a_renewal_allows_for_an_absence_but_wastes_no_long_certificate(lifetime, day):
+    begin = datetime.now(UTC)
+    end = begin + timedelta(days=lifetime)
+    assert [is_due(begin, end, begin + timedelta(days=day, minutes=off)) for off in (-1, 1)] == [False, True]

@@ -3,6 +3,7 @@
 import asyncio
 import errno
 from dataclasses import replace
+from datetime import UTC, datetime
 from functools import partial
 
 import pytest
@@ -11,10 +12,15 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from basics.eventually import eventually
 from one_node.local_node import local_node
 from protocols.frontend_node import frontend_node
-from qkms_client.verdict.members import survey
+from qkms.pki.development import Identity
+from qkms_client import AsyncClient
+from qkms_client.verdict.judge import judge
+from qkms_client.verdict.members import list_expired, survey
 from qkms_node.assembly import health
 from qkms_node.audit.chain_files import ChainFiles
 from qkms_node.config.sections import ClusterSection, LimitsSection
+from sdk_rigs.statuses import NOW
+from sdk_rigs.verdicts import CALLER, DAY, three
 
 pytestmark = pytest.mark.node
 
@@ -87,3 +93,33 @@ async def test_node_that_drains(tmp_path):
         await eventually(serves)
         await local.stop()
         assert not any(metrics.health[check] for check in ("ready", "read", "write"))
+
+
+async def test_node_whose_certificate_has_expired(tmp_path):
+    async def has_health(expected):
+        return {local.node.base.metrics.health[check] for check in ("ready", "read", "write")} == {expected}
+
+    async def find_expired():
+        async with AsyncClient(local.profile()) as client:
+            responses = await client.status_of_all(timeout=1)
+        return list_expired(responses) and responses["node-1"]
+
+    async with local_node(tmp_path) as local:
+        await eventually(partial(has_health, True))
+        now = datetime.now(UTC)
+        local.authority.issue(Identity("node", "node-1"), not_before=now - 90 * DAY, not_after=now - DAY)
+        await eventually(partial(has_health, False))
+        await eventually(find_expired)
+        error = await find_expired()
+        local.authority.issue(Identity("node", "node-1"))
+        await eventually(partial(has_health, True))
+
+    for responses, codes in (
+        ({"n3": error}, ["no-response"]),
+        (three("up", "up", "down") | {"n3": error}, ["node-down"]),
+        (three("up", "up", "behind nat") | {"n3": error}, ["node-unreachable"]),
+        (three("up", "down", "down") | {"n2": error, "n3": error}, ["no-quorum", "node-down", "node-down"]),
+    ):
+        findings = judge(responses, NOW, CALLER).findings
+        assert [each.name for each in findings if "n3" in each.subjects or "n2" in each.subjects] == codes
+        assert all("cert renew" in each.advice and "Start" not in each.advice for each in findings)

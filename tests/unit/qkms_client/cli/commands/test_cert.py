@@ -7,12 +7,14 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from qkms.pki.authority import create_successor, read_certificates
+from qkms.pki.chains import leads_to
 from qkms_client.cli.main import main
 from qkms_client.profile import load_profile
 from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
 from real_clusters.init_ports import first_port
 
-Run = Callable[..., None]
+Run = Callable[..., str]
 
 
 @pytest.fixture
@@ -24,10 +26,11 @@ def qkms(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
         ClusterSpec("example", [InitialNode("kms1.example.org", "127.0.0.1", first_port())], "example"),
     )
 
-    def run(*arguments: str) -> None:
+    def run(*arguments: str) -> str:
         environment = {"QKMS_PROFILE": "example/operator/profile.toml"}
         done = CliRunner().invoke(main, ["cert", *arguments, "--ca", "example/ca"], env=environment)
         assert done.exit_code == 0, done.output
+        return done.output
 
     return run
 
@@ -77,3 +80,23 @@ def test_a_renewal_adds_no_address_with_a_port() -> None:
         main, "cert renew example/operator/operator.pem --ca example/ca --host 10.0.1.1:9201"
     )
     assert (done.exit_code, "is no host name" in done.output) == (2, True)
+
+
+def test_a_renewal_warns_if_it_shortens_the_lifetime(qkms: Run) -> None:
+    qkms("issue", "service", "array", "--days", "2y")
+    assert "lifetime" not in qkms("renew", "array/array.pem", "--days", "2y")
+    assert "90 days, but had a lifetime of 730; to keep that" in qkms("renew", "array/array.pem")
+    assert "lifetime" not in qkms("renew", "array/array.pem")
+
+
+def test_the_first_certificate_of_a_node_is_renewed_after_its_ca_was_retired(qkms: Run) -> None:
+    file = "example/kms1.example.org/node.pem"
+    Path("example/ca").rename("old")
+    successor = create_successor(Path("example/ca"), Path("old/ca.pem").read_bytes())
+    Path("example/ca/bundle.pem").rename("retired.pem")
+    with pytest.raises(AssertionError, match="did not issue"):
+        qkms("renew", file)
+    Path("retired.pem").rename("example/ca/retired.pem")
+    assert "was from a retired CA" in qkms("renew", file)
+    assert leads_to(read_certificates(Path(file)), [successor.certificate])
+    assert "retired CA" not in qkms("renew", file)

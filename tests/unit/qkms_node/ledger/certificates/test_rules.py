@@ -268,3 +268,13 @@ def test_ended_login_creates_no_token():
     assert create_token("issuers/ci", issuer.generation - 1).code == "PERMISSION_DENIED"
     assert create_token("issuers/gone", issuer.generation).code == "PERMISSION_DENIED"
     assert create_token("trustDomains/other", issuer.generation).changed
+
+
+def test_a_short_renewal_stays_marked_whichever_report_comes_first():
+    world = form_cluster()
+    one = certificate("one")
+    report(world, one)
+    assert b"is_short_renewal" not in b"".join(snapshot(world.state))
+    report(world, one, Source.REGISTERED, is_short_renewal=True)
+    report(world, one)
+    assert restore(snapshot(world.state)).certificates[one.fingerprint].is_short_renewal is True
