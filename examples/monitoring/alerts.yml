@@ -249,13 +249,21 @@ groups:
           runbook: "qkms status; docs/operate/backup.md#when-the-ten-seconds-do-not-hold"
 
       - alert: QkmsCertificateExpires
-        # Nodes renew their own certificates earlier, when a third of the 90 days is left.
+        # Nodes renew their own certificates earlier, after 30 of the 90 days.
         expr: qkms_certificate_expiry_timestamp_seconds{certificate!~"ca|.+_ca"} - time() < 14 * 86400
         for: 1h
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: the certificate {{ $labels.certificate }} {{ $labels.kme }} expires in {{ $value | humanizeDuration }}"
           runbook: "qkms status; docs/operate/certificates.md#certificates"
+
+      - alert: QkmsPeerCertificateExpires
+        expr: min by (job, code) (qkms_peer_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
+        for: 1h
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: a client or KME is locked out in {{ $value | humanizeDuration }} ({{ $labels.code }})"
+          runbook: "qkms status; docs/operate/certificates.md#what-expires-when"
 
       - alert: QkmsCaExpires
         expr: qkms_certificate_expiry_timestamp_seconds{certificate=~"ca|.+_ca"} - time() < 180 * 86400

@@ -52,6 +52,7 @@ HEALTHY: dict[str, float] = {
     f"qkms_audit_writable{{{AT}}}": 1,
     f"qkms_audit_archive_fails{{{AT}}}": 0,
     f'qkms_certificate_expiry_timestamp_seconds{{{AT}, certificate="node", kme=""}}': 60 * DAY_S,
+    f'qkms_peer_certificate_expiry_timestamp_seconds{{{AT}, code="client-certificate-expiring"}}': 20 * DAY_S,
     f'qkms_certificate_expiry_timestamp_seconds{{{AT}, certificate="ca", kme=""}}': 900 * DAY_S,
     f"qkms_backup_age_seconds{{{AT}}}": 11 * 3600,
     f"qkms_backup_interval_seconds{{{AT}}}": 6 * 3600,
@@ -84,6 +85,10 @@ FAULTS: dict[str, tuple[str, float]] = {
     "QkmsCertificateExpires": (
         f'qkms_certificate_expiry_timestamp_seconds{{{AT}, certificate="node", kme=""}}',
         9 * DAY_S,
+    ),
+    "QkmsPeerCertificateExpires": (
+        f'qkms_peer_certificate_expiry_timestamp_seconds{{{AT}, code="client-certificate-expiring"}}',
+        13 * DAY_S,
     ),
     "QkmsCaExpires": (f'qkms_certificate_expiry_timestamp_seconds{{{AT}, certificate="ca", kme=""}}', 99 * DAY_S),
     "QkmsBackupOld": (f"qkms_backup_age_seconds{{{AT}}}", 13 * 3600),
