@@ -8,6 +8,7 @@ from itertools import pairwise
 from qkms_client.consistency import Consistency
 from qkms_client.errors import HistoryCompacted
 from qkms_client.flows.audit import anchor_page, audit_filter, audit_heads, audit_page
+from qkms_client.flows.audit_missing import describe_gap, find_missing
 from qkms_client.transport.calls.call import Rules
 from qkms_client.transport.calls.flow import Flow
 from qkms_client.types.access import AuditAnchor, AuditChain, AuditKey, AuditRecord
@@ -61,6 +62,9 @@ def find_gap(rules: Rules, nodes: tuple[str, ...], since: datetime, timeout: flo
             return f"{node} has begun a new log of calls"
         if (yield from lacks_anchored_calls(rules, node, own, timeout)):
             return f"{node} lacks calls that it has anchored"
+    for missing in (yield from find_missing(rules, nodes, since, None, timeout)):
+        if missing.first > 1:  # a late beginning precedes the mutation from which the caller has taken `since`
+            return f"no node has {describe_gap(missing)}, which may have removed a member with its log of calls"
     return ""
 
 

@@ -13,6 +13,7 @@ from qkms_client.errors import QkmsError
 from qkms_client.flows.audit import audit_filter, audit_heads, audit_page
 from qkms_client.flows.audit_backwards import BackwardScan, position_of
 from qkms_client.flows.audit_coverage import count_unrecorded, find_new_log, lacks_anchored_calls, query_all
+from qkms_client.flows.audit_missing import describe_gap, find_missing
 from qkms_client.flows.census import Census
 from qkms_client.flows.watch import is_cut_off
 from qkms_client.transport.calls.call import Rules, call
@@ -40,7 +41,10 @@ def list_gaps(
     gaps: list[str] = []
     try:
         if chain is AuditChain.MUTATIONS:
-            return (yield from _list_lost_mutations(rules, nodes, start, timeout))
+            for missing in (yield from find_missing(rules, nodes.values(), start, end, timeout)):
+                advice = "see your archives" if missing.expired else "run qkms audit verify"
+                gaps.append(f"{describe_gap(missing)} are not at {', '.join(nodes)}; {advice}")
+            return gaps
         beginnings = {}
         for node, name in nodes.items():
             if beginning := (yield from _find_late_beginning(rules, chain, name, start, timeout)):
@@ -70,18 +74,6 @@ def list_gaps(
     except QkmsError as error:
         gaps.append(f"it is unknown whether the logs cover the whole period: {error}")
     return gaps
-
-
-def _list_lost_mutations(
-    rules: Rules, nodes: Mapping[str, str], start: datetime | None, timeout: float | None
-) -> Flow[list[str]]:
-    beginnings = []
-    for name in nodes.values():
-        beginning = yield from _find_late_beginning(rules, AuditChain.MUTATIONS, name, start, timeout)
-        if beginning is None:
-            return []
-        beginnings.append(beginning)
-    return [f"the mutations before {_format(min(beginnings))} are not at {', '.join(nodes)}; see your archives"]
 
 
 def _list_unrecorded_calls(

@@ -14,6 +14,7 @@ from pathlib import Path
 import structlog
 
 from qkms.audit import MUTATIONS_GENESIS, AuditBroken, Head, follow, head_of, number_of
+from qkms_node.audit.archive import adopt_expired
 from qkms_node.audit.chain_files import ChainFiles
 from qkms_node.ledger.state import State
 
@@ -45,6 +46,7 @@ class Spool:
             return
         try:
             self.files.open()
+            adopt_expired(self.folder, STEM)
         except OSError as error:
             self._fail(f"{error.strerror or error}")
         except AuditBroken as broken:

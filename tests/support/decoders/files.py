@@ -392,6 +392,12 @@ DECODERS = (
         (SealError,),
     ),
     Decoder(
+        "record of the expired mutations",
+        ("qkms_node.audit.archive",),
+        file(ARCHIVED / archive.EXPIRED, lambda: archive.read_expired(ARCHIVED)),
+        b"7",
+    ),
+    Decoder(
         "record of the archived calls",
         ("qkms_node.audit.archive",),
         file(ARCHIVED / archive.RECORD, lambda: archive.chain_start(ARCHIVED, START)),

@@ -16,6 +16,7 @@ from qkms_node.audit.spool import STEM as MUTATIONS
 from qkms_node.errors import InvalidField
 from qkms_node.ledger.access.records import AnchorRecord, AuditKeyRecord
 from qkms_node.service.audit.anchoring import signed
+from qkms_node.service.audit.gaps import Gap
 from qkms_node.service.audit.reader import CALLS, Filter, Record
 from qkms_node.service.audit.use_cases import Audit
 from qkms_node.service.audit.verification import MAX_PART, Progress
@@ -60,7 +61,7 @@ class AuditHandlers(Handlers):
         progress = await self._audit.verify(
             caller.principal, parse_progress(request), min(request.page_size, MAX_PART)
         )
-        return pb.VerifyAuditResponse(
+        response = pb.VerifyAuditResponse(
             header=self._headers.make(STALE_OK),
             next_page_token="" if progress.is_done else msgspec.json.encode(progress).decode(),
             verified_records=sum(each.records for each in progress.verdicts),
@@ -80,15 +81,24 @@ class AuditHandlers(Handlers):
                 if progress.is_done
             ],
         )
+        if progress.is_done and (mutations := response.verdicts[0]).intact:
+            found = await self._audit.find_missing(caller.principal)
+            gaps = [gap for gap in found if gap.last > progress.after_mutation]
+            mutations.missing.CopyFrom(_encode_gaps(gaps))
+            if lost := next((gap for gap in gaps if not gap.is_expired), None):
+                mutations.problem = f"lacks the records {lost.first} to {lost.last}"
+        return response
 
     @read("audit.query")
     async def GetAuditHead(self, caller: Caller, request: pb.GetAuditHeadRequest) -> pb.GetAuditHeadResponse:
         mutations, calls = self._audit.heads(caller.principal)
+        missing = _encode_gaps(await self._audit.find_missing(caller.principal)) if request.find_missing else None
         return pb.GetAuditHeadResponse(
             header=self._headers.make(STALE_OK),
             mutations=pb.ChainHead(chain=pb.MUTATIONS, length=mutations.length, head=mutations.digest),
             calls=_anchor(calls),
             failure=self._audit.failure,
+            missing=missing,
         )
 
     @read("audit.query", cost=fields.estimate_page)
@@ -159,6 +169,21 @@ def parse_anchor_token(page_token: str) -> tuple[str, int]:
     """The anchor (key_id, length) after which a page begins. Raises InvalidField."""
     key_id, _, length = page_token.partition("/")
     return key_id, paging.number(length)
+
+
+def _encode_gaps(gaps: list[Gap]) -> pb.AuditGaps:
+    return pb.AuditGaps(
+        gaps=(
+            pb.AuditGap(
+                first=gap.first,
+                last=gap.last,
+                expired=gap.is_expired,
+                start_time=timestamp(gap.start_ms),
+                end_time=timestamp(gap.end_ms),
+            )
+            for gap in gaps
+        )
+    )
 
 
 def _anchor(head: SignedHead) -> pb.Anchor:

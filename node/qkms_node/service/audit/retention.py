@@ -166,7 +166,7 @@ class Retention:
         details = {"first": str(first_of(file.path)), "last": str(head.length), "head": head.digest.hex()}
         self._unrecorded.append({"method": "audit/deleted", "resource": f"audit/{stem}", "metadata": details})
         self._record()
-        remove(file.path, Head(file.end, head.digest) if stem == CALLS else None)
+        remove(file.path, Head(file.end, head.digest) if stem == CALLS else head.length)
         self._deleted += 1
         log.info("audit.deleted", file=str(file.path), **details)
 

@@ -11,6 +11,7 @@ from qkms_node.ledger.access.records import AnchorRecord, AuditKeyRecord
 from qkms_node.ledger.commands import Outcome, Request
 from qkms_node.service.access.authorization import admit
 from qkms_node.service.audit.anchoring import FOLDER, Anchorer
+from qkms_node.service.audit.gaps import Gap, find_gaps
 from qkms_node.service.audit.reader import CALLS, Filter, Page, call_page, mutation_page
 from qkms_node.service.audit.verification import MAX_PART, Progress, Verification, read_window
 from qkms_node.service.audit.verifier import describe_read_error
@@ -53,8 +54,7 @@ class Audit:
         try:
             return await self._work.read(principal, self._page, chain, wanted, after, limit)
         except OSError as error:
-            why = f"the audit of {self.node_id} {describe_read_error(error)}; fix the cause, or ask another node"
-            raise QkmsError("AUDIT_UNAVAILABLE", why) from None
+            raise self._build_unavailable(error) from None
 
     async def verify(self, principal: str, progress: Progress, limit: int) -> Progress:
         """Verifies up to `limit` more records against the ledger and its anchors; all of them if `limit` is 0.
@@ -67,6 +67,19 @@ class Audit:
             if limit:
                 break
         return progress
+
+    async def find_missing(self, principal: str) -> list[Gap]:
+        """Returns the mutations that this node lacks. Call it after `verify` or `heads`, which check the policy.
+
+        Raises QkmsError.
+        """
+        window = read_window(self._store)
+        if not window.base.length:
+            return []
+        try:
+            return await self._work.read(principal, find_gaps, self._folder, window, self._calls.summaries)
+        except OSError as error:
+            raise self._build_unavailable(error) from None
 
     def heads(self, principal: str) -> tuple[Head, SignedHead]:
         """Returns the heads of the mutations and of this node's calls, signed if the audit key is open."""
@@ -101,6 +114,10 @@ class Audit:
             if not is_retry:
                 raise InvalidField("node_id", f"is {node_id[:80]!r}, but this is {self.node_id}; call that node")
         return await self._anchorer.anchor(request)
+
+    def _build_unavailable(self, error: OSError) -> QkmsError:
+        why = f"the audit of {self.node_id} {describe_read_error(error)}; fix the cause, or ask another node"
+        return QkmsError("AUDIT_UNAVAILABLE", why)
 
     def _page(self, chain: str, wanted: Filter, after: int, limit: int) -> Page:
         """Reads a page, and starts again if a file was archived or deleted during the read."""

@@ -6,9 +6,12 @@ import pytest
 
 from ledgers.ledger_world import LedgerWorld, seeded
 from qkms.audit import MUTATIONS_GENESIS, Head, check_chain, head_of, number_of
-from qkms_node.audit.segments import lines_after, segments
+from qkms_node.audit.archive import EXPIRED
+from qkms_node.audit.segments import first_of, lines_after, segments
 from qkms_node.audit.spool import STEM, Spool
+from qkms_node.audit.summaries import Summaries
 from qkms_node.ledger.access import audit
+from qkms_node.service.audit.gaps import find_gaps
 from qkms_node.service.audit.reader import Filter, Window, mutation_lines, mutation_page
 from qkms_node.service.audit.verifier import verify_mutations
 
@@ -130,3 +133,37 @@ def test_the_files_of_another_history_are_reported_and_not_continued(tmp_path: P
     spool.start()
     assert "do not continue" in spool.failure
     assert [line.text for line in lines_after(tmp_path, STEM, 0)] == before
+
+
+def list_gaps(folder, world):
+    return [
+        (gap.first, gap.last, gap.is_expired) for gap in find_gaps(folder, window_of(world), Summaries(folder))
+    ]
+
+
+@pytest.mark.parametrize("is_summarized", [False, True])
+def test_every_record_that_has_left_a_file_is_in_a_gap(tmp_path, is_summarized):
+    world = seeded()
+    grow(world, started(tmp_path), 90)
+    if is_summarized:
+        Summaries(tmp_path).update(STEM)
+    assert list_gaps(tmp_path, world) == []
+    for path in segments(tmp_path, STEM):
+        lines = path.read_bytes().splitlines(keepends=True)
+        for kept in (0, 1):
+            path.write_bytes(b"".join(lines[:kept]))
+            gone = [number for number in map(number_of, lines[kept:]) if number <= window_of(world).base.length]
+            assert list_gaps(tmp_path, world) == ([(gone[0], gone[-1], False)] if gone else [])
+        path.write_bytes(b"".join(lines))
+
+
+def test_only_what_an_earlier_release_has_removed_counts_as_expired_at_a_start(tmp_path):
+    world = seeded()
+    grow(world, started(tmp_path), 90)
+    first, second, third, *_ = segments(tmp_path, STEM)
+    (tmp_path / EXPIRED).unlink()
+    for path in (first, second):
+        path.unlink()
+        started(tmp_path)
+    expected = [(1, first_of(second) - 1, True), (first_of(second), first_of(third) - 1, False)]
+    assert list_gaps(tmp_path, world) == expected
