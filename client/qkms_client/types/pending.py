@@ -15,6 +15,7 @@ from qkms.crypto.session import (
     NONCE_SEED_BYTES,
     Initiator,
     Offer,
+    Parameters,
     Party,
     Responder,
     SessionKeys,
@@ -29,7 +30,7 @@ class Agreed:
     """One end's state once the session is answered. `peer_signs`: the peer's nonce announces a signature."""
 
     party: Party
-    epoch: int
+    parameters: Parameters
     keys: SessionKeys
     th: bytes
     peer: str

@@ -176,6 +176,23 @@ def test_an_end_without_a_peer_times_out_and_can_resume_with_its_pending_session
     assert again.result.fingerprint() == joined.result.fingerprint()
 
 
+def test_a_retried_join_reports_no_other_initiator_than_the_one_that_has_signed() -> None:
+    relay = Relay()
+    offered = PendingSession()
+    answered = PendingSession(offered.session_id)
+    play(relay, opening(offered, timeout=1.0))
+    play(relay, joining(answered, initiator=None, timeout=1.0))
+    play(relay, opening(offered))
+    assert relay.session is not None
+    relay.session.initiator = "spiffe://qkms.dev/service/treasury"
+    (deceived,) = play(relay, joining(answered, initiator=None))
+    assert type(deceived.error) is e.SessionRejected
+    relay.session.initiator = PAYMENTS
+    (again,) = play(relay, joining(answered, initiator=None))
+    assert again.result is not None
+    assert (again.result.initiator, again.result.authenticated) == (PAYMENTS, True)
+
+
 def test_a_fresh_offer_for_a_session_that_exists_is_refused() -> None:
     relay = Relay()
     identifier = uuid4()
