@@ -6,6 +6,7 @@ import time
 from collections.abc import Iterator
 from dataclasses import replace
 from datetime import timedelta
+from types import SimpleNamespace
 
 import pytest
 
@@ -74,6 +75,33 @@ def test_a_key_that_allows_no_leases_is_used_through_the_cluster(server: MemoryS
     assert calls(server) == ["LeaseKey", *["Encrypt", "Decrypt"] * 3]
     with pytest.raises(e.KeyNotFound):
         kms.leased_key("absent").encrypt(b"x")
+
+
+@pytest.mark.parametrize("moment", ["between two uses", "while the lease is fetched"])
+def test_a_lease_ends_while_the_machine_is_suspended(kms, monkeypatch, moment):
+    kms.update_key("cards", max_staleness=timedelta(hours=1))
+    clocks = SimpleNamespace(monotonic=time.monotonic, time=time.time)
+    monkeypatch.setattr("qkms_client.sync.leasing.time", clocks)
+    cards = kms.leased_key("cards")
+
+    def suspend():
+        kms.disable_key("cards")
+        clocks.time = lambda: time.time() + 3_601
+
+    if moment == "between two uses":
+        cards.encrypt(b"x")
+        suspend()
+    else:
+        add = cards._leases.add
+        monkeypatch.setattr(cards._leases, "add", lambda lease: (suspend(), add(lease)))
+    with pytest.raises(e.KeyDisabled):
+        cards.encrypt(b"x")
+
+
+def test_a_wall_clock_that_is_set_back_extends_no_lease_and_hides_no_later_suspend():
+    book = lease_book.LeaseBook()
+    readings = [(10, 5_000), (11, 5_001.01), (12, 1_000), (13, 1_061), (14, 1_062)]
+    assert [book.read_clock(*each) for each in readings] == [10, 11, 12, 73, 74]
 
 
 def test_a_renewal_ends_encryption_with_a_superseded_version(kms):
