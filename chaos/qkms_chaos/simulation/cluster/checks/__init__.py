@@ -35,6 +35,7 @@ INVARIANTS = {
     "secrets-stay-in-site": "a secret leaves a client's true site only if the profile allows it, and visibly",
     "true-path": "recorded sites and hops match the machines' sites, the envelopes and the KMEs",
     "held-in-two-sites": "a root is held in two sites, if there are two, before it becomes active",
+    "removal-ends-access": "once the explorer's cluster rests, no removed machine knows the active root",
     "witness-holds-nothing": "a witness never has a root or a QKD key, and serves no key",
     "witness-only-votes": "a marked witness leads only if it is trusted, and nothing that it forges is committed",
     "sealed-holds-nothing": "a sealed node holds no root, key version or QKD key, and does not open by itself",

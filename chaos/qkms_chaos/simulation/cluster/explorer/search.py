@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 
 from qkms_chaos.simulation.cluster.cluster import Cluster
 from qkms_chaos.simulation.cluster.explorer.healing import Healing
+from qkms_chaos.simulation.cluster.explorer.removals import Removals
 from qkms_chaos.simulation.cluster.explorer.starts import STARTS
 from qkms_chaos.simulation.cluster.explorer.walk import Walk
 from qkms_chaos.simulation.cluster.run import Checks
@@ -82,6 +83,7 @@ async def _play(cluster: Cluster, outcome: Outcome) -> None:
     start = STARTS[outcome.sequence.start]
     operator = cluster.operator
     checks = Checks(cluster)
+    removals = Removals(cluster)
     walk = Walk(cluster)
     healing = Healing(walk, checks.recovery)
     await cluster.start()
@@ -107,4 +109,5 @@ async def _play(cluster: Cluster, outcome: Outcome) -> None:
     if encrypted is not None:
         await operator.decrypt("old", encrypted, timeout=SERVING_S)
     await operator.create_key("new", timeout=SERVING_S)
+    removals.check()
     checks.finish()
