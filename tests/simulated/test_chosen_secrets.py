@@ -8,7 +8,8 @@ import pytest
 from protocols.vault_backups import encode, make_content, text
 from qkms_chaos.simulation.cluster.checks.dictionary import DICTIONARY
 from qkms_chaos.simulation.cluster.sites import Sites
-from qkms_client import Grade, RootPolicy
+from qkms_client import Grade, RootPolicy, errors
+from qkms_node.ledger.commands import ImportKey, ImportVersion
 from qkms_node.ledger.members.cluster_version import RELEASE_0_4, RELEASE_0_5
 from qkms_node.service.cluster import versions
 from simulations.directed import list_followers, simulated, wait_for_root
@@ -55,6 +56,24 @@ async def test_an_import_keeps_its_root_when_the_other_site_is_removed(sim):
         await asyncio.sleep(15)
         assert sim.truth.roots[2].grade.name == "PQC"
         assert await read_imports(sim, "db") == (1, Grade.QKD_PQC)
+
+
+@simulated(sites=TWO_SITES)
+async def test_a_refused_import_enters_no_journal(sim):
+    kms = sim.operator
+    await bring(sim, "db")
+    await kms.create_key("graded", required_grade=Grade.QKD_PQC)
+    logged = []
+    sim.truth.listeners.append(lambda command, *_: logged.append(type(command)))
+    with pytest.raises(errors.GradeTooLow, match="import into a key that requires no grade"):
+        await kms.import_version("graded", DICTIONARY[0])
+    with pytest.raises(errors.RotationPending):
+        await kms.import_version("db", DICTIONARY[1])
+    with pytest.raises(errors.KeyExists):
+        await kms.import_vault_backup("db-vault", encode(make_content(1)))
+    assert not {ImportKey, ImportVersion} & set(logged)
+    await bring(sim, "other")
+    assert {ImportKey, ImportVersion} <= set(logged)
 
 
 @simulated(sites=TWO_SITES)

@@ -330,7 +330,7 @@ class GradeTooLow(QkmsError):
 
     default_reason = "GRADE_TOO_LOW"
     category = Category.CONFLICT
-    advice = "wait for a root epoch seeded by quantum links, or require less"
+    advice = "require less or, unless the material is imported, wait for a root epoch seeded by quantum links"
 
 
 class RelaysRefused(QkmsError):

@@ -30,7 +30,7 @@ from qkms_node.ledger.keys.discarding import discard, require_discardable
 from qkms_node.ledger.keys.lead_time import get_lead_ms
 from qkms_node.ledger.keys.numbers import list_run_starts, next_number
 from qkms_node.ledger.keys.records import KeyRecord, StagingRecord, TransitRecord, VersionRecord, VersionState
-from qkms_node.ledger.keys.rules import create_key, make_primary
+from qkms_node.ledger.keys.rules import create_key, make_primary, require_creatable
 from qkms_node.ledger.members.cluster_version import RELEASE_0_5, cluster_version
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.roots.provenance import provenance_of, provenance_of_root, require_version, requirements_of
@@ -40,28 +40,11 @@ from qkms_node.ledger.state import Refusal, State
 @applies(ImportKey)
 def import_key(state: State, command: ImportKey) -> Outcome:
     """Creates the key unless it exists, adds the versions that it lacks, and makes the last one primary."""
-    numbers = [version.version for version in command.versions]
-    if command.salts_seen and command.salts_seen != digest_salts(state, command.key_id, numbers):
-        raise Refusal(PROPOSAL_STALE, f"keys/{command.key_id} may have got a copy of one of these versions")
-    key = _find_target(state, command)
+    key, records = plan_import(state, command)
     missing = list_missing(state, command)
-    if key is not None:
-        if not missing:
-            primary = public(state.versions[key.key_id, key.primary])
-            return Outcome(state.revision, note="already imported", key=key, version=primary)
-        require_enabled(key)
-        require_none_staged(key)
-        if get_lead_ms(state, key):
-            raise Refusal(
-                "ACTIVATION_TOO_EARLY",
-                f"keys/{key.key_id} has a lead time, and this import would sign at once; stage the version with "
-                "`qkms keys import`, or remove the lead time",
-            )
-    if command.numbered_here and missing[0].version != (expected := next_number(state, command.key_id)):
-        raise Refusal(PROPOSAL_STALE, f"the next version of keys/{command.key_id} is {expected}")
-    if missing[-1].version > (limit := find_highest_importable(state)):
-        raise Refusal("INVALID_FIELD", f"version {missing[-1].version} is above the limit of {limit} for imports")
-    records = _build_records(state, command, key or command.key, missing)
+    if key is not None and not missing:
+        primary = public(state.versions[key.key_id, key.primary])
+        return Outcome(state.revision, note="already imported", key=key, version=primary)
     if key is None:
         if command.when_present is WhenPresent.REPLACE and command.key_id in state.keys:
             discard(state, state.keys[command.key_id], command.grace_ms)
@@ -78,6 +61,34 @@ def import_key(state: State, command: ImportKey) -> Outcome:
     run_starts = (*(key.run_starts or ()), *sorted(starts)) or UNSET
     key = replace(key, version_count=numbers[-1], run_starts=run_starts)
     return make_primary(state, key, replace(records[-1], state=VersionState.ACTIVE))
+
+
+def plan_import(state: State, command: ImportKey) -> tuple[KeyRecord | None, list[VersionRecord]]:
+    """Returns the key, unless it is to be created, and its new versions, or refuses. Changes nothing."""
+    numbers = [version.version for version in command.versions]
+    if command.salts_seen and command.salts_seen != digest_salts(state, command.key_id, numbers):
+        raise Refusal(PROPOSAL_STALE, f"keys/{command.key_id} may have got a copy of one of these versions")
+    key = _find_target(state, command)
+    missing = list_missing(state, command)
+    if key is not None:
+        if not missing:
+            return key, []
+        require_enabled(key)
+        require_none_staged(key)
+        if get_lead_ms(state, key):
+            raise Refusal(
+                "ACTIVATION_TOO_EARLY",
+                f"keys/{key.key_id} has a lead time, and this import would sign at once; stage the version with "
+                "`qkms keys import`, or remove the lead time",
+            )
+    if command.numbered_here and missing[0].version != (expected := next_number(state, command.key_id)):
+        raise Refusal(PROPOSAL_STALE, f"the next version of keys/{command.key_id} is {expected}")
+    if missing[-1].version > (limit := find_highest_importable(state)):
+        raise Refusal("INVALID_FIELD", f"version {missing[-1].version} is above the limit of {limit} for imports")
+    records = _build_records(state, command, key or command.key, missing)
+    if key is None and not (command.when_present is WhenPresent.REPLACE and command.key_id in state.keys):
+        require_creatable(state, command.key)
+    return key, records
 
 
 def list_missing(state: State, command: ImportKey) -> list[ImportedVersion]:

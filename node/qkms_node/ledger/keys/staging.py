@@ -84,7 +84,7 @@ def stage_version(state: State, command: StageVersion) -> Outcome:
         if not is_to_be_staged(state, key, state.time_ms):
             raise Refusal(PROPOSAL_STALE, f"no version of keys/{key.key_id} is due to be staged")
         key = replace(key, staged_automatically=True)
-    return _stage(state, key, command.new, command.voters)
+    return add_staged(state, key, _plan_version(state, key, command.new), command.voters)
 
 
 def is_to_be_staged(state: State, key: KeyRecord, now_ms: int) -> bool:
@@ -132,13 +132,18 @@ def open_import(state: State, command: OpenImport) -> Outcome:
 @applies(ImportVersion)
 def import_version(state: State, command: ImportVersion) -> Outcome:
     """Stages imported material with grade IMPORTED, and consumes its wrapping key."""
+    outcome = add_staged(state, state.key(command.key_id), plan_import(state, command), command.voters)
+    drop_wrapping(state, command.key_id)
+    return outcome
+
+
+def plan_import(state: State, command: ImportVersion) -> VersionRecord:
+    """Returns the version that an import would stage, or refuses. Changes nothing."""
     key = state.key(command.key_id)
     # The root of the wrapping key's epoch also protected the imported material in transit.
     under = state.roots[find_wrapping(state, key.key_id, command.import_id).epoch]
     require_root(f"keys/{key.key_id}", under, requirements_of(key))
-    outcome = _stage(state, key, command.new, command.voters, under)
-    drop_wrapping(state, key.key_id)
-    return outcome
+    return _plan_version(state, key, command.new, under)
 
 
 def find_wrapping(state: State, key_id: str, import_id: str) -> WrappingRecord:
@@ -336,14 +341,10 @@ def _require_ready(state: State, key: KeyRecord, name: str, staging: StagingReco
         )
 
 
-def _stage(
-    state: State,
-    key: KeyRecord,
-    new: NewVersion,
-    voters: tuple[str, ...],
-    imported_under: RootRecord | None = None,
-) -> Outcome:
-    """Checks a new version against the key's requirements, and stages it.
+def _plan_version(
+    state: State, key: KeyRecord, new: NewVersion, imported_under: RootRecord | None = None
+) -> VersionRecord:
+    """Checks a new version against the key's requirements, and returns its record.
 
     For imported material, `imported_under` is the root that protected the wrapping key. The version inherits that
     root's relays and QBER, because whoever knew the root could have read the import.
@@ -356,7 +357,7 @@ def _stage(
         seen = provenance_of(state, version).with_more(provenance_of_root(imported_under))
         version = replace(version, grade=Grade.IMPORTED, relayed=seen.relayed, qber=seen.qber)
     require_grade(name, version.grade, key.required_grade)
-    return add_staged(state, key, version, voters)
+    return version
 
 
 def add_staged(

@@ -37,14 +37,14 @@ class Proposer:
         check: Callable[[AnyCommand], AnyCommand] = lambda command: command,
     ) -> None:
         """`check` returns the command to propose, or raises QkmsError if it must not be proposed."""
-        self._check = check
+        self.check = check
         self._replica = replica
         self._timeout_s = timeout_s
         self._decided_within_s = decided_within_s
 
     async def submit(self, command: AnyCommand) -> Outcome:
         """Returns the outcome, refusals included. Raises QkmsError NO_QUORUM, NOT_COMMITTED, OUTCOME_UNKNOWN."""
-        command = self._check(command)
+        command = self.check(command)
         try:
             if isinstance(command, ClientCommand):
                 await self._require_recent_state()
