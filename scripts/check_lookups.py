@@ -16,7 +16,8 @@ _BANNED = {
     *(f"is_{each}" for each in _TYPES),
     *("exists", "lexists", "isfile", "isdir", "islink", "F_OK", "glob", "rglob", "iglob"),
 }
-_ALLOWED_OWNERS = ("lookup", "operators")  # `operators.exists` is the SQL operator of SQLAlchemy
+_ALLOWED_OWNERS = ("lookup", "operators", "dir_entry")
+"""`operators.exists` is the SQL operator of SQLAlchemy, and an `os.DirEntry` raises every error but absence."""
 
 
 def find_uses(source: str) -> Iterator[tuple[int, str]]:

@@ -9,6 +9,7 @@ from pathlib import Path
 import click
 
 from qkms.fs import lookup
+from qkms.fs.places import has_audit_copies
 from qkms.fs.segment_files import FOLDER
 from qkms.pki.backup_signature import locate_signature
 from qkms_client.cli.output import warn
@@ -98,9 +99,7 @@ def find_segments(backup: Path) -> Path | None:
 
 def find_audit_copy(backup: Path) -> Path | None:
     """Returns the folder to which nodes copy the audit log, if there is one beside the backup."""
-    return next(
-        (folder for folder in _list_beside(backup, "audit") if any(lookup.list_folder(folder, "*@*.jsonl"))), None
-    )
+    return next(filter(has_audit_copies, _list_beside(backup, "audit")), None)
 
 
 def find_signature(backup: Path) -> Path:

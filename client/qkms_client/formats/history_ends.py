@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from qkms.branches import Branch
-from qkms.fs import lookup
+from qkms.fs.places import has_audit_copies
 from qkms_client.errors import BackupInvalid, RecoveryFailed
 from qkms_client.formats.backup_file import OpenedBackup, open_backup
 from qkms_client.formats.inventory import StoredHistory, take_inventory
@@ -57,7 +57,7 @@ def find_folders(segments: str | Path | None, audit: Sequence[str | Path]) -> li
     folders = [] if segments is None else [Path(segments).absolute().parent]
     try:
         for source in map(Path, audit):
-            copies = (each for each in (source, source / "audit") if lookup.list_folder(each, "*@*.jsonl"))
+            copies = filter(has_audit_copies, (source, source / "audit"))
             folders += (each.absolute().parent for each in copies)
     except OSError as error:
         raise BackupInvalid(f"{error.filename} cannot be read: {error.strerror}; make it readable") from None

@@ -80,7 +80,7 @@ class StoredHistory:
     Attributes:
         reaches: How far each backup that is worth restoring reaches, the best first.
         damaged: Newer backups that cannot be used, each with its problem.
-        own_files: The files that no other branch needs.
+        own_files: The files that no other branch needs. They are listed only on request.
     """
 
     cluster_id: str
@@ -158,9 +158,14 @@ class Inventory:
         return max(earlier, key=lambda each: each.id, default=None)
 
 
-def take_inventory(folder: Path, before: datetime | None = None) -> Inventory:
-    """Reads a folder, as far as a restore to just `before` a time would. Raises BackupInvalid."""
+def take_inventory(folder: Path, before: datetime | None = None, *, lists_files: bool = False) -> Inventory:
+    """Reads a folder, as far as a restore to just `before` a time would. Raises BackupInvalid.
+
+    With `lists_files`, each branch gets its `own_files`, for which every file of a forked folder is opened.
+    """
     inventory = _list_histories(folder, folder / FOLDER)
+    if lists_files and any(each.branch for each in inventory.histories):
+        inventory = _list_histories(folder, folder / FOLDER, lists_files=True)
     for history in inventory.histories:
         reaches = _follow_newest(history, folder / FOLDER, before, inventory.read_errors)
         history.reaches = sorted(reaches, key=_rank, reverse=True)
@@ -192,7 +197,11 @@ def choose_branch(segments: Path, backup: OpenedBackup, branch_id: str = "") -> 
 
 
 def _list_histories(
-    folder: Path, segment_folder: Path, elsewhere: Mapping[tuple[str, int], Place] | None = None
+    folder: Path,
+    segment_folder: Path,
+    elsewhere: Mapping[tuple[str, int], Place] | None = None,
+    *,
+    lists_files: bool = False,
 ) -> Inventory:
     """Reads only headers and ends of files. `elsewhere` has a backup that may be stored outside the folder."""
     backups: defaultdict[tuple[int, str], list[StoredBackup]] = defaultdict(list)
@@ -211,13 +220,15 @@ def _list_histories(
             _note_read_error(read_errors, path, error)
         else:
             backups[backup.info.history, backup.info.cluster_id].append(backup)
-    for segment in list_segments(segment_folder):
+    for segment in list_segments(segment_folder, with_joined=lists_files):
         segments[segment.header.history, segment.header.cluster_id].append(segment)
     histories: list[StoredHistory] = []
     for key in sorted({*backups, *segments}):
         history_id, cluster_id = key
         outside = (elsewhere or {}).get((cluster_id, history_id))
-        histories += _split(folder, history_id, cluster_id, backups[key], segments[key], outside)
+        histories += _split(
+            folder, history_id, cluster_id, backups[key], segments[key], outside, lists_files=lists_files
+        )
     return Inventory(histories, unreadable, read_errors)
 
 
@@ -253,6 +264,8 @@ def _split(
     backups: list[StoredBackup],
     segments: list[Segment],
     outside: Place | None,
+    *,
+    lists_files: bool,
 ) -> Iterator[StoredHistory]:
     """Yields a history, or each of its branches.
 
@@ -268,7 +281,8 @@ def _split(
     if len(branches) == 1 or not with_keys:
         yield _summarize(history_id, cluster_id, backups, segments, has_keys=bool(with_keys))
         return
-    places |= _place_other_files(folder, f"{cluster_id}@{history_id}@*.jsonl", backups)
+    if lists_files:
+        places |= _place_other_files(folder, f"{cluster_id}@{history_id}@*.jsonl", backups)
     owners = {path: [branch for branch in branches if branch.has(place)] for path, place in places.items()}
     for branch in branches:
         its_backups = [each for each in backups if branch in owners[each.path]]
@@ -276,7 +290,7 @@ def _split(
         if its_backups or its_segments:
             history = _summarize(history_id, cluster_id, its_backups, its_segments, has_keys=True)
             history.branch = branch
-            history.own_files = sorted(path for path in owners if owners[path] == [branch])
+            history.own_files = sorted(path for path in owners if lists_files and owners[path] == [branch])
             yield history
 
 

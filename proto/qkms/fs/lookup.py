@@ -81,6 +81,33 @@ def list_folder(folder: Path, pattern: str = "*") -> list[Path]:
         raise
 
 
+def scan_names(folder: Path) -> Iterator[str]:
+    """Yields the names in a folder that may be too large to list, in no order. Raises OSError."""
+    return (dir_entry.name for dir_entry in _scan(folder))
+
+
+def list_links(folder: Path) -> list[Path]:
+    """Returns the symbolic links in such a folder. Raises OSError."""
+    return sorted(folder / dir_entry.name for dir_entry in _scan(folder) if dir_entry.is_symlink())
+
+
+def list_subfolders(folder: Path) -> list[Path]:
+    """Returns the folders in such a folder that `list_tree` would enter. Raises OSError."""
+    names = (dir_entry.name for dir_entry in _scan(folder) if dir_entry.is_dir(follow_symlinks=False))
+    return sorted(folder / name for name in names if name != "lost+found")
+
+
+def _scan(folder: Path) -> Iterator[os.DirEntry[str]]:
+    try:
+        scan = os.scandir(folder)
+    except OSError as error:
+        if error.errno in _ABSENT:
+            return
+        raise
+    with scan as entries:
+        yield from entries
+
+
 def list_tree(folder: Path, pattern: str = "*") -> Iterator[Path]:
     """Yields the matching entries at any depth, in order. Raises OSError.
 

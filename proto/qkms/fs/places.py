@@ -11,6 +11,7 @@ from pathlib import Path
 
 from qkms.audit import fields_of
 from qkms.branches import ID_BYTES, Mark, Place
+from qkms.fs import lookup
 from qkms.fs.segment_files import Segment
 from qkms.v1 import cluster_pb2 as pb
 
@@ -44,6 +45,11 @@ def label_audit_copy(marks: Sequence[Mark]) -> str:
     return f"@{marks[-1].number}.{marks[-1].id.hex()}" if marks else ""
 
 
+def has_audit_copies(folder: Path) -> bool:
+    """Whether nodes have copied their audit log into this folder. Raises OSError."""
+    return any("@" in name and name.endswith(".jsonl") for name in lookup.scan_names(folder))
+
+
 def place_audit_copy(path: Path) -> Place:
     """Returns the state after the last record of an audit file. Raises OSError."""
     label = _LABEL.match(path.name)
@@ -53,11 +59,16 @@ def place_audit_copy(path: Path) -> Place:
 
 def read_last_record(path: Path, *fields: str) -> list[int]:
     """Returns numbers from the last complete record of an audit file; zeros if it is damaged. Raises OSError."""
+    line = read_last_line(path)
+    try:
+        record = fields_of(line)
+        return [int(record[field]) for field in fields]
+    except (ValueError, KeyError, TypeError, OverflowError, RecursionError):
+        return [0] * len(fields)
+
+
+def read_last_line(path: Path) -> bytes:
+    """Returns the last complete line of an audit file, or the end of a very long one. Raises OSError."""
     with path.open("rb") as file:
         file.seek(max(0, file.seek(0, SEEK_END) - _TAIL_BYTES))
-        lines = file.read().split(b"\n")
-    try:
-        record = fields_of(lines[-2])
-        return [int(record[field]) for field in fields]
-    except (ValueError, KeyError, TypeError, IndexError, OverflowError, RecursionError):
-        return [0] * len(fields)
+        return file.read().rpartition(b"\n")[0].rpartition(b"\n")[2]

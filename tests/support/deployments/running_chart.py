@@ -70,13 +70,16 @@ class RunningChart:
         secrets = self._read_secrets()
         for spec in self._wait_scheduled("qkms-offsite"):
             [container] = spec["containers"]
-            [mount] = container["volumeMounts"]
-            [claim] = (each["persistentVolumeClaim"]["claimName"] for each in spec["volumes"])
+            mount, ca_mount = container["volumeMounts"]
+            volumes = {each["name"]: each for each in spec["volumes"]}
+            claim = volumes[mount["name"]]["persistentVolumeClaim"]["claimName"]
+            ca = self._write_config_map(volumes[ca_mount["name"]]["configMap"]["name"])
             [secret] = (secrets[each["secretRef"]["name"]] for each in container["envFrom"])
             assert spec["nodeName"] == machines[claim]
             (self._folder / claim / "lost+found").mkdir(mode=0o700, exist_ok=True)
             mounts = [
                 Mount(self._folder / claim, mount["mountPath"], mount["readOnly"]),
+                Mount(ca, ca_mount["mountPath"], ca_mount["readOnly"]),
                 Mount(Path(program("rclone")).parent, "/opt/rclone", read_only=True),
             ]
             variables = {name: value.decode() for name, value in secret.items()} | {"PATH": "/opt/rclone:/usr/bin"}
@@ -91,6 +94,13 @@ class RunningChart:
             kubectl wait namespace/qkms --for delete --timeout 80s
         """)
         shutil.rmtree(self._folder)
+
+    def _write_config_map(self, name):
+        [found] = (each for each in self.plane.get("configmaps", "qkms") if each["metadata"]["name"] == name)
+        (folder := self._folder / name).mkdir(exist_ok=True)
+        for file, text in found["data"].items():
+            (folder / file).write_text(text)
+        return folder
 
     def _read_secrets(self):
         return {

@@ -4,6 +4,7 @@ import io
 import os
 import stat
 from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, nullcontext
 from fnmatch import fnmatchcase
 from itertools import count
 from pathlib import Path
@@ -17,7 +18,7 @@ from qkms_chaos.simulation.system_calls import FIRST_DESCRIPTOR, ROOT, OpenFile,
 
 _CALLS = (
     *("open", "close", "pread", "pwrite", "write", "ftruncate", "posix_fallocate", "fsync", "fdatasync"),
-    *("stat", "fstat", "statvfs", "rename", "replace", "unlink", "mkdir", "listdir"),
+    *("stat", "fstat", "statvfs", "rename", "replace", "unlink", "mkdir", "listdir", "scandir"),
 )
 
 
@@ -71,6 +72,11 @@ class FileSystem(SystemCalls):
 
     def listdir(self, path: str | Path) -> list[str]:
         return [each.name for each in self._glob(Path(path))]
+
+    def scandir(self, path: str | Path) -> AbstractContextManager[list[SimpleNamespace]]:
+        """Like `listdir`, it has only regular files."""
+        tests = dict.fromkeys(("is_symlink", "is_dir"), lambda **_: False)
+        return nullcontext([SimpleNamespace(name=name, **tests) for name in self.listdir(path)])
 
     def _glob(self, folder: Path, pattern: str = "*") -> Iterator[Path]:
         disk = self.disk(str(folder))

@@ -144,7 +144,7 @@ def _check_folder(folder: Path, results: list[Checked], *, is_quiet: bool) -> tu
     try:
         reject_broken_link(folder / "audit")
         audit = lookup.list_folder(folder / "audit")
-        inventory = take_inventory(folder)
+        inventory = take_inventory(folder, lists_files=True)
         judged = [(each, judge_history(inventory, each, audit)) for each in inventory.histories]
     except BackupInvalid as error:
         return [error.message], None

@@ -292,8 +292,8 @@ async def test_a_slow_check_does_not_miss_what_nodes_write_meanwhile(site, monke
             await kms.create_key(name)
             await site.wait_until_copied(f"keys/{name}".encode())
 
-    def read_slowly(folder):
-        inventory = take_inventory(folder)
+    def read_slowly(folder, **options):
+        inventory = take_inventory(folder, **options)
         shutil.copytree(site.folder / "audit", folder / "audit", dirs_exist_ok=True)
         return inventory
 
