@@ -13,6 +13,7 @@ from rich.console import Console
 from rich.table import Table
 
 from qkms.cli.parameters import DiskPath, Duration
+from qkms_chaos.endurance.run import Endurance, run_endurance
 from qkms_chaos.faults.backends import NETWORKS
 from qkms_chaos.faults.network import Unsupported
 from qkms_chaos.faults.schedule import Step, decode
@@ -31,13 +32,14 @@ from qkms_dev.cluster.failures import FAILURES, exit_with_error
 from qkms_dev.cluster.layout import LayoutError
 from qkms_dev.cluster.waits import OnProgress
 
-SCENARIOS: Mapping[str, Scenario | Measured] = {
+SCENARIOS: Mapping[str, Scenario | Measured | Endurance] = {
     **network.SCENARIOS,
     **processes.SCENARIOS,
     **slowness.SCENARIOS,
     **qkd.SCENARIOS,
     **sites.SCENARIOS,
     **measured.SCENARIOS,
+    "endurance": Endurance(),
 }
 EXIT_BROKEN = 1
 EXIT_SKIPPED = 3
@@ -88,7 +90,7 @@ def run_all_command(
     runs = []
     broken = 0
     for name in names or SCENARIOS:
-        for kind in kinds:
+        for kind in ("loopback",) if isinstance(SCENARIOS[name], Endurance) else kinds:
             for seed in range(1, seeds + 1):
                 place = folder / f"{name}-{kind}-{seed}"
                 console.print(f"{name} on {kind}, seed {seed}: ", end="", highlight=False)
@@ -144,7 +146,7 @@ def list_command() -> None:
     type=click.Choice(list(NETWORKS)),
     default="toxiproxy",
     show_default=True,
-    help="Backend for network faults: Toxiproxy, or network namespaces (needs root).",
+    help="Backend for network faults: Toxiproxy, or network namespaces (needs root). Endurance has none.",
 )
 @click.option(
     "--schedule",
@@ -171,12 +173,17 @@ def run_command(
     Exit status: 0 held, 1 broken, 3 not possible on this machine, 4 undecided.
     Examples:
       qkms-chaos run split-brain-writes
+      qkms-chaos run endurance --minutes 30
       qkms-chaos run mixed --minutes 30 --seed 7 --network netns --dir var/mixed-7
       qkms-chaos run mixed --schedule var/mixed-7/schedule.json
     """
     console = Console(stderr=True)
     scenario = SCENARIOS[name]
     lasts = minutes * 60 if minutes else seconds or scenario.seconds
+    if isinstance(scenario, Endurance):
+        if schedule:
+            raise click.UsageError("endurance has no schedule of faults to replay; omit --schedule")
+        folder = folder or Path(tempfile.mkdtemp(prefix="qkms-endurance-"))  # its failures are hard to repeat
     try:
         steps = decode(read_data(schedule, encoded=False)) if schedule else None
     except ValueError as error:
@@ -218,6 +225,9 @@ def run_named(
     scenario = SCENARIOS[name]
     if (folder / "cluster").exists():
         raise LayoutError(f"{folder} already holds a run; remove it, or choose another folder with --dir")
+    if isinstance(scenario, Endurance):
+        on_progress(f"logs and samples: {folder}")
+        return None, run_endurance(folder, seed, seconds, on_progress)
     on_progress(f"replay with: {replay_command(name, seed, seconds, kind)}")
     if isinstance(scenario, Measured):
         verdict = run_measured(folder, name, seed, seconds, kind, on_progress)

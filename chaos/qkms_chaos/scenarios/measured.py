@@ -9,6 +9,7 @@ from pathlib import Path
 
 from qkms_chaos.checking.history import Recorder
 from qkms_chaos.checking.invariants import CheckResult
+from qkms_chaos.checking.logs import check_logs
 from qkms_chaos.faults.backends import NETWORKS
 from qkms_chaos.faults.nemesis import Nemesis
 from qkms_chaos.scenarios.report import REPORT, replay_command, report
@@ -80,6 +81,7 @@ def run_measured(
             nemesis = Nemesis(world, net, on_progress, seed=seed)
             with Recorder(folder / HISTORY) as recorder:
                 run, verdict = scenario.run(RunContext(world, nemesis, recorder, seconds, seed, on_progress))
+    verdict = verdict.also(check_logs(layout.logs.iterdir()))
     verdict = with_secrecy(verdict, folder, planted, layout.nodes, since_s)
     (folder / REPORT).write_text(
         report(name, scenario.promise, replay_command(name, seed, seconds, network), run, verdict)

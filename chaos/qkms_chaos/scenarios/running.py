@@ -13,6 +13,7 @@ from pathlib import Path
 
 from qkms.pki.development import Identity
 from qkms_chaos.checking.history import Recorder
+from qkms_chaos.checking.logs import check_logs
 from qkms_chaos.faults.backends import NETWORKS, REFUSED
 from qkms_chaos.faults.faulty_clock import FaultyClock
 from qkms_chaos.faults.faulty_disk import CompilerMissing, FaultyDisk, build_shim
@@ -90,6 +91,7 @@ def run_scenario(folder: Path, request: RunRequest, on_progress: OnProgress) -> 
         planted.canaries.secrets |= exported(now, plan.load.keys)
         verdict = check_run(request.scenario, run, now)
     _report(folder, request, run, verdict)
+    verdict = verdict.also(check_logs(layout.logs.iterdir(), plan.disks))
     if layout.witnesses:
         verdict = verdict.also(check_witnesses(layout))
     verdict = with_secrecy(verdict, folder, planted, layout.nodes, since_s)

@@ -5,18 +5,19 @@ Nothing here makes decisions, and no response holds a stack trace.
 """
 
 import asyncio
+import logging
 import ssl
-import traceback
 import uuid
 from collections.abc import Awaitable, Callable
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import msgspec
 import structlog
 from aiohttp import web
+from aiohttp.http import HttpProcessingError
 
+from qkms.faults import fault
 from qkms.net.sockets import open_listeners
 from qkms_qkd.http.identity import PeerCertificate, principal
 from qkms_qkd.serving import messages
@@ -100,18 +101,14 @@ async def plain_errors(request: web.Request, handler: _Respond) -> web.StreamRes
         return refusal(400, "the request body is too large")
     except web.HTTPException as error:
         return refusal(error.status, error.reason)
-    except TimeoutError:
+    except (TimeoutError, ConnectionError):
         return refusal(400, "the request body did not arrive in time")
     except Exception as error:
         incident = uuid.uuid4().hex
         # The exception's text and a traceback with values might hold a secret, so neither is logged.
-        last = traceback.extract_tb(error.__traceback__)[-1]
+        kind = type(error).__name__
         log.error(
-            "face.internal_error",
-            incident=incident,
-            path=request.path,
-            error=type(error).__name__,
-            where=f"{Path(last.filename).name}:{last.lineno}",
+            "face.internal_error", incident=incident, path=request.path, error=kind, where=fault(error)["where"]
         )
         return refusal(503, f"internal error; the log has incident {incident}")
 
@@ -124,6 +121,7 @@ async def listen(
 
     Raises OSError.
     """
+    logging.getLogger("aiohttp.server").addFilter(_is_own_fault)
     runner = web.AppRunner(application, access_log=None, handle_signals=False, shutdown_timeout=drain_s)
     await runner.setup()
     try:
@@ -133,3 +131,8 @@ async def listen(
         await runner.cleanup()
         raise
     return runner
+
+
+def _is_own_fault(record: logging.LogRecord) -> bool:
+    """Filters out aiohttp's traceback for a malformed request, which quotes that request."""
+    return not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError))

@@ -10,7 +10,9 @@ from collections.abc import Callable, Iterator
 import grpc
 import pytest
 
+from ci.verdicts import require_no_breaches
 from qkms.pki.development import Identity
+from qkms_chaos.checking.logs import check_logs
 from qkms_dev.cluster.frontends import write_endpoints_file
 from qkms_dev.cluster.world import World
 from real_clusters import unhurried
@@ -29,6 +31,7 @@ def lasting(make_world: MakeWorld) -> Iterator[World]:
     with make_world(overrides={"node": node}) as one:
         one.observer.wait_root(1)
         yield one
+    require_no_breaches(check_logs(one.cluster.layout.logs.iterdir()).breaches)
 
 
 @pytest.fixture

@@ -3,10 +3,9 @@
 from collections.abc import Mapping
 from typing import Any
 
+from qkms_chaos.checking.logs import INTERNAL_ERRORS
 from qkms_chaos.simulation.cluster.checks.witnesses import WitnessChecks
 from qkms_chaos.simulation.cluster.cluster import Cluster
-
-_INTERNAL_ERRORS = frozenset({"rpc.incident", "upkeep.step_failed", "node.loop_failed", "root.rewrap_failed"})
 
 RARE_EVENTS = {
     "consensus.snapshot_installed": "a node installs a snapshot",
@@ -35,7 +34,7 @@ def watch_logs(cluster: Cluster) -> None:
             cluster.runtime.reach("a witness leads")
         elif event in RARE_EVENTS:
             cluster.runtime.reach(RARE_EVENTS[event])
-        elif event in _INTERNAL_ERRORS and not (host and host.met_full_disk and "OSError" in fields.values()):
+        elif event in INTERNAL_ERRORS and not (host and host.met_full_disk and "OSError" in fields.values()):
             cluster.runtime.breach("no-crash", f"{name} logged {dict(fields)}")
 
     cluster.runtime.on_log = read

@@ -1,0 +1,72 @@
+"""What the endurance run counts as a leak, an internal error, or a bug in a response."""
+
+import random
+
+import pytest
+
+from qkms_chaos.checking.logs import check_logs
+from qkms_chaos.endurance.growth import find_leaks, find_leftovers
+from qkms_chaos.endurance.outcomes import Activity, Outcomes, Refused, WrongResponse
+from qkms_client import errors
+
+
+@pytest.mark.parametrize("name", ["descriptors", "threads", "tasks", "MiB"])
+@pytest.mark.parametrize(
+    ("values", "leaks"),
+    [
+        pytest.param([40, 50, 60, 300, 80, 90, 100, 110], True, id="a rising floor"),
+        pytest.param([10, 20, 40, 90, 100, 100, 101, 101], False, id="a pool that fills"),
+        pytest.param([40, 100, 40, 200, 41, 300, 42, 400], False, id="bursts"),
+    ],
+)
+def test_only_steady_growth_is_a_leak(name, values, leaks):
+    assert bool(find_leaks([{name: value} for value in values])) is leaks
+
+
+@pytest.mark.parametrize(("revisions", "leaks"), [(100, True), (10_000, False)])
+def test_the_ledger_explains_some_memory(revisions, leaks):
+    assert bool(find_leaks([{"MiB": 20 * n, "revision": revisions * n} for n in range(4)])) is leaks
+
+
+def test_descriptors_must_be_released_at_rest():
+    assert find_leftovers({"descriptors": 50}, {"descriptors": 55}) == []
+    assert find_leftovers({"descriptors": 50}, {"descriptors": 90}) == [
+        "it has 90 descriptors at rest, and began with 50"
+    ]
+
+
+@pytest.mark.parametrize(
+    ("line", "breaches"),
+    [
+        ('{"kind": "ValueError", "event": "node.loop_failed"}', 2),
+        ('{"kind": "OSError", "event": "upkeep.step_failed"}', 1),
+        ('{"reason": "role ended", "event": "node.failed"}', 2),
+        ('{"code": "INTERNAL", "event": "waiting"}', 2),
+        ("Traceback (most recent call last):", 2),
+        ('{"event": "root.aborted", "level": "error"}', 0),
+    ],
+)
+def test_only_a_faulty_disk_excuses_an_internal_error(tmp_path, line, breaches):
+    for name in ("sound", "faulty"):
+        (tmp_path / f"{name}.log").write_text(f"{line}\n" * 3)
+    assert len(check_logs(tmp_path.iterdir(), ["faulty"]).breaches) == breaches
+
+
+@pytest.mark.parametrize(
+    ("error", "is_breach"),
+    [
+        (errors.InternalError("incident 1"), True),
+        (WrongResponse("HTTP 500"), True),
+        (KeyError(), True),
+        (errors.NoQuorum("later"), False),
+        (Refused("HTTP 503"), False),
+        (ConnectionResetError(), False),
+    ],
+)
+async def test_a_pause_explains_refusals_but_no_internal_error(error, is_breach):
+    async def act():
+        raise error
+
+    outcomes = Outcomes(random.Random(1))
+    assert await outcomes.attempt(Activity(act, 0)) != "ok"
+    assert bool(outcomes.breaches) is is_breach
