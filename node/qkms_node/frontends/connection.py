@@ -85,6 +85,7 @@ class Connection(asyncio.Transport):
         self._account: Account = "", "input"
         self._awaited_turn: asyncio.Task[None] | None = None
         self._was_skipped = False
+        self._was_readable = False
         self._unsent = bytearray()
         self._authenticated = self._reading = self._paused = self._ended = False
         self._draining = self._closing = self._closed = False
@@ -152,6 +153,17 @@ class Connection(asyncio.Transport):
         if self.serving or not self._closing:
             self._owner.dropped(reason)
         self.abort()
+
+    def close_if_reset(self) -> None:
+        """Closes the connection if the peer has reset it, and no read has noticed that.
+
+        After a reset, uvloop reports the socket as readable only once more. That read may have returned earlier
+        data, or have been put off to a later turn.
+        """
+        if self._was_readable and not self._closed:
+            self._was_readable = False
+            if self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+                self._close_socket(ConnectionResetError())
 
     def time_out(self) -> None:
         """Cuts the connection at its deadline."""
@@ -221,6 +233,7 @@ class Connection(asyncio.Transport):
     # Reading.
 
     def _handshake_readable(self) -> None:
+        self._was_readable = True
         self._owner.schedule_handshake(self)
 
     def _fail_handshake(self, reason: str) -> None:
@@ -228,6 +241,7 @@ class Connection(asyncio.Transport):
             self._owner.handshake_failed(self, reason)
 
     def _read(self) -> None:
+        self._was_readable = True
         turns = self._protocol.turns if self._protocol is not None else None
         if turns is None:
             self._read_now()
@@ -302,13 +316,13 @@ class Connection(asyncio.Transport):
             self._close_socket(None)
 
     def _update_reader(self) -> None:
+        if self._reading:  # after a reset, uvloop raises an error if the reader is replaced without this
+            self._loop.remove_reader(self._fd)
+            self._reading = False
         is_held = self._paused or self._ended or self._awaited_turn is not None
         if not self._closed and not self._unsent and (self._closing or not is_held):
             self._loop.add_reader(self._fd, self._on_readable)
             self._reading = True
-        elif self._reading:
-            self._loop.remove_reader(self._fd)
-            self._reading = False
 
     # Writing and closing.
 

@@ -267,6 +267,7 @@ class Listener:
         for connection, tracked in list(self._open.items()):
             try:
                 self._check_times(connection, tracked, now, expired)
+                connection.close_if_reset()
             except Exception as error:
                 self._abort_unchecked(connection, error)
 

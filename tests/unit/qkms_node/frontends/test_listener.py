@@ -5,10 +5,12 @@ import hashlib
 import select
 import socket
 import ssl
+import struct
 from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 
 import pytest
+import uvloop
 from structlog.testing import capture_logs
 
 from protocols.listening import is_closed, listening, until
@@ -258,3 +260,30 @@ async def test_a_connection_that_cannot_be_checked_is_cut_alone(tmp_path, monkey
         assert await is_closed(bob)
         assert await echoes(alice)
         assert not served.listener.sweeper.done()
+
+
+@pytest.mark.parametrize("stage", ["handshake", "request", "request, then closed"])
+def test_a_reset_is_noticed_although_uvloop_reports_it_only_once(tmp_path, monkeypatch, stage):
+    monkeypatch.setattr(connection, "HANDSHAKE_S", 3_600)
+    monkeypatch.setattr(Echo, "data_received", lambda *_: None)
+
+    def connect(served):
+        sock = socket.create_connection(("127.0.0.1", served.port))
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        return (
+            sock if stage == "handshake" else served.client("alice").wrap_socket(sock, server_hostname="127.0.0.1")
+        )
+
+    async def reset():
+        async with listening(tmp_path, Echo) as served:
+            with await asyncio.to_thread(connect, served) as sock:
+                await until(lambda: served.listener._open if stage == "handshake" else Echo.callers)
+                [accepted] = served.listener._open
+                sock.send(b"\x16")  # the node reads this instead of the error
+            if stage == "request, then closed":
+                await asyncio.sleep(0.002)
+                accepted.session = None  # like a listener without TLS, which sends nothing when it closes
+                accepted.close()
+            await until(lambda: not served.metric("qkms_connections"))
+
+    uvloop.run(reset())
