@@ -4,14 +4,20 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from one_node.local_node import LocalNode, create_key, local_node
+from qkms.batchable import CRYPTO_GROUP, CRYPTO_PORT
 from qkms.fs.atomic import replace_durably
+from qkms.v1 import crypto_pb2
 from qkms_client import batch
-from qkms_client.transport.channels.crypto_channels import MIN_RESPONSES
+from qkms_client.transport.calls.flow import Send
+from qkms_client.transport.calls.methods import method_of
+from qkms_client.transport.channels import crypto_channels
+from qkms_client.transport.channels.crypto_channels import MIN_RESPONSES, CryptoChannels
 from qkms_dev.cluster.waits import patient
 from qkms_node.frontends.http2.calls import CryptoCalls
 from qkms_node.frontends.listener import Listener
@@ -81,6 +87,21 @@ async def test_calls_return_when_it_is_gone(node: LocalNode, kind: str, there: l
         assert (await kms("encrypt", "cards", b"data")).version == 1
     assert there == ["Encrypt"]
     await kms.close()
+
+
+def test_a_port_that_has_worked_is_soon_tried_again_and_a_blocked_one_ever_more_rarely(monkeypatch):
+    request = crypto_pb2.EncryptRequest()
+    step = Send("node-1", method_of(request, crypto_pb2.EncryptResponse), request, 3)
+    channels = CryptoChannels()
+
+    def is_tried(second):
+        monkeypatch.setattr(crypto_channels, "time", SimpleNamespace(monotonic=lambda: second))
+        return channels.wanted(step, ((CRYPTO_PORT, "9202"), CRYPTO_GROUP))
+
+    assert list(filter(is_tried, range(1 - MIN_RESPONSES, 771))) == [0, 2, 10, 42, 170, 470, 770]
+    channels.opened("node-1", object())
+    channels.remove(["node-1"])  # after a timeout
+    assert list(filter(is_tried, range(771, 800))) == [772, 780]
 
 
 async def test_a_port_that_cannot_be_reached_is_left_alone(
