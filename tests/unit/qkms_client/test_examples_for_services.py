@@ -72,6 +72,15 @@ def test_a_batch_returns_an_error_for_the_failed_item_only(page: dict[str, Any])
         assert isinstance(error, PlaintextTooLarge)
 
 
+async def test_a_bulk_job_goes_on_after_an_error(page: dict[str, Any]) -> None:
+    names = [f"key-{number}" for number in range(40)]
+    with MemoryServer(timeout_s=patient(15)) as server:
+        async with server.async_client("shop") as kms:
+            await kms.create_key(names[0])
+            assert list(await page["create_keys"](kms, names)) == names[:1]
+            assert (await kms.get_key(names[-1])).primary_version == 1
+
+
 @pytest.mark.parametrize("name", re.findall(r"^def (test_\w+)", PAGES[1].read_text(), re.MULTILINE))
 def test_the_example_of_a_test_passes(page: dict[str, Any], name: str) -> None:
     page[name]()
