@@ -91,6 +91,18 @@ groups:
           summary: "{{ $labels.job }}: {{ $value | humanizePercentage }} of all calls fail through the fault of the cluster"
           runbook: "qkms status; docs/reference/errors.md#errors-from-nodes"
 
+      - alert: QkmsCallsExpire
+        # A node sees only a part of the calls that expire, so a small share already matters.
+        expr: |
+          sum by (job, instance) (rate(qkms_rpc_abandoned_total[2m])) > 0.1
+          and sum by (job, instance) (rate(qkms_rpc_abandoned_total[2m]))
+          > 0.01 * sum by (job, instance) (rate(qkms_rpc_requests_total[2m]))
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} may be overloaded: {{ $value | humanize }} calls a second expire or are cancelled"
+          runbook: "qkms status; docs/operate/limits.md#overload"
+
       - alert: QkmsRootBelowPolicy
         expr: |
           max by (job, policy) (qkms_root_below_policy) == 1

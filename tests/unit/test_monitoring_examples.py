@@ -118,6 +118,9 @@ def clusters() -> dict[str, dict[str, str]]:
     for alert, code in (("", "KEY_NOT_FOUND"), ("QkmsErrorsFrequent", "NO_QUORUM")):
         answers = {f'{calls}, code="OK"}}': "0+90x200", f'{calls}, code="{code}"}}': "0+10x200"}
         found[alert] = constant(HEALTHY) | answers
+    abandoned = f'qkms_rpc_abandoned_total{{{AT}, method="KeyService/GetKey"}}'
+    found["QkmsCallsExpire"] = found[""] | {abandoned: "0+30x200"}
+    found[""][abandoned] = "0+2x200"
     witness = 'job="qkms", instance="node-3"'
     found[""] |= constant({f"qkms_witness{{{witness}}}": 1, f'qkms_health{{{witness}, check="write"}}': 0})
     found[""][f'qkms_rpc_requests_total{{{witness}, code="ROOT_NOT_READY"}}'] = "0+50x200"

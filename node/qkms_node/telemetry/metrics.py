@@ -72,6 +72,13 @@ class Metrics:
         self.call_counts: dict[str, int] = {}
         """Finished calls by code, for the status."""
         self.calls_in_flight = Gauge("qkms_rpc_in_flight", "Calls in progress.", registry=registry)
+        self.abandoned_calls = Counter(
+            "qkms_rpc_abandoned",
+            "Calls that expired or were cancelled before their response, by method. It leaves out watches, and "
+            "calls that expire before the node takes them.",
+            ("method",),
+            registry=registry,
+        )
         self.cross_site_calls = Counter(
             "qkms_cross_site_calls",
             "Calls that carried a secret from a client in another site, by that client's account.",

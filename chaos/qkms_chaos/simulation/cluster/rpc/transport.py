@@ -201,6 +201,9 @@ class Server:
     def add_secure_port(self, address: str, *_: object) -> None:
         self.name = _name_server(address)
 
+    def add_registered_method_handlers(self, service: str, handlers: object) -> None:
+        """Does nothing, because calls wait in no queue here, and the generic handlers serve the same methods."""
+
     def add_generic_rpc_handlers(self, services: Iterable[Any]) -> None:
         self._services += services
 

@@ -1,0 +1,82 @@
+"""A backlog of one method delays no other method, and calls that expire are counted."""
+
+import asyncio
+import os
+import threading
+
+import grpc
+import httpx
+import pytest
+from grpc_health.v1 import health_pb2, health_pb2_grpc
+
+from basics.eventually import eventually
+from one_node.local_node import ALICE, create_key, credentials, local_node
+from qkms.v1 import cluster_pb2, cluster_pb2_grpc, crypto_pb2, crypto_pb2_grpc, key_pb2, key_pb2_grpc
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.waits import patient
+from qkms_node.config.sections import MetricsSection
+
+pytestmark = [pytest.mark.node, pytest.mark.slow]
+
+BACKLOG = 1_000
+ENCRYPT = crypto_pb2.EncryptRequest(name="keys/cards", plaintext=b"text")
+
+
+async def test_other_methods_overtake_a_backlog(tmp_path):
+    async with local_node(tmp_path) as node, node.channel() as first:
+        await create_key(first, "cards")
+        trusted = credentials(node.authority.issue(ALICE), node.authority.certificate_path)
+        with grpc.secure_channel(node.address, trusted) as channel:
+            keys = key_pb2_grpc.KeyServiceStub(channel)
+            await asyncio.to_thread(keys.ListKeys, key_pb2.ListKeysRequest())
+            # The node shares this event loop, so it takes no call before the next await.
+            backlog = [keys.ListKeys.future(key_pb2.ListKeysRequest()) for _ in range(BACKLOG)]
+            others = [
+                cluster_pb2_grpc.ClusterServiceStub(channel).GetStatus.future(cluster_pb2.GetStatusRequest()),
+                crypto_pb2_grpc.CryptoServiceStub(channel).Encrypt.future(ENCRYPT),
+                keys.GetKey.future(key_pb2.GetKeyRequest(name="keys/cards")),
+                health_pb2_grpc.HealthStub(channel).Check.future(health_pb2.HealthCheckRequest()),
+            ]
+            ended = []
+            for each in (*backlog, *others):
+                each.add_done_callback(ended.append)
+            await asyncio.to_thread(lambda: [each.result(patient(20)) for each in (*backlog, *others)])
+    assert set(others) <= set(ended[: BACKLOG // 2])
+
+
+@pytest.mark.parametrize("stage", ["request", "ledger", "ledger, at the crypto port", "audit"])
+async def test_a_call_that_expires_is_counted_once_whatever_it_waits_for(tmp_path, monkeypatch, stage):
+    metrics = MetricsSection(listen=f"127.0.0.1:{free_ports(1)[0]}")
+    request = crypto_pb2.EncryptRequest()
+    request.CopyFrom(ENCRYPT)
+    disk_returns = threading.Event()
+    async with (
+        local_node(tmp_path, metrics=metrics) as node,
+        node.channel() as main,
+        node.crypto_channel() as crypto,
+        httpx.AsyncClient(timeout=patient(5), trust_env=False) as http,
+    ):
+
+        async def read_counts():
+            lines = (await http.get(f"http://{metrics.listen}/metrics")).text.splitlines()
+            return [line for line in lines if line.startswith("qkms_rpc_abandoned_total")]
+
+        await create_key(main, "cards")
+        watch = key_pb2_grpc.KeyServiceStub(main).WatchKeys(key_pb2.WatchKeysRequest())
+        await watch.read()
+        watch.cancel()  # the usual end of a watch, which must not count
+        stub = crypto_pb2_grpc.CryptoServiceStub(crypto if "crypto" in stage else main)
+        await stub.Encrypt(request)
+        if stage == "request":
+            expiring = main.stream_unary("/qkms.v1.CryptoService/Encrypt")(timeout=0.7)
+        elif stage == "audit":
+            monkeypatch.setattr(os, "fdatasync", lambda _: disk_returns.wait(20))
+            expiring = stub.Encrypt(request, timeout=0.7)
+        else:
+            request.consistency.level = "AT_LEAST"
+            request.consistency.revision = 10_000
+            expiring = stub.Encrypt(request, timeout=0.7)
+        assert await expiring.code() is grpc.StatusCode.DEADLINE_EXCEEDED
+        await eventually(read_counts)
+        disk_returns.set()
+        assert await read_counts() == ['qkms_rpc_abandoned_total{method="CryptoService/Encrypt"} 1.0']
