@@ -1,6 +1,8 @@
 """The certificate says who has responded. These tests use real TLS, which the simulation lacks."""
 
+from contextlib import suppress
 from dataclasses import replace
+from itertools import cycle
 
 import pytest
 
@@ -56,3 +58,17 @@ async def test_an_id_that_is_no_longer_a_witness_is_called_again(cluster, kind):
     await sdk("list_members", "node-3")
     await sdk.close()
     assert cluster.nodes["node-3"].requests(MEMBERS)
+
+
+async def test_a_witness_cannot_take_over_the_connection_to_another_node(cluster, kind, skipped_pauses):
+    """The client checks node-2's certificate, and its next connection to that address ends at the witness."""
+    places = cycle([get_port(cluster, "node-2"), get_port(cluster, "node-3")])
+    async with forwarding(lambda: next(places)) as port:
+        cluster.nodes["node-2"].address = f"127.0.0.1:{port}"
+        name_witness(cluster, "node-3")
+        sdk = Sdk(replace(cluster.profile(), endpoints={"node-1": cluster.endpoints["node-1"]}), kind)
+        await sdk("status", "node-3")
+        with skipped_pauses(), suppress(e.Unavailable):
+            await sdk("list_members", "node-2", timeout=2)
+        await sdk.close()
+    assert not cluster.nodes["node-3"].requests(MEMBERS)
