@@ -16,10 +16,14 @@ groups:
         expr: |
           count by (job) (count_values by (job) ("history", qkms_history_id)) > 1
           or sum by (job) (qkms_raft_role{role="leader"}) > 1
+          or min_over_time((
+            max by (job) (qkms_ledger_revision) - min by (job) (qkms_ledger_revision)
+            and max by (job) (qkms_raft_applied_index) == min by (job) (qkms_raft_applied_index)
+          )[4m:15s]) > 0
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: the nodes differ in their history or leader, so clients may get different keys"
+          summary: "{{ $labels.job }}: the nodes differ in their history, leader or ledger, so clients may get different keys"
           runbook: "qkms status; docs/operate/troubleshooting.md#troubleshooting"
 
       - alert: QkmsApproversDiffer

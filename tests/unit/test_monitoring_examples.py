@@ -163,6 +163,26 @@ def test_each_alert_fires_for_its_fault_alone(promtool: str, tmp_path: Path) -> 
     require_firing(promtool, tmp_path, series, firing)
 
 
+def test_ledgers_differ_if_their_revisions_do_at_one_log_index(promtool: str, tmp_path: Path) -> None:
+    second_nodes = {
+        "diverged": ("100+2x20", "49+1x20"),
+        "behind": ("98+2x20", "49+1x20"),
+        "level": ("100+2x20", "50+1x20"),
+    }
+    series = [
+        {"series": f'qkms_{name}{{job="{job}", instance="node-{number}"}}', "values": values}
+        for job, second in second_nodes.items()
+        for number, node in enumerate((second_nodes["level"], second), 1)
+        for name, values in zip(("raft_applied_index", "ledger_revision"), node, strict=True)
+    ]
+    firing = {
+        "expr": 'count by (job) (ALERTS{alertstate="firing", alertname="QkmsTwoHistories"})',
+        "eval_time": "15m",
+        "exp_samples": [{"labels": '{job="diverged"}', "value": 1}],
+    }
+    require_firing(promtool, tmp_path, series, firing)
+
+
 def test_without_a_schedule_a_backup_is_old_after_two_days(promtool: str, tmp_path: Path) -> None:
     ages = {"daily": "90000x30", "stopped": "180000x30", "never": "Inf " * 30}
     series = [
