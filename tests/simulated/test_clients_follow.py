@@ -9,6 +9,7 @@ from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client import AsyncClient, EventType, QkmsError, Rule, batch
 from qkms_client.errors import ProfileInvalid
+from qkms_client.transport.members import following
 from qkms_client.transport.members.following import POLL_S, UNUSED_S
 from qkms_client.types.access import AuditChain
 from simulations.directed import simulated
@@ -158,8 +159,13 @@ async def test_following_leaves_no_audit_records_and_a_rule_can_deny_it(sim):
 
     await sim.operator.create_policy("blind", [Rule(("cluster.endpoints",), allow=False)])
     await sim.operator.create_role("blind", principals=[OPERATOR.uri], policies=["blind"])
+    sim.runtime.patch(following, "DENIED_S", 12 * POLL_S)
     denied = follow(sim, ["node-1"])
     await find_server(denied)
     await asyncio.sleep(10 * POLL_S)
     assert (await find_server(denied), list(denied.addresses)) == ("node-1", ["node-1"])
     assert await list_codes() == ["PERMISSION_DENIED"]
+
+    await sim.operator.delete_role("blind")
+    await asyncio.sleep(4 * POLL_S)
+    assert list(denied.addresses) == list(FOUNDERS)

@@ -6,6 +6,7 @@ from typing import get_args, get_type_hints
 import pytest
 
 from mixed_use.run import run
+from one_node.small_caches import shrink_caches
 from qkms_chaos.simulation.cluster.rare_states import SERVED
 from qkms_node.api.catalog import Api
 from qkms_node.api.operations import Handlers, _Declared
@@ -70,5 +71,7 @@ def test_every_operation_is_in_the_model_in_the_simulation_or_listed():
 
 
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 302))])
-def test_a_node_agrees_with_the_model(seed):
+def test_a_node_agrees_with_the_model(seed, monkeypatch):
+    if seed % 2:
+        shrink_caches(monkeypatch)
     assert len(run(seed, STEPS)) > 70, "the walk hardly reaches the node"

@@ -7,6 +7,7 @@ import socket
 import ssl
 import struct
 from contextlib import ExitStack
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -287,3 +288,12 @@ def test_a_reset_is_noticed_although_uvloop_reports_it_only_once(tmp_path, monke
             await until(lambda: not served.metric("qkms_connections"))
 
     uvloop.run(reset())
+
+
+async def test_an_idle_connection_that_does_not_drain_is_cut(tmp_path, monkeypatch):
+    monkeypatch.setattr(listener, "DRAIN_S", 0.05)
+    monkeypatch.setattr(Echo, "drain", lambda _: None)
+    async with listening(tmp_path, Echo) as served:
+        reader, _ = await opened(served, "alice")
+        served.listener.settings = replace(served.listener.settings, idle_s=0.05)
+        assert await is_closed(reader)

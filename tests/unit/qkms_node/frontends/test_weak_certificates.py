@@ -95,3 +95,13 @@ def test_development_cluster_refuses_them_unless_an_earlier_release_made_it(tmp_
     for overrides, refuses in (({}, True), ({}, True), ({"refuse_weak_certificates": None}, False), ({}, False)):
         layout = write_layout(tmp_path, {"node": {"tls": overrides}})
         assert load(layout.config("node-1")).tls.refuse_weak_certificates == refuses
+
+
+def test_only_the_most_recent_weak_certificates_are_remembered(made, monkeypatch):
+    monkeypatch.setattr(weak_certificates, "MAX_REMEMBERED", 2)
+    chain = Chain((made[1]["has an RSA key of 1024 bits"].parsed.der,), float("inf"))
+    weak = weak_certificates.WeakCertificates()
+    for name in "abc":
+        weak.admit(CertificateId(name, "01", name, 1, ()), chain)
+    [warning] = weak.list_warnings(lambda _: False)
+    assert [f"that of {name} " in warning for name in "abc"] == [False, True, True]

@@ -6,7 +6,7 @@ import ssl
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from typing import Any
 
@@ -363,3 +363,13 @@ def test_a_claim_is_heard_only_from_an_unrevoked_member_that_was_dialed(authorit
         run([old, survivor], lambda: any(reason in fields.get("problem", "") for _, fields in reports))
         assert (old.heard[:1], survivor.heard) == ([] if is_revoked else [("node-2", survivor.claim)], [])
         assert not old.up
+
+
+def test_silent_connections_make_room_for_a_member(authority, three_members):
+    one, reports = start(three_members, "node-1", authority.node("node-1"))
+    two, _ = start(three_members, "node-2", authority.node("node-2"))
+    with closing(one, two), ExitStack() as silent:
+        for _ in range(40):
+            silent.enter_context(socket.create_connection(address(three_members, "node-1")))
+        run([one, two], lambda: one.up and two.up)
+    assert "too many unidentified connections" in str(reports)
