@@ -32,6 +32,7 @@ from qkms_node.keys.hierarchy.root import derive_kek
 from qkms_node.keys.secret import KeyEncryptionKey, RootSecret
 from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.service.root_store.seals.factory import SealFactory
+from qkms_node.service.root_store.seals.keyfile import KeyFileSeal
 from qkms_node.service.root_store.seals.seal import (
     PinRejected,
     Seal,
@@ -161,6 +162,12 @@ class RootStore:
         """What an operator must correct before the next rotation."""
         failed = self.token_problem and not self.sealed
         return [f"this node cannot store a new root: {self.token_problem}"] if failed else []
+
+    def check_key_file(self) -> str:
+        """Returns a warning if the seal's key file no longer opens the store, and otherwise an empty text."""
+        seal = self._seal
+        problem = seal.check_file() if isinstance(seal, KeyFileSeal) else ""
+        return problem and f"{problem}, so this node could not open its roots after a restart"
 
     def holds(self, record: RootRecord) -> bool:
         """Whether this node has the root that the ledger committed to."""

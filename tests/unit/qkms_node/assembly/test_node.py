@@ -6,6 +6,7 @@ import pytest
 
 from one_node.local_node import local_node
 from protocols.listening import until
+from qkms_client import AsyncClient
 from qkms_node.assembly.health import Health
 from qkms_node.frontends import listener
 from qkms_node.frontends.grpc import callers
@@ -63,3 +64,19 @@ async def test_failing_housekeeping_is_reported_and_resumes(tmp_path, monkeypatc
         await until(lambda: base.metrics.health["read"])
         assert not failed.done()
         failed.cancel()
+
+
+@pytest.mark.slow
+async def test_a_key_file_that_would_fail_the_next_start_is_reported(tmp_path):
+    async def read_findings():
+        return "".join(each.message for each in (await kms.status()).findings if each.code == "seal-key-changed")
+
+    async with local_node(tmp_path) as local, AsyncClient(local.profile()) as kms:
+        path = local.config.seal.key_file
+        key = path.read_bytes()
+        path.write_bytes(key[::-1])
+        assert "replaced by another key" in await read_findings()
+        path.unlink()
+        assert "cannot be read" in await read_findings()
+        path.write_bytes(key)
+        assert await read_findings() == ""
