@@ -4,9 +4,12 @@ import re
 import shutil
 from contextlib import closing
 
+import grpc
 import pytest
 
 from deployments.installed_programs import BIN
+from qkms.v1 import cluster_pb2, cluster_pb2_grpc
+from qkms_client import load_profile
 from qkms_client.cli.failure import REFUSED
 from runbooks.typed_joins import find_join
 from runbooks.walkthrough import Shell
@@ -45,6 +48,12 @@ def test_neither_a_former_witness_nor_an_old_operator_gets_in(tmp_path):
         for node in ("node-1", "node-2"):
             shell.run(SERVE, f"new/{node}")
         assert "your certificate dates from before" in shell.run(RESTORE, status=REFUSED)
+        old = load_profile(tmp_path / "example/operator/profile.toml")
+        files = (each.read_bytes() for each in (old.ca, old.private_key, old.certificate))
+        with grpc.secure_channel(old.endpoints["node-1"], grpc.ssl_channel_credentials(*files)) as channel:
+            restore = cluster_pb2_grpc.ClusterServiceStub(channel).RestoreBackup
+            with pytest.raises(grpc.RpcError, match="your certificate dates from before"):
+                restore(cluster_pb2.RestoreBackupRequest())
         shell.run("export QKMS_PROFILE=new/operator/profile.toml")
         refusal = shell.run(RESTORE, status=REFUSED)
         assert "the root would go to node-2" in refusal

@@ -1,5 +1,6 @@
 """A restore compares the folders that `qkms-node init` has written with the records of the lost nodes."""
 
+import dataclasses
 import socket
 import tomllib
 from pathlib import Path
@@ -283,3 +284,25 @@ def test_a_former_witness_is_recognised_while_dns_is_down(monkeypatch):
 
     monkeypatch.setattr(socket, "getaddrinfo", fail)
     require_refusal_of_b("localhost", "127.0.0.1")
+
+
+@pytest.mark.parametrize(
+    ("node", "is_removed"),
+    [("b=10.0.0.2", True), ("x=10.0.0.2", True), ("c=10.0.0.3", False), ("x=10.0.0.9", False)],
+)
+def test_a_node_in_the_place_of_a_removed_one_is_named(node, is_removed):
+    init("first", TWO)
+    init("old", "--node a=10.0.0.1 --node c=10.0.0.3")
+    init("new", f"--node a=10.0.0.1 --node {node}")
+    report = compare(dataclasses.replace(deploy("old"), removed=(deploy("first").members["b"],)))
+    assert ("the removed b; the lost cluster last had c at 10.0.0.3" in str(report.differences)) is is_removed
+
+
+def test_a_lost_deny_rule_may_weaken_the_cluster():
+    init("old", TWO)
+    init("new", TWO)
+    rules = tomllib.loads(Path("old/a/node.toml").read_text())["access"]["rules"]
+    for node in "ab":
+        edit(f"old/{node}", access={"rules": [*rules, RULE | {"effect": "deny"}]})
+    [access] = compare().differences
+    assert access.may_weaken
