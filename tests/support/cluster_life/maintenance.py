@@ -98,7 +98,7 @@ def _prepare_host(cluster, node, number):
 
 def _join(cluster, node, printed, options=""):
     command, token = find_join(printed)
-    output = cluster.type_at(node, f"echo {token} | {command} {options}")
+    output = cluster.type_at(node, f"echo {token} | ({command} {options})")
     for path in re.findall(r"^  /home/me/(\S+)  \(qkd\S*\.ca\)", output, re.MULTILINE):  # "Supply these"
         shutil.copy(cluster.folder / "safe" / VENDOR_CA, cluster.locate_home(node) / path)
     _, install = cluster.read("members", "Replace a node", {"node-4": node})

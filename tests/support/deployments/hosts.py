@@ -87,6 +87,8 @@ class Hosts:
         options += ["--dev", "/dev", "--proc", "/proc", "--bind", etc, "/etc"]
         for path in ("/opt", "/var/lib", "/mnt", "/root", "/home", "/run", "/tmp", ROOT):
             options += ["--tmpfs", path]
+        (etc / "local-bin").mkdir(mode=0o755, exist_ok=True)
+        options += ["--bind", etc / "local-bin", "/usr/local/bin"]
         python = sys.base_prefix  # the node's user must reach it
         options += ["--perms", "755", "--dir", python, "--ro-bind", python, python]
         options += ["--ro-bind", install_release(), "/opt/qkms", "--ro-bind", build_release(), "/opt/dist"]
@@ -96,7 +98,7 @@ class Hosts:
         script = 'while read -r line; do sh -ec "$(cat ~/typed)" < /dev/null; echo ended with $?; done <> ~/enter'
         (home / "enter").unlink(missing_ok=True)
         os.mkfifo(home / "enter")
-        variables = {"HOME": "/home/me", "PATH": "/opt/bin:/usr/sbin:/usr/bin:/sbin:/bin:/opt/qkms/bin"}
+        variables = {"HOME": "/home/me", "PATH": "/opt/bin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}
         log = home / "host.log"
         log.unlink(missing_ok=True)
         words = [shutil.which("bwrap"), *map(str, options), "sh", "-c", script]

@@ -9,7 +9,7 @@ from runbooks.walkthrough import by_hand, read_blocks
 
 def find_join(printed):
     """Returns the printed `qkms-node join` command, and its token. Raises NotYet."""
-    shown = re.search(r"^ +(qkms-node join .*?)\nThe token: (\S+)", printed, re.DOTALL | re.MULTILINE)
+    shown = re.search(r"^ +(PATH=\S+\s+qkms-node join .*?)\nThe token: (\S+)", printed, re.DOTALL | re.MULTILINE)
     if shown is None:
         raise NotYet(printed)
     return shown.groups()
