@@ -160,3 +160,16 @@ async def test_a_backup_saves_the_keys_if_the_heir_fails_during_the_removal(sim)
     async with sim.connect(OPERATOR) as operator:
         await operator.restore_backup(io.BytesIO(backup.getvalue()), "node-1", passphrase=PASSPHRASE)
     assert (await decrypt()).plaintext == b"secret"
+
+
+@cluster(sites=WITNESS)
+async def test_a_frozen_voter_is_no_heir(sim):
+    leader = sim.leader
+    [frozen] = {"node-1", "node-2"} - {leader.name}
+    kms = sim.connect(OPERATOR, [leader.name])
+    read_status = leader.node.base.replica.status
+    sim.hosts[frozen].process.paused = True
+    assert await sim.wait_until(lambda: frozen in read_status().silent & read_status().connected)
+    with pytest.raises(errors.NotCommitted, match=f"when {frozen} runs and votes"):
+        await kms.remove_member(leader.name, timeout=1)
+    sim.hosts[frozen].process.resume()

@@ -8,7 +8,8 @@ import pytest
 
 from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_chaos.simulation.cluster.sites import Sites
-from qkms_client.errors import OutcomeUnknown, TooStale
+from qkms_client import LINEARIZABLE
+from qkms_client.errors import NoQuorum, TooStale
 from qkms_client.verdict.credentials import Caller
 from qkms_client.verdict.judge import judge
 from qkms_node.consensus.raft import pauses
@@ -60,18 +61,10 @@ async def test_calls_succeed_while_each_sync_takes_a_second(sim, plan, slow):
         await asyncio.gather(*(work(sim, f"key-{number}") for number in range(3)))
 
 
-TOO_TIGHT = pytest.mark.xfail(
-    strict=True,
-    raises=OutcomeUnknown,
-    reason="the first slow syncs cost an election, and the SDK then begins a change anew at each slow follower",
-)
-
-
-@pytest.mark.parametrize("timeout_s", [15, pytest.param(10, marks=TOO_TIGHT)])
 @simulated(seed=11, **QUICK)
-async def test_many_writers_succeed_while_both_followers_suddenly_become_slow(sim, timeout_s):
+async def test_many_writers_succeed_while_both_followers_suddenly_become_slow(sim):
     async def write(number):
-        kms = sim.connect(OPERATOR, timeout_s=timeout_s)
+        kms = sim.connect(OPERATOR, timeout_s=15)  # the default
         await asyncio.sleep(number * 0.17)
         await kms.create_key(f"key-{number}")
         await kms.encrypt(f"key-{number}", b"text")
@@ -163,3 +156,19 @@ async def test_a_node_that_is_left_alone_after_slow_syncs_still_says_why_it_refu
         await asyncio.sleep(35)
         with pytest.raises(TooStale):
             await sim.connect(OPERATOR, timeout_s=5).encrypt("key", b"text")
+
+
+@simulated(default_timers=True)
+async def test_a_node_whose_peers_froze_after_earlier_pauses_names_the_lost_quorum(sim):
+    slow_down(sim, sim.hosts)
+    await work(sim, "key")
+    slow_down(sim, sim.hosts, 0)
+    kms = sim.connect(OPERATOR, [sim.leader.name])
+    peers = [sim.hosts[name].process for name in list_followers(sim)]
+    for peer in peers:
+        peer.paused = True
+    await asyncio.sleep(9)
+    with pytest.raises(NoQuorum):
+        await kms.get_key("key", consistency=LINEARIZABLE, timeout=3)
+    for peer in peers:
+        peer.resume()
