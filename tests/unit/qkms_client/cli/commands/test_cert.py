@@ -9,6 +9,7 @@ from click.testing import CliRunner
 
 from qkms.pki.authority import create_successor, read_certificates
 from qkms.pki.chains import leads_to
+from qkms_client import Client
 from qkms_client.cli.main import main
 from qkms_client.profile import load_profile
 from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
@@ -100,3 +101,9 @@ def test_the_first_certificate_of_a_node_is_renewed_after_its_ca_was_retired(qkm
     assert "was from a retired CA" in qkms("renew", file)
     assert leads_to(read_certificates(Path(file)), [successor.certificate])
     assert "retired CA" not in qkms("renew", file)
+
+
+def test_a_service_named_ca_keeps_its_certificate(qkms):
+    qkms("issue", "service", "ca")
+    with Client(load_profile("ca/profile.toml")) as kms:
+        assert kms.principal == "spiffe://example/service/ca"
