@@ -115,3 +115,8 @@ def _format(value: object) -> str | datetime:
             return describe_duration(value.total_seconds())
         case _:
             return "yes" if value is True else str(value)
+
+
+def name_deletion(deletion: KeyDeletion) -> str:
+    """Returns one word for a table. Under the heading "deletion", "open" would read like a pending one."""
+    return "allowed" if deletion is KeyDeletion.OPEN else deletion.name.lower()

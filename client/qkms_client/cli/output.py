@@ -86,12 +86,12 @@ def deleted(as_json: bool, name: str) -> None:
         click.echo(f"{name} deleted")
 
 
-def table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
+def table(columns: Sequence[str], rows: Iterable[Sequence[object]], width: int = WIDTH) -> str:
     """Formats a table for stdout: headings in capitals, cells left-aligned, `-` for unknown values.
 
-    On a terminal, the last columns that do not fit into WIDTH follow below their row, as `NAME: value`.
+    On a terminal, the last columns that do not fit into `width` follow below their row, as `NAME: value`.
     """
-    return format_table(_build_lines(columns, rows))
+    return format_table(_build_lines(columns, rows), width)
 
 
 def narrow_table(columns: Sequence[str], rows: Iterable[Sequence[object]], keep: int) -> str:

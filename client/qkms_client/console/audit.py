@@ -118,7 +118,12 @@ class _AuditPage:
         async def list_gaps(read: list[str], since: datetime | None) -> list[str]:
             return await self._monitor.client._list_audit_gaps(chain, read, since or start, end, of_all=of_all)
 
-        self._search = AuditSearch(logs, hides_routine=self._hides_routine.value, list_gaps=list_gaps)
+        self._search = AuditSearch(
+            logs,
+            hides_routine=self._hides_routine.value,
+            list_gaps=list_gaps,
+            own_principal=self._monitor.principal,
+        )
 
     def _stop(self) -> None:
         if self._task is not None:

@@ -1,6 +1,7 @@
 """A search of the audit logs of one or several nodes: newest first, and only as far as pages are opened."""
 
 import asyncio
+import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from datetime import datetime
 
@@ -13,6 +14,8 @@ from qkms_client.types.access import AuditChain, AuditRecord
 _ROUTINE_READS = [name for name, rpc in RPCS.items() if rpc.kind is Kind.ROUTINE_READ]
 ROUTINE = frozenset({"anchor_audit", "AuditService/ListAnchors", *_ROUTINE_READS})
 """Methods that monitoring, the console and the nodes call all the time."""
+_REFRESHES = re.compile(r"\w+/(GetKey|List\w+)")
+"""Methods with which the console refreshes its pages. They are routine only for its own principal."""
 
 ListGaps = Callable[[list[str], datetime | None], Awaitable[list[str]]]
 """Names the periods that these nodes' logs lack since a time; for None, in the whole period of the search."""
@@ -27,12 +30,14 @@ class AuditSearch(AuditMerge):
         *,
         hides_routine: bool,
         list_gaps: ListGaps | None = None,
+        own_principal: str | None = None,
     ) -> None:
         super().__init__(logs, AuditChain.CALLS, newest_first=True)
         self.gaps: list[str] = []
         """A sentence for each period that is missing, as far back as the search has come."""
         self._list_gaps = list_gaps
         self._logs = logs
+        self._own_principal = own_principal
         self._hides_routine = hides_routine
 
     async def extend(self, count: int) -> None:
@@ -52,7 +57,7 @@ class AuditSearch(AuditMerge):
     async def _advance(self, node: str) -> None:
         try:
             async for record in self._logs[node]:
-                if not (self._hides_routine and _is_routine(record)):
+                if not (self._hides_routine and _is_routine(record, self._own_principal)):
                     self.offer(node, record)
                     return
         except QkmsError as error:
@@ -61,5 +66,6 @@ class AuditSearch(AuditMerge):
             self.offer(node, None)
 
 
-def _is_routine(record: AuditRecord) -> bool:
-    return record.method in ROUTINE and record.code in ("OK", "") and not record.damage
+def _is_routine(record: AuditRecord, own_principal: str | None) -> bool:
+    is_refresh = record.principal == own_principal and bool(_REFRESHES.fullmatch(record.method))
+    return (record.method in ROUTINE or is_refresh) and record.code in ("OK", "") and not record.damage

@@ -10,7 +10,7 @@ from qkms_client.console.live import Live
 from qkms_client.console.monitor import Monitor
 from qkms_client.console.new_key import open_new_key_dialog
 from qkms_client.errors import QkmsError
-from qkms_client.key_facts import describe_state, is_fixed
+from qkms_client.key_facts import describe_state, is_fixed, name_deletion
 from qkms_client.types import Key, KeyState, VersionState
 
 _LINK = """<q-td :props="props">
@@ -120,7 +120,7 @@ def _describe(key: Key, grade: str) -> dict[str, str]:
         str(key.primary_version or ""),
         grade,
         str(key.required_grade or ""),
-        key.protection.deletion.name.lower() if key.protection else "",
+        name_deletion(key.protection.deletion) if key.protection else "",
         "never" if is_fixed(key) else shown(key.next_rotation_time),
         ", ".join(f"{name}={value}" for name, value in key.labels.items()),
     )

@@ -1,5 +1,6 @@
 """The logs of several nodes are merged by time, and one that fails does not stop the others."""
 
+from dataclasses import replace
 from datetime import UTC, datetime
 
 from qkms_client.console.audit_search import AuditSearch
@@ -34,5 +35,13 @@ async def test_only_polls_that_succeeded_are_hidden():
     search = AuditSearch(
         {"a": log(record(3, poll), record(2, poll, "PERMISSION_DENIED"), record(1))}, hides_routine=True
     )
+    await search.extend(10)
+    assert [each.number for _, each in search.found] == [2, 1]
+
+
+async def test_only_the_consoles_own_refreshes_are_hidden():
+    calls = [("me", "KeyService/ListKeys"), ("other", "KeyService/ListKeys"), ("me", "CryptoService/Decrypt")]
+    records = (replace(record(3 - n, method), principal=who) for n, (who, method) in enumerate(calls))
+    search = AuditSearch({"a": log(*records)}, hides_routine=True, own_principal="me")
     await search.extend(10)
     assert [each.number for _, each in search.found] == [2, 1]

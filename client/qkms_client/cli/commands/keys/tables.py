@@ -10,7 +10,7 @@ from qkms.cli.times import format_for_stdout
 from qkms.durations import describe_duration
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import field_lines, narrow_table, print_json, print_lines, table
-from qkms_client.key_facts import describe_state, is_fixed, list_facts
+from qkms_client.key_facts import describe_state, is_fixed, list_facts, name_deletion
 from qkms_client.types import Grade, Key, KeyEvent, KeyVersion, VersionFormat, VersionState
 
 
@@ -31,7 +31,7 @@ def show_keys(settings: Settings, keys: list[Key], *, single: bool = False, wide
 
 def _summarize(key: Key) -> tuple[object, ...]:
     rotates = "never" if is_fixed(key) else key.next_rotation_time and key.next_rotation_time.date()
-    deletion = key.protection and key.protection.deletion
+    deletion = key.protection and name_deletion(key.protection.deletion).upper()
     return key.key_id, key.algorithm, describe_state(key), key.primary_version or None, deletion, rotates
 
 
