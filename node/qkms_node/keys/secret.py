@@ -4,7 +4,7 @@
 blocks use after wiping. `reveal` returns a view of the buffer, not a copy, and
 `filled` lets the library write into the buffer, so that a long-lived secret has one
 place in memory. A buffer is wiped on request, or when its secret and all views are
-gone. SECURITY.md lists what wiping does not reach (copies inside the libraries, swap).
+gone. The threat model lists what wiping does not reach (copies inside the libraries, swap).
 """
 
 from collections.abc import Callable
