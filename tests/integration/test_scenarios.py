@@ -60,16 +60,15 @@ def test_rotation_under_load(tmp_path: Path, seconds: float) -> None:
     assert figures["decrypt refused VERSION_DESTROYED"] >= 1
 
 
-@pytest.mark.soak
+@pytest.mark.soak(reason="the encryptors' tests include a short run")
 def test_northbound_once(tmp_path: Path) -> None:
-    """The encryptors' tests include a short run."""
     figures = run(tmp_path, "northbound-once", FULL_S).figures
     assert figures["keys drawn"] >= 10_000
     assert set(figures["killed, times"]) == {*NODES, *(f"the KME of {node}" for node in NODES)}
     assert figures["root epochs that came into use"] >= 5
 
 
-@pytest.mark.soak
+@pytest.mark.soak(reason="the cluster simulation has lying KMEs, and make chaos runs this scenario")
 @pytest.mark.parametrize("seconds", [10.0, FULL_S])
 def test_kme_lies(tmp_path: Path, seconds: float) -> None:
     """The short run has time for wrong keys and an empty store, the long one for every fault."""

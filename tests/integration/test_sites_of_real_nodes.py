@@ -83,7 +83,7 @@ def test_a_joiner_gets_the_root_within_its_site(make_world, declared):
             assert_crosses_only_under_qkd(now, now.observer.wait_agreement().active_root)
 
 
-@pytest.mark.soak
+@pytest.mark.soak(reason="a simulated test checks the same rule")
 @DECLARED
 def test_two_nodes_at_one_kme_have_no_qkd_grade(make_world, declared):
     one_link = example("one-link")
@@ -94,7 +94,7 @@ def test_two_nodes_at_one_kme_have_no_qkd_grade(make_world, declared):
         assert {rotate_under(world, leader).grade for leader in world.nodes} == {Grade.PQC}
 
 
-@pytest.mark.soak
+@pytest.mark.soak(reason="a simulated test checks the same rule")
 @DECLARED
 def test_the_strictest_policy_holds_under_a_lenient_leader(make_world, declared):
     lenient = {"west-1": {"root": {"policy": "prefer_qkd", "fallback_after_ms": 0}}}

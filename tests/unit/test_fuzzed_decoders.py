@@ -98,7 +98,7 @@ def test_altered_bytes_are_accepted_or_refused_properly(decoder: Decoder, drawn:
     decode(decoder, drawn.draw(altered(decoder.sample)))
 
 
-@pytest.mark.soak
+@pytest.mark.soak(reason="CI gives each decoder fewer, seeded inputs")
 @pytest.mark.timeout(3_600)
 @pytest.mark.parametrize("decoder", DECODERS, ids=lambda decoder: decoder.name)
 @settings(

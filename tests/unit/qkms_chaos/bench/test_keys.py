@@ -39,7 +39,7 @@ def test_an_encrypt_in_progress_at_the_end_of_a_phase_is_counted() -> None:
 
 
 @pytest.mark.cluster
-@pytest.mark.soak
+@pytest.mark.soak(reason="it runs a whole benchmark, and checks no behaviour of the product")
 def test_measures_every_phase_and_leaves_nothing_behind(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(keys, "IDLE_S", 0.1)
     monkeypatch.setattr(keys, "PAGE", 10)

@@ -75,7 +75,7 @@ def test_a_gap_over_the_bound_is_shown_as_a_missed_goal() -> None:
 
 
 @pytest.mark.cluster
-@pytest.mark.soak
+@pytest.mark.soak(reason="it runs a whole benchmark, and checks no behaviour of the product")
 def test_measures_every_phase_and_leaves_nothing_behind(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshots, "QUIET_S", 0.3)
     monkeypatch.setattr(snapshots, "DIGEST_EVERY_S", 0.01)

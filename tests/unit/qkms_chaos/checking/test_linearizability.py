@@ -97,7 +97,7 @@ def test_it_agrees_on_histories_of_both_kinds() -> None:
     assert min(results.count(Result.LINEARIZABLE), results.count(Result.BROKEN)) > 20
 
 
-@pytest.mark.soak
+@pytest.mark.soak(reason="CI compares fewer histories")
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("first", range(0, 40_000, 4_000))
 def test_it_agrees_on_many(first: int) -> None:

@@ -25,7 +25,7 @@ def test_a_known_seed_of_every_profile_breaks_nothing(nodes: int) -> None:
         assert outcome.barriers > 5
 
 
-@pytest.mark.soak
+@pytest.mark.soak(reason="CI runs fixed seeds")
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_fresh_random_seeds_break_nothing(nodes: int) -> None:
     first = SystemRandom().randrange(10**9)

@@ -171,7 +171,7 @@ def test_two_kmes_report_the_measurements_of_the_pulses(tmp_path: Path) -> None:
 
 
 @pytest.mark.cluster
-@pytest.mark.soak
+@pytest.mark.soak(reason="the other tests of this file distil keys in one process")
 def test_two_kmes_share_keys_of_simulated_pulses(tmp_path: Path) -> None:
     """Blocks of two seconds. Each takes more than a second of computing on an idle core."""
     with pulses_between(tmp_path, "length_km = 0\npulse_rate_hz = 5.0e7\nblock_s = 2.0\n") as network:
