@@ -152,9 +152,12 @@ def _add_old_files(backups: Path, hour: int) -> None:
 
 
 def _write_parts(folder: Path, stem: str, suffix: str, first: int, header: bytes, pieces: list[bytes]) -> None:
+    joined = name_part(folder, stem, first, first + len(pieces) - 1, suffix).path
+    if lookup.exists(joined):
+        return
     for number, piece in enumerate(pieces, first):
         name_part(folder, stem, number, number, suffix).path.write_bytes(header + piece)
-    name_part(folder, stem, first, first + len(pieces) - 1, suffix).path.write_bytes(header + b"".join(pieces))
+    joined.write_bytes(header + b"".join(pieces))
 
 
 if __name__ == "__main__":

@@ -9,6 +9,9 @@ from qkms_node.ledger import commands as c
 from qkms_node.ledger.certificates.matching import find_revocation
 from qkms_node.ledger.certificates.records import CertificateId, Selector, Source
 from qkms_node.ledger.members.records import MemberRecord, MemberRole
+from qkms_node.ledger.store.queues import BLOCK, in_memory
+from qkms_node.ledger.store.snapshot import restore as decode
+from qkms_node.ledger.store.snapshot import snapshot
 
 ISSUER = "ab" * 32
 SHOP = CertificateId("f1", "0A", "shop", 5, (ISSUER,))
@@ -66,3 +69,14 @@ def test_no_restore_follows_one_without_keys_whose_tokens_it_would_keep(version,
     target = begin(version, "own")
     restore(begin(8, "planted"), target, target.time_ms)
     assert target.do(c.RestorePart("second", 0, (), {})).code == code
+
+
+def test_the_requests_of_a_backup_are_decoded_into_the_store_of_the_cluster():
+    """In a node, that store is on disk. It gets each block twice: for the decoded backup, and for the ledger."""
+    source, target = begin(8, "saved"), begin(8, "own")
+    for number in range(BLOCK):
+        source.create(f"key-{number}")
+    blocks = []
+    target.state = decode(snapshot(target.state), lambda block: blocks.append(block) or in_memory(block))
+    restore(source, target, target.time_ms)
+    assert len(blocks) == 2
