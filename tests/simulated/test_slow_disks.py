@@ -8,7 +8,7 @@ import pytest
 
 from qkms_chaos.simulation.cluster.configuration import OPERATOR
 from qkms_chaos.simulation.cluster.sites import Sites
-from qkms_client import Consistency
+from qkms_client import linearizable
 from qkms_client.errors import NoQuorum, TooStale
 from qkms_client.verdict.credentials import Caller
 from qkms_client.verdict.judge import judge
@@ -169,6 +169,6 @@ async def test_a_node_whose_peers_froze_after_earlier_pauses_names_the_lost_quor
         peer.paused = True
     await asyncio.sleep(9)
     with pytest.raises(NoQuorum):
-        await kms.get_key("key", consistency=Consistency.linearizable(), timeout=3)
+        await kms.get_key("key", consistency=linearizable(), timeout=3)
     for peer in peers:
         peer.resume()
