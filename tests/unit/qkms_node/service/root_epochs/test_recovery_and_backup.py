@@ -274,6 +274,11 @@ async def test_parts_of_a_restore_may_be_repeated_but_not_left_out(
             )
             for start, end in itertools.pairwise(cuts)
         ]
+        with pytest.MonkeyPatch.context() as patch:  # an abandoned preparation is dropped
+            patch.setattr("qkms_node.service.restore.preparation.KEEP_S", 0)
+            await stub.PrepareRestore(pb.PrepareRestoreRequest(part=parts[0], dry_run=True))
+            with pytest.raises(Exception, match="not in progress"):
+                await stub.PrepareRestore(pb.PrepareRestoreRequest(part=parts[1], dry_run=True))
         for part in (parts[0], parts[0], parts[1], parts[0], parts[1], parts[2], parts[2], parts[0]):
             response = await stub.RestoreBackup(part)
         assert response.key_count == 1
