@@ -31,7 +31,7 @@ class Link(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        widened = h2.window_update(0, h2.MAX_WINDOW - h2.DEFAULT_WINDOW)
+        widened = h2.window_update(0, h2.MAX_WINDOW // 2)  # with room, as later updates count frame headers too
         self._transport.write(h2.PREFACE + h2.settings({}) + widened)
 
     def connection_lost(self, exc: Exception | None) -> None:
