@@ -8,6 +8,7 @@ import pytest
 from qkms.tls import HYBRID_GROUP
 from qkms_chaos.bench.api import audit, sdk
 from qkms_chaos.bench.api.command import Settings, bench_api
+from qkms_chaos.bench.api.overload import bench_overload, format_overload
 from qkms_chaos.bench.api.servers import CRYPTO, PEER, TRANSIT, single_node
 from qkms_chaos.bench.api.vault import installed
 from qkms_chaos.bench.api.work import WORK
@@ -41,6 +42,14 @@ def test_every_kind_of_work_is_measured(tmp_path, monkeypatch):
         for name, cell in row.items():
             assert min(cell.cost.per_s, cell.cost.p99_ms) > 0
             assert (cell.cost.peak_bytes > 0) == (name not in ("Tink", "gzip, json")), "these have no server"
+
+
+@pytest.mark.soak
+def test_an_overload_is_measured_at_each_server(tmp_path):
+    """The scenario `overload` covers the same load on the nodes."""
+    surges = bench_overload(tmp_path, installed(), 0.05, lambda _: None)
+    assert format_overload(surges).row_count == (4 if installed() else 2)
+    assert all(0 < loads[1].succeeded < loads[3].succeeded for loads in surges.values())
 
 
 def test_failed_calls_are_not_counted(targets):

@@ -15,7 +15,9 @@ from qkms_chaos.scenarios.report import REPORT
 from qkms_chaos.scenarios.scenario import NODES
 from qkms_chaos.scenarios.verdict import Verdict
 from qkms_chaos.scenarios.witness import NAME, check_witnesses
+from qkms_chaos.workload import overload
 from qkms_dev.cluster.layout import open_layout
+from qkms_dev.cluster.waits import patient
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -76,6 +78,14 @@ def test_kme_lies(tmp_path: Path, seconds: float) -> None:
     assert figures["shares rejected"], "the wrong keys must have been detected"
     assert figures["times QKD was given up"]
     assert figures["times QKD was taken up again"] == figures["times QKD was given up"]
+
+
+def test_overload(tmp_path, monkeypatch):
+    """Other tests change the machine's speed during the run, so only `make chaos` checks the promised figures."""
+    monkeypatch.setattr(overload, "PROMPT_S", patient(overload.PROMPT_S))
+    monkeypatch.setattr(overload, "MIN_SHARE", 0.2)
+    figures = run(tmp_path, "overload", 9.0).figures
+    assert figures["created"] > figures["outcome unknown"]
 
 
 def test_revocation_under_partition(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -28,6 +28,7 @@ from qkms_chaos.workload.event_loop import run_and_drain
 from qkms_chaos.workload.faulted import FaultedRun
 from qkms_chaos.workload.kill_schedule import killed_members, plan_kills
 from qkms_chaos.workload.northbound import northbound_once
+from qkms_chaos.workload.overload import overload
 from qkms_chaos.workload.revocation import revocation_under_partition
 from qkms_chaos.workload.rotation import CLIENTS, LOAD, rotation_under_load
 from qkms_dev.cluster.driver import Cluster
@@ -169,6 +170,22 @@ def _backlog(on: RunContext) -> tuple[FaultedRun, Verdict]:
     )
 
 
+def _overload(on: RunContext) -> tuple[FaultedRun, Verdict]:
+    begun = time.monotonic()
+    run = run_and_drain(overload(on.world, on.recorder, on.seconds, on.on_progress))
+    on.world.observer.wait_agreement()
+    figures: dict[str, object] = {
+        "capacity, keys per second": round(run.capacity),
+        "overloaded, keys per second": round(run.surge.per_s),
+        "created": run.surge.succeeded,
+        "refused": run.surge.refused,
+        "outcome unknown": run.surge.unknown,
+        **{f"{name}, longest, s": round(took, 2) for name, took in run.find_longest().items()},
+    }
+    found = [CheckResult(PROMISE, run.breaches()), check_audit_files(on.world)]
+    return _course(on, begun, time.monotonic()), Verdict(found, figures)
+
+
 def _course(on: RunContext, begun: float, agreed: float) -> FaultedRun:
     """Describes the run for the report; any work after the nodes agreed ends now."""
     return FaultedRun(on.recorder.ops, on.nemesis.happened, begun, agreed, agreed, time.monotonic())
@@ -204,5 +221,11 @@ SCENARIOS = {
         "While nodes and KMEs are killed and root epochs change, no encryptor gets a key_ID twice, both ends get "
         "equal keys, and keys are missing only where an answer was lost.",
         _northbound,
+    ),
+    "overload": Measured(
+        "While one service creates keys at three times the cluster's capacity, the cluster keeps 70% of its rate, "
+        "most failures are definite, and the calls of other principals take under 2 s.",
+        _overload,
+        30.0,
     ),
 }

@@ -21,6 +21,7 @@ from rich.table import Table
 from qkms.cli.parameters import DiskPath, Duration
 from qkms_chaos.bench.api.audit import AUDIT, audit_loads
 from qkms_chaos.bench.api.calls import calls_to_a_cluster
+from qkms_chaos.bench.api.overload import OVERLOAD, bench_overload, format_overload
 from qkms_chaos.bench.api.programs import PROGRAMS, bench_programs, format_programs
 from qkms_chaos.bench.api.replicated import create_keys, stay_idle
 from qkms_chaos.bench.api.sdk import SDK, sdk_loads
@@ -36,7 +37,7 @@ from qkms_dev.cluster.failures import FAILURES, exit_with_error
 from qkms_dev.cluster.layout import open_layout
 
 CLUSTER = "cluster"
-PARTS = (*WORK, SDK, AUDIT, CLUSTER, PROGRAMS)
+PARTS = (*WORK, SDK, AUDIT, CLUSTER, PROGRAMS, OVERLOAD)
 OUTSTANDING = 64
 MIB = 1 << 20
 ROTATED_KEYS = tuple(f"bench-{n}" for n in range(16))
@@ -78,7 +79,7 @@ Rows = dict[str, dict[str, Cell]]
     help="Number of loads per figure; the median is reported.",
 )
 @click.option("--only", multiple=True, type=click.Choice(PARTS), help="Run only this part; repeatable.")
-@click.option("--no-cluster", is_flag=True, help="Skip the part that needs three nodes.")
+@click.option("--no-cluster", is_flag=True, help="Skip the parts that need three nodes.")
 @click.option(
     "--target",
     multiple=True,
@@ -119,13 +120,14 @@ def bench_api_command(
     The part `sdk` measures client and server together, next to hvac, aiohttp and Tink.
     The part `audit` measures queries of a small and a large audit log.
     The part `programs` measures the start of the SDK and of `qkms encrypt`, next to hvac and `vault`.
+    The part `overload` creates keys at one and three times the capacity, once each for 15 times `--seconds`.
 
     \b
     examples:  qkms-chaos bench-api --no-cluster --seconds 5
                qkms-chaos bench-api --only encrypt --only hmac --seconds 1
                qkms-chaos bench-api --only hmac --target transit --repetitions 1 --seconds 5 --profile var/profiles
     """
-    parts = [part for part in only or PARTS if not (no_cluster and part == CLUSTER)]
+    parts = [part for part in only or PARTS if not (no_cluster and part in (CLUSTER, OVERLOAD))]
     settings = Settings(parts, target or TARGETS, seconds, repetitions, connections, profile, uses_wrk)
     progress = Console(stderr=True)
     peer = installed() if PEER in settings.targets else None
@@ -139,6 +141,9 @@ def bench_api_command(
             programs = {}
             if PROGRAMS in parts:
                 programs = bench_programs(Path(folder) / PROGRAMS, peer, repetitions, progress.print)
+            surges = {}
+            if OVERLOAD in parts:
+                surges = bench_overload(Path(folder) / OVERLOAD, peer, seconds, progress.print)
     except (*FAILURES, VaultFailed, CallsRefused, profiling.ProfileFailed) as error:
         exit_with_error(progress, error)
     if as_json:
@@ -147,12 +152,14 @@ def bench_api_command(
             for title, row in cluster.items()
         }
         result = {"peer": peer and peer.name, "load": os.getloadavg(), "single_node": single, "work": work}
-        click.echo(json.dumps(result | {PROGRAMS: programs}, indent=2, default=asdict))
+        click.echo(json.dumps(result | {PROGRAMS: programs, OVERLOAD: surges}, indent=2, default=asdict))
         return
     for rows in filter(None, (single, cluster)):
         Console(width=100).print(_table(rows, peer.name if peer else ""))
     if programs:
         Console(width=100).print(format_programs(programs))
+    if surges:
+        Console(width=100).print(format_overload(surges))
 
 
 def bench_api(
