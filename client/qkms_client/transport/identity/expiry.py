@@ -62,9 +62,9 @@ class Expiry:
         if self._is_foreign or not self._renews:
             self._warn(FOREIGN_ADVICE if self._is_foreign else "renew it")
             return
-        # No daemon: a command that ends at once would otherwise never complete its renewal.
         profile = self._profile if signers is None else signers()
-        self._thread = threading.Thread(target=self._renew, args=(profile,), name="qkms-renewal")
+        # A job that ends at once must complete its renewal. By default, a daemon's thread would be one too.
+        self._thread = threading.Thread(target=self._renew, args=(profile,), name="qkms-renewal", daemon=False)
         self._thread.start()
 
     def _renew(self, profile: Profile) -> None:

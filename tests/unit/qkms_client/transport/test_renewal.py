@@ -3,6 +3,8 @@
 import asyncio
 import logging
 import os
+import subprocess
+import sys
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -79,6 +81,32 @@ async def test_a_running_client_renews_its_certificate_before_it_expires(node: L
     assert profile.private_key.read_bytes() != old_key
     assert profile.private_key.stat().st_mode & 0o777 == 0o640
     assert not await asyncio.to_thread(renew, profile, only_if_needed=True)
+
+
+async def test_a_job_that_ends_at_once_completes_its_renewal(node: LocalNode, tmp_path: Path) -> None:
+    """The renewal begins only after the main thread has ended."""
+    job = """if True:
+        import sys, threading, time
+        from qkms_client import Client
+        from qkms_client.transport.identity import expiry
+
+        def renew_late(*arguments, renew=expiry.renew, **options):
+            threading.main_thread().join()
+            time.sleep(0.5)
+            renew(*arguments, **options)
+
+        expiry.renew = renew_late
+        with Client.from_profile(sys.argv[1]) as kms:
+            caller = threading.Thread(target=kms.status, daemon=True)  # like those that race for a connection
+            caller.start()
+            caller.join()
+    """
+    profile = ending(node, ALICE, timedelta(days=59), age=timedelta(days=31))
+    old = certificate(profile)
+    file = write_profile(profile, tmp_path / "job.toml")
+    file.write_text(f"renew = true\n{file.read_text()}")
+    await asyncio.to_thread(subprocess.run, [sys.executable, "-c", job, file], check=True, timeout=patient(30))
+    assert certificate(profile) != old
 
 
 async def test_processes_that_share_the_files_leave_a_matching_pair(node: LocalNode) -> None:
