@@ -264,6 +264,14 @@ groups:
           summary: "{{ $labels.instance }}: scheduled backups fail"
           runbook: "qkms status; docs/operate/backup.md#when-the-ten-seconds-do-not-hold"
 
+      - alert: QkmsSealKeyChanged
+        expr: qkms_finding{code="seal-key-changed"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} could not open its roots after a restart, because its key file has changed"
+          runbook: "qkms status; docs/operate/seals.md#if-the-key-file-has-changed"
+
       - alert: QkmsCertificateExpires
         # Nodes renew their own certificates earlier, after 30 of the 90 days.
         expr: qkms_certificate_expiry_timestamp_seconds{certificate!~"ca|.+_ca"} - time() < 14 * 86400

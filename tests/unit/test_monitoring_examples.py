@@ -76,6 +76,7 @@ FAULTS: dict[str, tuple[str, float]] = {
     "QkmsNodeDown": (f"up{{{AT}}}", 0),
     "QkmsNodeSealed": (f'qkms_sealed{{{AT}, mode="keyfile"}}', 1),
     "QkmsNodeLags": (f"qkms_staleness_seconds{{{AT}}}", 60),
+    "QkmsSealKeyChanged": (f'qkms_finding{{{AT}, code="seal-key-changed", severity="alarm"}}', 1),
     "QkmsDiskSlow": (f'qkms_finding{{{AT}, code="disk-slow", severity="warning"}}', 1),
     "QkmsDiskFull": (f"qkms_disk_low{{{AT}}}", 1),
     "QkmsDiskLow": (f"qkms_disk_free_bytes{{{AT}}}", 5e9),

@@ -26,5 +26,5 @@ def test_only_a_terminal_gets_short_lines(capsys, monkeypatch, is_terminal):
 def test_a_command_is_never_wrapped(capsys, monkeypatch):
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     command = f"qkms cert renew {'a/' * 40}node.pem --ca example/ca"
-    status._print_wrapped(f"  what to do: Run {command} (docs/a.md)")
-    assert capsys.readouterr().out == f"  what to do: Run\n    {command}\n    (docs/a.md)\n"
+    status._print_wrapped(f"  what to do: Run {command} (docs/README.md)")
+    assert capsys.readouterr().out == f"  what to do: Run\n    {command}\n    (docs/README.md)\n"
