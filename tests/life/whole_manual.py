@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from cluster_life import deployment, disasters, maintenance
+from cluster_life import calendar, deployment, disasters, maintenance
 from cluster_life.promises import check
 from cluster_life.protected_cluster import ProtectedCluster
 from deployments.hosts import open_hosts
@@ -38,3 +38,8 @@ def test_stage(cluster, stage):
     check(cluster)
     if stage in WITHOUT_OUTAGE:
         assert cluster.service.errors == []
+
+
+def test_calendar(cluster):
+    """It comes last and has its own checks, because this process stays in the present."""
+    calendar.pass_three_months(cluster)

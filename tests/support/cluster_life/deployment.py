@@ -84,10 +84,10 @@ def install_nodes(cluster, copy, install):
         assert f"{node} runs" in cluster.hosts.run(number, f"{install.replace('node-1', node)}\nrm -r ~/{node}")
 
 
-def start_kme(cluster, site):
+def start_kme(cluster, site, variables=None):
     vendor = cluster.folder / "vendor"
     command = [str(BIN / "qkms-kme"), "serve", f"--network={vendor}/network.toml", f"--site={KMES[site]}"]
-    cluster.shell.servers[site] = Process(KMES[site], command, vendor / f"{site}.log")
+    cluster.shell.servers[site] = Process(KMES[site], command, vendor / f"{site}.log", variables)
     cluster.shell.servers[site].start()
 
 

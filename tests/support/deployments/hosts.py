@@ -50,7 +50,7 @@ for line in $(sed -n 's/^LoadCredentialEncrypted=//p' /etc/systemd/system/$2.ser
     chmod 400 /run/credentials/$2.service/*
 done
 : > ~/node.log
-sudo -u qkms $command 2> ~/node.log &
+sudo -u qkms env $NODE_VARIABLES $command 2> ~/node.log &
 echo $! > /run/node.pid
 until grep -q node.ready ~/node.log; do kill -0 $! || { cat ~/node.log; exit 1; }; sleep 0.1; done
 """

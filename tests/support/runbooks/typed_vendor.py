@@ -2,7 +2,7 @@
 
 
 def sign(shell, ca, request, certificate):
-    signer = f"-CA {ca}.pem -CAkey {ca}.key"
+    signer = f"-CA {ca}.pem -CAkey {ca}.key -days 730"
     shell.run(f"openssl x509 -req -in {request} {signer} -copy_extensions copy -out {certificate}")
 
 
@@ -23,7 +23,7 @@ links = [{ sites = ["KMS_A", "KMS_B"], length_km = 20, pulse_rate_hz = 1e8 }]
 
 
 def certify_vendors_kmes(shell):
-    request(shell, "vendor", "-x509 -addext keyUsage=keyCertSign -out vendor.pem")
+    request(shell, "vendor", "-x509 -days 3650 -addext keyUsage=keyCertSign -out vendor.pem")
     for kme in ("KMS_A", "KMS_B"):
         names = shell.localize(f"IP:10.0.0.1,URI:spiffe://vendor.example/kme/{kme}")
         request(shell, kme, f"-addext subjectAltName={names} -out request")

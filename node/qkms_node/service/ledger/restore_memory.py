@@ -1,7 +1,7 @@
 """Estimates the memory that a node needs to restore a ledger. The factors are from `scripts/bench_restore.py`.
 
 At its peak, a restore holds the decoded records, and their encodings twice: in the Raft log, and as the parts that
-the ledger collects. A comparison of histories holds two decoded ledgers, which is about as much.
+the ledger collects. A comparison of histories holds two decoded ledgers, which was not measured.
 """
 
 from itertools import islice
