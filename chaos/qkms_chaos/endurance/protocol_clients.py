@@ -108,7 +108,9 @@ class ProtocolClients:
     async def _send(self, url: str, caller: Identity = OPERATOR_IDENTITY, **post: Any) -> httpx.Response:
         async with httpx.AsyncClient(verify=self._tls[caller], timeout=LIMIT_S, trust_env=False) as http:
             response = await http.request("POST" if post else "GET", url, **post)
-        if response.status_code == httpx.codes.INTERNAL_SERVER_ERROR:
+        # SKIP prescribes the status 500 whenever no key is available.
+        is_skip_refusal = response.url.path.startswith("/key") and "INTERNAL" not in response.text
+        if response.status_code == httpx.codes.INTERNAL_SERVER_ERROR and not is_skip_refusal:
             raise WrongResponse(f"HTTP 500: {response.text}")
         if not response.is_success:
             raise Refused(f"HTTP {response.status_code}")

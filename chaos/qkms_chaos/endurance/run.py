@@ -4,7 +4,7 @@ import asyncio
 import gc
 import random
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from qkms_chaos.checking.invariants import CheckResult
@@ -18,13 +18,14 @@ from qkms_chaos.endurance.samples import take_samples
 from qkms_chaos.endurance.sdk_clients import SdkClients
 from qkms_chaos.scenarios.verdict import ONE_STATE, Verdict, check_audit_files
 from qkms_chaos.workload.event_loop import run_and_drain
-from qkms_client import AsyncClient, load_profile
+from qkms_client import AsyncClient, Client, load_profile
 from qkms_dev.cluster.process import ProcessDied
 from qkms_dev.cluster.waits import NotYet, OnProgress, WaitExpired, patient, wait_for
 
 SAMPLE_S = 5.0
 PROGRESS_S = 60.0
 SETTLE_S = 15.0
+VERIFY_S = 120.0
 TURNOVERS = {
     "root rotations": "root.activated",
     "key rotations": "key.rotated",
@@ -128,10 +129,13 @@ class _Run:
             leaks.append(str(error))
         world = self._deployment.world
         disagreement = world.observer.disagreement(SETTLE_S)
+        # The run's audit files are tiny, so one part of a verification opens dozens of them.
+        with Client(replace(world.operator.profile, timeout_s=VERIFY_S, attempt_timeout_s=VERIFY_S)) as operator:
+            audit = check_audit_files(replace(world, operator=operator))
         return [
             CheckResult("descriptors, threads, tasks and memory do not keep growing", leaks),
             CheckResult(ONE_STATE, [disagreement] if disagreement else []),
-            check_audit_files(world),
+            audit,
         ]
 
     def list_figures(self) -> dict[str, object]:
