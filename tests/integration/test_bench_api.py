@@ -44,7 +44,7 @@ def test_every_kind_of_work_is_measured(tmp_path, monkeypatch):
             assert (cell.cost.peak_bytes > 0) == (name not in ("Tink", "gzip, json")), "these have no server"
 
 
-@pytest.mark.soak
+@pytest.mark.soak(reason="the scenario overload runs the same load")
 def test_an_overload_is_measured_at_each_server(tmp_path):
     """The scenario `overload` covers the same load on the nodes."""
     surges = bench_overload(tmp_path, installed(), 0.05, lambda _: None)

@@ -107,7 +107,7 @@ def test_all_founders_are_replaced_while_a_service_sees_no_error(tmp_path):
         options = f"--server {invitation['server']} --ca-fingerprint {invitation['ca_fingerprint']}"
         join(
             cluster,
-            f" qkms-node join --token - --dir node-6 {options}\nThe token: {invitation['token']}",
+            f" PATH=$PATH\n qkms-node join --token - --dir node-6 {options}\nThe token: {invitation['token']}",
             "host-6",
         )
         shell.run("qkms-node serve --config node-6/node.toml", "host-6")
