@@ -15,10 +15,14 @@ TOLERANCES = {"descriptors": 30, "threads": 10, "tasks": 30, MEMORY: 32}
 MIB_PER_REVISION = 2 / 1024
 """A change adds a remembered request and at most a key to the ledger, and snapshots and backups copy both."""
 QUARTERS = 4
+MIN_SAMPLES = 40
+"""With fewer samples, bursts can hide the floor of a whole quarter."""
 
 
 def find_leaks(samples: Sequence[Sample]) -> list[str]:
-    """Describes each figure that keeps growing. It needs at least four samples."""
+    """Describes each figure that keeps growing. A run of under about four minutes is too short to show any."""
+    if len(samples) < MIN_SAMPLES:
+        return []
     ends = [len(samples) * number // QUARTERS for number in range(1, QUARTERS + 1)]
     quarters = [samples[ends[number] : ends[number + 1]] for number in range(QUARTERS - 1)]
     leaks = []

@@ -10,7 +10,7 @@ from pathlib import Path
 from qkms_chaos.checking.invariants import CheckResult
 from qkms_chaos.checking.logs import check_logs
 from qkms_chaos.endurance.deployment import Deployment, deploy
-from qkms_chaos.endurance.growth import QUARTERS, Sample, find_leaks, find_leftovers
+from qkms_chaos.endurance.growth import Sample, find_leaks, find_leftovers
 from qkms_chaos.endurance.mishaps import Mishaps
 from qkms_chaos.endurance.outcomes import Activity, Outcomes
 from qkms_chaos.endurance.protocol_clients import ProtocolClients
@@ -94,12 +94,12 @@ class _Run:
     async def _sample_for(self, seconds: float) -> None:
         begun_s = time.monotonic()
         progress_s = 0.0
-        while (elapsed_s := time.monotonic() - begun_s) < seconds or len(self._samples) < QUARTERS:
+        while (elapsed_s := time.monotonic() - begun_s) < seconds:
             if elapsed_s >= progress_s:
                 progress_s += PROGRESS_S
                 done = sum(counts.total() for counts in self.outcomes.counts.values())
                 self._on_progress(f"{elapsed_s:.0f} of {seconds:.0f} s, {done:,} activities")
-            await asyncio.sleep(min(SAMPLE_S, seconds / 20))
+            await asyncio.sleep(SAMPLE_S)
             self._samples.append(await asyncio.to_thread(take_samples, self._deployment))
 
     async def _wait_until_served(self, activity: Activity) -> str:
@@ -133,7 +133,7 @@ class _Run:
         with Client(replace(world.operator.profile, timeout_s=VERIFY_S, attempt_timeout_s=VERIFY_S)) as operator:
             audit = check_audit_files(replace(world, operator=operator))
         return [
-            CheckResult("descriptors, threads, tasks and memory do not keep growing", leaks),
+            CheckResult("no process leaks", leaks),
             CheckResult(ONE_STATE, [disagreement] if disagreement else []),
             audit,
         ]

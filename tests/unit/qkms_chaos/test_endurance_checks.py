@@ -20,12 +20,15 @@ from qkms_client import errors
     ],
 )
 def test_only_steady_growth_is_a_leak(name, values, leaks):
-    assert bool(find_leaks([{name: value} for value in values])) is leaks
+    assert bool(find_leaks([{name: value} for value in values for _ in range(5)])) is leaks
 
 
 @pytest.mark.parametrize(("revisions", "leaks"), [(100, True), (10_000, False)])
 def test_the_ledger_explains_some_memory(revisions, leaks):
-    assert bool(find_leaks([{"MiB": 20 * n, "revision": revisions * n} for n in range(4)])) is leaks
+    assert (
+        bool(find_leaks([{"MiB": 20 * n, "revision": revisions * n} for n in range(4) for _ in range(10)]))
+        is leaks
+    )
 
 
 def test_descriptors_must_be_released_at_rest():
