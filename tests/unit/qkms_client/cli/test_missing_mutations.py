@@ -10,6 +10,7 @@ from msgspec.structs import force_setattr
 
 from one_node.local_node import local_node
 from qkms.v1 import audit_pb2 as pb
+from qkms.v1 import cluster_pb2
 from qkms_client import AsyncClient
 from qkms_client.cli.main import main
 from qkms_client.flows.audit_coverage import find_gap
@@ -83,3 +84,23 @@ async def test_mutations_are_lost_only_if_every_node_lacks_them(cluster, tmp_pat
         node.on("AuditService/VerifyAudit", pb.VerifyAuditRequest, lambda *_, made=response: made)
     result = await run(write_profile(cluster.profile(), tmp_path / "profile.toml"), "verify")
     assert (result.exit_code, text in result.stderr) == (code, True), result.output
+
+
+@pytest.mark.parametrize(
+    ("third", "code"),
+    [({"add_time": {"seconds": 200}}, 0), ({"add_time": {"seconds": 50}}, 6), ({}, 6), ({"witness": True}, 6)],
+)
+async def test_a_loss_from_before_every_node_was_added_only_warns(cluster, tmp_path, third, code):
+    name_members(cluster)
+    members = [{"id": name, "add_time": {"seconds": 200}} for name in ("node-1", "node-2")]
+    members += [{"id": "node-3", **third}, {"id": "behind-a-firewall", "witness": True}]
+    gap = {"first": 1, "last": 20, "end_time": {"seconds": 100}}
+    verdict = {"chain": "MUTATIONS", "intact": True, "missing": {"gaps": [gap]}}
+    for name, node in cluster.nodes.items():
+        response = pb.VerifyAuditResponse(header=header(node=name), verdicts=[verdict])
+        node.on("AuditService/VerifyAudit", pb.VerifyAuditRequest, lambda *_, made=response: made)
+        listed = cluster_pb2.ListMembersResponse(header=header(node=name), members=members)
+        node.on("ClusterService/ListMembers", cluster_pb2.ListMembersRequest, lambda *_, made=listed: made)
+    result = await run(write_profile(cluster.profile(), tmp_path / "profile.toml"), "verify")
+    assert (result.exit_code, "the mutations 1 to 20" in result.stderr) == (code, True), result.output
+    assert ("NO " in result.stdout) == bool(code)
