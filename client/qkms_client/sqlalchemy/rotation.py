@@ -109,7 +109,7 @@ def reencrypt(
     failed = dict[RowKey, str]()
     with engine.connect() as connection:
         _use_read_committed(connection)
-        check_triggers(connection, target.table, allowed_triggers)
+        check_triggers(connection, target.table, allowed_triggers, has_plaintext=from_plaintext)
         for page, values in _scan(connection, target, cells):
             if former != cells:
                 values |= _read_former(former, page, values)
