@@ -1,6 +1,7 @@
 """A node restarts its housekeeping, and stops if it can no longer disconnect revoked callers."""
 
 import asyncio
+import os
 
 import pytest
 
@@ -14,6 +15,7 @@ from qkms_node.frontends.grpc.eviction import Eviction
 from qkms_node.service.cluster.rejoining import Rejoining
 from qkms_node.service.cluster.supersession import Supersession
 from qkms_node.service.maintenance import supervisor
+from qkms_node.service.root_store.seals.keyfile import KeyFileSeal
 
 pytestmark = pytest.mark.node
 
@@ -80,3 +82,14 @@ async def test_a_key_file_that_would_fail_the_next_start_is_reported(tmp_path):
         assert "cannot be read" in await read_findings()
         path.write_bytes(key)
         assert await read_findings() == ""
+
+
+def test_a_seal_key_from_a_pipe_is_not_read_again(tmp_path):
+    reader, writer = os.pipe()
+    os.write(writer, os.urandom(32))
+    os.close(writer)
+    (tmp_path / "seal.key").symlink_to(f"/dev/fd/{reader}")
+    try:
+        assert KeyFileSeal(tmp_path / "seal.key", "example", "node-1").check_file() == ""
+    finally:
+        os.close(reader)
