@@ -38,9 +38,11 @@ RUN python3 -m venv --without-pip /opt/qkms \\
 
 
 def build_packages(folder: Path, uv: str) -> None:
-    """Builds all that a deployment needs: sdist, wheels, requirements, Containerfile and chart."""
+    """Builds all that a deployment needs: sdist, wheels, requirements, playbooks, Containerfile and chart."""
     _run(uv, "build", "--quiet", "--no-create-gitignore", "--out-dir", folder)
     _write_requirements(folder, uv)
+    for path in (ROOT / "examples/ansible").glob("[a-z]*.*"):
+        shutil.copy(path, folder)
     # The image differs from that of a checkout only in the stage that fills /opt/qkms.
     last_stage = (ROOT / "examples/container/Containerfile").read_text().rpartition("\nFROM ")[2]
     (folder / "Containerfile").write_text(f"{BUILD_STAGE.format(base=last_stage.split()[0])}\nFROM {last_stage}")

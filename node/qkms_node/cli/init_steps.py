@@ -61,7 +61,8 @@ def start_nodes(folder: Path, spec: ClusterSpec) -> Iterator[Step]:
         return
     targets = {node.id: f"{format_host(node.host)}:" for node in spec.nodes}
     yield (
-        "Copy each node's folder to its machine:",
+        "Copy each node's folder to its machine. Ansible can take this step and the next for you\n"
+        "   (docs/operate/deploy.md#the-short-way-with-ansible).",
         [f"scp -r {quote(str(folder / name))} {quote(target)}" for name, target in targets.items()],
     )
     yield (

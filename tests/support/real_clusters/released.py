@@ -2,6 +2,7 @@
 
 import fcntl
 import io
+import os
 import shutil
 import subprocess
 import sys
@@ -11,6 +12,7 @@ from pathlib import Path
 from qkms_dev.cluster.process import Process
 
 ROOT = Path(__file__).parents[3]
+UV = shutil.which("uv") or str(ROOT / ".tools/bin/uv")
 LAST = "3c3d6d3"
 """The commit of the last release, 0.9.0."""
 
@@ -36,9 +38,8 @@ def _install_into(folder: Path, commit: str) -> None:
     source = subprocess.run(["git", "-C", ROOT, "archive", commit], capture_output=True, check=True).stdout
     with tarfile.open(fileobj=io.BytesIO(source)) as archive:
         archive.extractall(folder, filter="data")
-    uv = shutil.which("uv") or ROOT / ".tools/bin/uv"
     parts = "--all-packages" if commit == "c338fb7" else "--extra=node"
-    subprocess.run([uv, "sync", "--quiet", "--locked", "--no-dev", parts], cwd=folder, check=True)
+    subprocess.run([UV, "sync", "--quiet", "--locked", "--no-dev", parts], cwd=folder, check=True)
 
 
 def command_of(python: Path, process: Process) -> tuple[str, ...]:
@@ -49,3 +50,14 @@ def command_of(python: Path, process: Process) -> tuple[str, ...]:
     config = Path(process.command[process.command.index("--config") + 1])
     config.write_text(config.read_text().replace("refuse_weak_certificates = true\n", ""))
     return (str(python), *process.command[process.command.index("-m") :])
+
+
+def build_files() -> Path:
+    """Returns a folder with the files of the last release, as its own `make dist` builds them."""
+    python = install(LAST)
+    source = python.parents[2]
+    if not (source / "dist/SHA256SUMS").exists():
+        shutil.rmtree(source / "dist", ignore_errors=True)
+        command = [python, "scripts/build_release.py", "dist", "docs"]
+        subprocess.run(command, cwd=source, env=os.environ | {"UV": UV}, check=True)
+    return source / "dist"

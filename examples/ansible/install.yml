@@ -1,0 +1,68 @@
+# Installs the nodes that are missing, and leaves the others alone. docs/operate/ansible.md explains it.
+- name: Survey
+  ansible.builtin.import_playbook: survey.yml
+  vars: {is_install: true}
+
+- name: Install the missing nodes
+  hosts: qkms
+  become: true
+  gather_facts: false
+  any_errors_fatal: true
+  tasks:
+    - name: Leave an installed node alone
+      ansible.builtin.meta: end_host
+      when: not state.is_new
+    - name: Require the node's folder
+      ansible.builtin.fail: {msg: "{{ folder }} is missing. Name each host after a folder from qkms-node init or join."}
+      when: folder is not directory
+    - name: Refuse to found a second cluster, or to copy a node
+      vars:
+        unused: "{{ hostvars | dict2items | selectattr('value.state', 'defined') | rejectattr('value.state.has_ledger') | map(attribute='key') | list }}"
+        may_found: "{{ state.addresses | list is subset(unused) and groups.qkms is subset(unused) }}"
+      ansible.builtin.fail:
+        msg: >-
+          The cluster may exist already. If this host has lost its node, replace that node (docs/operate/ansible.md).
+          A new cluster needs unused folders, and all its hosts in one run: {{ state.addresses | join(', ') }}.
+      when: (folder ~ '/installed') is exists or not (state.cluster.joining | default(false) or may_found)
+    - name: Stage the release
+      ansible.builtin.import_tasks: stage.yml
+    - name: Record the mounts
+      ansible.builtin.lineinfile: {path: /etc/fstab, line: "{{ item }}", regexp: '^[^#\s]+\s+{{ item.split()[1] }}\s'}
+      loop: "{{ qkms_mounts | default([]) }}"
+    - name: Mount the disks, and install the programs
+      ansible.builtin.shell: |
+        set -e; umask 022; cd /opt/qkms/staged
+        for point in {{ qkms_mounts | default([]) | map('split') | map(attribute=1) | map('quote') | join(' ') }}; do
+          mountpoint -q "$point" || { mkdir -p "$point"; mount "$point"; mountpoint "$point"; }
+        done
+        if ls /var/lib/qkms/*/*.bootstrapped 2> /dev/null; then echo The data disk has a node already. >&2; exit 1; fi
+        systemd-sysusers --inline 'u qkms {{ qkms_uid | default('-') }} "qkms key management" /var/lib/qkms'
+        flock /opt/qkms {{ pip_install }}
+      changed_when: true
+    # The secrets pass only through memory. The script deletes them even if Ansible is interrupted.
+    - name: Install and start the node
+      ansible.builtin.shell:
+        stdin: "{{ lookup('pipe', 'tar -chC ' ~ folder | quote ~ ' . | base64') }}"
+        executable: /bin/bash
+        cmd: |
+          set -eo pipefail; umask 077; exec 9< /opt/qkms; flock 9; node={{ node | quote }}
+          trap 'rm -rf /run/qkms-new' EXIT
+          mkdir -p "/run/qkms-new/$node"; base64 -d | tar -xC "/run/qkms-new/$node" --no-same-owner
+          touch /opt/qkms/installing
+          [ ! -e "/etc/qkms/$node" ] || date +%s > "/etc/qkms/$node/bootstrap" # an earlier permit may have expired
+          /opt/qkms/share/qkms/examples/systemd/install-node {{ '--tpm' if qkms_tpm | default(false) | bool else '' }} "/run/qkms-new/$node" 9<&-
+          rm -rf /opt/qkms/installing /opt/qkms/staged
+      no_log: true
+      register: result
+      changed_when: true
+      failed_when: false
+    - name: Mark the folder as used
+      ansible.builtin.copy: {content: "install.yml has installed this node.\n", dest: "{{ folder }}/installed", mode: "0600"}
+      delegate_to: localhost
+      become: false
+      when: result.rc == 0
+    - name: Report the result
+      ansible.builtin.assert:
+        that: result.rc == 0
+        success_msg: "{{ [node ~ ' runs.'] + result.stderr_lines }}"
+        fail_msg: "{{ result.stderr }} See `journalctl --unit qkms-node@{{ node }}`. Correct the host or {{ folder }}, and run this again."

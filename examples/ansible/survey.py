@@ -1,0 +1,57 @@
+"""Prints a host's state as JSON for the playbooks, or says why it cannot take its node. It changes nothing."""
+
+import json
+import socket
+import sys
+import tomllib
+from pathlib import Path
+from subprocess import DEVNULL, call
+
+
+def _succeeds(script: str, *arguments: str) -> bool:
+    return call(["/bin/sh", "-c", script, "sh", *arguments], stdout=DEVNULL, stderr=DEVNULL) == 0
+
+
+def _is_local(address: str) -> bool:
+    try:
+        family, *_, place = socket.getaddrinfo(address.rpartition(":")[0].strip("[]"), 0)[0]
+        socket.create_server(place, family=family).close()
+    except OSError:
+        return address.startswith("[::]")  # a node falls back to IPv4
+    return True
+
+
+def _require(condition: object, problem: str) -> None:
+    if not condition:
+        sys.exit(problem)
+
+
+node, uid, offered_config, offered_certificate, *mounts = json.load(sys.stdin)
+secrets = Path("/etc/qkms", node)
+nodes = {path.parent.name for top in ("/etc", "/var/lib") for path in Path(top).glob("qkms/*/node.tom[l]")}
+runs = _succeeds('systemctl is-active "qkms-node@$1"', node)
+has_ledger = any(Path("/var/lib/qkms").glob("*/*.bootstrapped"))
+is_new = not (runs or has_ledger) and (not nodes or Path("/opt/qkms/installing").exists())
+_require(nodes <= {node}, f"This host has {', '.join(nodes - {node})}. Name each host after its only node.")
+_require(is_new or secrets.exists(), f"This host has a node, but no {secrets}. See docs/operate/ansible.md.")
+config = tomllib.loads(offered_config if is_new else (secrets / "node.toml").read_text())
+cluster = config.get("cluster", {})
+addresses = {member["id"]: member["raft_address"] for member in cluster.get("members", [])}
+if not is_new:
+    is_same = not offered_certificate or offered_certificate in (secrets / "node.pem").read_text()
+    _require(is_same, f"This host's {node} is not from your folder. Correct the inventory, or move that folder.")
+elif config:
+    local = [name for name, address in addresses.items() if _is_local(address)]  # none, behind NAT
+    fits = config["node"]["id"] == node and _is_local(config["raft"]["listen"]) and (node in local or not local)
+    _require(fits, f"This host lacks the address in the folder {node}. Correct its ansible_host.")
+    _require(_succeeds('"$1" -c "import ensurepip"', sys.executable), "Install the package python3-venv.")
+    is_free = _succeeds('[ "$(id -u qkms)" = "$1" ] || { ! id qkms && ! getent passwd "$1"; }', uid)
+    _require(uid == "-" or is_free, f"The user qkms cannot get the id {uid} here. Change qkms_uid.")
+    for device, _, kind in (line.split()[:3] for line in mounts):
+        _require("nfs" not in kind or _succeeds("command -v mount.nfs"), "Install nfs-common or nfs-utils.")
+        _require("=" not in device or _succeeds('findfs "$1"', device), f"This host has no disk {device}.")
+machine = [Path(path).read_text() for path in ("/etc/machine-id", "/proc/sys/kernel/random/boot_id")]
+versions = [path.stem.split("-")[1] for path in Path("/opt/qkms").glob("lib/*/site-packages/qkms-*.dist-info")]
+state = {"is_new": is_new, "runs": runs, "has_ledger": has_ledger, "machine": machine, "cluster": cluster}
+state |= {"version": max(versions, default="0"), "is_upgrading": Path("/opt/qkms/upgrading").exists()}
+print(json.dumps(state | {"addresses": addresses}))
