@@ -50,7 +50,7 @@ elif config:
     for device, _, kind in (line.split()[:3] for line in mounts):
         _require("nfs" not in kind or _succeeds("command -v mount.nfs"), "Install nfs-common or nfs-utils.")
         _require("=" not in device or _succeeds('findfs "$1"', device), f"This host has no disk {device}.")
-machine = [Path(path).read_text() for path in ("/etc/machine-id", "/proc/sys/kernel/random/boot_id")]
+machine = "".join(Path(path).read_text() for path in ("/etc/machine-id", "/proc/sys/kernel/random/boot_id"))
 versions = [path.stem.split("-")[1] for path in Path("/opt/qkms").glob("lib/*/site-packages/qkms-*.dist-info")]
 state = {"is_new": is_new, "runs": runs, "has_ledger": has_ledger, "machine": machine, "cluster": cluster}
 state |= {"version": max(versions, default="0"), "is_upgrading": Path("/opt/qkms/upgrading").exists()}

@@ -43,7 +43,7 @@
         wanted: "{{ lookup('file', release ~ '/requirements.txt') | regex_search('(?<=/qkms-)[^-]+') }}"
     - name: Refuse a host that is listed twice
       ansible.builtin.fail: {msg: Two names in the inventory lead to this machine. Correct their ansible_host.}
-      when: (ansible_play_hosts | map('extract', hostvars, ['state', 'machine']) | list).count(state.machine) > 1
+      when: ansible_play_hosts | map('extract', hostvars, ['state', 'machine']) | select('eq', state.machine) | list | length > 1
     - name: Refuse a stopped node
       ansible.builtin.fail: {msg: "{{ node }} is installed, but does not run. Start it, or leave it out with --limit."}
       when: not (state.is_new or state.runs or state.is_upgrading and not is_install)

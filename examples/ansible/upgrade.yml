@@ -24,7 +24,7 @@
           check_mode: false
           changed_when: false
         - name: Refuse the hosts of another cluster, and a forgotten member
-          ansible.builtin.fail: {msg: "The inventory must list the members of your profile's cluster {{ view.cluster_id }}: {{ members }}."}
+          ansible.builtin.fail: {msg: "The inventory must list the hosts of your profile's cluster {{ view.cluster_id }}, and no others: {{ members }}."}
           when: members | sort != groups.qkms | sort or members[node] != state.addresses[node] or view.cluster_id != state.cluster.id
         - name: Refuse a cluster that needs every voter
           ansible.builtin.fail: {msg: "With fewer than three voters, an upgrade stops the cluster. Accept that with -e qkms_accept_outage=true."}

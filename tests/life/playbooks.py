@@ -24,7 +24,7 @@ from real_clusters import released
 from runbooks.walkthrough import Shell, read_blocks, split_commands
 from sdk_programs.attached_service import KEY, LEASED, AttachedService
 
-pytestmark = pytest.mark.timeout(1800)
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(1800)]
 
 LAST = "--extra-vars=qkms_release=last"
 IMPATIENT = "--extra-vars=qkms_tries=3"
@@ -164,7 +164,7 @@ def test_an_interrupted_upgrade_continues_and_ends_at_a_sealed_node(site, servic
     hosts.type(2, "sed -i s/^data_dri/data_dir/ /etc/qkms/node-2/node.toml")
 
     def require_pip():
-        if "force-reinstall" not in hosts.type(2, "ps -eww -o args"):
+        if "pip" not in hosts.type(2, "pgrep -af force-reinstal[l] || true"):
             raise NotYet("pip has not started")
 
     running = ansible.start("upgrade")
