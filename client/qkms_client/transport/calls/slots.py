@@ -8,6 +8,10 @@ A fixed window would hold back a cluster that is slow but not busy. So the windo
 calls. If a distant cluster takes 0.4 seconds for any number of calls, the window doubles with each round trip. If
 a cluster serves 300 calls a second, it settles at 150 calls, which take half a second.
 
+If each call takes 4 of its 15 seconds, there are too few round trips for that. So an attempt that is this slow
+before a burst has had any response lets the waiting calls go at once. A busy cluster does not look like that,
+because it keeps responding. One that hangs does, and the changes that it gets have an unknown outcome.
+
 Pure, and not thread-safe. The blocking client has no windows, because its threads limit its calls.
 """
 
@@ -27,6 +31,10 @@ from qkms_client.transport.failures.status import NotSent
 MIN_SLOTS = 64
 TARGET_S = 0.5
 """A window grows until its calls take this long, or twice as long as the quickest of them."""
+SLOW_ATTEMPT_SHARE = 1 / 15
+"""An attempt is slow if it takes this share of its call's time."""
+MAX_SLOW_BURST = 1_500
+"""A slow attempt lets no larger burst go at once. By default, a node runs no more calls of one principal."""
 RESERVE_SHARE = 0.1
 """A call stops waiting when only this share of its time is left."""
 RETRY_AFTER_S = 1.0
@@ -50,6 +58,8 @@ class Window:
     """The running and the waiting calls of one kind."""
 
     def __init__(self) -> None:
+        self.is_slow = False
+        """Whether the burst began with a slow attempt, and has had no quick response since."""
         self._size = float(MIN_SLOTS)
         self._running = 0
         self._waiting: list[tuple[float, int, Slot]] = []
@@ -61,6 +71,7 @@ class Window:
     def request(self, deadline: float) -> Slot:
         """Returns a slot, which is granted now or later. The caller must release it in either case."""
         if self._running < MIN_SLOTS and not self._waiting:  # the cluster may have changed since the last burst
+            self.is_slow = False
             self._size = MIN_SLOTS
             self._quickest_s = inf
             self._longest_s = 0.0
@@ -76,9 +87,13 @@ class Window:
         slot.is_released = True
         self._grant()
 
-    def record(self, seconds: float, error: QkmsError | None) -> None:
-        """Adapts the window to how long an attempt took, and how it ended."""
+    def record(self, seconds: float, allowed: float, error: QkmsError | None) -> None:
+        """Adapts the window to an attempt that took `seconds` of its call's `allowed`, and to how it ended."""
+        is_slow = seconds >= allowed * SLOW_ATTEMPT_SHARE
+        if is_slow and self._quickest_s == inf and (error is None or verdict(error) is not Verdict.NOT_APPLIED):
+            self._admit_burst()
         if error is None or verdict(error) is Verdict.REFUSED:
+            self.is_slow = self.is_slow and is_slow
             self._failure = None
             self._quickest_s = min(self._quickest_s, seconds)
             self._longest_s = max(seconds, DECAY * self._longest_s)
@@ -108,6 +123,13 @@ class Window:
         )
         error.advice = "start fewer calls at once, or give them a longer timeout"
         return error
+
+    def _admit_burst(self) -> None:
+        self.is_slow = True
+        calls = self._running + len(self._waiting)
+        if calls <= MAX_SLOW_BURST:
+            self._size = max(self._size, calls)
+            self._grant()
 
     def _grant(self) -> None:
         while self._waiting and self._running < self._size:
