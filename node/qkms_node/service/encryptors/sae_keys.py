@@ -147,6 +147,9 @@ class SaeKeys:
                 await self._require_room(master, slaves[0], number, root)
                 fresheners = await self.fresh.draw(far_site, key_ids)
                 self._still(principal, DRAW, pairs, [root.grade])
+            elif not attempt and self._is_full(master, slaves[0], number):
+                await self._confirm_room(master, slaves[0], number)
+                self._still(principal, DRAW, pairs, [root.grade])
             is_fresh = bool(fresheners) if far_site else None
             drawn = [
                 SaeKey(each, secrets.token_bytes(size_bits // 8), root.grade, root.epoch, is_fresh)
@@ -174,6 +177,16 @@ class SaeKeys:
         raise QkmsError(
             "ROOT_NOT_READY", "the root epoch changes too often to draw keys; retry", retry_after_s=1.0
         )
+
+    def _is_full(self, master: str, slave: str, number: int) -> bool:
+        with self._store.view() as state:
+            return waiting_keys(state, master, slave) + number > self._limits.waiting
+
+    async def _confirm_room(self, master: str, slave: str, number: int) -> None:
+        """Keeps the surplus draws of a pair out of the log, where they would delay everybody's changes."""
+        await self._freshness.ensure(LINEARIZABLE)  # another node may just have delivered some
+        with self._store.view() as state:
+            require_room(state, master, slave, number, self._limits.waiting)
 
     async def _require_room(self, master: str, slave: str, number: int, root: RootRecord) -> None:
         """Refuses a draw that would fail anyway, before it spends QKD keys."""

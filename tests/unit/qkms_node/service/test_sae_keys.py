@@ -237,6 +237,19 @@ async def test_a_draw_that_cannot_be_committed_spends_no_qkd_key(
     draw_qkd_keys.assert_not_called()
 
 
+async def test_a_surplus_draw_stays_out_of_the_log(node: Node) -> None:
+    await node.draw(9)
+    await refused(node.draw(2), "SAE_KEYS_WAITING")
+    assert len(node.replica.proposed) == 1
+    await node.draw(1)
+
+
+async def test_a_node_that_may_have_missed_a_collection_does_not_call_the_pair_full(node: Node) -> None:
+    await node.draw(10)
+    node.replica.cut()
+    await refused(node.draw(), "NO_QUORUM")
+
+
 async def test_draw_and_collect_are_separate_rights(tmp_path: Path) -> None:
     node = await start(tmp_path, allowing("northbound.draw"))
     [drawn] = await node.draw()
