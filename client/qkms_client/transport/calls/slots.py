@@ -60,6 +60,8 @@ class Window:
     def __init__(self) -> None:
         self.is_slow = False
         """Whether the burst began with a slow attempt, and has had no quick response since."""
+        self.started_at: float | None = None
+        """When the client had started the burst. Until then, its busy event loop made every attempt look slow."""
         self._size = float(MIN_SLOTS)
         self._running = 0
         self._waiting: list[tuple[float, int, Slot]] = []
@@ -72,6 +74,7 @@ class Window:
         """Returns a slot, which is granted now or later. The caller must release it in either case."""
         if self._running < MIN_SLOTS and not self._waiting:  # the cluster may have changed since the last burst
             self.is_slow = False
+            self.started_at = None
             self._size = MIN_SLOTS
             self._quickest_s = inf
             self._longest_s = 0.0
@@ -87,9 +90,10 @@ class Window:
         slot.is_released = True
         self._grant()
 
-    def record(self, seconds: float, allowed: float, error: QkmsError | None) -> None:
+    def record(self, now: float, seconds: float, allowed: float, error: QkmsError | None) -> None:
         """Adapts the window to an attempt that took `seconds` of its call's `allowed`, and to how it ended."""
-        is_slow = seconds >= allowed * SLOW_ATTEMPT_SHARE
+        waited_s = 0.0 if self.started_at is None else min(seconds, now - self.started_at)
+        is_slow = waited_s >= allowed * SLOW_ATTEMPT_SHARE
         if is_slow and self._quickest_s == inf and (error is None or verdict(error) is not Verdict.NOT_APPLIED):
             self._admit_burst()
         if error is None or verdict(error) is Verdict.REFUSED:
