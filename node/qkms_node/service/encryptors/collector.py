@@ -11,7 +11,8 @@ spent key, so it asks for each earlier key only once, and not at all with `qkd.c
 
 import asyncio
 import time
-from contextlib import suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from itertools import takewhile
 
@@ -34,7 +35,8 @@ SCAN_S = 10.0
 FIRST_RETRIES_S = (0.05, 0.1, 0.2, 0.4, 0.8, 1.0, 1.0, 1.0, 2.0, 4.0, 8.0, 16.0)
 """The pauses stay short during the five seconds for which an encryptor's request waits for a late key."""
 LAST_RETRY_S = 30.0
-AT_ONCE = 32
+AT_ONCE = 16
+"""The limit of concurrent requests to the KME. Keys for which an encryptor waits have as many again."""
 _RESTARTED = "it has restarted since the draw, and holds such keys only in memory"
 
 
@@ -55,6 +57,14 @@ class _Holding:
     problem: str = "its KME has not responded yet"
     kme: str | None = None
     """The KME that has delivered the key."""
+    is_urgent: bool = False
+    queued: asyncio.Timeout | None = None
+    """Ends the wait for an ordinary slot, while there is such a wait."""
+
+    def hurry(self) -> None:
+        if self.queued is not None and not self.is_urgent:
+            self.queued.reschedule(0)
+        self.is_urgent = True
 
     def wipe(self, why: str) -> None:
         if self.key is not None:
@@ -90,6 +100,7 @@ class Collector:
         self._scan_s = 0.0
         self._start_ms = time.time_ns() // 1_000_000
         self._slots = asyncio.Semaphore(AT_ONCE)
+        self._urgent_slots = asyncio.Semaphore(AT_ONCE)
 
     async def run(self) -> None:
         """Runs forever."""
@@ -110,6 +121,7 @@ class Collector:
         self._follow_ledger()
         if (holding := self._holdings.get(record.key_id)) is None:
             return "the key has been erased"
+        holding.hurry()
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 await holding.settled.wait()
@@ -172,6 +184,23 @@ class Collector:
         if holding.kme is not None:
             await self.erasure.check_if_due(drawer, holding.kme, qkd_key_id)
 
+    @asynccontextmanager
+    async def _take_slot(self, holding: _Holding) -> AsyncIterator[None]:
+        """Lets an urgent key pass the queue, which has thousands of keys after a restart or a large draw."""
+        slots = self._slots
+        try:
+            async with asyncio.timeout(0 if holding.is_urgent else None) as holding.queued:
+                await slots.acquire()
+        except TimeoutError:
+            slots = self._urgent_slots
+            await slots.acquire()
+        finally:
+            holding.queued = None
+        try:
+            yield
+        finally:
+            slots.release()
+
     async def _attempt(self, holding: _Holding, drawer: str, qkd_key_id: str) -> bool:
         """Returns whether to try again."""
         may_be_spent = holding.record.create_ms < self._start_ms
@@ -182,7 +211,7 @@ class Collector:
             holding.problem = "it is sealed"
             return True
         try:
-            async with self._slots:
+            async with self._take_slot(holding):
                 if may_be_spent and not self._links.responds(drawer):
                     return True
                 collected = await self._links.collect(drawer, qkd_key_id)

@@ -16,7 +16,7 @@ from qkms_node.ledger import commands as c
 from qkms_node.ledger.sessions.records import FreshRecord, ShareRecord
 from qkms_node.ledger.store.snapshot import snapshot
 from qkms_node.service.encryptors import erasure
-from qkms_node.service.encryptors.collector import LAST_RETRY_S, Collector
+from qkms_node.service.encryptors.collector import AT_ONCE, LAST_RETRY_S, Collector
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_qkd.errors import LinkError
 
@@ -54,7 +54,8 @@ class Node:
         self.kme = Kme()
         self.roots = Given(sealed=False)
         check = erasure.ErasureCheck(self.kme, folder, tested)
-        self.running = asyncio.create_task(Collector("node-1", self.store, self.kme, self.roots, check).run())
+        self.collector = Collector("node-1", self.store, self.kme, self.roots, check)
+        self.running = asyncio.create_task(self.collector.run())
 
     def install_snapshot(self):
         self.store.restore(snapshot(self.world.state))()
@@ -65,7 +66,7 @@ class Node:
 
     def draw(self, key_id):
         new = c.NewSaeKey(key_id, b"wrapped", FreshRecord("node-3", (ShareRecord("node-1", key_id, b"share"),)))
-        self.apply(c.DrawSaeKeys(request(), "east", ("west",), 256, 1, (new,), 10, 3_600_000))
+        self.apply(c.DrawSaeKeys(request(), "east", ("west",), 256, 1, (new,), 1_000, 3_600_000))
 
     def list_held(self):
         return [key_id for key_id, secret in self.kme.delivered.items() if not secret.wiped]
@@ -170,3 +171,21 @@ def test_a_failed_test_of_erasure_is_not_reported_for_a_kme_that_has_been_remove
     (tmp_path / erasure.FILE_NAME).write_text(f"kme-old\n{KME}\n")
     [finding] = erasure.ErasureCheck(Kme(), tmp_path, [KME]).list_findings()
     assert KME in finding
+
+
+@pytest.mark.parametrize("is_queued", [False, True])
+def test_a_key_for_which_an_encryptor_waits_passes_the_backlog(tmp_path, is_queued):
+    async def steps(node):
+        for number in range(6 * AT_ONCE):
+            node.draw(str(number))
+        await asyncio.sleep(0.1)
+        node.draw("a")
+        if is_queued:
+            await asyncio.sleep(0.1)
+        waits = (node.collector.wait_for_key(Given(key_id="a"), 1.5 * ANSWER_S) for _ in range(2))
+        assert all(isinstance(each, QkdSecret) for each in await asyncio.gather(*waits))
+        assert len(node.list_held()) == AT_ONCE + 1
+        await asyncio.sleep(5 * ANSWER_S)
+        assert len(node.list_held()) == 6 * AT_ONCE + 1
+
+    run(tmp_path, steps)
