@@ -33,7 +33,8 @@ class LinkSource:
     Attributes:
         location: The KME's URL (etsi014, skip), or the folder of key files (files).
         priority: The source with the lowest number is preferred.
-        take_turns: Whether the two ends take turns from the first request on (see `turn_taking`).
+        take_turns: Whether the two ends take turns (see `turn_taking`). With None, they begin to after a request
+            that got no response.
         peer_ids: For each peer that has another SAE id at this KME, that id.
         telemetry: Further sources of the figures of its links.
     """
@@ -46,7 +47,7 @@ class LinkSource:
     kme_identity: str | None
     priority: int = 0
     old_ciphers: bool = False
-    take_turns: bool = False
+    take_turns: bool | None = None
     peer_ids: Mapping[str, str] = field(default_factory=dict)
     require_hybrid: bool = False
     telemetry: tuple[TelemetrySource, ...] = ()
@@ -146,4 +147,6 @@ def _open_protocol(source: LinkSource, local_sae: str, peer_sae: str) -> Link:
         require_hybrid=source.require_hybrid,
         peer_name=source.peer_ids.get(peer_sae),
     )
-    return TurnTakingLink(ZeroCountLink(link), local_sae, source.take_turns)
+    if source.take_turns is False:
+        return ZeroCountLink(link)
+    return TurnTakingLink(ZeroCountLink(link), local_sae, bool(source.take_turns))

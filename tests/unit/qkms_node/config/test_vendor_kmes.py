@@ -90,7 +90,7 @@ def test_errors_name_the_field(tmp_path: Path, kmes: str, complaint: str) -> Non
 
 def test_kmes_of_another_ca_take_turns_by_default(tmp_path: Path) -> None:
     for fields, turns in (
-        ("", False),
+        ("", None),
         ('ca = "kme-ca.pem"\n', True),
         ('ca = "kme-ca.pem"\ntake_turns = false\n', False),
         ("take_turns = true\n", True),

@@ -30,6 +30,7 @@ from qkms_chaos.simulation.cluster.qkd.site import DEAD, Condition, Site
 from qkms_chaos.simulation.cluster.qkd.wire import OPERATIONS, Wire
 from qkms_chaos.simulation.cluster.runtime.runtime import Runtime
 from qkms_chaos.simulation.cluster.sites import Sites
+from qkms_node.assembly import links as node_links
 from qkms_node.config.qkd import QkdSection
 from qkms_qkd.etsi014.client import Etsi014Link
 from qkms_qkd.http.client import KmeHttpClient
@@ -37,6 +38,7 @@ from qkms_qkd.kme import assembly
 from qkms_qkd.kme.faults import Faults
 from qkms_qkd.kme.link import quantum_link
 from qkms_qkd.link import Link
+from qkms_qkd.links.factory import LinkSource
 from qkms_qkd.skip.client import SkipLink
 from qkms_qkd.storage import open_database
 from qkms_qkd.telemetry.endpoint import EndpointClient
@@ -84,6 +86,7 @@ class QkdNetwork:
         runtime.patch(quantum_link, "_IDLE_S", HEARTBEAT_S)
         runtime.patch(quantum_link, "_SILENCE_S", 2.5 * HEARTBEAT_S)
         runtime.patch(assembly, "_MAINTENANCE_S", _MAINTENANCE_S)
+        runtime.patch(node_links, "LinkSource", _build_source)
 
     async def start(self) -> None:
         """Starts the KMEs, and waits until their stores are full, unless the links are slow."""
@@ -187,3 +190,8 @@ class QkdNetwork:
         """Reports a breach if KMEs have used key material twice, or given the two ends different keys."""
         for violation in self._key_log.violations:
             self._runtime.breach("qkd-key-once", violation)
+
+
+def _build_source(*, take_turns: bool | None, **fields: Any) -> LinkSource:
+    """Lets a link begin to take turns after a timeout, as by default, although these KMEs have their own `ca`."""
+    return LinkSource(take_turns=take_turns or None, **fields)
