@@ -27,6 +27,7 @@ def _require(condition: object, problem: str) -> None:
 
 
 node, uid, offered_config, offered_certificate, *mounts = json.load(sys.stdin)
+_succeeds("test -d /opt/qkms && flock /opt/qkms true")  # waits for the last step of an interrupted run
 secrets = Path("/etc/qkms", node)
 nodes = {path.parent.name for top in ("/etc", "/var/lib") for path in Path(top).glob("qkms/*/node.tom[l]")}
 runs = _succeeds('systemctl is-active "qkms-node@$1"', node)

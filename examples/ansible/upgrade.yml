@@ -56,7 +56,7 @@
         - name: Stop the node, install the release, and start the node
           ansible.builtin.shell: |
             set -e; umask 022; exec 9< /opt/qkms; flock 9; node={{ node | quote }}
-            cd /opt/qkms/staged || exit 0 # an interrupted run has finished meanwhile
+            cd /opt/qkms/staged || exit 0 # another run has finished meanwhile
             {{ state.runs | lower }} || ! systemctl is-active "qkms-node@$node" || { echo Somebody has started the node. >&2; exit 1; }
             touch /opt/qkms/upgrading
             systemctl stop "qkms-node@$node"
