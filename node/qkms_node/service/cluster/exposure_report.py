@@ -96,7 +96,7 @@ def list_warnings(state: State) -> list[Report]:
         return report_all(
             "recovery-interrupted",
             f"recovery set {removed} was removed, and its replacement has not finished: no shares recover the "
-            f"root, and no backup is scheduled; run `qkms recovery init --replace {removed}`",
+            f"root, and no backup is scheduled; run `qkms recovery init --replace {removed} --out-dir DIR`",
         )
     if not roots or not exposure.is_recorded(state):
         return []
@@ -105,7 +105,7 @@ def list_warnings(state: State) -> list[Report]:
         cause = "a backup or an earlier recovery key has it under ML-KEM and X25519 alone"
         remedy = "use clients of 0.4.0 or later for backups, and run `qkms root rotate`"
         return [] if exposure.find_safe_epoch(state) else [Report(EXPOSED, f"{lost}: {cause}; {remedy}")]
-    remedy = f"run `qkms recovery init --replace {recovery.set_id}`"
+    remedy = f"run `qkms recovery init --replace {recovery.set_id} --out-dir DIR` with the profile of your site"
     if not recovery.secret:
         cause = f"recovery set {recovery.set_id} has no recovery secret"
         return [Report(EXPOSED, f"{lost} or later ones: {cause}; {remedy}")]

@@ -25,7 +25,7 @@ from qkms_client.cli.data import read_data
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, table, warn
 from qkms_client.consistency import Consistency
-from qkms_client.errors import QkmsError, RevocationUnsafe
+from qkms_client.errors import PermissionDenied, QkmsError, RevocationUnsafe
 from qkms_client.profile import Profile
 from qkms_client.sync.client import Client
 from qkms_client.types.certificates import CertificateSelector, KnownCertificate, RevocationResult
@@ -356,7 +356,14 @@ def register_if_reachable(settings: Settings, certificate: bytes) -> None:
         if not _is_reachable(profile):
             return
         with Client(profile) as client:
-            known = client.register_certificate(_select_certificates(certificate, ""), timeout=REGISTER_S)
+            try:
+                known = client.register_certificate(_select_certificates(certificate, ""), timeout=REGISTER_S)
+            except PermissionDenied:
+                warn(
+                    "this profile may not tell the cluster of the new certificate, so `qkms status` ignores it "
+                    "until its first use; an operator can run `qkms cert register FILE`"
+                )
+                return
         if known.revocation:
             warn(f"the new certificate is covered by {known.revocation}, and nodes refuse it")
 
