@@ -66,7 +66,7 @@ class Unavailable(Retryable):
 
 
 class Overloaded(Retryable):
-    """The node refused the call: too many concurrent calls."""
+    """The node refused the call, or the client did not send it, because too many calls run at once."""
 
     default_reason = "RESOURCE_EXHAUSTED"
     advice = "call less often, or spread the calls over more nodes"

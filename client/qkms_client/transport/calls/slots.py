@@ -120,7 +120,9 @@ class Window:
         if failure is not None and verdict(failure) is Verdict.NOT_APPLIED:
             return copy(failure)
         if failure is not None:
-            return NotSent(f"{method} was not sent, because the calls ahead of it fail with {failure}")
+            unsent = NotSent(f"{method} was not sent, because the calls ahead of it fail with {failure}")
+            unsent.advice = "start fewer calls at once; if those fail too, check the nodes with `qkms status`"
+            return unsent
         error = Overloaded(
             f"{method} was not sent, because this client has started more calls than the cluster serves in time",
             retry_after=RETRY_AFTER_S,
