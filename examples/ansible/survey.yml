@@ -26,7 +26,9 @@
       changed_when: false
     - name: Survey the host, which needs Python 3.11 or later
       vars:
-        offered: "{{ query('file', folder ~ '/node.toml', folder ~ '/node.pem') if is_install and folder is directory else ['', ''] }}"
+        # Only the line with the serial number is sent, because a PEM file may also hold a private key.
+        certificate: "{{ lookup('file', folder ~ '/node.pem').split('BEGIN CERTIFICATE')[1].split()[1] }}"
+        offered: "{{ [lookup('file', folder ~ '/node.toml'), certificate] if is_install and folder is directory else ['', ''] }}"
       ansible.builtin.command:
         argv: "{{ [qkms_python | default('python3'), '-Ic', lookup('file', 'survey.py')] }}"
         stdin: "{{ ([node, qkms_uid | default('-') | string] + offered + qkms_mounts | default([])) | to_json }}"

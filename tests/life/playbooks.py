@@ -99,6 +99,8 @@ def test_the_installation_continues_a_day_later_and_ends_at_ok(site):
     for job in re.findall(r"out=.*", CRONTAB):
         shell.wait_until(job, r"\A\Z")
     assert not list_changed(ansible.play("install"))
+    shell.run(f"mkdir again && cd again && {split_commands(CREATE)[-1]}")
+    assert "is not from your folder" in ansible.refuse("install", "-e", "qkms_cluster=again/example")
 
 
 def test_a_stopped_node_is_reported_and_an_erased_host_is_refused(site):
