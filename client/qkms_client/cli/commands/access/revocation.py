@@ -360,7 +360,7 @@ def register_if_reachable(settings: Settings, certificate: bytes) -> None:
                 known = client.register_certificate(_select_certificates(certificate, ""), timeout=REGISTER_S)
             except PermissionDenied:
                 warn(
-                    "this profile may not tell the cluster of the new certificate, so `qkms status` ignores it "
+                    "this profile is not allowed to register the new certificate, so `qkms status` ignores it "
                     "until its first use; an operator can run `qkms cert register FILE`"
                 )
                 return
