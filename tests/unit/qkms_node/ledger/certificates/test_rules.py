@@ -5,6 +5,7 @@ import hashlib
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec import UNSET
 
 from ledgers.ledger_world import request, seeded
 from qkms.audit import fields_of
@@ -15,7 +16,13 @@ from qkms_node.ledger.certificates.matching import find_revocation, find_revoked
 from qkms_node.ledger.certificates.records import CertificateId, Selector, Source
 from qkms_node.ledger.history.records import HistoryCause
 from qkms_node.ledger.issuers.records import IssuerSettings
-from qkms_node.ledger.members.cluster_version import RECOVERY, SERVICES, required_version
+from qkms_node.ledger.members.cluster_version import (
+    RECOVERY,
+    RELEASE_0_9,
+    RELEASE_0_10,
+    SERVICES,
+    required_version,
+)
 from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.ledger.store.snapshot import restore, snapshot
 
@@ -278,3 +285,15 @@ def test_a_short_renewal_stays_marked_whichever_report_comes_first():
     report(world, one, Source.REGISTERED, is_short_renewal=True)
     report(world, one)
     assert restore(snapshot(world.state)).certificates[one.fingerprint].is_short_renewal is True
+
+
+@pytest.mark.parametrize("version", [RELEASE_0_9, RELEASE_0_10])
+def test_a_certificate_that_is_renewed_again_and_again_stays_known_from_version_18(monkeypatch, version):
+    monkeypatch.setattr(inventory, "MAX_CERTIFICATES_OF_ONE", 3)
+    world = form_cluster(version)
+    old = certificate("forged")
+    report(world, old)
+    renewals = [renew(world, old, f"run {number}", STOLEN) for number in range(3)]
+    table = restore(snapshot(world.state)).certificates
+    assert (old.fingerprint in table) == (version == RELEASE_0_10)
+    assert table[renewals[-1].fingerprint].renews == (old.fingerprint if version == RELEASE_0_10 else UNSET)
