@@ -6,6 +6,7 @@ before it was damaged. A query skips a file only if its summary (`audit.summarie
 continues the chain, and has no match. Call these functions in a thread, never on the event loop.
 """
 
+import time
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from itertools import islice
@@ -22,6 +23,8 @@ from qkms_qkd.unreadable import UNREADABLE
 CALLS = "calls"
 SCANNED = 20_000
 """A page ends once it has read this many records, so that a call with a rarely matching filter ends in time."""
+PAGE_S = 0.5
+"""On a busy node, a page ends after this time instead."""
 PAGE_BYTES = 1024 * 1024
 """Maximum size of the lines in one page, or of one line: the answer holds them twice and must fit into 4 MiB."""
 
@@ -218,6 +221,7 @@ class _Scan:
         found: list[Record] = []
         size = 0
         scanned = 0
+        end_s = time.monotonic() + PAGE_S
         for block in blocks:
             for number, record in self._select(block):
                 size += len(record.line)
@@ -227,8 +231,9 @@ class _Scan:
                 if len(found) == limit:
                     return Page(found, number)
             scanned += len(block.texts)
-            if scanned >= SCANNED:
-                return Page(found, block.number + len(block.texts) - 1)
+            last = block.number + len(block.texts) - 1
+            if last > self._after and (scanned >= SCANNED or time.monotonic() >= end_s):
+                return Page(found, last)
         return Page(found, 0)
 
     def _select(self, block: Block) -> Iterator[tuple[int, Record]]:

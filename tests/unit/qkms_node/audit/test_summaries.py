@@ -171,3 +171,12 @@ def test_the_fast_check_stops_at_every_changed_byte_like_the_full_one():
         assert list(take_following(GENESIS, [changed])) == []
         with pytest.raises(AuditBroken):
             follow(GENESIS, changed)
+
+
+def test_a_busy_node_ends_each_page_early_and_still_finds_every_record(tmp_path, monkeypatch):
+    log = write_log(tmp_path, range(1, 121))
+    monkeypatch.setattr(reader, "PAGE_S", 0)
+    rare = Filter(code="RARE")
+    page = call_page(tmp_path, GENESIS, log.head, 0, rare, 7, Summaries(tmp_path / "nowhere"))
+    assert (page.records, page.after) == ([], 10)
+    assert [each.fields.time_ms for each in query(log, rare, skips=False)] == [37, 74, 111]
