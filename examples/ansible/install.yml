@@ -9,12 +9,18 @@
   gather_facts: false
   any_errors_fatal: true
   tasks:
+    - name: Mark the folder of an installed node as used, in case an earlier run has not
+      ansible.builtin.copy: &mark {content: "This node has been installed.\n", dest: "{{ folder }}/installed", mode: "0600", force: false}
+      delegate_to: localhost
+      become: false
+      when: not state.is_new and folder is directory
     - name: Leave an installed node alone
       ansible.builtin.meta: end_host
       when: not state.is_new
     - name: Require the node's folder
-      ansible.builtin.fail: {msg: "{{ folder }} is missing. Name each host after a folder from qkms-node init or join."}
-      when: folder is not directory
+      vars: {problem: "{{ lookup('pipe', '{ tar -chC ' ~ folder | quote ~ ' . | cat > /dev/null; } 2>&1') | default('', true) }}"}
+      ansible.builtin.fail: {msg: "{{ problem }}. Name each host after a readable folder from qkms-node init or join."}
+      when: problem != ''
     - name: Refuse to found a second cluster, or to copy a node
       vars:
         unused: "{{ hostvars | dict2items | selectattr('value.state', 'defined') | rejectattr('value.state.has_ledger') | map(attribute='key') | list }}"
@@ -57,7 +63,7 @@
       changed_when: true
       failed_when: false
     - name: Mark the folder as used
-      ansible.builtin.copy: {content: "install.yml has installed this node.\n", dest: "{{ folder }}/installed", mode: "0600"}
+      ansible.builtin.copy: *mark
       delegate_to: localhost
       become: false
       when: result.rc == 0

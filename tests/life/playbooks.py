@@ -71,6 +71,14 @@ def test_a_host_that_is_listed_twice_and_an_inventory_without_the_group_are_refu
     assert "no hosts in the group qkms" in ansible.refuse("install", LAST)
 
 
+def test_a_folder_that_cannot_be_read_whole_is_refused(site):
+    shell, _, ansible = site
+    ansible.write_inventory()
+    shell.run("ln -s unmounted example/node-3/kme.key")
+    assert "kme.key" in ansible.refuse("install", LAST)
+    shell.run("rm example/node-3/kme.key")
+
+
 def test_a_failed_installation_shows_and_leaves_no_secret(site):
     shell, hosts, ansible = site
     ansible.write_inventory()
@@ -92,7 +100,9 @@ def test_the_installation_continues_a_day_later_and_ends_at_ok(site):
     shell, hosts, ansible = site
     hosts.type(3, "date -d yesterday +%s > /etc/qkms/node-3/bootstrap")
     shell.run("sed -i s/^data_dri/data_dir/ example/node-3/node.toml")
-    assert list_changed(ansible.play("install", LAST)) == ["node-3"]
+    shell.run("rm example/node-1/installed")  # as after an interruption
+    assert list_changed(ansible.play("install", LAST)) == ["node-1", "node-3"]
+    shell.run("test -e example/node-1/installed")
     *commands, check = split_commands(FINISH.replace("/media/safe", "safe"))
     shell.run("\n".join(commands))
     shell.wait_until(check, OK)
