@@ -23,6 +23,7 @@ pytestmark = [pytest.mark.timeout(1800), pytest.mark.cluster]
 
 PAGE = "operate/kubernetes.md"
 RIG = str(ROOT / "tests/guest/kubelet/rig")
+BUCKET = "10.83.0.1:9000"
 SLOW_RAFT = {
     "election_timeout_min_ms": 3_000,
     "election_timeout_max_ms": 6_000,
@@ -47,6 +48,10 @@ class Admin:
         }
         command = [RIG, "admin", str(install_release() / "share/qkms/examples/kubernetes/forward-ports"), profile]
         self.forwarding = Process("forward-ports", command, folder / "forwarding.log", self._environment)
+        options = [f"--addr={BUCKET}", "--auth-key=ACCESS_KEY,SECRET_KEY", "--dir-cache-time=0", "--config="]
+        options += [f"--cert={folder}/rig/api.pem", f"--key={folder}/rig/api.key"]
+        command = [RIG, "admin", "rclone", "serve", "s3", str(folder / "s3"), *options]
+        self.bucket = Process("bucket", command, folder / "bucket.log", self._environment)
 
     def rig(self, *words):
         lines = []
@@ -85,10 +90,13 @@ class Admin:
         profile = self.folder / "example/operator/forwarded.toml"
         timeouts = {"timeout_s": 180, "attempt_timeout_s": 60}
         profile.write_text(tomli_w.dumps(tomllib.loads(profile.read_text()) | timeouts))
+        self.set_clock()
+
+    def set_clock(self):
         self.type(f'{RIG} guest <<<"date -s @$(date +%s)"')
 
     def list_pods(self, field):
-        return self.type(f"kubectl get pods -n qkms -o 'jsonpath={{.items[*].{field}}}'").split()
+        return self.type(f"kubectl get pods -n qkms -l qkms-node -o 'jsonpath={{.items[*].{field}}}'").split()
 
     def keep_message(self, key):
         self.type(f"qkms keys create {key}; echo kept | qkms encrypt {key} > {key}.bin")
@@ -107,8 +115,9 @@ def admin(tmp_path_factory):
         made.rig("volumes", *(f"volume-{number}" for number in range(13)))
         yield made
     finally:
-        if made.forwarding.running:
-            made.forwarding.terminate()
+        for process in (made.forwarding, made.bucket):
+            if process.running:
+                process.terminate()
         made.rig("down")
 
 
@@ -164,6 +173,33 @@ def test_add_a_node(admin):
     admin.wait_until("qkms cluster promote qkms-3")
     admin.wait_until("qkms status --check")
     admin.wait_until("kubectl exec -n qkms replicaset/qkms-3 -- ls /mnt/backups | grep 'qkms-3.*backup$'")
+
+
+def test_copy_the_backups_offsite(admin):
+    """The test starts the jobs itself, because the guest needs five minutes for 20 seconds of work."""
+    variables, offsite, enable = read_blocks(PAGE, "Offsite backups")
+    (admin.folder / "s3/qkms-backups").mkdir(parents=True)
+    admin.bucket.start()
+    (admin.folder / "safe/offsite.env").write_text(variables.replace("s3.example.com", BUCKET))
+    settings = yaml.safe_load(offsite)["offsite"]
+    settings |= {"image": "localhost/rclone:1", "ca": (admin.folder / "rig/api.pem").read_text()}
+    settings["schedule"] = "0 0 29 2 *"
+    backups = yaml.safe_load((admin.folder / "example/values.yaml").read_text())["backups"]
+    admin.set_values(backups=backups | {"offsite": settings})
+    admin.set_clock()  # the bucket refuses a signature that is too old
+    nodes = admin.list_pods("metadata.uid")
+    admin.type(enable)
+    admin.type("""
+        for job in $(kubectl get cronjobs -n qkms -o name); do
+            kubectl create job "now-${job#*/}" -n qkms --from "$job"
+        done
+        kubectl wait -n qkms --for condition=Complete --timeout 10m job/now-qkms-offsite-qkms-{0,1,2,3}
+    """)
+    _, fetch = read_blocks(PAGE, "The namespace is lost")
+    admin.type(f"{fetch.strip()} --ca-cert rig/api.pem; mv copy fetched")
+    assert re.search("reaches:.* 1 key", admin.type("qkms backup check fetched"))
+    admin.wait_until("qkms status --check")
+    assert admin.list_pods("metadata.uid") == nodes
 
 
 def test_restore_a_key_that_the_first_node_missed(admin):

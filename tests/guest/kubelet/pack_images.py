@@ -1,4 +1,4 @@
-"""Writes a pause image, and qkms's image with a layer that the guest's `init` fills.
+"""Writes a pause image, and the images of qkms and rclone, which share a layer that the guest's `init` fills.
 
 Usage: pack_images.py CATATONIT ARCHIVE
 """
@@ -34,6 +34,7 @@ manifest = []
 for name, layer, config in (
     ("pause", pack({"pause": Path(sys.argv[1]).read_bytes()}), {"Entrypoint": ["/pause", "-P"]}),
     ("qkms", pack({"fill-me": b""}), QKMS),
+    ("rclone", pack({"fill-me": b""}), {"Env": ["PATH=/opt/rclone"], "Entrypoint": ["rclone"]}),
 ):
     rootfs = {"type": "layers", "diff_ids": [f"sha256:{hashlib.sha256(layer).hexdigest()}"]}
     files[f"{name}.tar"] = layer
