@@ -111,7 +111,7 @@ def call_page(
     if scan.skip_files(files_after(folder, CALLS, scan.position), end.length):
         return Page([], scan.position)
     blocks = blocks_after(folder, CALLS, scan.position, end.length)
-    return scan.read(_mark_missing_end(blocks, scan.position, end), limit)
+    return scan.read(_mark_missing_end(blocks, scan.position, end), limit, end.length)
 
 
 def _mark_missing_end(blocks: Iterator[Block], number: int, end: Head) -> Iterator[Block]:
@@ -134,7 +134,7 @@ def mutation_page(
     scan = _Scan(Head(0, MUTATIONS_GENESIS), after, wanted, summaries or Summaries(folder), gaps=True)
     if scan.skip_files(files_after(folder, MUTATIONS, scan.position), window.base.length):
         return Page([], scan.position)
-    return scan.read(_mutation_blocks(folder, scan.position, window), limit)
+    return scan.read(_mutation_blocks(folder, scan.position, window), limit, window.end.length)
 
 
 def call_lines(folder: Path, after: int, end: Head) -> Iterator[Line]:
@@ -216,8 +216,8 @@ class _Scan:
             self._head = summary.end
         return self.position > self._after
 
-    def read(self, blocks: Iterator[Block], limit: int) -> Page:
-        """Returns a page from the blocks after `position`."""
+    def read(self, blocks: Iterator[Block], limit: int, end: int) -> Page:
+        """Returns a page from the blocks after `position`. `end` is the number of the chain's last record."""
         found: list[Record] = []
         size = 0
         scanned = 0
@@ -232,7 +232,7 @@ class _Scan:
                     return Page(found, number)
             scanned += len(block.texts)
             last = block.number + len(block.texts) - 1
-            if last > self._after and (scanned >= SCANNED or time.monotonic() >= end_s):
+            if self._after < last < end and (scanned >= SCANNED or time.monotonic() >= end_s):
                 return Page(found, last)
         return Page(found, 0)
 

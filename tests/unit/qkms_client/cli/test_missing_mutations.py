@@ -51,7 +51,7 @@ async def test_a_deleted_file_fails_but_an_expired_one_does_not(tmp_path, monkey
             for line in ("verify", "query mutations"):
                 later = await run(profile, f"{line} --start {keys[-1].create_time.isoformat()}")
                 assert (later.exit_code, later.stderr) == (0, "")
-            advised = await run(profile, f"verify {re.findall(r'give (--start .+)[.]', verified.stderr)[0]}")
+            advised = await run(profile, f"verify {re.findall(r'give (--start .+)', verified.stderr)[0]}")
             assert (advised.exit_code, advised.stderr) == (0, "")
             if index:
                 assert named in await admin._run(find_gap(admin._rules, ("node-1",), keys[0].create_time, None))

@@ -180,3 +180,5 @@ def test_a_busy_node_ends_each_page_early_and_still_finds_every_record(tmp_path,
     page = call_page(tmp_path, GENESIS, log.head, 0, rare, 7, Summaries(tmp_path / "nowhere"))
     assert (page.records, page.after) == ([], 10)
     assert [each.fields.time_ms for each in query(log, rare, skips=False)] == [37, 74, 111]
+    last = call_page(tmp_path, GENESIS, log.head, 119, rare, 7, Summaries(tmp_path / "nowhere"))
+    assert last.after == 0, "each call adds a record, so a further page would never be the last"
