@@ -13,8 +13,8 @@ from qkms_dev.cluster.process import Process
 
 ROOT = Path(__file__).parents[3]
 UV = shutil.which("uv") or str(ROOT / ".tools/bin/uv")
-LAST = "3c3d6d3"
-"""The commit of the last release, 0.9.0."""
+LAST = "1baf706"
+"""The commit of the last release, 0.10.0."""
 
 
 def install(commit: str = "c338fb7") -> Path:

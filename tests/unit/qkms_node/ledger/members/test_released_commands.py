@@ -26,6 +26,7 @@ RELEASES = {
     "e5bd220": 15,
     "e358c64": 16,
     "3c3d6d3": 17,
+    "1baf706": 18,
 }
 """The cluster version of each recorded release. The commands of 0.2.0 have the same schemas as those of 0.3.0."""
 SCALARS = {
