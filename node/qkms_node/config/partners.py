@@ -34,7 +34,7 @@ class PartnerSection(SourceFields, frozen=True, kw_only=True):
     allow_shared_kme: bool = False
     """Whether keys are used although the KMEs at both ends have the same id."""
     timeout_ms: Milliseconds = 3_000
-    """Timeout of requests to the KME."""
+    """Time for each handshake and response of the KME."""
     poll_ms: Milliseconds = 2_000
     """Interval between two samples of the link."""
     alarms: AlarmsSection = AlarmsSection()

@@ -109,7 +109,7 @@ class KmeSection(SourceFields, frozen=True, kw_only=True):
     priority: Annotated[int, msgspec.Meta(ge=0, le=65_535)] = 0
     """The available KME with the lowest priority serves; of equal ones, the first."""
     timeout_ms: Milliseconds | None = None
-    """Timeout of requests to this KME; default: that of [qkd]."""
+    """Time for each handshake and response of this KME; default: that of [qkd]."""
 
 
 SOURCE_FIELDS = SourceFields.__struct_fields__
@@ -163,7 +163,7 @@ class QkdSection(SourceFields, frozen=True):
     min_store: Annotated[int, msgspec.Meta(ge=0)] = 0
     """Number of keys in a store that this node leaves for others."""
     timeout_ms: Milliseconds = 3_000
-    """Timeout of requests to a KME."""
+    """Time for each handshake and response of a KME."""
     poll_ms: Milliseconds = 2_000
     """Interval between two samples of a link."""
     alarms: AlarmsSection = AlarmsSection()

@@ -4,12 +4,12 @@ httpcore 1.0 closes it only after an error, and leaves it to the garbage collect
 connections and then hangs would cost a descriptor for each request.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 
-def guard_handshake() -> dict[str, Any]:
-    """Returns the `extensions` for one request."""
+def guard_handshake(on_connected: Callable[[], object] = lambda: None) -> dict[str, Any]:
+    """Returns the `extensions` for one request. `on_connected` is called just before that request is sent."""
     connection: Any = None
 
     async def trace(event: str, details: Mapping[str, Any]) -> None:
@@ -18,5 +18,7 @@ def guard_handshake() -> dict[str, Any]:
             connection = details["return_value"]
         elif event.endswith(".start_tls.failed") and connection is not None:
             await connection.aclose()
+        elif event.endswith(".send_request_headers.started"):
+            on_connected()
 
     return {"trace": trace}

@@ -28,7 +28,7 @@ def strip_api_path(url: str) -> str:
 class Etsi014Link:
     """The link from `local_sae` to `peer_sae` through the KME `kme_id` at `url`; satisfies Link.
 
-    `ca`, `certificate` and `private_key` are PEM paths; `timeout_s` bounds each call as a whole.
+    `ca`, `certificate` and `private_key` are PEM paths; `timeout_s` bounds each handshake and response.
     `kme_identity`, `old_ciphers`, `require_hybrid`: see `http.client.KmeHttpClient`. `peer_name`: the peer's SAE
     id at this KME, if it differs. Raises TlsFilesError.
     """

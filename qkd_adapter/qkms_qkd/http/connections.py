@@ -3,6 +3,9 @@
 A server closes an idle connection when it likes, gunicorn after two seconds, and a request sent just then is lost.
 A poll is then simply repeated. A request for keys must never be, so it reuses only a connection that was in use a
 moment ago. No connection is reused after a minute, so that both ends' renewed certificates take effect.
+
+A KME spends its keys even if nobody waits for them any more. So the time for a response begins when the request is
+sent, however long the handshake has taken.
 """
 
 import asyncio
@@ -11,15 +14,19 @@ import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from http.cookiejar import CookieJar
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import httpx
+
+from qkms.tls.handshakes import guard_handshake
 
 MAX_AGE_S = 60.0
 SAFE_IDLE_S = 0.5
 MAX_CONNECTIONS = 100
 
 T = TypeVar("T")
+Exchange = Callable[[httpx.AsyncClient, dict[str, Any]], Awaitable[T]]
+"""Sends one request with the given client and `extensions`, and reads its response."""
 
 
 @dataclass(eq=False)
@@ -45,17 +52,17 @@ class Connections:
         self._idle: list[_Connection] = []  # the one that was used last is at the end
         self.is_closed = False
 
-    async def send(self, exchange: Callable[[httpx.AsyncClient], Awaitable[T]], *, is_poll: bool) -> T:
-        """Lets `exchange` send one request and read its response. Raises its errors, and TimeoutError."""
-        async with asyncio.timeout(self._timeout_s), self._slots:
+    async def send(self, exchange: Exchange[T], *, is_poll: bool) -> T:
+        """Runs `exchange` on a suitable connection. Raises its errors, and TimeoutError."""
+        async with asyncio.timeout(self._timeout_s) as limit, self._slots:
             await self._close_stale(MAX_AGE_S if is_poll else SAFE_IDLE_S)
             if self._idle:
                 try:
-                    return await self._use(self._idle.pop(), exchange)
+                    return await self._use(self._idle.pop(), exchange, limit)
                 except (httpx.ReadError, httpx.WriteError, httpx.RemoteProtocolError, OSError):
                     if not is_poll:
                         raise
-            return await self._use(self._open(), exchange)
+            return await self._use(self._open(), exchange, limit)
 
     async def close(self) -> None:
         """Closes all connections, which fails the requests in progress."""
@@ -87,10 +94,14 @@ class Connections:
         self._all.add(connection)
         return connection
 
-    async def _use(self, connection: _Connection, exchange: Callable[[httpx.AsyncClient], Awaitable[T]]) -> T:
+    async def _use(self, connection: _Connection, exchange: Exchange[T], limit: asyncio.Timeout) -> T:
+        def restart_limit() -> None:
+            if not limit.expired():
+                limit.reschedule(asyncio.get_running_loop().time() + self._timeout_s)
+
         connection.used_s = time.monotonic()  # the server's idle time cannot begin earlier, even if we stand still
         try:
-            result = await exchange(connection.http)
+            result = await exchange(connection.http, guard_handshake(restart_limit))
         except BaseException:
             self._all.remove(connection)
             await connection.http.aclose()

@@ -1,10 +1,12 @@
 """Polls and draws at a server that closes a connection just as the next request arrives."""
 
+import asyncio
 from collections import Counter
 from types import SimpleNamespace
 
 import pytest
 from aiohttp import web
+from httpcore._backends.anyio import AnyIOStream
 
 from qkms_dev.cluster.waits import patient
 from qkms_qkd.errors import LinkError
@@ -61,3 +63,29 @@ async def test_a_draw_avoids_an_idle_connection_and_is_never_repeated(device, dr
     with pytest.raises(LinkError):
         await device.ask(draw)
     assert list(device.uses.values()) == [1, 2]
+
+
+@pytest.mark.parametrize("operation", ["enc_keys", "gauge"])
+async def test_a_slow_handshake_leaves_the_response_its_time(device, kme, monkeypatch, operation):
+    loop = asyncio.get_running_loop()
+    clock = loop.time
+    skipped_s = []
+    monkeypatch.setattr(loop, "time", lambda: clock() + sum(skipped_s))
+    start_tls = AnyIOStream.start_tls
+
+    async def take_most_of_the_time():
+        skipped_s.append(0.6 * patient(10))
+        await asyncio.sleep(0.01)  # lets a timer fire that is due now
+
+    async def shake_hands_slowly(*arguments, **options):
+        await take_most_of_the_time()
+        return await start_tls(*arguments, **options)
+
+    async def respond_slowly(_):
+        await take_most_of_the_time()
+        return web.Response()
+
+    monkeypatch.setattr(AnyIOStream, "start_tls", shake_hands_slowly)
+    kme.respond = respond_slowly
+    await device.ask(operation)
+    assert len(skipped_s) == 2
