@@ -85,8 +85,6 @@ class AuditHandlers(Handlers):
             found = await self._audit.find_missing(caller.principal)
             gaps = [gap for gap in found if gap.last > progress.after_mutation]
             mutations.missing.CopyFrom(_encode_gaps(gaps))
-            if lost := next((gap for gap in gaps if not gap.is_expired), None):
-                mutations.problem = f"lacks the records {lost.first} to {lost.last}"
         return response
 
     @read("audit.query")

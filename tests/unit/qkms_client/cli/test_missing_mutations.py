@@ -14,6 +14,7 @@ from qkms.v1 import cluster_pb2
 from qkms_client import AsyncClient
 from qkms_client.cli.main import main
 from qkms_client.flows.audit_coverage import find_gap
+from qkms_client.transport.calls.call import call
 from qkms_node.audit.archive import archive
 from qkms_node.audit.segments import first_of, segments
 from qkms_node.audit.spool import STEM, Spool
@@ -53,6 +54,10 @@ async def test_a_deleted_file_fails_but_an_expired_one_does_not(tmp_path, monkey
                 assert (later.exit_code, later.stderr) == (0, "")
             advised = await run(profile, f"verify {re.findall(r'give (--start .+)', verified.stderr)[0]}")
             assert (advised.exit_code, advised.stderr) == (0, "")
+            # The gap looks like that of a node which has joined by a snapshot, and its records are intact.
+            request = pb.VerifyAuditRequest()
+            response = await admin._run(call(admin._rules, request, pb.VerifyAuditResponse))
+            assert [(each.problem, len(each.missing.gaps)) for each in response.verdicts] == [("", 1), ("", 0)]
             if index:
                 assert named in await admin._run(find_gap(admin._rules, ("node-1",), keys[0].create_time, None))
             aside.rename(files[index])
@@ -106,3 +111,13 @@ async def test_a_loss_from_before_every_node_was_added_only_warns(cluster, tmp_p
     result = await run(write_profile(cluster.profile(), tmp_path / "profile.toml"), "verify")
     assert (result.exit_code, "the mutations 1 to 20" in result.stderr) == (code, True), result.output
     assert ("NO " in result.stdout) == bool(code)
+
+
+async def test_an_intact_chain_has_no_problem_even_if_an_older_node_names_its_gap(cluster):
+    gaps = {"gaps": [{"first": 1, "last": 20}]}
+    verdict = {"chain": "MUTATIONS", "intact": True, "problem": "lacks the records 1 to 20", "missing": gaps}
+    response = pb.VerifyAuditResponse(header=header(), verdicts=[verdict])
+    cluster.on_all("AuditService/VerifyAudit", pb.VerifyAuditRequest, lambda *_: response)
+    async with AsyncClient(cluster.profile()) as kms:
+        [found] = await kms.verify_audit("node-1")
+    assert (found.problem, found.missing[0].last) == ("", 20)
