@@ -2,12 +2,14 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 
 import grpc
 
 from qkms.tls.node_identity import node_certificate
 from qkms.v1 import enrol_pb2_grpc
 from qkms_client.profile import Profile
+from qkms_client.transport.channels.balancers import find_new_node
 from qkms_client.transport.failures.status import error_of_call
 from qkms_client.transport.failures.upgrades import unless_too_old
 from qkms_client.transport.process.forking import CALLS
@@ -15,13 +17,18 @@ from qkms_client.transport.process.greenlets import open_channel
 
 
 @contextmanager
-def open_enrol_service(profile: Profile, address: str) -> Iterator[enrol_pb2_grpc.EnrolServiceStub]:
-    """Yields the stub. Raises NotANode, and a QkmsError for a failed call."""
+def open_enrol_service(
+    profile: Profile, address: str, known: set[str] | None = None
+) -> Iterator[enrol_pb2_grpc.EnrolServiceStub]:
+    """Yields the stub. Raises NotANode, and a QkmsError for a failed call.
+
+    `known` has the certificates of the nodes that were met at this address before, and gets that of another one.
+    """
     ca, certificate, private_key = profile.read_tls()
-    seen = node_certificate(
-        address, ca, profile.certificate, profile.private_key, profile.attempt_timeout_s, profile.proxy
-    )
-    credentials = grpc.ssl_channel_credentials(seen.encode(), private_key, certificate)
+    check = partial(node_certificate, address, ca, profile.certificate, profile.private_key, proxy=profile.proxy)
+    known = set() if known is None else known
+    known.add(find_new_node(check, known, profile.attempt_timeout_s))
+    credentials = grpc.ssl_channel_credentials("".join(known).encode(), private_key, certificate)
     with open_channel(address, credentials, profile.proxy) as channel, CALLS:
         try:
             yield enrol_pb2_grpc.EnrolServiceStub(channel)

@@ -1,0 +1,111 @@
+"""A profile's only endpoint is a load balancer, which leads the check and the connection to different nodes."""
+
+import asyncio
+import ssl
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from itertools import cycle
+
+import pytest
+
+from networks.forwarding import forwarding
+from qkms.pki.development import Identity
+from qkms.v1 import enrol_pb2, key_pb2
+from qkms_client import errors
+from qkms_client.transport.identity import credentials
+from qkms_client.transport.identity.renewal import _request_certificate
+from sdk_rigs.either_client import Sdk
+from sdk_rigs.scripted_nodes import header
+
+GET = "KeyService/GetKey"
+TURNS = ["12", "123", "1123", "1211"]
+"""The order in which a balancer takes the nodes. A node that appears several times has more weight."""
+
+
+@pytest.fixture(autouse=True)
+def serve_reads(cluster):
+    cluster.on_all(GET, key_pb2.GetKeyRequest, lambda *_: key_pb2.GetKeyResponse(header=header(1)))
+
+
+@pytest.fixture
+def checks(monkeypatch):
+    """The certificates that the client's checks have fetched."""
+    seen = []
+    check = credentials.node_certificate
+
+    def record(*arguments, **options):
+        seen.append(check(*arguments, **options))
+        return seen[-1]
+
+    monkeypatch.setattr(credentials, "node_certificate", record)
+    return seen
+
+
+def port_of(cluster, number):
+    return int(cluster.endpoints[f"node-{number}"].rpartition(":")[2])
+
+
+@asynccontextmanager
+async def behind(cluster, choose):
+    async with forwarding(lambda: port_of(cluster, choose())) as port:
+        yield replace(cluster.profile(), endpoints={"balancer": f"127.0.0.1:{port}"}, pin_endpoints=True)
+
+
+@pytest.mark.parametrize("turns", TURNS)
+async def test_a_client_connects_whatever_the_order(cluster, kind, turns):
+    async with behind(cluster, cycle(turns).__next__) as profile:
+        sdk = Sdk(profile, kind)
+        await sdk("get_key", "payments")
+        await sdk.close()
+    assert cluster.total(GET) == 1
+
+
+async def test_a_client_connects_although_the_balancer_keeps_in_step_with_it(cluster, kind, monkeypatch):
+    """The first check of each probe reaches node-1, and every other connection node-2."""
+    planned = []
+    probe = credentials.BaseCredentials.probe
+    monkeypatch.setattr(credentials.BaseCredentials, "probe", lambda *given: planned.append(1) or probe(*given))
+    async with behind(cluster, lambda: planned.pop() if planned else 2) as profile:
+        sdk = Sdk(profile, kind)
+        await sdk("get_key", "payments")
+        await sdk.close()
+    assert cluster.total(GET) == 1
+
+
+@pytest.mark.parametrize("turns", TURNS)
+async def test_a_certificate_is_renewed_whatever_the_order(cluster, turns):
+    renewal = "EnrolService/RenewCertificate"
+    response = enrol_pb2.RenewCertificateResponse(
+        certificate=ssl.PEM_cert_to_DER_cert(cluster.profile().ca.read_text())
+    )
+    cluster.on_all(renewal, enrol_pb2.RenewCertificateRequest, lambda *_: response)
+    async with behind(cluster, cycle(turns).__next__) as profile:
+        await asyncio.to_thread(_request_certificate, profile, b"request")
+    assert cluster.total(renewal) == 1
+
+
+async def test_a_node_that_was_down_costs_one_check(cluster, kind, checks):
+    material = cluster.authority.issue(Identity("node", "node-1"))
+    await cluster.serve("node-1", material)
+    sdk = Sdk(replace(cluster.profile(), endpoints={"node-1": cluster.endpoints["node-1"]}), kind)
+    await sdk("get_key", "payments")
+    await cluster.stop("node-1")
+    with pytest.raises(errors.Retryable):
+        await sdk("get_key", "payments", timeout=0.5)
+    await cluster.serve("node-1", material)
+    await sdk("get_key", "payments")
+    await sdk.close()
+    assert len(checks) == 2
+
+
+async def test_grpc_never_gets_an_empty_root(cluster):
+    """It would trust the public CAs instead."""
+    profile = cluster.profile()
+    address = cluster.endpoints["node-1"]
+    own = credentials.Credentials(profile)
+    await asyncio.to_thread(own.probe, address, 10)
+    own.current(address)
+    profile.ca.write_bytes(profile.ca.read_bytes() + b"\n")
+    assert own.renewed(0)
+    with pytest.raises(errors.Unavailable, match="certificates changed"):
+        own.current(address)
