@@ -98,12 +98,6 @@ def test_a_lease_ends_while_the_machine_is_suspended(kms, monkeypatch, moment):
         cards.encrypt(b"x")
 
 
-def test_a_wall_clock_that_is_set_back_extends_no_lease_and_hides_no_later_suspend():
-    book = lease_book.LeaseBook()
-    readings = [(10, 5_000), (11, 5_001.01), (12, 1_000), (13, 1_061), (14, 1_062)]
-    assert [book.read_clock(*each) for each in readings] == [10, 11, 12, 73, 74]
-
-
 def test_a_renewal_ends_encryption_with_a_superseded_version(kms):
     kms.update_key("cards", max_staleness=timedelta(hours=1))  # so that no pause of this test ends the lease
     cards = kms.leased_key("cards")

@@ -157,6 +157,15 @@ def test_every_record_that_has_left_a_file_is_in_a_gap(tmp_path, is_summarized):
         path.write_bytes(b"".join(lines))
 
 
+def test_a_deleted_first_file_does_not_pass_as_retention_after_a_restart(tmp_path):
+    world = seeded()
+    grow(world, started(tmp_path), 90)
+    first, second, *_ = segments(tmp_path, STEM)
+    first.unlink()
+    started(tmp_path)
+    assert list_gaps(tmp_path, world) == [(1, first_of(second) - 1, False)]
+
+
 def test_only_what_an_earlier_release_has_removed_counts_as_expired_at_a_start(tmp_path):
     world = seeded()
     grow(world, started(tmp_path), 90)
